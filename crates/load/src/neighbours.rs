@@ -66,15 +66,19 @@ fn parse(machine: &str, process: &str) -> Option<Ticks> {
         return None;
     };
     let busy = user + nice + system + irq + softirq + steal;
-    // The name may hold blanks and brackets; the last bracket ends it. Fields 14 and 15 are its times.
-    let (_, fields) = process.rsplit_once(')')?;
-    let mut times = fields.split_whitespace().skip(11).map(str::parse::<u64>);
-    let own = times.next()?.ok()? + times.next()?.ok()?;
     Some(Ticks {
         all: busy + idle + iowait,
         busy,
-        own,
+        own: process_ticks(process)?,
     })
+}
+
+/// CPU time of a process, from the text of its `stat`.
+pub(crate) fn process_ticks(stat: &str) -> Option<u64> {
+    // The name may hold blanks and brackets; the last bracket ends it. Fields 14 and 15 are its times.
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut times = fields.split_whitespace().skip(11).map(str::parse::<u64>);
+    Some(times.next()?.ok()? + times.next()?.ok()?)
 }
 
 #[cfg(test)]

@@ -2,10 +2,15 @@
 
 use std::{fs, net::SocketAddr, path::PathBuf};
 
+use crate::neighbours::process_ticks;
+
+/// The unit of times in `/proc`: USER_HZ is 100, whatever the kernel's own tick.
+const TICK_NS: u64 = 10_000_000;
+
 /// The process that listens on a port.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerCpu {
-    tasks: PathBuf,
+    stat: PathBuf,
 }
 
 impl ServerCpu {
@@ -27,18 +32,15 @@ impl ServerCpu {
             links.any(|link| link.is_ok_and(|link| link == socket))
         };
         let process = processes.map(|entry| entry.path()).find(has_it)?;
-        let tasks = process.join("task");
-        Some(ServerCpu { tasks })
+        let stat = process.join("stat");
+        Some(ServerCpu { stat })
     }
 
-    /// What all its threads have used, in nanoseconds.
-    pub(crate) fn ns(&self) -> u64 {
-        let threads = fs::read_dir(&self.tasks).into_iter().flatten().flatten();
-        let used = threads.filter_map(|thread| {
-            let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-            text.split_whitespace().next()?.parse::<u64>().ok()
-        });
-        used.sum()
+    /// What all its threads have used, those that have ended too, in nanoseconds and steps of 10 ms.
+    /// `None` once it is gone.
+    pub(crate) fn ns(&self) -> Option<u64> {
+        let stat = fs::read_to_string(&self.stat).ok()?;
+        Some(process_ticks(&stat)? * TICK_NS)
     }
 }
 
@@ -60,15 +62,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_found_by_its_port_and_its_time_rises() {
+    fn a_process_is_found_by_its_port_and_keeps_the_time_of_threads_that_ended() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let cpu = ServerCpu::of(listener.local_addr().unwrap()).expect("it is this process");
-        let before_ns = cpu.ns();
-        let mut sum = 0_u64;
-        while cpu.ns() == before_ns {
-            sum = (0..100_000).fold(sum, |sum, n| std::hint::black_box(sum ^ n));
-        }
-        assert!(cpu.ns() > before_ns);
+        let enough_ns = cpu.ns().unwrap() + 5 * TICK_NS;
+        std::thread::scope(|scope| {
+            let busy = scope.spawn(|| while cpu.ns().unwrap() < enough_ns {});
+            busy.join().unwrap();
+        });
+        assert!(cpu.ns().unwrap() >= enough_ns);
     }
 
     #[test]

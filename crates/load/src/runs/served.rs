@@ -58,7 +58,7 @@ struct Driven {
     remote: Remote,
     cpu: Option<ServerCpu>,
     /// What it had used when the measured time began.
-    cpu_ns: u64,
+    cpu_ns: Option<u64>,
 }
 
 impl Driven {
@@ -70,7 +70,7 @@ impl Driven {
         let shape = (options.message_bytes(), options.batch());
         let remote = Remote::open(server, &topic, shape, bench.stop())?;
         let cpu = remote.peer().and_then(ServerCpu::of);
-        let cpu_ns = 0;
+        let cpu_ns = None;
         Ok(Driven {
             remote,
             cpu,
@@ -84,8 +84,8 @@ impl Driven {
         self.cpu_ns = self.used_ns();
     }
 
-    fn used_ns(&self) -> u64 {
-        self.cpu.as_ref().map_or(0, ServerCpu::ns)
+    fn used_ns(&self) -> Option<u64> {
+        self.cpu.as_ref()?.ns()
     }
 
     /// What was measured, with the CPU time that the server took for it; its acks are applied then.
@@ -95,14 +95,17 @@ impl Driven {
         options: &Options,
         seconds: f64,
     ) -> Result<Part, LoadError> {
-        let cpu_ns = self.used_ns() - self.cpu_ns;
+        let used_ns = self.cpu_ns.zip(self.used_ns());
         self.remote.finish()?;
         let remote = &mut self.remote;
         let messages = remote.seen.messages;
         let figures = (&mut remote.seen, &remote.publish_receipt, &remote.lag);
         let durability = durability_name(options.durability());
         let mut part = part_from(name, durability, figures, seconds);
-        if self.cpu.is_some() && messages > 0 {
+        if let Some((before_ns, after_ns)) = used_ns
+            && messages > 0
+        {
+            let cpu_ns = after_ns.saturating_sub(before_ns);
             part.cpu.server_ns_per_message = Some(cpu_ns as f64 / messages as f64);
         }
         part.verdict = self.remote.seen.verifier.verdict();

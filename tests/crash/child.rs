@@ -68,6 +68,8 @@ pub(crate) fn run_if_asked() -> bool {
     let topic = engine.topic(TOPIC).open().expect("the topic opens");
     let mut producer = topic.producer().open().expect("the producer attaches");
     let mut out = std::io::stdout();
+    // The test harness has begun a line, in which the parent would not find what is said first.
+    writeln!(out).expect("the parent reads");
     let mut moving = None;
     let mut owed: VecDeque<(u64, Receipt)> = VecDeque::new();
     let mut acked: Vec<u64> = Vec::new();

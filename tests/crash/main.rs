@@ -64,18 +64,6 @@ mod tests {
             println!("skipped: {why}");
             return;
         }
-        // An open fault, not a rule: docs/BENCH.md, "Crash runs".
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let major = release
-            .split('.')
-            .next()
-            .and_then(|major| major.parse::<u32>().ok());
-        if major >= Some(7) && std::env::var_os("POWER_CUTS").is_none() {
-            println!(
-                "skipped: fails now and then with Linux 7, cause unknown; POWER_CUTS=20 runs it"
-            );
-            return;
-        }
         let disk = LoopDisk::new().expect("a loop file can be mounted");
         lives(Home::Disk(disk), number("POWER_CUTS", 2));
         let disk = LoopDisk::new().expect("a loop file can be mounted");

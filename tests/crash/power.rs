@@ -155,7 +155,11 @@ impl LoopDisk {
         // A copy takes its time, and is of no instant if the disk was written meanwhile.
         loop {
             let before = self.writes();
-            std::fs::copy(self.image(), self.copy()).expect("the disk is copied");
+            // With its holes: else the first sync after the cut waits for the whole copy to be written.
+            run(Command::new("cp")
+                .arg("--sparse=always")
+                .args([self.image(), self.copy()]))
+            .expect("the disk is copied");
             if self.writes() == before {
                 return;
             }

@@ -206,6 +206,11 @@ fn recover(dir: &Path, options: LogOptions) -> Result<Recovered, OpenError> {
             source,
         })?;
     drop(files);
+    // A process that was killed may have made a segment and not synced its name.
+    sync_dir(dir).map_err(|source| OpenError::Repair {
+        path: dir.to_owned(),
+        source,
+    })?;
     for repair in &recovered.repairs {
         repair_one(dir, repair)?;
     }

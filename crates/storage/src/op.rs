@@ -71,8 +71,8 @@ pub enum DiskOpKind {
         /// How the rest is filled.
         fill: Fill,
     },
-    /// Rename the file of `from` to that of `to`, write `header` at 0, fdatasync file and
-    /// directory; then report.
+    /// Rename the file of `from` to that of `to`, sync the directory, and only then write `header`
+    /// at 0 and fdatasync; then report. So no crash leaves the new header under the old name.
     Recycle {
         /// Consumed segment.
         from: SegmentId,

@@ -62,7 +62,7 @@ pub enum FileTask {
         /// How the space is made.
         fill: Fill,
     },
-    /// Renames the file, writes a new header at 0, syncs the file, then the directory. A failure
+    /// Renames the file, syncs the directory, then writes and syncs a new header at 0. A failure
     /// after the rename removes the file. `header` comes back.
     Recycle {
         /// Its name so far.

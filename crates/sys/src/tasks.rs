@@ -73,7 +73,8 @@ fn create(
             Fill::Zeros { bytes_per_s } => write_zeros(&file, 0..bytes, bytes_per_s, closing)?,
             Fill::Allocate => allocate(&file, bytes, closing)?,
         }
-        finish(&file, header)?;
+        write_header(&file, header)?;
+        sync_dir(parent(path))?;
         // Commits are O_DIRECT: one over cached pages goes to a worker that drops them first.
         let _ = file.forget();
         Ok(())
@@ -90,7 +91,12 @@ fn create(
 fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
     rename_new(from, to).map_err(|error| at("rename to", to, &error))?;
     effect("rename to", to);
-    let finish = || finish(&SegmentFile::open(to, Access::ReadWrite, false)?, header);
+    let finish = || {
+        // The name first. A header may reach the disk at any time after its write, and under the old
+        // name it would stand in front of that name's blocks, which is what damage looks like.
+        sync_dir(parent(to))?;
+        write_header(&SegmentFile::open(to, Access::ReadWrite, false)?, header)
+    };
     finish().map(|()| header.len()).map_err(|error| {
         remove_failed(to);
         at("recycle", to, &error)
@@ -124,11 +130,9 @@ fn unlink(path: &Path) -> io::Result<usize> {
     Ok(0)
 }
 
-/// The header, the sync of the file, the sync of its name: only then the file may be relied on.
-fn finish(file: &SegmentFile, header: &Memory) -> io::Result<()> {
+fn write_header(file: &SegmentFile, header: &Memory) -> io::Result<()> {
     write_all(file, 0, header.as_slice())?;
-    file.sync_data()?;
-    sync_dir(parent(file.path()))
+    file.sync_data()
 }
 
 fn write_all(file: &SegmentFile, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -24,7 +24,7 @@ fn do_here(file_task: FileTask) -> std::io::Result<usize> {
 }
 
 #[test]
-fn seg_dir_fsync_names_are_synced_last_and_after_their_files() {
+fn seg_dir_fsync_a_new_name_is_synced_after_its_file_and_a_changed_one_before_its_header() {
     let dir = tempfile::Builder::new()
         .prefix("d")
         .rand_bytes(0)
@@ -57,7 +57,7 @@ fn seg_dir_fsync_names_are_synced_last_and_after_their_files() {
     });
     assert_eq!(
         effects,
-        ["rename to b", "write b", "sync b", "sync directory d"]
+        ["rename to b", "sync directory d", "write b", "sync b"]
     );
     let effects = recorded(|| {
         do_here(FileTask::Unlink { path: b.clone() }).expect("unlinked");

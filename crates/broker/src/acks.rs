@@ -192,14 +192,13 @@ impl Broker {
             sub.new_acks.clear();
             sub.new_partial.clear();
             let ended = state.end == End::Terminated;
-            let waits = sub
-                .limits
-                .as_ref()
-                .is_some_and(|limits| limits.throttle.waits_at().is_some());
-            let may_be_exempt = waits
+            let may_be_exempt = sub.waits_for_tokens()
                 && !state
                     .policy
                     .dispatch_throttling_on_non_backlog_consumer_enabled;
+            if !sub.followed.is_empty() {
+                self.look_at_followed(index);
+            }
             self.mark_trim(topic);
             if ended {
                 self.look_for_end(index);

@@ -108,6 +108,8 @@ pub struct Broker {
     pub(crate) poisoned: Option<String>,
     /// Since when, monotonic nanoseconds.
     pub(crate) poisoned_ns: u64,
+    /// From when on the next entry is followed through its stages, monotonic nanoseconds.
+    pub(crate) next_sample_ns: u64,
     pub(crate) next_serial: u32,
     pub(crate) next_key: u64,
     closing: bool,
@@ -161,6 +163,7 @@ impl Broker {
             seeks: Vec::new(),
             poisoned: None,
             poisoned_ns: 0,
+            next_sample_ns: 0,
             next_serial: 1,
             next_key: 1,
             closing: false,
@@ -321,6 +324,7 @@ impl Broker {
         };
         sub.wanted = false;
         let (topic, durable, seeks) = (sub.topic, sub.durable, sub.seeks);
+        let follows = !sub.followed.is_empty();
         self.note_busy(TopicId(topic));
         if !durable {
             self.mark_trim(topic);
@@ -331,6 +335,9 @@ impl Broker {
         match self.topic_at(topic).durability {
             Durability::NonPersistent => self.hand_out(index),
             _ => self.pass(index),
+        }
+        if follows {
+            self.look_at_followed(index);
         }
     }
 

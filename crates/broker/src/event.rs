@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use pelton_flow::Granter;
+use pelton_metrics::StageTimes;
 use pelton_storage::{Block, DiskDone, DiskOp, Position};
 
 use crate::{Letter, LimitNews, Reply, Request, RequestError};
@@ -297,6 +298,13 @@ pub enum Effect {
     },
     /// Whether publishes to the log are taken changed; for every durable producer of the shard.
     LogState(LogState),
+    /// An entry of the sample was acked: record where its time went (rule D153).
+    Stages {
+        /// Adds up to the time from its arrival until now.
+        spent_ns: StageTimes,
+        /// How many it stands for, 1 or more.
+        samples: u32,
+    },
 }
 
 /// Consecutive entries of one block for one consumer.

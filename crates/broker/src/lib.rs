@@ -46,6 +46,7 @@ mod retention;
 mod rotation;
 mod seek;
 mod selector;
+mod stages;
 mod stats;
 mod subscription;
 mod terminate;

@@ -170,6 +170,9 @@ impl Broker {
         };
         self.receipts
             .owe(topic.durability, append, &mut self.effects);
+        if self.now.mono_ns >= self.next_sample_ns {
+            self.follow(index, appended.ordinal, entry.arrived_ns);
+        }
         Handled::Taken
     }
 

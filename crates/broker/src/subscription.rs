@@ -19,6 +19,7 @@ use crate::redelivery::{Redelivery, Return};
 use crate::replay::Replay;
 use crate::rotation::Rotation;
 use crate::selector::Selector;
+use crate::stages::Followed;
 use crate::timers::Timers;
 use crate::topic::{Topic, put};
 use crate::unacked::Caps;
@@ -107,6 +108,8 @@ pub(crate) struct Subscription {
     pub(crate) recorded_floor: u64,
     pub(crate) ack_queued: bool,
     pub(crate) ack_ticket: Option<Ticket>,
+    /// Entries whose stages are timed, in order.
+    pub(crate) followed: Vec<Followed>,
 }
 
 #[derive(Debug)]
@@ -257,6 +260,7 @@ impl Subscription {
             recorded_floor: floor,
             ack_queued: false,
             ack_ticket: None,
+            followed: Vec::new(),
         }
     }
 

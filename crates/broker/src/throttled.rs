@@ -15,6 +15,13 @@ use crate::times::{Fate, Times};
 use crate::window::State;
 
 impl Subscription {
+    /// Whether it stands in line at some rate limit.
+    #[inline]
+    pub(crate) fn waits_for_tokens(&self) -> bool {
+        let limits = self.limits.as_ref();
+        limits.is_some_and(|limits| limits.throttle.waits_at().is_some())
+    }
+
     /// What this pass would still have handed over but for rate limits (rule D54), by the index: of
     /// the next entries in order, those that are due and whose consumers have permits.
     #[cold]

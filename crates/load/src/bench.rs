@@ -381,7 +381,7 @@ impl<'e> Meter<'e> {
         })
     }
 
-    /// Adds the cost to the part, and takes the engine's word on what was acked.
+    /// Adds stages and cost to the part, and takes the engine's word on what was acked.
     pub(crate) fn stop(self, client: &mut Client, part: &mut Part) -> Result<(), LoadError> {
         client.flush_acks()?;
         let stats = self.read(part)?;
@@ -396,7 +396,7 @@ impl<'e> Meter<'e> {
         Ok(())
     }
 
-    /// Adds the cost to the part; everything the engine counted.
+    /// Adds stages and cost to the part; everything the engine counted.
     pub(crate) fn read(self, part: &mut Part) -> Result<EngineStats, LoadError> {
         // Shards of other engines in the process may have ended meanwhile, with what they counted.
         let switches = shard_switches().saturating_sub(self.switches);
@@ -404,6 +404,7 @@ impl<'e> Meter<'e> {
         let measured: ShardMetrics = stats.merged();
         let counters = &measured.counters;
         let published = counters.get(Counter::MessagesIn);
+        part.stages.merge(&measured.stages);
         part.cpu = Cpu {
             shard_busy_ns_per_message: (published > 0)
                 .then(|| counters.get(Counter::BusyNs) as f64 / published as f64),

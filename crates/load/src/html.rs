@@ -89,7 +89,7 @@ fn part_html(body: &mut String, part: &Part) {
         for head in ["p50", "p90", "p99", "p99.9", "p99.99", "max", "samples"] {
             let _ = write!(body, "<th>{head}");
         }
-        for (label, histogram) in part.latencies() {
+        for (label, histogram) in part.latencies().chain(part.stages_with_time()) {
             latency_row(body, label, histogram);
         }
         body.push_str("</table></div>");

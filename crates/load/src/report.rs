@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use pelton_metrics::{Histogram, Summary};
+use pelton_metrics::{Histogram, Stages, Summary};
 use serde::Serialize;
 
 use crate::{DIGITS, compare::Comparison, schedule::Lag, verify::Verdict};
@@ -44,6 +44,8 @@ pub struct Part {
     pub moves: Option<Moves>,
     /// The same under other names, for scenarios that compare two ways.
     pub others: Vec<(&'static str, Histogram)>,
+    /// Where the shards saw the time go, from arrival to ack, of a sample of entries.
+    pub stages: Stages,
     /// The engine beside the machine.
     pub comparisons: Vec<Comparison>,
     /// How late the generator was.
@@ -81,6 +83,7 @@ impl Part {
             pause: empty(),
             moves: None,
             others: Vec::new(),
+            stages: Stages::new(DIGITS),
             comparisons: Vec::new(),
             lag: Lag::new(),
             notes: Vec::new(),
@@ -89,6 +92,15 @@ impl Part {
             broken: Vec::new(),
             cpu: Cpu::default(),
         }
+    }
+
+    /// The stages in which any time was spent, by name.
+    pub fn stages_with_time(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
+        let named = self
+            .stages
+            .iter()
+            .map(|(stage, histogram)| (stage.name(), histogram));
+        named.filter(|(_, histogram)| histogram.sum_ns() > 0)
     }
 
     /// Every latency that has samples, in nanoseconds, with its label.
@@ -257,6 +269,11 @@ impl Report {
                 end_to_end: summary(&part.end_to_end),
                 publish_receipt: summary(&part.publish_receipt),
                 control: summary(&part.control),
+                stages: part
+                    .stages
+                    .iter()
+                    .filter_map(|(stage, histogram)| Some((stage.name(), summary(histogram)?)))
+                    .collect(),
                 pause: summary(&part.pause),
                 others: part
                     .others
@@ -361,6 +378,7 @@ struct LatencyNs {
     end_to_end: Option<Quantiles>,
     publish_receipt: Option<Quantiles>,
     control: Option<Quantiles>,
+    stages: BTreeMap<&'static str, Quantiles>,
     /// Of topics that were moved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pause: Option<Quantiles>,
@@ -504,7 +522,7 @@ pub(crate) mod tests {
         );
         assert_eq!(
             keys(&value["latency_ns"]),
-            "control end_to_end publish_receipt"
+            "control end_to_end publish_receipt stages"
         );
         assert_eq!(
             keys(&value["latency_ns"]["end_to_end"]),

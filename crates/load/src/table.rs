@@ -105,6 +105,9 @@ fn part_table(out: &mut String, part: &Part) {
         for (label, histogram) in part.latencies() {
             latency_row(out, label, histogram);
         }
+        for (stage, histogram) in part.stages_with_time() {
+            latency_row(out, &format!("  stage {stage}"), histogram);
+        }
     }
     line(out, "rate", &rate_text(part));
     for (label, value) in &part.figures {

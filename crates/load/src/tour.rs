@@ -291,18 +291,23 @@ mod tests {
     #[test]
     fn a_rate_is_offered_on_schedule_and_every_receipt_is_timed() {
         let options = Options {
-            rate: Some(2_000),
+            rate: Some(200),
             batch: Some(4),
             shards: 2,
-            seconds: Some(0.2),
+            seconds: Some(2.0),
             ..Options::new(Scenario::Throughput)
         };
         let report = fine(&options);
         let part = &report.parts[0];
         // 400 messages in 100 entries; a slow machine may lose the last ones to the end of the time.
         assert!((200..=400).contains(&part.end_to_end.count()), "{part:?}");
+        let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+        let stages = &json["latency_ns"]["stages"];
+        assert!(stages["acked"]["max"].as_u64() > Some(0), "{stages}");
+        let sum_ns: u128 = part.stages.iter().map(|(_, stage)| stage.sum_ns()).sum();
+        assert_eq!(sum_ns, part.stages.end_to_end().sum_ns());
         assert_eq!(part.publish_receipt.count() * 4, part.end_to_end.count());
-        assert_eq!(part.offered_per_s, Some(2_000.0));
+        assert_eq!(part.offered_per_s, Some(200.0));
     }
 
     #[test]

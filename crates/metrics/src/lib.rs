@@ -15,11 +15,13 @@
 mod counter;
 mod histogram;
 mod snapshot;
+mod stage;
 mod text;
 mod throttled;
 
 pub use counter::{Counter, Counters, Unit};
 pub use histogram::{Histogram, MAX_NS, Summary};
 pub use snapshot::ShardMetrics;
+pub use stage::{Stage, StageTimes, Stages};
 pub use text::{Kind, Page, shard_page};
 pub use throttled::{Field, Throttled, ThrottledRow, throttled_page};

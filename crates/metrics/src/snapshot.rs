@@ -1,6 +1,6 @@
 //! Everything one shard measures, as one value that can be exchanged, merged and read.
 
-use crate::{counter::Counters, histogram::Histogram};
+use crate::{counter::Counters, histogram::Histogram, stage::Stages};
 
 /// Digits of a shard's histograms: 1 % error at 30 KiB each. Three digits take 216 KiB each, and four
 /// of those leave little of a core's L2.
@@ -27,12 +27,14 @@ pub struct ShardMetrics {
     /// Time a close, or another request that comes after the data of its source, waited for that data
     /// and in its lane, in nanoseconds.
     pub fenced_wait: Histogram,
+    /// Where the time of entries went, from arrival to ack: of one entry a millisecond, at most.
+    pub stages: Stages,
     /// The counters.
     pub counters: Counters,
 }
 
 impl ShardMetrics {
-    /// An empty set; allocates about 180 KiB, recording allocates nothing more.
+    /// An empty set; allocates about 420 KiB, recording allocates nothing more.
     #[must_use]
     pub fn new() -> ShardMetrics {
         let empty = || Histogram::new(SHARD_DIGITS);
@@ -43,6 +45,7 @@ impl ShardMetrics {
             control_wait: empty(),
             data_wait: empty(),
             fenced_wait: empty(),
+            stages: Stages::new(SHARD_DIGITS),
             counters: Counters::new(),
         }
     }
@@ -52,12 +55,14 @@ impl ShardMetrics {
         for (mine, theirs) in self.plain_mut().into_iter().zip(other.plain()) {
             mine.merge(theirs);
         }
+        self.stages.merge(&other.stages);
         self.counters.merge(&other.counters);
     }
 
     /// Empties it and keeps its memory.
     pub fn clear(&mut self) {
         self.plain_mut().into_iter().for_each(Histogram::clear);
+        self.stages.clear();
         self.counters = Counters::new();
     }
 
@@ -69,6 +74,7 @@ impl ShardMetrics {
             control_wait,
             data_wait,
             fenced_wait,
+            stages: _,
             counters: _,
         } = self;
         [turn, sync, read, control_wait, data_wait, fenced_wait]
@@ -82,6 +88,7 @@ impl ShardMetrics {
             control_wait,
             data_wait,
             fenced_wait,
+            stages: _,
             counters: _,
         } = self;
         [turn, sync, read, control_wait, data_wait, fenced_wait]

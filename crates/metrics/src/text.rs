@@ -222,7 +222,12 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
 
 fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     type Get = fn(&ShardMetrics) -> &Histogram;
-    const FAMILIES: [(&str, &str, Get); 4] = [
+    const FAMILIES: [(&str, &str, Get); 5] = [
+        (
+            "pelton_end_to_end_seconds",
+            "Arrival of an entry to its ack; sampled.",
+            |m| m.stages.end_to_end(),
+        ),
         (
             "pelton_turn_seconds",
             "Length of a turn that did something.",
@@ -253,6 +258,16 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     for (shard, metrics) in shards {
         for (lane, get) in LANES {
             page.histogram(&[("shard", shard), ("lane", lane)], get(metrics));
+        }
+    }
+    page.family(
+        "pelton_dispatch_stage_seconds",
+        Kind::Histogram,
+        "Time of an entry in each stage between its arrival and its ack; sampled.",
+    );
+    for (shard, metrics) in shards {
+        for (stage, histogram) in metrics.stages.iter() {
+            page.histogram(&[("shard", shard), ("stage", stage.name())], histogram);
         }
     }
     page.family("pelton_clamped_values_total", Kind::Counter, CLAMPED);

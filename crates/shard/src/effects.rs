@@ -103,6 +103,9 @@ impl Shard {
             }
             Effect::Limit { to, news } => self.outbox.send(to, PeerData::Limit(news)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),
+            Effect::Stages { spent_ns, samples } => {
+                self.watch.metrics.stages.record(&spent_ns, samples.into());
+            }
             Effect::LogState(state) => self.set_log_state(state),
         }
     }

@@ -365,7 +365,7 @@ impl Core {
                     meta.begin(self.shard, op);
                 }
                 Effect::LogState(LogState::Poisoned(_)) => out.push(Out::Poisoned),
-                Effect::LogState(LogState::Open | LogState::DiskFull) => {}
+                Effect::LogState(LogState::Open | LogState::DiskFull) | Effect::Stages { .. } => {}
                 Effect::Reset {
                     consumer,
                     becomes,

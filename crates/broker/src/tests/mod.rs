@@ -24,6 +24,7 @@ mod operate;
 mod positions;
 mod producers;
 mod reads;
+mod stages;
 mod times;
 mod world;
 

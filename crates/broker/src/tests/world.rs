@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pelton_flow::{Grant, Granter};
+use pelton_metrics::StageTimes;
 use pelton_storage::{Durability, Log, Options as LogOptions, Position};
 
 use super::disk::FakeDisk;
@@ -85,6 +86,8 @@ pub(super) struct World {
     pub(super) fenced: Vec<ProducerId>,
     /// What is on its way to other shards about the engine's limit.
     pub(super) news: Vec<(u32, LimitNews)>,
+    /// Of followed entries that were acked, with the samples that each stands for.
+    pub(super) stages: Vec<(StageTimes, u32)>,
     pub(super) mail: Mail,
     pub(super) letters: Vec<(u64, Box<Letter>)>,
     /// Properties and bodies of deliveries that have properties, in order.
@@ -155,6 +158,7 @@ impl World {
             ended: Vec::new(),
             fenced: Vec::new(),
             news: Vec::new(),
+            stages: Vec::new(),
             mail: Mail::Works,
             letters: Vec::new(),
             read: Vec::new(),
@@ -275,6 +279,7 @@ impl World {
             }
             Effect::EndOfTopic { consumer } => self.ended.push(consumer),
             Effect::Limit { to, news } => self.news.push((to, news)),
+            Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
             Effect::Terminated { .. } | Effect::LogState(_) => {}
             other => self.disk.carry_out(other),

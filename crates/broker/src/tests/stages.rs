@@ -1,0 +1,78 @@
+//! Stages of an entry: each wait is in its own, and they add up (T8).
+
+use pelton_storage::Durability;
+
+use super::limits::PER_S;
+use super::world::World;
+use crate::Policy;
+
+const MS: u64 = 1_000_000;
+
+fn publish_now(world: &mut World) {
+    let arrived_ns = world.now.mono_ns;
+    world.publish_with(|entry| entry.arrived_ns = arrived_ns);
+    world.settle();
+}
+
+#[test]
+fn each_wait_is_in_its_stage_and_they_add_up_to_the_nanosecond() {
+    let mut world = World::with(Durability::Synced);
+    world.wish.capped = true;
+    world.policy(Policy {
+        dispatch_rate: PER_S(1),
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    publish_now(&mut world);
+    assert_eq!(
+        world.flow(consumer, 1),
+        1,
+        "it takes the token of the first second"
+    );
+    world.ack_all();
+
+    let arrived_ns = world.now.mono_ns;
+    world.pass_ns(2 * MS);
+    world.disk.holds_syncs = true;
+    world.publish_with(|entry| entry.arrived_ns = arrived_ns);
+    world.settle();
+    world.now.mono_ns += 8 * MS;
+    world.disk.let_go(true);
+    world.settle();
+    world.pass_ns(90 * MS);
+    assert_eq!(world.flow(consumer, 1), 0);
+    assert_eq!(world.pass_ns(950 * MS), 1);
+    let acked_ns = world.now.mono_ns + 1;
+    world.ack_all();
+
+    let (spent_ns, samples) = world.stages[1];
+    assert_eq!(
+        spent_ns.map(|ns| (ns + MS / 2) / MS),
+        [2, 8, 0, 0, 90, 900, 50]
+    );
+    assert_eq!(
+        (spent_ns.iter().sum::<u64>(), samples),
+        (acked_ns - arrived_ns, 1)
+    );
+}
+
+#[test]
+fn a_stall_has_as_many_samples_as_any_other_time() {
+    let mut world = World::new();
+    let consumer = world.attach(0);
+    for _ in 0..1_000 {
+        publish_now(&mut world);
+        publish_now(&mut world);
+        world.pass_ns(MS);
+    }
+    assert_eq!(world.flow(consumer, 2_000), 2_000);
+    world.ack_all();
+    let (mut count, mut sum_ns) = (0, 0);
+    for &(spent_ns, samples) in &world.stages {
+        count += u64::from(samples);
+        sum_ns += u64::from(samples) * spent_ns.iter().sum::<u64>();
+    }
+    assert_eq!((world.stages.len(), count), (8, 1_000));
+    let mean_ms = sum_ns / count / MS;
+    assert!((400..600).contains(&mean_ms), "{mean_ms} ms of truly 500");
+}

@@ -19,6 +19,8 @@ pub struct CopyStart {
     /// Position of the last entry before it.
     before: Option<Position>,
     totals: Totals,
+    /// Above every ledger that its entries or cursors have named so far.
+    next_ledger: u64,
 }
 
 /// What a topic has beside its entries.
@@ -38,6 +40,7 @@ impl Log {
             first,
             before: self.position_before(slot, first),
             totals: self.live(slot).map_or_else(Totals::default, |it| it.totals),
+            next_ledger: self.next_ledger,
         }
     }
 
@@ -66,6 +69,7 @@ impl Log {
         durability: Durability,
         start: &CopyStart,
     ) -> TopicSlot {
+        self.next_ledger = self.next_ledger.max(start.next_ledger);
         let slot = self.open_topic(key, durability);
         self.topics[slot.0 as usize].live = Some(Box::new(Live {
             ledgers: LedgerList::behind(start.before),

@@ -125,3 +125,19 @@ fn a_copy_has_entries_cursors_and_sequences_after_any_crash_behind_its_ticket() 
         assert_eq!(to.log.last_sequence(copied, NUMBERED), Some(before + 19));
     }
 }
+
+/// Else its cursors, which stand behind higher positions, would take new entries for acked.
+#[test]
+fn positions_rise_though_nothing_was_left_to_copy() {
+    let (mut from, mut to) = (World::new(small()), World::new(small()));
+    let slot = from.topic(1);
+    let consumed = from.publish(slot, b"consumed");
+    from.log.trim(slot, 1);
+    let start = from.log.copy_start(slot);
+    let copied = to.log.open_copy(TopicKey(9), Durability::Synced, &start);
+    to.log.end_copy(copied, &from.log.copy_state(slot));
+    to.settle();
+    let (mut to, _) = World::open(to.crash(&mut Rng(1)), small()).unwrap();
+    let copied = to.topic(9);
+    assert!(to.publish(copied, b"next") > consumed);
+}

@@ -115,7 +115,8 @@ impl World {
             };
             let event = Event::Publish {
                 producer: self.producer,
-                entry: &entry,
+                // As from a ring: nothing of it is known when this is compiled.
+                entry: std::hint::black_box(&entry),
             };
             assert_eq!(self.broker.handle(event, self.now), Handled::Taken);
             self.next_sequence += 1;

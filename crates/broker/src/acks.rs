@@ -58,19 +58,19 @@ impl Broker {
     }
 
     /// Which subscription and entry an ack names; counts what names nothing.
+    #[inline(always)]
     pub(crate) fn resolve(
         &mut self,
         id: ConsumerId,
         position: Position,
     ) -> Option<(SubIndex, u64)> {
-        let found = self.acking(id).and_then(|index| {
-            let ordinal = self.log.ordinal(self.sub(index).slot, position)?;
-            Some((index, ordinal))
-        });
-        if found.is_none() {
-            self.acks_ignored += 1;
+        if let Some(index) = self.acking(id)
+            && let Some(ordinal) = self.log.ordinal(self.sub(index).slot, position)
+        {
+            return Some((index, ordinal));
         }
-        found
+        self.acks_ignored += 1;
+        None
     }
 
     /// The subscription that a consumer's acks are for; none while it is sought.
@@ -175,6 +175,7 @@ impl Broker {
     }
 
     /// Writes down the acks of this turn, one record a subscription, and lets the topics be trimmed.
+    #[inline(always)]
     pub(crate) fn record_acks(&mut self) {
         while let Some(index) = self.acked.pop() {
             let Some(sub) = self.subs[index.0 as usize].as_mut() else {
@@ -251,6 +252,7 @@ impl Subscription {
     }
 }
 
+#[inline(never)]
 fn record_acks_of(sub: &mut Subscription, slot: TopicSlot, log: &mut Log) {
     let floor = sub.window.floor();
     if floor > sub.recorded_floor

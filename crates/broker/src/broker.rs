@@ -177,6 +177,8 @@ impl Broker {
 
     /// Takes one event. Cheap events (publish, ack, nack, grant) leave their consequences to the
     /// next [`Event::Tick`], so a turn pays for dispatch and commit once.
+    // Inlined, the match is gone wherever the kind of event is known.
+    #[inline(always)]
     pub fn handle(&mut self, event: Event<'_>, now: Now) -> Handled {
         self.now = now;
         match event {
@@ -221,10 +223,12 @@ impl Broker {
     }
 
     /// The next thing to carry out, until `None`.
+    #[inline(always)]
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects
-            .pop_front()
-            .or_else(|| self.log.poll_op().map(Effect::Disk))
+        if self.effects.is_empty() {
+            return self.log.poll_op().map(Effect::Disk);
+        }
+        self.effects.pop_front()
     }
 
     /// When the core wants a turn although nothing happens, in monotonic nanoseconds.
@@ -293,9 +297,6 @@ impl Broker {
         self.ring_alarms();
         while let Some(index) = self.woken.pop() {
             self.wake_topic(index);
-            if let Some(topic) = self.topics[index as usize].as_mut() {
-                topic.woken = false;
-            }
         }
         for _ in 0..self.run_queue.len() {
             if let Some(index) = self.run_queue.pop_front() {
@@ -313,11 +314,11 @@ impl Broker {
         self.trim();
         self.receipts.flush_ready(&mut self.effects);
         self.log.flush_turn(self.now.mono_ns);
-        self.receipts.next_turn();
         self.drain_log();
     }
 
     /// One pass of a dispatcher, as its topic wants it. A seek that ends queues it again.
+    #[inline(always)]
     fn dispatch(&mut self, index: SubIndex) {
         let Some(sub) = self.subs[index.0 as usize].as_mut() else {
             return;
@@ -342,58 +343,66 @@ impl Broker {
     }
 
     /// Takes over what the log has to say: what became durable, was read, or failed.
+    #[inline(always)]
     fn drain_log(&mut self) {
         while let Some(event) = self.log.poll_event() {
-            match event {
-                LogEvent::Ready(slot) | LogEvent::Fetched(slot) => self.wake_slot(slot),
-                LogEvent::DiskFull(full) => {
-                    let state = if full {
-                        LogState::DiskFull
-                    } else {
-                        LogState::Open
-                    };
-                    self.effects.push_back(Effect::LogState(state));
-                }
-                LogEvent::Room => {
-                    for index in std::mem::take(&mut self.starved) {
-                        self.want(index);
-                    }
-                }
-                LogEvent::SegmentAllocated(_) | LogEvent::Quarantined(_) => {} // counted by the log
-                LogEvent::Poisoned { error } => {
-                    let error = error.to_string();
-                    self.receipts
-                        .settle(|d| self.log.done_through(d), &mut self.effects);
-                    // Before the receipts that it is the reason of.
-                    let state = LogState::Poisoned(error.clone());
-                    self.effects.push_back(Effect::LogState(state));
-                    self.receipts.fail(&mut self.effects);
-                    self.settle_seeks();
-                    self.fail_seeks(&error);
-                    for flush in self.flushes.drain(..) {
-                        let reply = Err(RequestError::Poisoned {
-                            error: error.clone(),
-                        });
-                        self.effects.push_back(Effect::Reply {
-                            id: flush.id,
-                            reply,
-                        });
-                    }
-                    self.poisoned = Some(error);
-                    self.poisoned_ns = self.now.mono_ns;
-                }
-            }
+            self.on_log_event(event);
         }
         self.receipts.settle(
             |durability| self.log.done_through(durability),
             &mut self.effects,
         );
-        self.settle_flushes();
+        if !self.flushes.is_empty() {
+            self.settle_flushes();
+        }
         if !self.endings.is_empty() {
             self.settle_copies();
         }
         if !self.seeks.is_empty() {
             self.settle_seeks();
+        }
+    }
+
+    #[inline(never)]
+    fn on_log_event(&mut self, event: LogEvent) {
+        match event {
+            LogEvent::Ready(slot) | LogEvent::Fetched(slot) => self.wake_slot(slot),
+            LogEvent::DiskFull(full) => {
+                let state = if full {
+                    LogState::DiskFull
+                } else {
+                    LogState::Open
+                };
+                self.effects.push_back(Effect::LogState(state));
+            }
+            LogEvent::Room => {
+                for index in std::mem::take(&mut self.starved) {
+                    self.want(index);
+                }
+            }
+            LogEvent::SegmentAllocated(_) | LogEvent::Quarantined(_) => {} // counted by the log
+            LogEvent::Poisoned { error } => {
+                let error = error.to_string();
+                self.receipts
+                    .settle(|d| self.log.done_through(d), &mut self.effects);
+                // Before the receipts that it is the reason of.
+                let state = LogState::Poisoned(error.clone());
+                self.effects.push_back(Effect::LogState(state));
+                self.receipts.fail(&mut self.effects);
+                self.settle_seeks();
+                self.fail_seeks(&error);
+                for flush in self.flushes.drain(..) {
+                    let reply = Err(RequestError::Poisoned {
+                        error: error.clone(),
+                    });
+                    self.effects.push_back(Effect::Reply {
+                        id: flush.id,
+                        reply,
+                    });
+                }
+                self.poisoned = Some(error);
+                self.poisoned_ns = self.now.mono_ns;
+            }
         }
     }
 
@@ -549,21 +558,20 @@ impl Broker {
         }
     }
 
+    #[inline(always)]
     fn wake_topic(&mut self, topic: u32) {
-        self.note_busy(TopicId(topic));
-        let subs = self.topics[topic as usize]
-            .as_ref()
-            .map_or(0, |topic| topic.subs.len());
+        let Some(state) = self.topics[topic as usize].as_mut() else {
+            return;
+        };
+        state.woken = false;
+        let subs = state.subs.len();
         for at in 0..subs {
-            if let Some(index) = self.topics[topic as usize]
-                .as_ref()
-                .map(|topic| topic.subs[at])
-            {
-                self.want(index);
-            }
+            self.want(self.topic_at(topic).subs[at]);
         }
         if subs == 0 {
-            self.mark_trim(topic); // nobody's pass does
+            // Nobody's pass does.
+            self.note_busy(TopicId(topic));
+            self.mark_trim(topic);
         }
     }
 

@@ -81,6 +81,7 @@ pub(crate) enum Passed {
 }
 
 impl Broker {
+    #[inline(always)]
     pub(crate) fn pass(&mut self, index: SubIndex) {
         if let Selector::Failover(_) = self.sub(index).selector {
             self.take_over(index);
@@ -114,7 +115,8 @@ impl Broker {
         let times = topic.times_for(sub.kind, self.now);
         let passed = Passed::all(times.as_ref());
         let mut owner = None; // of the chunk that is next
-        while let Some(candidate) = sub.next_candidate(self.log.ready_end(sub.slot)) {
+        let ready_end = self.log.ready_end(sub.slot);
+        while let Some(candidate) = sub.next_candidate(ready_end) {
             if let Some(times) = &times {
                 if pass.has_looked() {
                     sub.selector.end_of_pass();
@@ -212,6 +214,7 @@ impl Pass {
 
     /// Hands over what of the candidate's run is in memory and within every limit, at most
     /// `entries_max`.
+    #[inline(always)]
     pub(crate) fn offer(
         &mut self,
         log: &mut Log,
@@ -342,6 +345,7 @@ impl Subscription {
 
     /// Admits whole entries of a run while the budget has room, and marks them held. Entries of a
     /// run were asked for equally often, and one that is acked in part is a run of its own.
+    #[inline(always)]
     fn take(
         &mut self,
         Candidate { ordinal, state, .. }: Candidate,
@@ -427,6 +431,7 @@ impl Subscription {
 
     /// Asks for exactly the entries that the permits and tokens in hand pay for, by the index. Reads
     /// ahead only where they would take more than one plan (rule D36).
+    #[inline(never)]
     fn fetch(
         &self,
         log: &mut Log,

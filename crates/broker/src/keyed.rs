@@ -37,6 +37,7 @@ pub(crate) fn look_ahead_of(sub: &Subscription, policy: &Policy) -> u64 {
 
 impl Broker {
     /// What waits and may go, lowest first; then unread entries, as far as looking ahead is allowed.
+    #[inline(never)]
     pub(crate) fn pass_by_key(&mut self, index: SubIndex, pass: &mut Pass) -> Passed {
         let sub = self.subs[index.0 as usize]
             .as_mut()

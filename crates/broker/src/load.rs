@@ -55,8 +55,8 @@ pub(crate) struct Done {
 impl Load {
     #[inline]
     pub(crate) fn published(&mut self, body_bytes: usize) {
-        self.entries_in += 1;
-        self.bytes_in += body_bytes as u64;
+        self.entries_in = self.entries_in.wrapping_add(1);
+        self.bytes_in = self.bytes_in.wrapping_add(body_bytes as u64);
     }
 
     /// Its topic came from another shard.

@@ -34,6 +34,7 @@ impl Topic {
 
 impl Broker {
     /// Appends one entry. The hot path: nothing here allocates.
+    #[inline(always)]
     pub(crate) fn publish(&mut self, id: ProducerId, entry: &Publish<'_>) -> Handled {
         let Some(producer) = self.producer(id).filter(|_| !self.closing()) else {
             return self.refuse(id, entry.sequence, Refusal::Closed);
@@ -41,34 +42,36 @@ impl Broker {
         if entry.messages == 0 || entry.messages > MESSAGES_PER_ENTRY_MAX {
             return self.refuse(id, entry.sequence, Refusal::Invalid);
         }
-        let index = producer.topic;
-        let new = NewEntry {
+        let (index, name_hash) = (producer.topic, producer.name_hash);
+        let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
+        if self.topic_at(index).gated || is_timed || entry.chunk.is_some() {
+            return self.publish_gated(id, index, entry, name_hash);
+        }
+        self.append(id, index, entry, &self.new_entry(entry, name_hash))
+    }
+
+    #[inline(always)]
+    fn new_entry<'a>(&self, entry: &Publish<'a>, producer: u64) -> NewEntry<'a> {
+        NewEntry {
             body: entry.body,
             messages: entry.messages,
             key_hash: entry.key_hash,
-            producer: producer.name_hash,
+            producer,
             sequence: entry.sequence,
-            is_numbered: false,
             publish_ms: self.now.wall_ms,
             arrived_ns: entry.arrived_ns,
-            deliver_at_ms: entry.deliver_at_ms,
-            deadline_ms: entry.deadline_ms,
-            properties: &[],
-        };
-        if self.topic_at(index).gated || entry.chunk.is_some() {
-            return self.publish_gated(id, index, entry, new);
+            ..NewEntry::default()
         }
-        self.append(id, index, entry, &new)
     }
 
-    /// As [`Broker::publish`], of a topic that does not take just anything, or of a chunk.
+    /// As [`Broker::publish`], of a topic that does not take just anything, of a chunk, or with times.
     #[cold]
     fn publish_gated(
         &mut self,
         id: ProducerId,
         index: u32,
         entry: &Publish<'_>,
-        new: NewEntry<'_>,
+        name_hash: u64,
     ) -> Handled {
         let topic = self.topic_at(index);
         if topic.copying.is_some_and(|copying| copying.held) {
@@ -87,7 +90,7 @@ impl Broker {
             return self.refuse(id, entry.sequence, Refusal::Poisoned);
         }
         if let Some(numbered) = numbered
-            && let Some(highest) = self.log.last_sequence(topic.slot, new.producer)
+            && let Some(highest) = self.log.last_sequence(topic.slot, name_hash)
             && numbered.first <= highest
         {
             let durability = topic.durability;
@@ -103,7 +106,9 @@ impl Broker {
         let properties = entry.chunk.map(Chunk::properties).unwrap_or_default();
         let mut new = NewEntry {
             properties: &properties,
-            ..new
+            deliver_at_ms: entry.deliver_at_ms,
+            deadline_ms: entry.deadline_ms,
+            ..self.new_entry(entry, name_hash)
         };
         if let Some(numbered) = numbered {
             new.sequence = numbered.last.max(numbered.first);
@@ -125,15 +130,10 @@ impl Broker {
         let topic = self.topics[index as usize]
             .as_mut()
             .expect("a producer keeps its topic");
-        if entry.deliver_at_ms != 0 && topic.policy.delays_too_long(entry.deliver_at_ms, self.now) {
+        if new.deliver_at_ms != 0 && topic.policy.delays_too_long(new.deliver_at_ms, self.now) {
             return self.refuse(id, entry.sequence, Refusal::DelayTooLong);
         }
-        let stored = if new.is_numbered {
-            self.log.append_apart(topic.slot, new, self.now.mono_ns)
-        } else {
-            self.log.append(topic.slot, new, self.now.mono_ns)
-        };
-        let appended = match stored {
+        let appended = match self.log.append(topic.slot, new, self.now.mono_ns) {
             Ok(appended) => appended,
             Err(Refused::NoMemory) if topic.durability == Durability::NonPersistent => {
                 self.drop_entry(index, entry.messages);
@@ -157,14 +157,13 @@ impl Broker {
             topic.woken = true;
             self.woken.push(index);
         }
-        if entry.deliver_at_ms | entry.deadline_ms != 0 || topic.times.is_some() {
+        if new.deliver_at_ms | new.deadline_ms != 0 || topic.times.is_some() {
             let with = (&self.log, &mut self.wall_alarms);
             topic.note_times(index, appended.ordinal, &new.hints(), with);
         }
         let append = Append {
             producer: id,
             sequence: entry.sequence,
-            ordinal: appended.ordinal,
             position: appended.position,
             ticket: appended.ticket,
         };

@@ -1,6 +1,6 @@
 //! Receipts owed to producers, in the order of their appends.
 //!
-//! Entries of one producer that were appended one after the other in the same turn are answered as
+//! Entries of one producer that were appended one after the other for the same commit are answered as
 //! one run, so a saturated producer costs one effect a turn and not one a message.
 
 use std::collections::VecDeque;
@@ -15,14 +15,11 @@ pub(crate) struct ReceiptBook {
     ready: Option<Owed>,
     written: VecDeque<Owed>,
     synced: VecDeque<Owed>,
-    turn: u64,
 }
 
 #[derive(Debug)]
 struct Owed {
     ticket: Ticket,
-    turn: u64,
-    next_ordinal: u64,
     receipts: Receipts,
 }
 
@@ -31,59 +28,36 @@ struct Owed {
 pub(crate) struct Append {
     pub(crate) producer: ProducerId,
     pub(crate) sequence: u64,
-    pub(crate) ordinal: u64,
     pub(crate) position: Position,
     pub(crate) ticket: Ticket,
 }
 
 impl ReceiptBook {
-    /// Runs end with the turn: a receipt never waits for a later commit than its own.
-    pub(crate) fn next_turn(&mut self) {
-        self.turn += 1;
-    }
-
     /// Owes a receipt; `effects` takes the run of a memory topic that this entry does not continue.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn owe(
         &mut self,
         durability: Durability,
         append: Append,
         effects: &mut VecDeque<Effect>,
     ) {
-        if durability == Durability::Memory
-            && let Some(owed) = &mut self.ready
-            && owed.join(&append, self.turn)
-        {
-            return;
-        }
-        self.owe_another(durability, append, effects);
-    }
-
-    fn owe_another(
-        &mut self,
-        durability: Durability,
-        append: Append,
-        effects: &mut VecDeque<Effect>,
-    ) {
-        let turn = self.turn;
         let queue = match durability {
             Durability::NonPersistent => {
                 let (producer, sequence) = (append.producer, append.sequence);
                 return self.owe_apart(producer, sequence, Outcome::Unstored, effects);
             }
             Durability::Memory => {
-                self.flush_ready(effects);
-                self.ready = Some(Owed::new(&append, turn));
+                if self.ready.as_mut().is_none_or(|owed| !owed.join(&append)) {
+                    self.flush_ready(effects);
+                    self.ready = Some(Owed::new(&append));
+                }
                 return;
             }
             Durability::Written => &mut self.written,
             Durability::Synced => &mut self.synced,
         };
-        if queue
-            .back_mut()
-            .is_none_or(|owed| !owed.join(&append, turn))
-        {
-            queue.push_back(Owed::new(&append, turn));
+        if queue.back_mut().is_none_or(|owed| !owed.join(&append)) {
+            queue.push_back(Owed::new(&append));
         }
     }
 
@@ -105,8 +79,6 @@ impl ReceiptBook {
         };
         queue.push_back(Owed {
             ticket: Ticket::default(),
-            turn: self.turn,
-            next_ordinal: 0,
             receipts: Receipts {
                 producer,
                 first_sequence: sequence,
@@ -124,11 +96,7 @@ impl ReceiptBook {
         outcome: Outcome,
         effects: &mut VecDeque<Effect>,
     ) {
-        let turn = self.turn;
-        if let Some(Owed {
-            receipts, turn: of, ..
-        }) = &mut self.ready
-            && *of == turn
+        if let Some(Owed { receipts, .. }) = &mut self.ready
             && receipts.producer == producer
             && receipts.outcome == outcome
             && receipts.first_sequence + u64::from(receipts.count) == sequence
@@ -139,8 +107,6 @@ impl ReceiptBook {
         self.flush_ready(effects);
         self.ready = Some(Owed {
             ticket: Ticket(0),
-            turn,
-            next_ordinal: 0,
             receipts: Receipts {
                 producer,
                 first_sequence: sequence,
@@ -151,6 +117,7 @@ impl ReceiptBook {
     }
 
     /// Emits the run of a memory topic that is still open.
+    #[inline(always)]
     pub(crate) fn flush_ready(&mut self, effects: &mut VecDeque<Effect>) {
         if let Some(owed) = self.ready.take() {
             effects.push_back(Effect::Receipts(owed.receipts));
@@ -204,7 +171,7 @@ impl ReceiptBook {
 }
 
 impl Owed {
-    fn new(append: &Append, turn: u64) -> Self {
+    fn new(append: &Append) -> Self {
         let receipts = Receipts {
             producer: append.producer,
             first_sequence: append.sequence,
@@ -213,29 +180,23 @@ impl Owed {
         };
         Self {
             ticket: append.ticket,
-            turn,
-            next_ordinal: append.ordinal + 1,
             receipts,
         }
     }
 
-    #[inline]
-    fn join(&mut self, append: &Append, turn: u64) -> bool {
+    #[inline(always)]
+    fn join(&mut self, append: &Append) -> bool {
         let run = &mut self.receipts;
         let Outcome::Stored(first) = run.outcome else {
             return false;
         };
-        // Within one ledger, consecutive ordinals are consecutive entries. A large turn is more than
-        // one commit.
-        let continues = self.turn == turn
-            && self.ticket == append.ticket
+        // A receipt never waits for a later commit than its own.
+        let continues = self.ticket == append.ticket
             && run.producer == append.producer
-            && run.first_sequence + u64::from(run.count) == append.sequence
-            && self.next_ordinal == append.ordinal
-            && first.ledger == append.position.ledger;
+            && run.first_sequence.wrapping_add(run.count.into()) == append.sequence
+            && append.position.is_behind(first, run.count.into());
         if continues {
             run.count += 1;
-            self.next_ordinal += 1;
         }
         continues
     }
@@ -252,7 +213,6 @@ mod tests {
             let append = Append {
                 producer: ProducerId { slot: 0, serial: 1 },
                 sequence,
-                ordinal: sequence,
                 position: Position {
                     ledger: 1,
                     entry: sequence,

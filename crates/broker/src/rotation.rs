@@ -65,6 +65,7 @@ impl Rotation {
 
     /// The first consumer, by level and turn, for which `may_go` is true, and the entries its turn
     /// has left. Those for which it is not are taken out.
+    #[inline(always)]
     pub(crate) fn pick(
         &mut self,
         entries_per_turn: u64,

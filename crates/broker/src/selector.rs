@@ -122,6 +122,7 @@ impl Selector {
 
     /// Who is next whatever the entry is, and how many entries its turn has left. Of a KeyShared
     /// subscription the entry decides: see `keyed.rs`.
+    #[inline(always)]
     pub(crate) fn pick(
         &mut self,
         consumers: &mut [Option<Consumer>],

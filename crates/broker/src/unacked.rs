@@ -34,7 +34,7 @@ pub(crate) struct Freed {
 
 impl Freed {
     /// Messages that the consumer of `slot` held are acked, or leave its hands.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn note(
         &mut self,
         sub: &mut Subscription,

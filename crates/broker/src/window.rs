@@ -91,7 +91,7 @@ impl Window {
 
     /// One past the last entry with a state of its own; all later ones are unread.
     pub(crate) fn end(&self) -> u64 {
-        self.floor + self.states.len() as u64
+        self.floor.wrapping_add(self.states.len() as u64)
     }
 
     pub(crate) fn get(&self, ordinal: u64) -> State {
@@ -116,7 +116,7 @@ impl Window {
 
     /// Entries from `ordinal` on, which is not below the floor, are handed to the consumer of a
     /// slot; `messages` has the count of each.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn hold(
         &mut self,
         ordinal: u64,
@@ -124,15 +124,18 @@ impl Window {
         messages: impl ExactSizeIterator<Item = u32>,
     ) {
         let held = State::Held(slot).code() << STATE_SHIFT;
-        let (count, mut words) = (
-            messages.len(),
-            messages.map(|count| held | u64::from(count)),
-        );
-        if ordinal == self.end() && count > 1 {
-            return self.states.extend(words);
-        }
-        for (at, word) in (ordinal - self.floor..).zip(&mut words) {
-            self.put(at as usize, word);
+        let mut words = messages.map(|count| held | u64::from(count));
+        let offset = (ordinal - self.floor) as usize;
+        if words.len() == 1
+            && let Some(word) = words.next()
+        {
+            self.put(offset, word);
+        } else if offset == self.states.len() {
+            self.states.extend(words);
+        } else {
+            words
+                .zip(offset..)
+                .for_each(|(word, at)| self.put(at, word));
         }
     }
 
@@ -189,7 +192,7 @@ impl Window {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn put(&mut self, offset: usize, word: u64) {
         if offset == self.states.len() {
             self.states.push_back(word);

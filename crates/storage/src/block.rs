@@ -93,7 +93,7 @@ impl Block {
         self.metas.len() < SLOTS_MAX && self.data.capacity() - self.data.len() >= bytes
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, entry: &NewEntry<'_>, position: Position, appended_ns: u64) {
         if !entry.properties.is_empty() {
             self.data.extend_from_slice(entry.properties);
@@ -116,6 +116,13 @@ impl Block {
             properties_bytes: entry.properties.len() as u32,
             is_numbered: entry.is_numbered,
         });
+    }
+
+    /// Exchanges entries and memory with another block; neither holds a read buffer.
+    #[inline(always)]
+    pub(crate) fn swap(&mut self, other: &mut Block) {
+        std::mem::swap(&mut self.data, &mut other.data);
+        std::mem::swap(&mut self.metas, &mut other.metas);
     }
 
     /// Forgets the entries and keeps the memory.
@@ -185,8 +192,11 @@ pub(crate) const CLASSES: usize = 19;
 
 /// The class whose memory holds `bytes`.
 pub(crate) fn class_for(bytes: usize) -> u8 {
-    let bits = bytes.max(1).next_power_of_two().trailing_zeros();
-    (bits.saturating_sub(CLASS_BITS_MIN) as u8).min(CLASSES as u8 - 1)
+    if bytes <= class_bytes(0) {
+        return 0;
+    }
+    let bits = (bytes - 1).ilog2() + 1;
+    ((bits - CLASS_BITS_MIN) as u8).min(CLASSES as u8 - 1)
 }
 
 pub(crate) fn class_bytes(class: u8) -> usize {
@@ -260,10 +270,9 @@ impl BlockPool {
     }
 
     /// An empty block of this class or a little larger, not shared with anyone, and its class.
+    #[inline(always)]
     pub(crate) fn take(&mut self, class: u8) -> (Arc<Block>, u8) {
-        if !self.lent.is_empty() {
-            self.look_at_lent();
-        }
+        self.look_at_lent();
         // A larger one rather than none: a new one is an allocation.
         for class in class..CLASSES.min(class as usize + LARGER_CLASSES) as u8 {
             if let Some(block) = self.free[class as usize].pop() {
@@ -282,31 +291,21 @@ impl BlockPool {
     }
 
     /// Takes a block back, at once or as soon as its last delivery has let go.
-    pub(crate) fn put(&mut self, mut block: Arc<Block>, kind: BlockKind) {
-        if !self.lent.is_empty() {
-            self.look_at_lent();
-        }
-        match Arc::get_mut(&mut block) {
-            Some(inner) => {
-                inner.metas.clear();
-                self.read_out -= u32::from(kind == BlockKind::Read);
-                self.home(block, kind);
-            }
-            None => {
-                // Whoever does not let go of what was read must not keep others from reading.
-                self.read_out -= u32::from(kind == BlockKind::Read);
-                self.lent_bytes += charge(&block, kind);
-                self.lent.push_back(Lent { block, kind });
-            }
+    #[inline(always)]
+    pub(crate) fn put(&mut self, block: Arc<Block>, kind: BlockKind) {
+        self.look_at_lent();
+        // Whoever does not let go of what was read must not keep others from reading.
+        self.read_out -= u32::from(kind == BlockKind::Read);
+        if let Err(block) = self.home(block, kind) {
+            self.lent_bytes += charge(&block, kind);
+            self.lent.push_back(Lent { block, kind });
         }
     }
 
     /// A read buffer of at least `bytes`; `None` if all are out. A buffer above the usual size is
     /// made for the one large entry it is for and is not kept.
     pub(crate) fn take_read(&mut self, bytes: usize) -> Option<PageBuf> {
-        if !self.lent.is_empty() {
-            self.look_at_lent();
-        }
+        self.look_at_lent();
         if self.read_out >= self.read_buffers {
             return None;
         }
@@ -363,33 +362,40 @@ impl BlockPool {
     }
 
     /// Looks at the oldest lent blocks and takes home those nobody holds any more.
+    #[inline(always)]
     pub(crate) fn look_at_lent(&mut self) {
+        if !self.lent.is_empty() {
+            self.take_home_oldest();
+        }
+    }
+
+    fn take_home_oldest(&mut self) {
         for _ in 0..LENT_LOOKS.min(self.lent.len()) {
-            let Some(mut lent) = self.lent.pop_front() else {
+            let Some(Lent { block, kind }) = self.lent.pop_front() else {
                 return;
             };
-            let lent_bytes = charge(&lent.block, lent.kind);
-            if let Some(inner) = Arc::get_mut(&mut lent.block) {
-                inner.metas.clear();
-                self.lent_bytes -= lent_bytes;
-                self.home(lent.block, lent.kind);
-            } else {
-                self.lent.push_back(lent);
+            let lent_bytes = charge(&block, kind);
+            match self.home(block, kind) {
+                Ok(()) => self.lent_bytes -= lent_bytes,
+                Err(block) => self.lent.push_back(Lent { block, kind }),
             }
         }
     }
 
-    fn home(&mut self, mut block: Arc<Block>, kind: BlockKind) {
+    /// Gives the block back if somebody still holds it.
+    #[inline(always)]
+    fn home(&mut self, mut block: Arc<Block>, kind: BlockKind) -> Result<(), Arc<Block>> {
         let Some(inner) = Arc::get_mut(&mut block) else {
-            return;
+            return Err(block);
         };
+        inner.metas.clear();
         let class = match kind {
             BlockKind::Read => {
                 if let Some(buffer) = inner.uninstall() {
                     self.keep_read(buffer);
                 }
                 self.shells.push(block);
-                return;
+                return Ok(());
             }
             BlockKind::Memory(class) => {
                 self.memory_home += class_charge(class);
@@ -402,6 +408,7 @@ impl BlockPool {
             self.free_bytes += class_charge(class);
             self.free[class as usize].push(block);
         }
+        Ok(())
     }
 }
 

@@ -321,12 +321,17 @@ impl Store {
 impl Log {
     /// The end of a turn: gives lent memory a look, closes the batch if its commit is due, lays
     /// blocks out for the next commit, or lets at most one slice of `slice_bytes` be written.
+    #[inline]
     pub fn flush_turn(&mut self, now_ns: u64) {
         self.settle_memory();
         self.pool.look_at_lent();
-        let Some(mut store) = self.store.take() else {
-            return;
-        };
+        if let Some(store) = self.store.take() {
+            self.flush_store(store, now_ns);
+        }
+    }
+
+    #[inline(never)]
+    fn flush_store(&mut self, mut store: Box<Store>, now_ns: u64) {
         store.now_ns = now_ns;
         store.may_write = true;
         self.free_consumed(&mut store);
@@ -357,11 +362,13 @@ impl Log {
     }
 
     /// The next operation for the shell; answered by [`Log::on_done`].
+    #[inline]
     pub fn poll_op(&mut self) -> Option<DiskOp> {
         self.store.as_mut()?.ops.pop_front()
     }
 
     /// What changed for the broker.
+    #[inline]
     pub fn poll_event(&mut self) -> Option<LogEvent> {
         let event = self.events.pop_front()?;
         if let LogEvent::Ready(slot) = event

@@ -114,7 +114,7 @@ impl Log {
             deadline_ms: meta.deadline_ms,
             properties: block.properties(at),
         };
-        self.append_apart(slot, &entry, now_ns)
+        self.append(slot, &entry, now_ns)
     }
 
     /// The copy is whole with this. All of it is synced with the ticket; then the topic may be used.

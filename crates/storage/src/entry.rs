@@ -20,7 +20,7 @@ impl Durability {
     /// Whether entries are written, and with them whatever belongs to them.
     #[must_use]
     pub fn is_stored(self) -> bool {
-        matches!(self, Durability::Written | Durability::Synced)
+        self >= Durability::Written
     }
 }
 
@@ -55,7 +55,6 @@ pub struct NewEntry<'a> {
     /// Producer's sequence.
     pub sequence: u64,
     /// Whether the sequence is kept as the highest of its producer: see [`crate::Log::last_sequence`].
-    /// Heeded by [`crate::Log::append_apart`] alone.
     pub is_numbered: bool,
     /// Publish time, milliseconds of wall clock.
     pub publish_ms: u64,

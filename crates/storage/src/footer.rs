@@ -78,7 +78,7 @@ impl FooterBuilder {
     }
 
     /// Adds an entry: bytes of its properties and body, messages, hints.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn entry(&mut self, bytes: u32, messages: u32, hints: &Hints) {
         let is_plain = hints.key_hash == 0 && hints.publish_ms == self.last_ms && !hints.is_timed();
         push_varint(&mut self.groups, u64::from(bytes));

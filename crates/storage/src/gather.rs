@@ -79,6 +79,7 @@ impl Batch {
     }
 
     /// Bytes of the block, without padding and checkpoint.
+    #[inline(always)]
     pub(crate) fn encoded_bytes(&self) -> usize {
         let words = |count: usize, each: usize| {
             if count == 0 {
@@ -241,6 +242,7 @@ impl Gather {
     }
 
     /// Closes the open batch if `bytes` more would make it too long.
+    #[inline(always)]
     pub(crate) fn make_room(&mut self, bytes: usize) {
         if !self.open.is_empty() && self.open.encoded_bytes() + bytes > self.batch_bytes_max {
             self.close();
@@ -285,7 +287,10 @@ impl Log {
         let durability = self.topics[slot.0 as usize].durability;
         let stored = entry.stored_bytes();
         self.admit(stored)?;
-        self.make_room(slot, entry.payload_bytes(), durability)?;
+        if !self.open_live(slot).has_room(entry.payload_bytes()) {
+            self.next_tail_block(slot, entry.payload_bytes());
+        }
+        self.with_ledger(slot);
         let Some(store) = &mut self.store else {
             return Err(Refused::NoDisk);
         };
@@ -294,7 +299,7 @@ impl Log {
         let batch = &mut store.gather.open;
         let topic = &mut self.topics[slot.0 as usize];
         let generation = topic.generation;
-        let live = topic.live.get_or_insert_default();
+        let live = topic.open_live();
         let (ordinal, position) = live.push(entry, now_ns);
         let bytes = entry.payload_bytes() as u32;
         live.index.push(
@@ -366,7 +371,7 @@ impl Log {
             return Ticket(0);
         }
         let topic = &mut self.topics[slot.0 as usize];
-        let live = topic.live.get_or_insert_default();
+        let live = topic.open_live();
         if let Some(known) = live.subs.get_mut(sub) {
             known.opened = true;
             return Ticket(known.ticket);

@@ -50,8 +50,8 @@ pub(crate) struct Totals {
 impl Totals {
     #[inline]
     pub(crate) fn count(&mut self, messages: u32, bytes: u32) {
-        self.messages += u64::from(messages);
-        self.bytes += u64::from(bytes);
+        self.messages = self.messages.wrapping_add(messages.into());
+        self.bytes = self.bytes.wrapping_add(bytes.into());
     }
 }
 
@@ -79,7 +79,7 @@ struct Chunk {
     /// Totals of all entries before it, trimmed ones too.
     before: Totals,
     base_ms: u64,
-    /// No live entry of it was published later; `u64::MAX` while it is the last one.
+    /// No entry of it was published later.
     max_ms: u64,
 }
 
@@ -120,13 +120,15 @@ impl Index {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, spot: Spot, hints: &Hints) {
         let ordinal = self.end();
         if ordinal.is_multiple_of(CHUNK) || self.chunks.is_empty() {
             self.open_chunk(hints.publish_ms);
         }
-        let base_ms = self.chunks.back().map_or(0, |chunk| chunk.base_ms);
+        let chunk = self.chunks.back_mut().expect("one was opened");
+        chunk.max_ms = chunk.max_ms.max(hints.publish_ms);
+        let base_ms = chunk.base_ms;
         let published = match hints.publish_ms.checked_sub(base_ms) {
             Some(after) => i32::try_from(after).unwrap_or(FAR),
             None => i32::try_from(base_ms - hints.publish_ms).map_or(FAR, |before| -before),
@@ -159,20 +161,13 @@ impl Index {
     /// Ends the last chunk, and begins the next one.
     #[cold]
     fn open_chunk(&mut self, base_ms: u64) {
-        let end = self.end();
-        if let Some(&last) = self.chunks.back() {
-            let first = self.first.max(end - CHUNK);
-            let latest = (first..end).filter_map(|ordinal| self.publish_ms(ordinal));
-            let max_ms = latest.max().unwrap_or(0);
-            self.chunks.pop_back();
-            self.chunks.push_back(Chunk { max_ms, ..last });
-        } else {
-            self.first_chunk = end / CHUNK;
+        if self.chunks.is_empty() {
+            self.first_chunk = self.end() / CHUNK;
         }
         self.chunks.push_back(Chunk {
             before: self.totals,
             base_ms,
-            max_ms: u64::MAX,
+            max_ms: base_ms,
         });
     }
 

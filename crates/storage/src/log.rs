@@ -140,7 +140,8 @@ impl Log {
         Log::new(options, None)
     }
 
-    pub(crate) fn new(options: Options, store: Option<Box<Store>>) -> Log {
+    pub(crate) fn new(mut options: Options, store: Option<Box<Store>>) -> Log {
+        options.entry_bytes_max = options.entry_bytes_max.min(PAYLOAD_BYTES_MAX as u32);
         let pool = BlockPool::new(
             options.tail_bytes.max(MEMORY_FREE_MIN),
             options.read_buffers,
@@ -219,27 +220,32 @@ impl Log {
     ///
     /// # Errors
     /// [`Refused`]; then nothing has changed.
-    #[inline]
+    #[inline(always)]
     pub fn append(
         &mut self,
         slot: TopicSlot,
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        let topic = &mut self.topics[slot.0 as usize];
-        if !topic.durability.is_stored()
-            && let Some(live) = &mut topic.live
-            && live.has_room(entry.payload_bytes())
-            && entry.payload_bytes() <= self.options.entry_bytes_max as usize
-        {
-            let (ordinal, position) = live.push(entry, now_ns);
-            return Ok(Appended {
-                ordinal,
-                position,
-                ticket: Ticket(0),
-            });
+        let bytes = entry.payload_bytes();
+        if bytes > self.options.entry_bytes_max as usize {
+            return Err(Refused::TooLarge);
         }
-        self.append_apart(slot, entry, now_ns)
+        let topic = &mut self.topics[slot.0 as usize];
+        if topic.durability.is_stored() {
+            // A copy: an entry whose address is never taken is not put together in memory at all.
+            return self.append_stored(slot, &{ *entry }, now_ns);
+        }
+        let live = match topic.live.as_deref_mut() {
+            Some(live) if live.has_room(bytes) => live,
+            _ => self.next_memory_block(slot, bytes)?,
+        };
+        let (ordinal, position) = live.push(entry, now_ns);
+        Ok(Appended {
+            ordinal,
+            position,
+            ticket: Ticket(0),
+        })
     }
 
     /// The first live ordinal; equal to `end` if there is none.
@@ -279,6 +285,7 @@ impl Log {
     }
 
     /// Ordinal of the live entry at exactly this position.
+    #[inline(always)]
     #[must_use]
     pub fn ordinal(&self, slot: TopicSlot, position: Position) -> Option<u64> {
         let live = self.live(slot)?;
@@ -363,7 +370,7 @@ impl Log {
     /// The longest run of consecutive ready ordinals from `ordinal` on in consecutive slots of one
     /// block in memory, at most `max_entries`: block, first slot, count. `None` if the entry is not
     /// ready or not in memory: `locate` says which.
-    #[inline]
+    #[inline(always)]
     pub fn run(
         &mut self,
         slot: TopicSlot,
@@ -396,6 +403,7 @@ impl Log {
     /// All subscriptions have consumed what is below `before`: index and blocks let go of it, and
     /// segments without live entries are used again. Entries whose commit is under way follow
     /// when it is done.
+    #[inline(always)]
     pub fn trim(&mut self, slot: TopicSlot, before: u64) {
         let topic = &mut self.topics[slot.0 as usize];
         let Some(live) = topic.live.as_deref_mut() else {
@@ -423,82 +431,66 @@ impl Log {
         self.topics[slot.0 as usize].live.as_deref()
     }
 
-    /// As [`Log::append`], and never inlined: for who appends rarely, or a numbered entry.
-    ///
-    /// Errors: [`Refused`]; then nothing has changed.
-    #[cold]
-    pub fn append_apart(
-        &mut self,
-        slot: TopicSlot,
-        entry: &NewEntry<'_>,
-        now_ns: u64,
-    ) -> Result<Appended, Refused> {
-        let bytes_max = (self.options.entry_bytes_max as usize).min(PAYLOAD_BYTES_MAX);
-        if entry.payload_bytes() > bytes_max {
+    /// Gives a topic in memory an open block with room for the payload.
+    #[inline(never)]
+    fn next_memory_block(&mut self, slot: TopicSlot, bytes: usize) -> Result<&mut Live, Refused> {
+        if bytes > self.options.memory_entry_bytes_max() {
             return Err(Refused::TooLarge);
         }
-        let durability = self.topics[slot.0 as usize].durability;
-        let appended = if durability.is_stored() {
-            self.append_stored(slot, entry, now_ns)?
-        } else {
-            if entry.payload_bytes() > self.options.memory_entry_bytes_max() {
-                return Err(Refused::TooLarge);
-            }
-            self.make_room(slot, entry.payload_bytes(), durability)?;
-            let (ordinal, position) = self.open_live(slot).push(entry, now_ns);
-            Appended {
-                ordinal,
-                position,
-                ticket: Ticket(0),
-            }
-        };
-        if entry.is_numbered {
-            let sequences = &mut self.open_live(slot).sequences;
-            sequences.appended(entry.producer, entry.sequence);
+        let mut class = self.open_live(slot).next_class(bytes);
+        if !self.has_memory_for(class) {
+            class = self.class_of_last_resort(slot, bytes)?;
         }
-        Ok(appended)
+        let class = self.open_block(slot, class, true);
+        self.memory_bytes += class_charge(class);
+        Ok(self.with_ledger(slot))
     }
 
-    /// Sees to an open block with room for the payload, and to an open ledger.
-    pub(crate) fn make_room(
-        &mut self,
-        slot: TopicSlot,
-        bytes: usize,
-        durability: Durability,
-    ) -> Result<(), Refused> {
-        let in_memory = !durability.is_stored();
-        if !self.open_live(slot).has_room(bytes) {
-            let least = class_for(bytes);
-            let mut class = self.open_live(slot).class.max(least);
-            if in_memory && !self.has_memory_for(class) {
-                class = least;
-                self.give_back_empty(slot);
-                self.pool.look_at_lent();
-                self.settle_memory();
-                if !self.has_memory_for(class) {
-                    self.starved_memory = true;
-                    return Err(Refused::NoMemory);
-                }
-            }
-            self.freeze(slot, true);
-            if !in_memory {
-                self.evict_tail();
-            }
-            let (shell, class) = self.pool.take(class);
-            if in_memory {
-                self.memory_bytes += class_charge(class);
-            }
-            let old = self.open_live(slot).set_open(shell, class);
-            if let Some((shell, class)) = old {
-                self.pool.put(shell, block_kind(in_memory, class));
-            }
+    /// The same for a durable topic, whose oldest blocks make room.
+    #[inline(never)]
+    pub(crate) fn next_tail_block(&mut self, slot: TopicSlot, bytes: usize) {
+        let class = self.open_live(slot).next_class(bytes);
+        self.open_block(slot, class, false);
+    }
+
+    /// The smallest block that will do, if there is memory for it once all that is free has come home.
+    #[cold]
+    fn class_of_last_resort(&mut self, slot: TopicSlot, bytes: usize) -> Result<u8, Refused> {
+        self.give_back_empty(slot);
+        self.pool.look_at_lent();
+        self.settle_memory();
+        let class = class_for(bytes);
+        if !self.has_memory_for(class) {
+            self.starved_memory = true;
+            return Err(Refused::NoMemory);
         }
-        if self.open_live(slot).next.ledger == 0 {
-            let (ledger, epoch) = (self.next_ledger, self.epoch());
+        Ok(class)
+    }
+
+    /// Ends the open block and opens one of this class or a little larger; says which.
+    #[inline(always)]
+    fn open_block(&mut self, slot: TopicSlot, class: u8, in_memory: bool) -> u8 {
+        self.freeze(slot, true);
+        if !in_memory {
+            self.evict_tail();
+        }
+        let (shell, class) = self.pool.take(class);
+        if let Some((empty, class)) = self.open_live(slot).set_open(shell, class) {
+            self.pool.put(empty, block_kind(in_memory, class));
+        }
+        class
+    }
+
+    /// The topic, with an open ledger.
+    #[inline(always)]
+    pub(crate) fn with_ledger(&mut self, slot: TopicSlot) -> &mut Live {
+        let epoch = self.epoch();
+        let live = self.topics[slot.0 as usize].open_live();
+        if live.next.ledger == 0 {
+            live.open_ledger(self.next_ledger, epoch);
             self.next_ledger += 1;
-            self.open_live(slot).open_ledger(ledger, epoch);
         }
-        Ok(())
+        live
     }
 
     fn has_memory_for(&self, class: u8) -> bool {
@@ -515,11 +507,13 @@ impl Log {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn open_live(&mut self, slot: TopicSlot) -> &mut Live {
-        self.topics[slot.0 as usize].live.get_or_insert_default()
+        self.topics[slot.0 as usize].open_live()
     }
 
     /// Ends the topic's open block and makes it a shared one.
+    #[inline(always)]
     pub(crate) fn freeze(&mut self, slot: TopicSlot, full: bool) {
         let topic = &mut self.topics[slot.0 as usize];
         let in_memory = !topic.durability.is_stored();
@@ -547,6 +541,7 @@ impl Log {
     }
 
     /// Moves the topic's `first` and gives back the blocks that end at or below it.
+    #[inline(always)]
     pub(crate) fn let_go(&mut self, slot: TopicSlot, before: u64) {
         let Some(live) = self.topics[slot.0 as usize].live.as_deref_mut() else {
             return;
@@ -555,10 +550,7 @@ impl Log {
             return;
         }
         live.first = before;
-        while let Some(block) = live.blocks.front()
-            && block.end() <= live.first
-            && let Some(block) = live.blocks.pop_front()
-        {
+        while let Some(block) = live.blocks.pop_front_if(|block| block.end() <= before) {
             if block.node != NO_NODE {
                 self.tail.remove(block.node);
             }

@@ -119,7 +119,20 @@ impl LedgerList {
     }
 
     /// The ordinal of exactly this position, if it is there.
+    #[inline(always)]
     pub(crate) fn ordinal(&self, at: Position, end: u64) -> Option<u64> {
+        // Nearly every ack is of the last run.
+        let last = self.runs.back()?;
+        if at.ledger != last.ledger || at.entry < last.first_entry {
+            return self.ordinal_in_any_run(at, end);
+        }
+        let ordinal = last
+            .first_ordinal
+            .checked_add(at.entry - last.first_entry)?;
+        (ordinal < end).then_some(ordinal)
+    }
+
+    fn ordinal_in_any_run(&self, at: Position, end: u64) -> Option<u64> {
         let index = self.index_at_or_before(at)?;
         let run = &self.runs[index];
         if run.ledger != at.ledger {

@@ -21,6 +21,20 @@ pub(crate) struct Topic {
     pub(crate) live: Option<Box<Live>>,
 }
 
+impl Topic {
+    #[inline(always)]
+    pub(crate) fn open_live(&mut self) -> &mut Live {
+        #[cold]
+        fn first_use() -> Box<Live> {
+            Box::default()
+        }
+        match &mut self.live {
+            Some(live) => live,
+            none => none.insert(first_use()),
+        }
+    }
+}
+
 /// A frozen block of a topic and the ordinals it covers.
 #[derive(Debug)]
 pub(crate) struct BlockRef {
@@ -38,7 +52,7 @@ pub(crate) const NO_NODE: u32 = u32::MAX;
 
 impl BlockRef {
     pub(crate) fn end(&self) -> u64 {
-        self.first + u64::from(self.count)
+        self.first.wrapping_add(self.count.into())
     }
 }
 
@@ -88,18 +102,28 @@ impl Live {
         self.shell.is_some() && self.open.has_room(bytes)
     }
 
-    /// Copies the entry into the open block. The caller has seen to room and ledger.
+    /// The class of the next open block, which is to take a payload of this length.
     #[inline]
+    pub(crate) fn next_class(&self, bytes: usize) -> u8 {
+        self.class.max(class_for(bytes))
+    }
+
+    /// Copies the entry into the open block. The caller has seen to room and ledger.
+    #[inline(always)]
     pub(crate) fn push(&mut self, entry: &NewEntry<'_>, now_ns: u64) -> (u64, Position) {
         let (ordinal, position) = (self.end, self.next);
         self.open.push(entry, position, now_ns);
         self.totals
             .count(entry.messages, entry.payload_bytes() as u32);
-        self.next.entry += 1;
-        self.end += 1;
+        self.next.entry = position.entry.wrapping_add(1);
+        self.end = ordinal.wrapping_add(1);
+        if entry.is_numbered {
+            self.sequences.appended(entry.producer, entry.sequence);
+        }
         (ordinal, position)
     }
 
+    #[cold]
     pub(crate) fn open_ledger(&mut self, ledger: u64, epoch: u32) {
         self.next = Position { ledger, entry: 0 };
         self.ledgers.push(LedgerRun {
@@ -125,6 +149,7 @@ impl Live {
 
     /// Takes an empty block as the open one; gives back the old one, which must be empty, with its
     /// class.
+    #[inline(always)]
     pub(crate) fn set_open(
         &mut self,
         mut shell: Arc<Block>,
@@ -132,7 +157,7 @@ impl Live {
     ) -> Option<(Arc<Block>, u8)> {
         let old = self.take_open();
         let inner = Arc::get_mut(&mut shell).expect("a block of the pool is not shared");
-        std::mem::swap(inner, &mut self.open);
+        inner.swap(&mut self.open);
         self.shell = Some(shell);
         self.open_first = self.end;
         self.open_before = self.totals;
@@ -141,10 +166,11 @@ impl Live {
     }
 
     /// Takes the open block away, with whatever it holds.
+    #[inline(always)]
     pub(crate) fn take_open(&mut self) -> Option<(Arc<Block>, u8)> {
         let mut shell = self.shell.take()?;
         let inner = Arc::get_mut(&mut shell).expect("the open block's shell is not shared");
-        std::mem::swap(inner, &mut self.open);
+        inner.swap(&mut self.open);
         Some((shell, self.open_class))
     }
 
@@ -158,6 +184,7 @@ impl Live {
     /// Ends the open block; gives it as a shared one, or `None` if there is none or it is empty.
     /// The next block's class follows what this one held: twice its bytes if a reader ended it,
     /// one class more if it was full.
+    #[inline(always)]
     pub(crate) fn freeze(&mut self, full: bool) -> Option<(Arc<Block>, u64, u8)> {
         if self.open.is_empty() {
             return None;
@@ -170,12 +197,12 @@ impl Live {
             wanted.max(self.open_class.min(CLASS_GROW_MAX).saturating_sub(1))
         };
         let inner = Arc::get_mut(&mut shell).expect("the open block's shell is not shared");
-        std::mem::swap(inner, &mut self.open);
+        inner.swap(&mut self.open);
         Some((shell, self.open_first, self.open_class))
     }
 
     /// Index in `blocks` of the one that holds `ordinal`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn block_index(&self, ordinal: u64) -> Option<usize> {
         let last = self.blocks.len().checked_sub(1)?;
         if self.blocks[last].first <= ordinal {

@@ -18,7 +18,7 @@ fn append_numbered(world: &mut World, slot: TopicSlot, sequence: u64, body: &[u8
         properties: b"p",
         ..NewEntry::default()
     };
-    let _ticket = world.log.append_apart(slot, &entry, world.now_ns).unwrap();
+    let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
 }
 
 /// All that is ready in one and not yet in the other.

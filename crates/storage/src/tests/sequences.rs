@@ -46,7 +46,7 @@ impl Producers {
             ..NewEntry::default()
         };
         let now_ns = self.world.now_ns;
-        let appended = self.world.log.append_apart(self.slot, &entry, now_ns);
+        let appended = self.world.log.append(self.slot, &entry, now_ns);
         if let (Ok(appended), true) = (appended, is_numbered) {
             self.appended.insert((producer, sequence), appended.ticket);
         }

@@ -350,7 +350,7 @@ impl Producer {
         if self.signal.state() != ProducerState::Open || self.ring.is_closed() {
             return Err(self.shut());
         }
-        Ok(self.ring.free() > 0)
+        Ok(self.ring.has_room())
     }
 
     #[cold]

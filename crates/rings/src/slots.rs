@@ -85,6 +85,13 @@ impl<T> SlotSender<T> {
         Ok(result)
     }
 
+    /// Whether the next push succeeds. Reads the receiver's cache line only when the room that was
+    /// seen there last is used up.
+    #[inline]
+    pub fn has_room(&mut self) -> bool {
+        self.writer.room(&self.ring.positions) > 0
+    }
+
     /// Slots free right now. Reads the receiver's cache line: ask once per batch.
     pub fn free(&mut self) -> usize {
         self.writer.look(&self.ring.positions)

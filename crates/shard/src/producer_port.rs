@@ -171,7 +171,8 @@ impl ProducerPort {
                 ..
             } => {
                 let popped = ring.pop_with(|publish| {
-                    if let Some(page) = publish.page.take() {
+                    // A plain `take` would write to every slot, and take its cache line from the producer.
+                    if let Some(page) = publish.page.take_if(|_| true) {
                         let first_sequence = publish.sequence;
                         pages.push_back(Page {
                             first_sequence,

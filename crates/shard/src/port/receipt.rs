@@ -15,6 +15,7 @@ pub const RECEIPTS_PER_PAGE: usize = 256;
 
 /// A slot of a producer's ring. It is never moved: the body's memory is used again and again.
 #[derive(Debug, Default)]
+#[repr(align(64))] // one cache line, not halves of two
 pub struct Publish {
     /// The framed messages. Above [`super::BODY_KEPT_MAX`] the shard takes the memory out of the slot.
     pub body: Vec<u8>,

@@ -29,7 +29,8 @@ pub(crate) fn run(asked: &TokenCommand) -> Result<(), Failure> {
             seconds,
         } => {
             let secret = read_secret(secret).map_err(Failure::Error)?;
-            let now_s = Clock::new().wall_ms() / 1_000;
+            // Rounded up: it holds for no less than was asked for.
+            let now_s = Clock::new().wall_ms().div_ceil(1_000);
             let exp = seconds.map(|seconds| now_s.saturating_add(seconds));
             print(&(signed_token(&secret, role, exp) + "\n"))
         }

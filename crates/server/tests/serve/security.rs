@@ -429,7 +429,7 @@ fn a_role_does_what_it_was_granted_and_nothing_else() {
 #[test]
 fn credentials_that_expire_are_renewed_or_end_the_connection() {
     let guarded = Guarded::start();
-    let short = guarded.token_for("root", "1");
+    let short = guarded.token_for("root", "3");
     let connect = |renews| Connect {
         feature_flags: Some(FeatureFlags {
             supports_auth_refresh: Some(renews),

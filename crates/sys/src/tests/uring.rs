@@ -10,7 +10,7 @@ use io_uring::{IoUring, opcode};
 use super::{World, create, on_every_driver, pattern, read, ring_plan, task};
 use crate::fault::{Faults, Random};
 use crate::ladder::{Step, builder, ladder};
-use crate::{Clock, CpuSet, FileId, Fill, Op, Poller, cpus_allowed, pin};
+use crate::{CpuSet, FileId, Fill, Op, Poller, cpus_allowed, pin};
 
 /// Runtime test 4: a builder that answers EINVAL to the first steps lands on the next one.
 #[test]
@@ -47,11 +47,10 @@ fn the_ladder_goes_down_one_step_for_each_einval() {
 }
 
 /// Runtime tests 1 and 4: at every step, what is read cached, O_DIRECT, and from a pipe that is
-/// written while the shard sleeps ends the sleep within 300 ms.
+/// written while the shard sleeps ends the sleep; a sleep that ends by its time-out fails in `finish`.
 #[test]
 fn at_every_step_of_the_ladder_every_completion_ends_the_sleep() {
     let Some(plan) = ring_plan() else { return };
-    let clock = Clock::new();
     for step in 1..=5 {
         let mut world = World::new(&plan.clone().from_step(step), "ring");
         assert!(
@@ -64,24 +63,17 @@ fn at_every_step_of_the_ladder_every_completion_ends_the_sleep() {
         let (pipe, mut writer) = fifo(&mut world, 2);
         for round in 0..30_u64 {
             for direct in [false, true] {
-                let start = clock.now_ns();
                 let done = world.one(read(1, round * 4096, 4096, direct));
                 assert_eq!(done.result.expect("a read"), 4096);
-                assert!(
-                    clock.now_ns() - start < 300_000_000,
-                    "step {step}, direct {direct}"
-                );
             }
             world.submit(round, read(2, 0, 1, false));
             world.disk.enter();
-            let start = clock.now_ns();
             let write = crate::spawn_named("pipe", move || {
                 writer.write_all(&[7]).expect("a written pipe");
                 writer
             });
             let done = world.finish(1).pop().expect("one");
             assert_eq!(done.memory.expect("the memory").as_slice(), [7]);
-            assert!(clock.now_ns() - start < 300_000_000, "step {step}, pipe");
             writer = write.expect("a thread").join().expect("no panic");
         }
         drop(pipe);

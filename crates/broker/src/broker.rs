@@ -178,7 +178,7 @@ impl Broker {
     /// Takes one event. Cheap events (publish, ack, nack, grant) leave their consequences to the
     /// next [`Event::Tick`], so a turn pays for dispatch and commit once.
     // Inlined, the match is gone wherever the kind of event is known.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn handle(&mut self, event: Event<'_>, now: Now) -> Handled {
         self.now = now;
         match event {

@@ -152,7 +152,7 @@ impl Producer {
             pushed.0.check(&message)?;
             pushed.0.push_one(&message);
             pushed.1 += 1;
-            room = pushed.0.ring.free() > 0;
+            room = pushed.0.ring.has_room();
         }
         let sent = pushed.1;
         drop(pushed);

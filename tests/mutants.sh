@@ -10,6 +10,9 @@ list=$root/tests/mutants/core.txt
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$copy"
+# As a test of the simulator's own crate: no mutant has the shard and the API built again.
+install -D tests/sim/main.rs "$copy/crates/sim/tests/sim.rs"
+export CARGO_PROFILE_DEV_DEBUG=false
 # One target directory for all, so that each mutant rebuilds only what it changes.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/mutants CARGO_TERM_COLOR=never RUST_BACKTRACE=0
 survivors=()
@@ -27,10 +30,10 @@ try() { # NAME FILE OLD NEW
   cp "$copy/$file" "$copy/original"
   replace "$file" "$3" "$4" || { echo "mutants: $name does not fit $file" >&2; exit 3; }
   log=$copy/$name.log
-  (cd "$copy" && cargo test -q --locked -p pelton-tests --test sim --no-run) >"$log" 2>&1 ||
+  (cd "$copy" && cargo test -q --locked -p pelton-sim --test sim --no-run) >"$log" 2>&1 ||
     { cat "$log" >&2; echo "mutants: $name does not compile" >&2; exit 3; }
   began=$(date +%s%N)
-  if (cd "$copy" && cargo test -q --locked -p pelton-tests --test sim -- every) >"$log" 2>&1; then
+  if (cd "$copy" && cargo test -q --locked -p pelton-sim --test sim -- every) >"$log" 2>&1; then
     survivors+=("$name")
     printf '%-44s NOT caught\n' "$name"
   else

@@ -154,7 +154,9 @@ fn latency(
         if let Some(product) = judged.quantile(5_000) {
             // The server is another process, but no stranger.
             let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-            let server = (driven.used_ns() - used_ns) as f64 / (end_ns - since_ns) as f64 / cpus;
+            let used = driven.used_ns().zip(used_ns);
+            let used_ns = used.map_or(0, |(now, then)| now.saturating_sub(then));
+            let server = used_ns as f64 / (end_ns - since_ns) as f64 / cpus;
             rounds.push(Round {
                 product: product as f64,
                 raw,

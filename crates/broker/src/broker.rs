@@ -436,6 +436,11 @@ impl Broker {
                 self.close_consumer(consumer);
                 Ok(Some(Reply::Done))
             }
+            Request::ConsumerStats { consumer } => self.stats_of(consumer).map(Some),
+            Request::NackAll { consumer } => {
+                self.nack_all(consumer);
+                self.stats_of(consumer).map(Some)
+            }
             Request::FlushAcks { consumer } => self.flush_acks(id, consumer),
             Request::Unsubscribe {
                 topic,

@@ -35,7 +35,7 @@ pub struct HotTopic {
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     entries_in: u64,
-    bytes_in: u64,
+    pub(crate) bytes_in: u64,
     handled_ns: u64,
     /// Totals of the last look.
     seen: Done,

@@ -220,8 +220,11 @@ impl Default for Backoff {
 }
 
 impl Policy {
-    /// Whether it can be gone by; else why not.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+    /// Whether it can be gone by.
+    ///
+    /// # Errors
+    /// Which part cannot, and what would be valid.
+    pub fn check(&self) -> Result<(), &'static str> {
         let Retention {
             retention_time_in_minutes: minutes,
             retention_size_in_mb: mb,

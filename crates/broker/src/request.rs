@@ -4,7 +4,7 @@ use pelton_flow::{Account, DispatchRate};
 use pelton_storage::{Durability, Position};
 
 use crate::keys::{AssignError, KeyRange};
-use crate::{BacklogPolicy, BrokerStats, Explanation, FoundTopic, Letter, Policy};
+use crate::{BacklogPolicy, BrokerStats, ConsumerStats, Explanation, FoundTopic, Letter, Policy};
 use crate::{ConsumerId, ProducerId, TopicId};
 use crate::{CopyEnd, CopyHead, CopyId};
 
@@ -52,6 +52,17 @@ pub enum Request {
     },
     /// Answers when every ack that the consumer gave before is as durable as its topic.
     FlushAcks {
+        /// The attachment.
+        consumer: ConsumerId,
+    },
+    /// Counts of one consumer, with every ack that it gave before.
+    ConsumerStats {
+        /// The attachment.
+        consumer: ConsumerId,
+    },
+    /// As [`crate::Event::NackAll`], answered with the consumer's counts: they tell what was handed over
+    /// before from what is after.
+    NackAll {
         /// The attachment.
         consumer: ConsumerId,
     },
@@ -153,6 +164,8 @@ impl Request {
             | Request::CloseProducer { .. }
             | Request::CloseConsumer { .. }
             | Request::FlushAcks { .. }
+            | Request::ConsumerStats { .. }
+            | Request::NackAll { .. }
             | Request::DeadLetter(_)
             | Request::BeginCopy(_)
             | Request::EndCopy(..)
@@ -308,6 +321,13 @@ pub enum Reply {
     },
     /// There is a place for a topic of another shard.
     Copy(CopyId),
+    /// Counts of one consumer.
+    ConsumerStats {
+        /// Its own.
+        stats: Box<ConsumerStats>,
+        /// Messages of its subscription that are not acked.
+        backlog_messages: u64,
+    },
     /// Statistics.
     Stats(Box<BrokerStats>),
     /// Every subscription that is not moving, or of which a consumer is not.

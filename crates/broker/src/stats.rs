@@ -8,7 +8,7 @@ use crate::broker::SubIndex;
 use crate::subscription::{Consumer, Subscription};
 use crate::terminate::End;
 use crate::topic::Topic;
-use crate::{Broker, SubscriptionKind};
+use crate::{Broker, ConsumerId, Reply, RequestError, SubscriptionKind};
 
 /// Statistics of a shard's topics.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
@@ -28,6 +28,8 @@ pub struct TopicStats {
     pub producers: usize,
     /// Messages appended since the engine was opened, those found then included.
     pub messages: u64,
+    /// Bytes of the bodies published since the engine was opened.
+    pub published_bytes: u64,
     /// Entries that exist, acked ones that are kept as well.
     pub entries: u64,
     /// Bytes of their properties and bodies.
@@ -66,6 +68,8 @@ pub struct SubscriptionStats {
     pub delayed_entries: u64,
     /// Messages handed over since the engine was opened.
     pub delivered_messages: u64,
+    /// Bytes of their entries.
+    pub delivered_bytes: u64,
     /// Messages acked since the engine was opened.
     pub acked_messages: u64,
     /// Kept when its last consumer leaves.
@@ -141,11 +145,24 @@ impl Broker {
         }
     }
 
+    pub(crate) fn stats_of(&self, id: ConsumerId) -> Result<Reply, RequestError> {
+        let missing = || RequestError::NotFound {
+            what: "consumer",
+            name: format!("{id:?}"),
+        };
+        let sub = self.sub(self.attachment(id).ok_or_else(missing)?.sub);
+        Ok(Reply::ConsumerStats {
+            stats: Box::new(self.consumer_stats(id.slot)),
+            backlog_messages: sub.backlog_messages(self.topic_at(sub.topic).messages),
+        })
+    }
+
     fn topic_stats(&self, topic: &Topic) -> TopicStats {
         TopicStats {
             name: topic.name.to_string(),
             producers: topic.access.attached(),
             messages: topic.messages,
+            published_bytes: topic.load.bytes_in,
             entries: self.log.end(topic.slot) - self.log.first(topic.slot),
             bytes: self.log.bytes_from(topic.slot, 0),
             terminated: topic.end != End::Open,
@@ -176,6 +193,7 @@ impl Broker {
             draining_keys: sub.selector.draining_keys(),
             delayed_entries: sub.later.len() + sub.delays.len(),
             delivered_messages: sub.delivered_messages,
+            delivered_bytes: sub.handed_over.bytes_out,
             acked_messages: sub.acked_messages,
             durable: sub.durable,
             seeking: sub.seeks > 0,

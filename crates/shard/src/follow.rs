@@ -76,9 +76,10 @@ impl Subject<'_> {
             | Request::FindTopic { name }
             | Request::DeleteTopic { name } => Subject::Named(name),
             Request::CloseProducer { producer } => Subject::Producer(producer.slot),
-            Request::CloseConsumer { consumer } | Request::FlushAcks { consumer } => {
-                Subject::Consumer(consumer.slot)
-            }
+            Request::CloseConsumer { consumer }
+            | Request::FlushAcks { consumer }
+            | Request::ConsumerStats { consumer }
+            | Request::NackAll { consumer } => Subject::Consumer(consumer.slot),
             _ => request.topic().map_or(Subject::Nothing, Subject::Topic),
         }
     }

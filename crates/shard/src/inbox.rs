@@ -616,6 +616,8 @@ impl Inbox {
             }
             Request::CloseConsumer { .. }
             | Request::FlushAcks { .. }
+            | Request::ConsumerStats { .. }
+            | Request::NackAll { .. }
             | Request::Unsubscribe { .. }
             | Request::DeleteTopic { .. } => self.pass_data(item),
             // Whoever closed a consumer and subscribes again finds its place free.

@@ -26,6 +26,7 @@ impl Shard {
     /// now on.
     pub(crate) fn pack(&mut self, ticket: u64, topic: CarriedTopic, now: Now) -> Parcel {
         self.restart_load(now);
+        self.routes.leaves();
         let mut parcel = Parcel {
             ticket,
             id: self.moves.topics.public(topic.id()),

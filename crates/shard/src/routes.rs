@@ -1,7 +1,7 @@
 //! Which shard owns a topic.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::port::ShardHandle;
@@ -15,6 +15,26 @@ impl Router {
     #[must_use]
     pub fn shard_of(&self, topic: &str) -> u32 {
         self.0.shard_of(topic)
+    }
+
+    /// How often a topic has been put into a shard after it was taken out of one, all topics together.
+    #[must_use]
+    pub fn moves(&self) -> u64 {
+        self.0.arrived.load(Ordering::Acquire)
+    }
+
+    /// The same of one topic.
+    #[must_use]
+    pub fn moves_of(&self, topic: &str) -> u64 {
+        let moved = self.0.moved.get(topic, hash(topic));
+        moved.map_or(0, |moved| moved.times.load(Ordering::Acquire))
+    }
+
+    /// Whether no topic was between two shards since [`Router::moves`] said `moves`. Only then has whoever
+    /// asked one shard after the other met each topic once.
+    #[must_use]
+    pub fn is_still_since(&self, moves: u64) -> bool {
+        self.0.left.load(Ordering::Acquire) == moves
     }
 }
 
@@ -51,6 +71,9 @@ pub(crate) struct Routes {
     shards: u32,
     known: BTreeMap<Box<str>, u32>,
     moved: Moved,
+    /// Topics ever taken out of a shard, and put into one.
+    left: AtomicU64,
+    arrived: AtomicU64,
 }
 
 impl Routes {
@@ -59,6 +82,8 @@ impl Routes {
             shards,
             known,
             moved: Moved::default(),
+            left: AtomicU64::new(0),
+            arrived: AtomicU64::new(0),
         }
     }
 
@@ -68,13 +93,20 @@ impl Routes {
         let known = || self.known.get(topic).copied();
         self.moved
             .get(topic, hash)
+            .map(|moved| moved.shard.load(Ordering::Acquire))
             .or_else(known)
             .unwrap_or_else(|| (hash % u64::from(self.shards.max(1))) as u32)
+    }
+
+    /// Said by the old owner.
+    pub(crate) fn leaves(&self) {
+        self.left.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Said by the new owner.
     pub(crate) fn moved(&self, topic: &str, shard: u32) {
         self.moved.set(topic, hash(topic), shard);
+        self.arrived.fetch_add(1, Ordering::AcqRel);
     }
 }
 
@@ -90,6 +122,7 @@ type Link = OnceLock<Box<MovedTopic>>;
 struct MovedTopic {
     name: Box<str>,
     shard: AtomicU32,
+    times: AtomicU64,
     next: Link,
 }
 
@@ -101,11 +134,11 @@ impl Default for Moved {
 }
 
 impl Moved {
-    fn get(&self, topic: &str, hash: u64) -> Option<u32> {
+    fn get(&self, topic: &str, hash: u64) -> Option<&MovedTopic> {
         let mut link = self.chain(hash);
         while let Some(moved) = link.get() {
             if *moved.name == *topic {
-                return Some(moved.shard.load(Ordering::Acquire));
+                return Some(moved);
             }
             link = &moved.next;
         }
@@ -119,11 +152,14 @@ impl Moved {
                 Box::new(MovedTopic {
                     name: topic.into(),
                     shard: AtomicU32::new(shard),
+                    times: AtomicU64::new(0),
                     next: Link::new(),
                 })
             });
             if *moved.name == *topic {
-                return moved.shard.store(shard, Ordering::Release);
+                moved.shard.store(shard, Ordering::Release);
+                moved.times.fetch_add(1, Ordering::AcqRel);
+                return;
             }
             link = &moved.next;
         }

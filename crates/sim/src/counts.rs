@@ -264,6 +264,7 @@ fn check_sub(
         replay_entries: sub.replay_entries() + sub.aside,
         delayed_entries: sub.delayed_entries(),
         delivered_messages: sub.delivered_messages,
+        delivered_bytes: told.delivered_bytes,
         acked_messages: sub.acked_messages,
         durable: sub.durable,
         seeking: sub.is_seeking(),

@@ -104,7 +104,9 @@ impl Outbox {
     }
 
     fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        if !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
+        // A piece is freed when all of it is written: one that grows while it is written may never be.
+        let is_begun = self.pieces.len() == 1 && self.front_written > 0;
+        if is_begun || !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
             let buffer = std::mem::take(&mut self.spare);
             self.pieces.push_back(Piece::Bytes(buffer));
         }
@@ -156,6 +158,19 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn what_is_written_is_freed_although_its_reader_never_catches_up() {
+        let mut out = Outbox::default();
+        out.push(Ping {});
+        let frame = out.len();
+        for _ in 0..1_000 {
+            out.push(Ping {});
+            out.written(frame);
+        }
+        let kept: usize = out.pieces.iter().map(|piece| piece.bytes().len()).sum();
+        assert!(kept <= 2 * frame, "{kept} bytes");
     }
 
     #[test]

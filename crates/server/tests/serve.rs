@@ -23,6 +23,8 @@ mod limits;
 mod moves;
 #[path = "serve/names.rs"]
 mod names;
+#[path = "serve/order.rs"]
+mod order;
 #[path = "serve/rates.rs"]
 mod rates;
 #[path = "serve/security.rs"]

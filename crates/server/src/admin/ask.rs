@@ -1,6 +1,7 @@
 //! Questions to shards, awaited.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_metrics::ShardMetrics;
@@ -13,10 +14,13 @@ use tokio::time;
 
 use super::State;
 use super::answer::Failure;
-use crate::serve::{Ask, Record};
+use crate::serve::{Ask, Demanded, Held, Record};
 
 /// Until a control lane that was full is tried again.
 const PUSH_AGAIN: Duration = Duration::from_millis(1);
+
+/// How long statistics wait for a topic that is between two shards.
+const STILL_NS: u64 = 5_000_000_000;
 
 /// A topic that exists, and whom to ask about it.
 #[derive(Debug)]
@@ -57,6 +61,19 @@ impl State {
 
     /// What every shard counts; what it measured since the last time goes to the collector.
     pub(super) async fn stats(&self) -> Result<Vec<ShardStats>, Failure> {
+        let until_ns = self.clock.now_ns() + STILL_NS;
+        loop {
+            let moves = self.shared.router.moves();
+            let all = self.stats_of_each().await?;
+            if self.shared.router.is_still_since(moves) || self.clock.now_ns() > until_ns {
+                return Ok(all);
+            }
+            time::sleep(PUSH_AGAIN).await;
+        }
+    }
+
+    /// A topic that moves meanwhile is in them twice, or not at all.
+    async fn stats_of_each(&self) -> Result<Vec<ShardStats>, Failure> {
         let mut all = Vec::with_capacity(self.shared.handles.len());
         for shard in &self.shared.handles {
             let (to, from) = reply();
@@ -67,6 +84,15 @@ impl State {
         let now_ns = self.clock.now_ns();
         self.collector.borrow_mut().take(now_ns, &all);
         Ok(all)
+    }
+
+    /// Demands it of all of them, and waits until each has gone or has had its time.
+    pub(super) async fn demand(&self, of: Vec<Arc<Held>>, what: Demanded) -> Result<(), Failure> {
+        let asked = of.into_iter().map(|held| self.shared.demand(held, what));
+        for from in asked.collect::<Vec<_>>() {
+            awaited(from).await?;
+        }
+        Ok(())
     }
 
     /// Why subscriptions and consumers get nothing, those of all shards.

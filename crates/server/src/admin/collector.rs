@@ -96,24 +96,40 @@ impl Collector {
         )
     }
 
+    /// The same in bytes.
+    pub(super) fn bytes_in(&self, topic: &TopicStats) -> f64 {
+        let then = |sample: &Sample| Some(sample.topic(&topic.name)?.published_bytes);
+        self.rate(then, topic.published_bytes)
+    }
+
     /// Messages a second that a subscription handed over lately.
     pub(super) fn rate_out(&self, topic: &str, subscription: &SubscriptionStats) -> f64 {
-        let of = |sample: &Sample| {
-            let mut all = sample.topic(topic)?.subscriptions.iter();
-            let then = all.find(|then| then.name == subscription.name)?;
-            Some(then.delivered_messages)
-        };
-        self.rate(of, subscription.delivered_messages)
+        self.rate_of(topic, subscription, |sub| sub.delivered_messages)
     }
 
     /// Messages a second that a subscription's consumers acked lately.
     pub(super) fn rate_acked(&self, topic: &str, subscription: &SubscriptionStats) -> f64 {
-        let of = |sample: &Sample| {
+        self.rate_of(topic, subscription, |sub| sub.acked_messages)
+    }
+
+    /// Bytes a second that all subscriptions of a topic handed over lately.
+    pub(super) fn bytes_out(&self, topic: &TopicStats) -> f64 {
+        let of = |sub| self.rate_of(&topic.name, sub, |sub| sub.delivered_bytes);
+        (topic.subscriptions.iter()).fold(0.0, |sum, sub| sum + of(sub))
+    }
+
+    /// How fast a count of a subscription rose lately.
+    pub(super) fn rate_of(
+        &self,
+        topic: &str,
+        subscription: &SubscriptionStats,
+        count: fn(&SubscriptionStats) -> u64,
+    ) -> f64 {
+        let then = |sample: &Sample| {
             let mut all = sample.topic(topic)?.subscriptions.iter();
-            let then = all.find(|then| then.name == subscription.name)?;
-            Some(then.acked_messages)
+            all.find(|then| then.name == subscription.name).map(count)
         };
-        self.rate(of, subscription.acked_messages)
+        self.rate(then, count(subscription))
     }
 
     fn rate(&self, then: impl Fn(&Sample) -> Option<u64>, now: u64) -> f64 {

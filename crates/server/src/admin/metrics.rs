@@ -153,7 +153,19 @@ impl<'a> Topics<'a> {
 
     fn levels(&self, page: &mut Page, collector: &Collector) {
         type Get = fn(&TopicStats) -> u64;
-        const LEVELS: [(&str, Kind, &str, Get); 5] = [
+        const LEVELS: [(&str, Kind, &str, Get); 7] = [
+            (
+                "pulsar_in_bytes_total",
+                Kind::Counter,
+                "Bytes published.",
+                |topic| topic.published_bytes,
+            ),
+            (
+                "pulsar_out_bytes_total",
+                Kind::Counter,
+                "Bytes handed over.",
+                |topic| sum(topic, |sub| sub.delivered_bytes),
+            ),
             (
                 "pulsar_in_messages_total",
                 Kind::Counter,
@@ -198,21 +210,34 @@ impl<'a> Topics<'a> {
                 page.number(&labels(namespace, topic), get(topic));
             }
         }
-        page.family(
-            "pulsar_rate_in",
-            Kind::Gauge,
-            "Messages published a second, lately.",
-        );
-        for (namespace, topic) in &self.0 {
-            page.decimal(&labels(namespace, topic), collector.rate_in(topic));
-        }
-        page.family(
-            "pulsar_rate_out",
-            Kind::Gauge,
-            "Messages handed over a second, lately.",
-        );
-        for (namespace, topic) in &self.0 {
-            page.decimal(&labels(namespace, topic), rate_out(collector, topic));
+        type Rate = fn(&Collector, &TopicStats) -> f64;
+        const RATES: [(&str, &str, Rate); 4] = [
+            (
+                "pulsar_rate_in",
+                "Messages published a second, lately.",
+                Collector::rate_in,
+            ),
+            (
+                "pulsar_rate_out",
+                "Messages handed over a second, lately.",
+                rate_out,
+            ),
+            (
+                "pulsar_throughput_in",
+                "Bytes published a second, lately.",
+                Collector::bytes_in,
+            ),
+            (
+                "pulsar_throughput_out",
+                "Bytes handed over a second, lately.",
+                Collector::bytes_out,
+            ),
+        ];
+        for (name, help, rate) in RATES {
+            page.family(name, Kind::Gauge, help);
+            for (namespace, topic) in &self.0 {
+                page.decimal(&labels(namespace, topic), rate(collector, topic));
+            }
         }
     }
 

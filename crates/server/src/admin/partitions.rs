@@ -1,15 +1,13 @@
 //! Topics with partitions, as operators make, see and delete them.
 
-use pelton_shard::Ports;
-use pelton_shard::broker::Request;
 use pelton_wire::{TopicName, partition_name};
 use serde_json::json;
 
 use super::answer::{Answer, Answered, Failure};
-use super::ask::{ask, record};
+use super::ask::record;
 use super::route::Asked;
 use super::topics::On;
-use crate::serve::{Ask, Record};
+use crate::serve::{Ask, Named, Record};
 
 /// `{T}/partitions`.
 pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
@@ -35,7 +33,7 @@ pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
         }
         "POST" | "DELETE" if has == 0 => Err(none(name)),
         "POST" => grow(on, asked.body).await,
-        "DELETE" => delete(on, has).await,
+        "DELETE" => delete(on, has, asked.is_forced()).await,
         method => Err(Failure::not_allowed(format!(
             "{method} of partitions is not offered"
         ))),
@@ -68,14 +66,14 @@ async fn grow(on: &On<'_>, body: &[u8]) -> Answered {
     Ok(Answer::done())
 }
 
-/// All of them, if none is in use.
-async fn delete(on: &On<'_>, partitions: u32) -> Answered {
+/// All of them, up to one that is in use unless it is forced.
+async fn delete(on: &On<'_>, partitions: u32, is_forced: bool) -> Answered {
     let topic = TopicName::parse(&on.named.name).map_err(|_| none(&on.named.name))?;
     for partition in 0..partitions {
-        let name = partition_name(topic, partition);
-        let shard = on.state.owner(&name);
-        if on.state.topic(&name).await.is_ok() {
-            ask(shard, Request::DeleteTopic { name }, Ports::None).await?;
+        let named = Named::parse(&partition_name(topic, partition))?;
+        let one = On { named, ..*on };
+        if one.topic().await.is_ok() {
+            one.delete(is_forced).await?;
         }
     }
     let named = on.named.clone();

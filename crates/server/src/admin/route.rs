@@ -150,6 +150,11 @@ impl Asked<'_> {
         }
     }
 
+    /// Whether what is in use is to go all the same.
+    pub(super) fn is_forced(&self) -> bool {
+        self.of_query("force").as_deref() == Some("true")
+    }
+
     /// A value of the query, decoded.
     pub(super) fn of_query(&self, key: &str) -> Option<Cow<'_, str>> {
         let pairs = self

@@ -31,6 +31,7 @@ pub(super) fn find<'a>(
 }
 
 pub(super) async fn of_topic(state: &State, name: &str) -> Answered {
+    let policy = state.topic(name).await?.found.policy;
     let all = state.stats().await?;
     let explanations = state.explanations().await?;
     let (shard, topic) = find(&all, name)?;
@@ -41,19 +42,35 @@ pub(super) async fn of_topic(state: &State, name: &str) -> Answered {
         (subscription.name.clone(), value)
     });
     let subscriptions: serde_json::Map<String, Value> = subscriptions.collect();
+    let producers = state.shared.producers.of_topic(name);
+    let consumers = state.shared.consumers.of_topic(name);
+    let clients = producers.iter().chain(&consumers);
+    let through_mesh = clients.filter(|held| held.shard() != Some(shard)).count();
+    let publishers = producers
+        .iter()
+        .map(|held| json!({ "producerName": held.name }));
     let out: u64 = sum(topic, |subscription| subscription.delivered_messages);
     Ok(Answer::json(&json!({
         "msgRateIn": collector.rate_in(topic),
         "msgRateOut": rate_out(&collector, topic),
         "msgInCounter": topic.messages,
         "msgOutCounter": out,
+        "msgThroughputIn": collector.bytes_in(topic),
+        "msgThroughputOut": collector.bytes_out(topic),
+        "bytesInCounter": topic.published_bytes,
+        "bytesOutCounter": sum(topic, |sub| sub.delivered_bytes),
         "storageSize": topic.bytes,
         "backlogSize": topic.subscriptions.iter().map(|sub| sub.backlog_bytes).max().unwrap_or(0),
-        "publishers": vec![json!({}); topic.producers],
+        "publishers": publishers.collect::<Vec<_>>(),
         "subscriptions": subscriptions,
         "replication": {},
-        "deduplicationStatus": "Disabled",
-        "pelton": { "shard": shard, "entries": topic.entries, "terminated": topic.terminated },
+        "deduplicationStatus": if policy.deduplication_enabled { "Enabled" } else { "Disabled" },
+        "pelton": {
+            "shard": shard,
+            "entries": topic.entries,
+            "terminated": topic.terminated,
+            "clientsThroughMesh": through_mesh,
+        },
     })))
 }
 
@@ -71,6 +88,9 @@ fn of_subscription(
         "msgRateOut": collector.rate_out(topic, sub),
         "messageAckRate": collector.rate_acked(topic, sub),
         "msgOutCounter": sub.delivered_messages,
+        "msgThroughputOut": collector.rate_of(topic, sub, |sub| sub.delivered_bytes),
+        "bytesOutCounter": sub.delivered_bytes,
+        "msgRateExpired": collector.rate_of(topic, sub, |sub| sub.expired_messages),
         "msgBacklog": sub.backlog_messages,
         "backlogSize": sub.backlog_bytes,
         "msgInReplay": sub.replay_entries,

@@ -10,7 +10,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
 use super::{State, partitions, policies, rates, stats};
-use crate::serve::{Ask, Named, Record, Stored, made_subscription};
+use crate::serve::{Ask, Demanded, Named, Record, Stored, made_subscription};
 
 /// One topic, whether it exists or not.
 #[derive(Debug)]
@@ -23,14 +23,14 @@ impl On<'_> {
     pub(super) async fn answer(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
         match (asked.method.as_str(), row) {
             ("PUT", []) => self.create().await,
-            ("DELETE", []) => self.delete().await,
+            ("DELETE", []) => self.delete(asked.is_forced()).await,
             ("GET", ["stats"]) => stats::of_topic(self.state, &self.named.name).await,
             (_, ["partitions"]) => partitions::answer(self, asked).await,
             ("POST", ["terminate"]) => self.terminate().await,
             ("PUT", ["unload"]) => self.unload().await,
             ("GET", ["subscriptions"]) => self.subscriptions().await,
             ("PUT", ["subscription", name]) => self.subscribe(name, asked.body).await,
-            ("DELETE", ["subscription", name]) => self.unsubscribe(name).await,
+            ("DELETE", ["subscription", name]) => self.unsubscribe(name, asked.is_forced()).await,
             ("POST", ["subscription", name, row @ ..]) => self.change(name, row, asked.body).await,
             ("POST", ["all_subscription", "expireMessages", seconds]) => {
                 self.expire_all(number(seconds)?).await
@@ -64,8 +64,21 @@ impl On<'_> {
         Ok(Answer::done())
     }
 
-    async fn delete(&self) -> Answered {
-        let name = self.named.name.clone();
+    pub(super) async fn delete(&self, is_forced: bool) -> Answered {
+        let (name, shared) = (self.named.name.clone(), &self.state.shared);
+        let _bar = is_forced.then(|| shared.bar(&name, None));
+        if is_forced {
+            let consumers = shared.consumers.of_topic(&name);
+            self.state.demand(consumers, Demanded::End).await?;
+            // Before the producers: one that waits for room in the backlog cannot end.
+            let all = self.state.stats().await?;
+            let subscriptions = &stats::find(&all, &name)?.1.subscriptions;
+            for subscription in subscriptions.iter().filter(|sub| sub.durable) {
+                self.unsubscribe(&subscription.name, false).await?;
+            }
+            let producers = shared.producers.of_topic(&name);
+            self.state.demand(producers, Demanded::End).await?;
+        }
         let shard = self.state.owner(&name);
         ask(shard, Request::DeleteTopic { name }, Ports::None).await?;
         Ok(Answer::done())
@@ -77,11 +90,19 @@ impl On<'_> {
         Ok(Answer::done())
     }
 
-    /// To the next shard. Its clients need not come again.
+    /// To the next shard. If there is no other one, its clients are closed and come again.
     async fn unload(&self) -> Answered {
         let name = &self.named.name;
         let owner = self.state.owner(name);
         let shards = self.state.shared.handles.len() as u32;
+        if shards == 1 {
+            let (_exists, shared) = (self.topic().await?, &self.state.shared);
+            let clients = [&shared.producers, &shared.consumers].map(|all| all.of_topic(name));
+            self.state
+                .demand(clients.concat(), Demanded::Return)
+                .await?;
+            return Ok(Answer::done());
+        }
         let next = (owner.index() + 1) % shards;
         let _record = move_topic(owner, name.clone(), next).await?;
         Ok(Answer::done())
@@ -110,14 +131,22 @@ impl On<'_> {
         let (request, ports) = made_subscription(topic.id(), name.to_owned(), initial);
         match ask(topic.shard, request, ports).await? {
             Reply::Consumer(consumer) => {
-                topic.ask(Request::CloseConsumer { consumer }).await?;
+                // It may have moved meanwhile.
+                let owner = self.state.owner(&self.named.name);
+                ask(owner, Request::CloseConsumer { consumer }, Ports::None).await?;
                 Ok(Answer::done())
             }
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn unsubscribe(&self, name: &str) -> Answered {
+    async fn unsubscribe(&self, name: &str, is_forced: bool) -> Answered {
+        let shared = &self.state.shared;
+        let _bar = is_forced.then(|| shared.bar(&self.named.name, Some(name)));
+        if is_forced {
+            let consumers = shared.consumers.of(&self.named.name, name);
+            self.state.demand(consumers, Demanded::End).await?;
+        }
         let topic = self.topic().await?;
         let request = Request::Unsubscribe {
             topic: topic.id(),

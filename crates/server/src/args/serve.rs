@@ -62,6 +62,10 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) pin: bool,
 
+    /// Moves topics from shards that are busy to those that are not
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) balance: bool,
+
     /// When a message of a new topic counts as stored
     #[arg(long, value_enum, default_value_t = Durability::Synced)]
     pub(crate) durability: Durability,

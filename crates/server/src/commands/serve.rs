@@ -54,11 +54,12 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
     let admin = admin.map_err(Failure::Error)?;
     spawn_named("pelton-log", move || tell(&lines)).map_err(Failure::error)?;
     if runtime.shards() > 1 {
-        // So that a topic too hot for its shard is explained and counted.
-        runtime
-            .balancer()
-            .map_err(Failure::error)?
-            .run(Rounds::Watch);
+        let rounds = match serve.balance {
+            true => Rounds::Act,
+            // A topic too hot for its shard is explained and counted all the same.
+            false => Rounds::Watch,
+        };
+        runtime.balancer().map_err(Failure::error)?.run(rounds);
     }
     warn_of_others(serve, &server);
     let urls = [server.urls(), server.tls_urls()].concat().join(" ");

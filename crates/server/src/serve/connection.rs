@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::task::Waker;
 
 use pelton_shard::broker::flow::Admission;
@@ -16,13 +17,14 @@ use pelton_wire::{NO_ID, ProtocolError, Split, frame_bytes_max, split};
 
 use super::consumer::{Consumer, Told};
 use super::context::{ConnectionId, Context, count};
+use super::leave::Closing;
 use super::login::Client;
 use super::opening::Opening;
 use super::outbox::Outbox;
-use super::producer::{Closing, Producer};
+use super::producer::Producer;
 use super::refusal::Refusal;
 use super::socket::Socket;
-use super::waiting::Waiting;
+use super::waiting::{Then, Waiting};
 
 /// A connection gets nothing more from its consumers while so many bytes wait to be written.
 const OUT_BYTES_MAX: usize = 1 << 20;
@@ -118,6 +120,14 @@ pub(crate) struct Connection {
     pub(crate) consumers: BTreeMap<u64, Consumer>,
     /// Producers the server closed: what their client sent before it heard so is dropped.
     pub(crate) closed_producers: BTreeSet<u64>,
+    /// One of its topics may live on another shard.
+    pub(crate) is_astray: bool,
+    /// Topics for which it was told of another port, with how often they had moved by then.
+    pub(crate) sent_away: BTreeMap<Rc<str>, u64>,
+    /// Consumers that may be about to leave.
+    pub(crate) leaving: BTreeSet<u64>,
+    /// Its acks found no room in a lane: it is read again when they have been taken.
+    pub(crate) has_overflowed: bool,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) opening: Opening,
     /// Entries that are owed a receipt.
@@ -161,6 +171,10 @@ impl Connection {
             producers: BTreeMap::new(),
             consumers: BTreeMap::new(),
             closed_producers: BTreeSet::new(),
+            is_astray: false,
+            sent_away: BTreeMap::new(),
+            leaving: BTreeSet::new(),
+            has_overflowed: false,
             waiting: Vec::new(),
             opening: Opening::default(),
             owed: 0,
@@ -218,12 +232,13 @@ impl Connection {
         }
     }
 
-    /// When it is to be read again, if it has used up its quota.
+    /// When it is to be looked at although nothing happens.
     pub(crate) fn waits_until_ns(&self) -> Option<u64> {
-        match self.blocked {
+        let quota = match self.blocked {
             Some(Blocked::Quota { until_ns }) => Some(until_ns),
             _ => None,
-        }
+        };
+        quota.into_iter().chain(self.leaving_until_ns()).min()
     }
 
     /// Whether what it is owed, and what it was answered and does not take, is less than one part in
@@ -238,6 +253,7 @@ impl Connection {
     fn is_answered_within(&self, parts: usize) -> bool {
         self.waiting.len() + self.opening.frames() < OWED_MAX / parts
             && self.out.len() < OUT_BYTES_MAX / parts
+            && !self.has_overflowed
     }
 
     /// Takes answers, receipts and entries, and writes what the kernel takes. How much it was.
@@ -255,6 +271,7 @@ impl Connection {
             }
         }
         self.close_settled();
+        self.step_leaving(cx.now.mono_ns);
         let knows_end = self.client.as_ref().is_some_and(Client::knows_end_of_topic);
         let knows_active = self
             .client
@@ -318,7 +335,13 @@ impl Connection {
             return Err(End::Rule("it is silent"));
         }
         let mut has_news = self.give_up_parked(now_ns) | self.look_at_expiry(cx)?;
-        if since(self.heard_ns.max(self.pinged_ns)) > limits.keep_alive_ns {
+        has_news |= self.is_astray && self.look_at_routes(cx);
+        // One that is not read gets no PONG: PINGs tell it that we live, and us when it does not.
+        let quiet_ns = match self.blocked {
+            Some(_) => since(self.pinged_ns).saturating_mul(2),
+            None => since(self.heard_ns.max(self.pinged_ns)),
+        };
+        if quiet_ns > limits.keep_alive_ns {
             self.pinged_ns = now_ns;
             self.out.push(Ping {});
             has_news = true;
@@ -349,7 +372,7 @@ impl Connection {
                 self.opening.go_on(behind);
             }
         }
-        self.carry_out_due(cx)
+        Ok(())
     }
 
     /// Carries out what has waited for a producer or consumer to be in.
@@ -391,6 +414,10 @@ impl Connection {
             .is_some_and(|since_ns| !is_used || heard(since_ns))
             && self.owed == 0
             && self.producers.is_empty()
+            && !self
+                .waiting
+                .iter()
+                .any(|it| matches!(it.then, Then::Detached(_)))
             && self.out.is_empty()
             && !self.socket.owes()
     }

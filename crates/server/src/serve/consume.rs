@@ -18,9 +18,12 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{MessageId, NO_ID, ServerError};
 
+use super::claims::{Claim, Held};
 use super::connection::Connection;
 use super::consumer::{Consumer, Ends, RING_RUNS, Told, position_of};
-use super::context::{ConnectionId, Context, Forced};
+use super::context::Context;
+use super::demand::Demanded;
+use super::leave::Closing;
 use super::opening::Opened;
 use super::produce::{check_length, registers};
 use super::records::Ask;
@@ -40,17 +43,29 @@ const PARKED_NS: u64 = 60_000_000_000;
 #[derive(Debug)]
 pub(crate) struct OpeningConsumer {
     pub(crate) request_id: u64,
-    consumer_id: u64,
+    pub(crate) consumer_id: u64,
     pub(crate) named: Named,
-    subscription: String,
-    kind: SubscriptionKind,
-    durable: bool,
+    pub(crate) subscription: String,
+    pub(crate) kind: SubscriptionKind,
+    pub(crate) durable: bool,
     initial: InitialPosition,
-    name: String,
+    pub(crate) name: String,
+    pub(crate) claim: Claim,
+    pub(crate) epoch: Option<u64>,
     priority_level: i32,
     key_shared: KeyShared,
     schema: Option<Stored>,
     pub(crate) topic: Option<Topic>,
+}
+
+/// A subscription that goes when its consumers have.
+#[derive(Debug)]
+pub(crate) struct Unsubscribing {
+    pub(crate) request_id: u64,
+    topic: Topic,
+    subscription: String,
+    /// By force: those who are sent away come back at once.
+    bar: Option<Claim>,
 }
 
 impl Connection {
@@ -58,20 +73,22 @@ impl Connection {
         let opened = Opened::Consumer(asked.consumer_id);
         if let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) {
             // It comes back after a seek, or asks twice.
-            consumer.unpark();
+            consumer.unpark(asked.consumer_epoch);
             self.succeed(asked.request_id);
             return;
         }
         if self.opening.defer(opened, *asked) {
             return;
         }
-        let opening = match self.may_subscribe(asked, cx) {
-            Ok(opening) => opening,
+        let (opening, other) = match self.may_subscribe(asked, cx) {
+            Ok(claimed) => claimed,
             Err(refusal) => return self.refuse(asked.request_id, &refusal),
         };
         self.opening.begin(opened);
-        if let Some(holder) = self.holder_of(&opening, cx) {
-            return cx.probe(holder, self.id, *asked);
+        // Who has it for himself may be gone.
+        let exclusive = opening.kind == SubscriptionKind::Exclusive;
+        if let Some(held) = other.filter(|held| exclusive && self.is_to_probe(held)) {
+            return self.probe(held, *asked, cx);
         }
         if asked.force_topic_creation() {
             let durability = cx.shared.durability_of(&opening.named);
@@ -80,8 +97,9 @@ impl Connection {
         let request = Request::FindTopic {
             name: opening.named.name.clone(),
         };
+        let owner = cx.owner(&opening.named.name);
         let then = Then::ConsumerFound(Box::new(opening));
-        self.ask(cx.own_shard(), request, Ports::None, then);
+        self.ask(owner, request, Ports::None, then);
     }
 
     /// The topic exists, or may be made, with that durability.
@@ -105,17 +123,13 @@ impl Connection {
         self.ask_record(ask, then, cx);
     }
 
-    /// Another connection that has the subscription for itself, and may be gone.
-    fn holder_of(&self, opening: &OpeningConsumer, cx: &Context) -> Option<ConnectionId> {
-        let exclusive = opening.kind == SubscriptionKind::Exclusive;
-        let holders = cx.consumers_of(&opening.named.name, &opening.subscription);
-        let mut holders = holders.iter().copied().filter(|_| exclusive);
-        holders.find(|&holder| self.is_to_probe(holder))
-    }
-
-    fn may_subscribe(&self, asked: &Asked<'_>, cx: &Context) -> Result<OpeningConsumer, Refusal> {
+    /// With the first who consumed of the subscription before.
+    fn may_subscribe(
+        &self,
+        asked: &Asked<'_>,
+        cx: &Context,
+    ) -> Result<(OpeningConsumer, Option<Arc<Held>>), Refusal> {
         let named = self.named(asked.topic, &[Right::Consume], cx)?;
-        cx.check_owner(&named.name)?;
         let kind = match asked.sub_type {
             SubType::Exclusive => SubscriptionKind::Exclusive,
             SubType::Shared => SubscriptionKind::Shared,
@@ -135,7 +149,12 @@ impl Connection {
         if self.consumers.len() >= CONSUMERS_MAX {
             return Err(Refusal::not_allowed("the connection has 10,000 consumers"));
         }
-        Ok(OpeningConsumer {
+        let by = self.holder(Opened::Consumer(asked.consumer_id));
+        let (claim, other) = (cx.shared.consumers).claim(&named.name, asked.subscription, Some(by));
+        cx.shared.check_bar(&named.name, Some(asked.subscription))?;
+        let opening = OpeningConsumer {
+            claim,
+            epoch: asked.consumer_epoch,
             request_id: asked.request_id,
             consumer_id: asked.consumer_id,
             named,
@@ -150,7 +169,8 @@ impl Connection {
                 .filter(|schema| registers(schema.schema_type))
                 .map(Stored::of),
             topic: None,
-        })
+        };
+        Ok((opening, other))
     }
 
     /// It may consume from the topic, and its schema is one that the topic takes.
@@ -169,7 +189,7 @@ impl Connection {
         id: TopicId,
         cx: &Context,
     ) {
-        let topic = Topic::new(&opening.named, id, cx.own_shard());
+        let topic = Topic::new(&opening.named, id, cx.owner(&opening.named.name));
         let (sender, ring) = spsc(RING_RUNS);
         let signal = Arc::new(ConsumerSignal::that_follows());
         let (granter, account) = Granter::pair();
@@ -202,23 +222,17 @@ impl Connection {
 
     pub(crate) fn consumer_open(
         &mut self,
-        opening: OpeningConsumer,
+        mut opening: OpeningConsumer,
         ends: Ends,
         id: ConsumerId,
-        cx: &mut Context,
+        cx: &Context,
     ) {
-        let OpeningConsumer {
-            request_id,
-            consumer_id,
-            subscription,
-            kind,
-            name,
-            topic,
-            ..
-        } = opening;
-        let Some(topic) = topic else { return };
-        cx.count_consumer(&topic.name, &subscription, self.id);
-        let consumer = Consumer::new(topic, subscription, kind, (id, name), ends);
+        let (request_id, consumer_id) = (opening.request_id, opening.consumer_id);
+        let Some(mut topic) = opening.topic.take() else {
+            return;
+        };
+        self.attached_to(&mut topic, cx);
+        let consumer = Consumer::new(topic, opening, id, ends, cx.now.mono_ns);
         self.consumers.insert(consumer_id, consumer);
         self.opening.end(Opened::Consumer(consumer_id));
         self.succeed(request_id);
@@ -245,7 +259,7 @@ impl Connection {
             Some(consumer) => {
                 consumer.ack(asked);
                 let Some(request_id) = asked.request_id else {
-                    return;
+                    return self.look_at_overflow(consumer_id);
                 };
                 let request = Request::FlushAcks {
                     consumer: consumer.id,
@@ -256,7 +270,7 @@ impl Connection {
                     consumer_id,
                 };
                 self.ask(&shard, request, Ports::None, then);
-                return;
+                return self.look_at_overflow(consumer_id);
             }
             None => no_consumer(),
         };
@@ -271,10 +285,37 @@ impl Connection {
         }
     }
 
-    pub(crate) fn redeliver(&mut self, asked: &RedeliverUnacknowledgedMessages<'_>) {
-        if let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) {
-            consumer.redeliver(asked.message_ids, asked.consumer_epoch);
+    /// Acks are read faster than a shard takes them, and would pile up without end.
+    fn look_at_overflow(&mut self, consumer_id: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&consumer_id)
+            && std::mem::take(&mut consumer.has_overflowed)
+        {
+            self.has_overflowed = true;
+            let (shard, consumer) = (consumer.topic.handle.clone(), consumer.id);
+            let behind_them = Request::ConsumerStats { consumer };
+            self.ask(&shard, behind_them, Ports::None, Then::AcksTaken);
         }
+    }
+
+    pub(crate) fn redeliver(&mut self, asked: &RedeliverUnacknowledgedMessages<'_>) {
+        let consumer_id = asked.consumer_id;
+        let Some(consumer) = self.consumers.get_mut(&consumer_id) else {
+            return;
+        };
+        if let Some(epoch) = asked.consumer_epoch
+            && consumer.kind.is_single()
+        {
+            consumer.rewinds += 1;
+            let (shard, consumer) = (consumer.topic.handle.clone(), consumer.id);
+            let then = Then::Rewound {
+                consumer_id,
+                consumer,
+                epoch,
+            };
+            return self.ask(&shard, Request::NackAll { consumer }, Ports::None, then);
+        }
+        consumer.redeliver(asked.message_ids, asked.consumer_epoch);
+        self.look_at_overflow(consumer_id);
     }
 
     pub(crate) fn close_consumer(&mut self, asked: &CloseConsumer<'_>) {
@@ -284,14 +325,10 @@ impl Connection {
         {
             return;
         }
-        match self.consumers.remove(&asked.consumer_id) {
-            Some(consumer) => self.end_consumer(consumer, Some(asked.request_id)),
-            None => self.succeed(asked.request_id),
+        match self.consumers.contains_key(&asked.consumer_id) {
+            true => self.end_consumer(asked.consumer_id, Closing::Client(asked.request_id)),
+            false => self.succeed(asked.request_id),
         }
-    }
-
-    fn end_consumer(&mut self, consumer: Consumer, request_id: Option<u64>) {
-        self.wait_for(Waiting::consumer_closed(consumer, self.id, request_id));
     }
 
     pub(crate) fn unsubscribe(&mut self, asked: Unsubscribe, cx: &mut Context) {
@@ -306,60 +343,41 @@ impl Connection {
             self.refuse(request_id, &no_consumer());
             return;
         };
-        let holders = cx.consumers_of(&consumer.topic.name, &consumer.subscription);
-        if holders.len() > 1 && asked.force() {
-            cx.forced.push(Forced {
-                asker: self.id,
-                request_id,
-                topic: consumer.topic.clone(),
-                subscription: consumer.subscription.clone(),
-            });
-            return;
-        }
-        if holders.len() > 1 {
-            let text = "Other consumers are connected: close them first";
-            self.refuse(request_id, &Refusal::new(ServerError::ConsumerBusy, text));
-            return;
-        }
-        let Some(consumer) = self.consumers.remove(&asked.consumer_id) else {
-            return;
-        };
         let (topic, subscription) = (consumer.topic.clone(), consumer.subscription.clone());
-        self.end_consumer(consumer, None);
-        self.ask_unsubscribe(topic, subscription, request_id);
-    }
-
-    /// Deletes a subscription whose consumers were ended before.
-    pub(crate) fn ask_unsubscribe(&mut self, topic: Topic, subscription: String, request_id: u64) {
-        let request = Request::Unsubscribe {
-            topic: topic.id,
-            subscription,
-        };
-        let then = Then::Unsubscribed { request_id };
-        self.ask(&topic.handle, request, Ports::None, then);
-    }
-
-    /// Ends its consumers of a subscription; `is_told`: its client hears of it.
-    pub(crate) fn end_consumers_of(&mut self, topic: &str, subscription: &str, is_told: bool) {
-        let of = |consumer: &Consumer| {
-            *consumer.topic.name == *topic && consumer.subscription == subscription
-        };
-        let ends: Vec<u64> = (self.consumers.iter())
-            .filter_map(|(&id, consumer)| of(consumer).then_some(id))
-            .collect();
-        for consumer_id in ends {
-            let Some(consumer) = self.consumers.remove(&consumer_id) else {
-                continue;
-            };
-            self.end_consumer(consumer, None);
-            if is_told {
-                self.out.push(CloseConsumer {
-                    consumer_id,
-                    request_id: NO_ID,
-                    ..CloseConsumer::default()
-                });
-            }
+        let has_others = cx.shared.consumers.of(&topic.name, &subscription).len() > 1;
+        if has_others && !asked.force() {
+            let text = "Other consumers are connected: close them first";
+            return self.refuse(request_id, &Refusal::new(ServerError::ConsumerBusy, text));
         }
+        let bar = has_others.then(|| cx.shared.bar(&topic.name, Some(&subscription)));
+        self.end_consumer(asked.consumer_id, Closing::Quiet);
+        let going = Unsubscribing {
+            request_id,
+            topic,
+            subscription,
+            bar,
+        };
+        self.go_on_unsubscribing(Box::new(going), true, cx);
+    }
+
+    /// Ends the next consumer of a subscription, as long as they do end, and then the subscription.
+    pub(crate) fn go_on_unsubscribing(
+        &mut self,
+        going: Box<Unsubscribing>,
+        has_ended: bool,
+        cx: &Context,
+    ) {
+        let mut others = (cx.shared.consumers).of(&going.topic.name, &going.subscription);
+        if let Some(held) = others.pop().filter(|_| has_ended && going.bar.is_some()) {
+            let from = cx.shared.demand(held, Demanded::End);
+            return self.wait_for(Waiting::demanded(from, Then::Unsubscribing(going)));
+        }
+        let request = Request::Unsubscribe {
+            topic: going.topic.id,
+            subscription: going.subscription.clone(),
+        };
+        let shard = going.topic.handle.clone();
+        self.ask(&shard, request, Ports::None, Then::Unsubscribed(going));
     }
 
     pub(crate) fn seek(&mut self, asked: &Seek<'_>) {
@@ -409,10 +427,8 @@ impl Connection {
         let gone: Vec<u64> = (self.consumers.iter())
             .filter_map(|(&id, consumer)| overdue(consumer).then_some(id))
             .collect();
-        for id in &gone {
-            if let Some(consumer) = self.consumers.remove(id) {
-                self.end_consumer(consumer, None);
-            }
+        for &id in &gone {
+            self.end_consumer(id, Closing::Quiet);
         }
         !gone.is_empty()
     }
@@ -479,7 +495,10 @@ impl Connection {
                     request_id,
                     consumer_id,
                 };
-                self.ask(&shard, Request::Stats, Ports::None, then);
+                let request = Request::ConsumerStats {
+                    consumer: consumer.id,
+                };
+                self.ask(&shard, request, Ports::None, then);
             }
             None => self.refuse_stats(request_id, &no_consumer()),
         }
@@ -490,31 +509,33 @@ impl Connection {
         request_id: u64,
         consumer_id: u64,
         reply: Result<Reply, Refusal>,
+        now_ns: u64,
     ) {
-        let (stats, consumer) = match (reply, self.consumers.get(&consumer_id)) {
-            (Ok(Reply::Stats(stats)), Some(consumer)) => (stats, consumer),
+        let (stats, backlog, consumer) = match (reply, self.consumers.get_mut(&consumer_id)) {
+            (
+                Ok(Reply::ConsumerStats {
+                    stats,
+                    backlog_messages,
+                }),
+                Some(consumer),
+            ) => (stats, backlog_messages, consumer),
             (Err(refusal), _) => return self.refuse_stats(request_id, &refusal),
             _ => return self.refuse_stats(request_id, &no_consumer()),
         };
-        let subscription = (stats.topics.iter())
-            .find(|topic| *topic.name == *consumer.topic.name)
-            .and_then(|topic| {
-                let mut all = topic.subscriptions.iter();
-                all.find(|subscription| subscription.name == consumer.subscription)
-            });
-        let own = subscription.and_then(|subscription| {
-            let mut all = subscription.consumers.iter();
-            all.find(|found| found.name == consumer.name)
-        });
+        let rates = consumer.meter.rates(now_ns);
         let address = self.peer.to_string();
         self.out.push(ConsumerStatsResponse {
             request_id,
             consumer_name: Some(&consumer.name),
-            available_permits: own.map(|own| own.available_permits.max(0).cast_unsigned()),
-            unacked_messages: own.map(|own| own.unacked_messages),
+            msg_rate_out: Some(rates.messages),
+            msg_throughput_out: Some(rates.bytes),
+            msg_rate_redeliver: Some(rates.again),
+            available_permits: Some(stats.available_permits.max(0).cast_unsigned()),
+            unacked_messages: Some(stats.unacked_messages),
+            blocked_consumer_on_unacked_msgs: Some(stats.blocked),
             address: Some(&address),
             sub_type: Some(kind_name(consumer.kind)),
-            msg_backlog: subscription.map(|found| found.backlog_messages),
+            msg_backlog: Some(backlog),
             ..ConsumerStatsResponse::default()
         });
     }

@@ -13,6 +13,10 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{MessageId, NO_ID, Values};
 
+use super::claims::Claim;
+use super::consume::OpeningConsumer;
+use super::leave::Leaving;
+use super::meter::Meter;
 use super::outbox::Outbox;
 use super::topic::Topic;
 
@@ -27,6 +31,7 @@ pub(crate) struct Consumer {
     pub(crate) kind: SubscriptionKind,
     pub(crate) id: ConsumerId,
     pub(crate) name: String,
+    pub(crate) claim: Claim,
     ring: Receiver<Arrival>,
     signal: Arc<ConsumerSignal>,
     granter: Granter,
@@ -34,6 +39,21 @@ pub(crate) struct Consumer {
     resets: u32,
     /// As its client last said with a redelivery; comes back in every message.
     epoch: Option<u64>,
+    /// Redeliveries with an epoch that its shard has not answered: nothing is written meanwhile.
+    pub(crate) rewinds: u32,
+    /// After so many messages taken, this is the epoch.
+    next_epoch: Option<(u64, u64)>,
+    /// Messages taken from the ring since the last seek.
+    pub(crate) taken_messages: u64,
+    pub(crate) meter: Meter,
+    /// What it is not given is kept for it while it is away: not so for readers, nor by non-persistent topics.
+    pub(crate) can_leave: bool,
+    pub(crate) leaving: Option<Leaving>,
+    /// How often it was to leave and did not ack, and until when it is left in peace.
+    pub(crate) stayed: u32,
+    pub(crate) stays_until_ns: u64,
+    /// Something that it pushed found no room in the lane.
+    pub(crate) has_overflowed: bool,
     /// What it was last told of being active.
     active: bool,
     told_end: bool,
@@ -65,10 +85,10 @@ pub(crate) struct Told<'a> {
 impl Consumer {
     pub(crate) fn new(
         topic: Topic,
-        subscription: String,
-        kind: SubscriptionKind,
-        (id, name): (ConsumerId, String),
+        opening: OpeningConsumer,
+        id: ConsumerId,
         ends: Ends,
+        now_ns: u64,
     ) -> Consumer {
         let Ends {
             ring,
@@ -77,15 +97,25 @@ impl Consumer {
         } = ends;
         Consumer {
             topic,
-            subscription,
-            kind,
+            subscription: opening.subscription,
+            kind: opening.kind,
             id,
-            name,
+            name: opening.name,
+            claim: opening.claim,
             ring,
             signal,
             granter,
             resets: 0,
-            epoch: None,
+            epoch: opening.epoch,
+            rewinds: 0,
+            next_epoch: None,
+            taken_messages: 0,
+            meter: Meter::new(now_ns),
+            can_leave: opening.durable && opening.named.persistent,
+            leaving: None,
+            stayed: 0,
+            stays_until_ns: 0,
+            has_overflowed: false,
             active: false,
             told_end: false,
             parked_ns: None,
@@ -100,7 +130,8 @@ impl Consumer {
     }
 
     /// Its client has subscribed again after a seek.
-    pub(crate) fn unpark(&mut self) {
+    pub(crate) fn unpark(&mut self, epoch: Option<u64>) {
+        self.epoch = self.epoch.max(epoch);
         self.parked_ns = None;
         self.told_end = false;
         self.active = false;
@@ -111,6 +142,7 @@ impl Consumer {
         let mut count = 0;
         self.signal.wait_for_delivery(told.waker);
         while out.len() < told.out_bytes_max
+            && !self.is_paused()
             && let Some(arrival) = self.ring.pop()
         {
             count += 1;
@@ -119,6 +151,10 @@ impl Consumer {
                     self.resets = self.resets.wrapping_add(1);
                     self.id = becomes;
                     self.granter = granter;
+                    (self.taken_messages, self.leaving) = (0, None);
+                    self.epoch = self
+                        .epoch
+                        .max(self.next_epoch.take().map(|(_, epoch)| epoch));
                     self.park(told, out);
                 }
                 // In front of a seek's mark: it was taken back.
@@ -132,7 +168,21 @@ impl Consumer {
         count + self.give_notices(told, out)
     }
 
-    /// Applies an ACK; false if it is one that cannot be applied.
+    /// The mark of a seek is always got to.
+    fn is_paused(&self) -> bool {
+        (self.leaving.is_some() || self.rewinds > 0) && self.signal.resets() == self.resets
+    }
+
+    /// Its shard has taken back all it held, after so many messages. Those keep the old epoch, by which its
+    /// client drops them: it would take them for the first ones, and ack what is before them unseen.
+    pub(crate) fn rewound(&mut self, after_messages: u64, epoch: u64) {
+        if self.rewinds > 0 {
+            self.rewinds -= 1;
+            self.next_epoch = Some((after_messages, epoch));
+        }
+    }
+
+    /// Applies an ACK, unless it is one that cannot be applied.
     pub(crate) fn ack(&mut self, ack: &Ack<'_>) {
         let consumer = self.id;
         let cumulative = ack.ack_type == AckType::Cumulative;
@@ -191,6 +241,18 @@ impl Consumer {
 
     fn give_run(&mut self, consumer_id: u64, run: &Run, out: &mut Outbox) {
         self.granter.received(run.messages);
+        if let Some((_, epoch)) = self
+            .next_epoch
+            .take_if(|next| next.0 <= self.taken_messages)
+        {
+            self.epoch = self.epoch.max(Some(epoch));
+        }
+        let messages = u64::from(run.messages);
+        self.taken_messages += messages;
+        self.meter.total.messages += messages;
+        if run.redeliveries > 0 {
+            self.meter.total.again += messages;
+        }
         let still: Vec<i64> = match &run.still {
             Some(words) => words.iter().map(|word| word.cast_signed()).collect(),
             None => Vec::new(),
@@ -209,6 +271,7 @@ impl Consumer {
                 ack_set: Values::new(&still),
                 consumer_epoch: self.epoch,
             };
+            self.meter.total.bytes += run.block.body(slot).len() as u64;
             out.push_entry(message, &run.block, slot);
         }
     }
@@ -248,7 +311,7 @@ impl Consumer {
         count
     }
 
-    fn push_burst(&self, burst: Option<(Position, u32)>) {
+    fn push_burst(&mut self, burst: Option<(Position, u32)>) {
         let consumer = self.id;
         match burst {
             None => {}
@@ -261,10 +324,14 @@ impl Consumer {
         }
     }
 
-    fn push(&self, data: Data) {
+    fn push(&mut self, data: Data) {
+        if let Some(leaving) = &mut self.leaving {
+            leaving.is_stale = true;
+        }
         // The shard's own thread cannot wait for room: it is the one that makes it.
         if let Err(PushError::Full(data)) = self.topic.handle.data(data) {
             let _stopping = self.topic.handle.keep_data(data);
+            self.has_overflowed = true;
         }
     }
 }

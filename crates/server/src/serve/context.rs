@@ -1,18 +1,20 @@
 //! What the connections of one shard have in common, and what those of all shards have.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use crossbeam_channel::Sender;
 use pelton_shard::broker::Now;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Router, ShardHandle};
-use pelton_wire::{Command, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
+use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
+use super::claims::Claims;
+use super::demand::Demand;
 use super::records::Records;
 use super::refusal::Refusal;
-use super::topic::{Named, Topic};
+use super::topic::Named;
 use super::waiting::Waiting;
 use crate::security::{Right, Security, Who};
 
@@ -29,6 +31,12 @@ pub(crate) struct Shared {
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
     pub(crate) records: Records,
+    /// Names of producers in use, subscriptions that are consumed of, and what is being deleted.
+    pub(crate) producers: Claims,
+    pub(crate) consumers: Claims,
+    pub(crate) bars: Claims,
+    /// The way to the connections of each shard, once it has its port.
+    pub(crate) hosts: Vec<OnceLock<(Sender<Demand>, Waker)>>,
     /// Of topics that clients make by asking how many they have; 0: such topics have none.
     pub(crate) default_partitions: u32,
     /// Lines for whoever runs the server. A full channel drops them: a shard does not wait for it.
@@ -174,29 +182,9 @@ impl Shared {
 /// A connection of a shard. `index` is reused; `serial` tells its lives apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionId {
+    pub(crate) shard: u32,
     pub(crate) index: usize,
     pub(crate) serial: u64,
-}
-
-/// A request that waits for a sign of life of who holds what it wants.
-#[derive(Debug)]
-pub(crate) struct Probe {
-    pub(crate) holder: ConnectionId,
-    pub(crate) asker: ConnectionId,
-    pub(crate) since_ns: u64,
-    /// The holder was asked.
-    pub(crate) asked: bool,
-    /// The request, as a frame.
-    pub(crate) frame: Vec<u8>,
-}
-
-/// A subscription that goes although consumers are connected.
-#[derive(Debug)]
-pub(crate) struct Forced {
-    pub(crate) asker: ConnectionId,
-    pub(crate) request_id: u64,
-    pub(crate) topic: Topic,
-    pub(crate) subscription: String,
 }
 
 /// What the connections of one shard share.
@@ -205,14 +193,6 @@ pub(crate) struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u32,
     pub(crate) now: Now,
-    /// Names of producers in use, and by whom, for each topic.
-    pub(crate) producer_names: BTreeMap<String, Vec<(String, ConnectionId)>>,
-    /// Whose consumers are attached, by topic and subscription.
-    pub(crate) consumers: BTreeMap<(String, String), Vec<ConnectionId>>,
-    /// Requests that wait for whether somebody is still there.
-    pub(crate) probes: Vec<Probe>,
-    /// Of this turn.
-    pub(crate) forced: Vec<Forced>,
     /// What connections that are gone had asked for.
     pub(crate) orphans: Vec<Waiting>,
     pub(crate) names_made: u64,
@@ -224,10 +204,6 @@ impl Context {
             shared,
             shard,
             now: Now::default(),
-            producer_names: BTreeMap::new(),
-            consumers: BTreeMap::new(),
-            probes: Vec::new(),
-            forced: Vec::new(),
             orphans: Vec::new(),
             names_made: 0,
         }
@@ -244,14 +220,9 @@ impl Context {
         (owner, &self.shared.urls[owner as usize])
     }
 
-    /// A topic is served on its owner's port only. Source: wire spec 1.
-    pub(crate) fn check_owner(&self, topic: &str) -> Result<(), Refusal> {
-        match self.owner_of(topic) {
-            (owner, _) if owner == self.shard => Ok(()),
-            (_, url) => Err(Refusal::not_ready(format!(
-                "Topic {topic} is served at {url}: look it up again"
-            ))),
-        }
+    /// The handle of the shard that owns a topic.
+    pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
+        &self.shared.handles[self.shared.router.shard_of(topic) as usize]
     }
 
     /// A name for a producer that has none.
@@ -261,73 +232,5 @@ impl Context {
             "pelton-{:x}-{}-{}",
             self.shared.started_ms, self.shard, self.names_made
         )
-    }
-
-    /// Takes a name for a producer of the topic.
-    ///
-    /// # Errors
-    /// Who has it.
-    pub(crate) fn take_producer_name(
-        &mut self,
-        topic: &str,
-        name: &str,
-        by: ConnectionId,
-    ) -> Result<(), ConnectionId> {
-        let names = self.producer_names.entry(topic.to_owned()).or_default();
-        if let Some(&(_, holder)) = names.iter().find(|(taken, _)| taken == name) {
-            return Err(holder);
-        }
-        names.push((name.to_owned(), by));
-        Ok(())
-    }
-
-    pub(crate) fn free_producer_name(&mut self, topic: &str, name: &str) {
-        if let Some(names) = self.producer_names.get_mut(topic) {
-            names.retain(|(taken, _)| taken != name);
-            if names.is_empty() {
-                self.producer_names.remove(topic);
-            }
-        }
-    }
-
-    pub(crate) fn count_consumer(&mut self, topic: &str, subscription: &str, by: ConnectionId) {
-        let key = (topic.to_owned(), subscription.to_owned());
-        self.consumers.entry(key).or_default().push(by);
-    }
-
-    pub(crate) fn uncount_consumer(&mut self, topic: &str, subscription: &str, by: ConnectionId) {
-        let key = (topic.to_owned(), subscription.to_owned());
-        if let Some(holders) = self.consumers.get_mut(&key) {
-            if let Some(at) = holders.iter().position(|&holder| holder == by) {
-                holders.swap_remove(at);
-            }
-            if holders.is_empty() {
-                self.consumers.remove(&key);
-            }
-        }
-    }
-
-    /// Whose consumers of the subscription are attached, one for each.
-    pub(crate) fn consumers_of(&self, topic: &str, subscription: &str) -> &[ConnectionId] {
-        let key = (topic.to_owned(), subscription.to_owned());
-        self.consumers.get(&key).map_or(&[], Vec::as_slice)
-    }
-
-    /// Has a request wait until it is known whether `holder` is still there.
-    pub(crate) fn probe<'a>(
-        &mut self,
-        holder: ConnectionId,
-        asker: ConnectionId,
-        request: impl Into<Command<'a>>,
-    ) {
-        let mut frame = Vec::new();
-        pelton_wire::encode(request, &mut frame);
-        self.probes.push(Probe {
-            holder,
-            asker,
-            since_ns: self.now.mono_ns,
-            asked: false,
-            frame,
-        });
     }
 }

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
+use crossbeam_channel::{Receiver, unbounded};
 use pelton_shard::Resident;
 use pelton_shard::broker::Now;
 use pelton_shard::net::{Ready, Sockets, TcpListener};
 
 use super::connection::{Connection, End, FAREWELL_NS};
-use super::context::{ConnectionId, Context, Probe, Shared, count};
+use super::context::{ConnectionId, Context, Shared, count};
+use super::demand::{Demand, Demanded};
 use super::socket::Socket;
 use super::waiting::settle_orphans;
 use super::wake::Woken;
@@ -60,12 +62,17 @@ pub(crate) struct Host {
     strangers: VecDeque<ConnectionId>,
     /// Connections to be looked at in this turn.
     listed: Vec<usize>,
-    /// Those that have used up their quota of requests, by when they are read again.
+    /// Those that wait for an instant: the end of a quota, or of a wait for acks.
     waiting: BTreeSet<(u64, usize)>,
     woken: Arc<Woken>,
     /// Those that were woken in this turn, in order; kept for its memory.
     taken: Vec<usize>,
     orphan_waker: Waker,
+    /// What is demanded of its connections: not yet seen, and not yet answered.
+    new_demands: Receiver<Demand>,
+    demands: Vec<Demand>,
+    /// Moves of topics that its connections have been looked at for.
+    moves: u64,
     sweep_ns: u64,
     /// Since when the server stops.
     draining_ns: Option<u64>,
@@ -85,9 +92,14 @@ impl Host {
         }
         let connections_max = shared.limits.connections_max;
         let handle = shared.handles[shard as usize].clone();
-        // One more than there are connections: for what those that are gone had asked for.
+        // One more than there are connections: for what those that are gone had asked for, and demands.
         let woken = Woken::new(connections_max + 1, handle);
+        let (demands, new_demands) = unbounded();
+        shared.hosts[shard as usize].get_or_init(|| (demands, woken.waker(connections_max)));
         Ok(Host {
+            new_demands,
+            demands: Vec::new(),
+            moves: 0,
             orphan_waker: woken.waker(connections_max),
             woken,
             cx: Context::new(shared, shard),
@@ -203,6 +215,7 @@ impl Host {
         let now_ns = self.cx.now.mono_ns;
         self.taken_ever += 1;
         let id = ConnectionId {
+            shard: self.cx.shard,
             index,
             serial: self.taken_ever,
         };
@@ -288,68 +301,52 @@ impl Host {
         }
     }
 
-    /// Asks those who hold what others want for a sign of life, and has requests go on whose holder has
-    /// given one, or is gone.
-    fn look_at_probes(&mut self) {
+    /// Topics have moved: their clients are to follow.
+    fn look_at_routes(&mut self) {
+        for index in 0..self.connections.len() {
+            let connection = self.connections[index].as_mut();
+            if connection.is_some_and(|connection| connection.look_at_routes(&self.cx)) {
+                self.list(index);
+            }
+        }
+    }
+
+    /// Tells holders of names what is demanded of them, and answers when that is decided.
+    fn look_at_demands(&mut self) {
         let now_ns = self.cx.now.mono_ns;
-        for mut probe in std::mem::take(&mut self.cx.probes) {
-            let (holder, end_ns) = (probe.holder.index, self.probe_end_ns(&probe));
-            match of_mut(&mut self.connections, probe.holder) {
-                Some(connection) if connection.heard_ns(now_ns) > probe.since_ns => {
-                    self.redo(&probe, true);
-                }
-                Some(_) if now_ns >= end_ns => {
+        for mut demand in std::mem::take(&mut self.demands) {
+            if demand.held.is_freed() {
+                demand.reply.send(true);
+                continue;
+            }
+            let holder = demand.holder.connection;
+            let mut is_kept = now_ns >= self.demand_end_ns(&demand);
+            // The names of one that is gone are free as soon as its topics have heard of it.
+            if let Some(connection) = of_mut(&mut self.connections, holder) {
+                let is_silent = connection.heard_ns(now_ns) <= demand.since_ns;
+                if is_kept && is_silent && demand.what == Demanded::Sign {
                     count(&self.cx.shared.counters.evicted);
                     let end = End::Rule("it is silent, and another wants a name that it holds");
-                    self.close(holder, &end);
-                    self.cx.probes.push(probe);
+                    self.close(holder.index, &end);
+                    is_kept = false;
+                } else if demand.told {
+                    is_kept |= connection.keeps(&demand, now_ns);
+                } else if connection.heed(&demand, now_ns) {
+                    demand.told = true;
+                    self.list(holder.index);
                 }
-                Some(connection) => {
-                    if !std::mem::replace(&mut probe.asked, true) {
-                        connection.ask_for_a_sign(now_ns);
-                        self.list(holder);
-                    }
-                    self.cx.probes.push(probe);
-                }
-                // Its names are free as soon as its shard has heard of it.
-                None => self.redo(&probe, false),
+            } else if std::mem::take(&mut demand.told) {
+                (demand.since_ns, is_kept) = (now_ns, false);
+            }
+            match is_kept {
+                true => demand.reply.send(false),
+                false => self.demands.push(demand),
             }
         }
     }
 
-    fn probe_end_ns(&self, probe: &Probe) -> u64 {
-        probe.since_ns + self.cx.shared.limits.probe_ns
-    }
-
-    fn redo(&mut self, probe: &Probe, has_probed: bool) {
-        let Some(connection) = of_mut(&mut self.connections, probe.asker) else {
-            return;
-        };
-        connection.has_probed = has_probed;
-        let done = connection.redo(&probe.frame, &mut self.cx);
-        connection.has_probed = false;
-        match done {
-            Ok(()) => self.list(probe.asker.index),
-            Err(end) => self.close(probe.asker.index, &end),
-        }
-    }
-
-    /// Ends the consumers of subscriptions that are to go, and then the subscriptions.
-    fn unsubscribe_forced(&mut self) {
-        for forced in std::mem::take(&mut self.cx.forced) {
-            let (topic, subscription) = (&forced.topic.name, &forced.subscription);
-            let holders = self.cx.consumers_of(topic, subscription).to_vec();
-            for id in holders {
-                if let Some(connection) = of_mut(&mut self.connections, id) {
-                    let is_told = id != forced.asker;
-                    connection.end_consumers_of(topic, subscription, is_told);
-                    self.list(id.index);
-                }
-            }
-            if let Some(connection) = of_mut(&mut self.connections, forced.asker) {
-                connection.ask_unsubscribe(forced.topic, forced.subscription, forced.request_id);
-            }
-        }
+    fn demand_end_ns(&self, demand: &Demand) -> u64 {
+        demand.since_ns + self.cx.shared.limits.probe_ns
     }
 
     /// The server stops: nobody new comes in, everybody is told, and who is owed nothing is let go.
@@ -409,7 +406,6 @@ impl Resident for Host {
                 Err(end) => self.close(index, &end),
             }
         }
-        self.unsubscribe_forced();
         done
     }
 
@@ -425,6 +421,14 @@ impl Resident for Host {
         // The last number there is.
         if woken.last() == Some(&self.cx.shared.limits.connections_max) {
             settle_orphans(&mut self.cx, &self.orphan_waker);
+            for demand in self.new_demands.try_iter() {
+                let since_ns = now.mono_ns;
+                self.demands.push(Demand { since_ns, ..demand });
+            }
+        }
+        let moves = self.cx.shared.router.moves();
+        if std::mem::replace(&mut self.moves, moves) != moves {
+            self.look_at_routes();
         }
         let listed = std::mem::take(&mut self.listed);
         for index in listed {
@@ -445,8 +449,8 @@ impl Resident for Host {
             }
         }
         self.taken = woken;
-        if !self.cx.probes.is_empty() {
-            self.look_at_probes();
+        if !self.demands.is_empty() {
+            self.look_at_demands();
         }
         self.sweep();
         if self.cx.shared.is_draining() {
@@ -463,12 +467,12 @@ impl Resident for Host {
     fn next_deadline_ns(&self) -> Option<u64> {
         let sweep = (self.open > 0).then_some(self.sweep_ns);
         let accept = self.accepts_from_ns.filter(|_| !self.listeners.is_empty());
-        let probes = self.cx.probes.iter().map(|probe| self.probe_end_ns(probe));
+        let demands = self.demands.iter().map(|it| self.demand_end_ns(it));
         let drained = self.draining_ns.filter(|_| self.open > 0);
         let drained = drained.map(|since_ns| since_ns + FAREWELL_NS);
         let quota = self.waiting.first().map(|&(until_ns, _)| until_ns);
         let others = accept.into_iter().chain(drained).chain(quota);
-        (others.chain(sweep).chain(probes)).min()
+        (others.chain(sweep).chain(demands)).min()
     }
 }
 

@@ -40,6 +40,12 @@ impl Client {
         self.protocol_version >= 12
     }
 
+    /// Whether it goes to another port when it is closed here. Source: wire spec 1.1.
+    pub(crate) fn follows_moves(&self) -> bool {
+        const STAYING: [&str; 2] = ["magnetar/", "pelton-bench"];
+        !STAYING.iter().any(|name| self.version.starts_with(name))
+    }
+
     /// Others take REACHED_END_OF_TOPIC for an error and come back for ever. Source: wire spec 3.
     pub(crate) fn knows_end_of_topic(&self) -> bool {
         const KNOWING: [&str; 3] = ["Pulsar-Java", "pulsar-rs", "magnetar"];

@@ -39,6 +39,8 @@ pub(crate) struct Listing {
     namespace: String,
     mode: TopicMode,
     left: Vec<ShardHandle>,
+    /// Moves of topics when it began.
+    moves: u64,
     found: BTreeSet<String>,
 }
 
@@ -161,6 +163,7 @@ impl Connection {
             namespace: asked.namespace.to_owned(),
             mode: asked.mode.unwrap_or_default(),
             left: cx.shared.handles.clone(),
+            moves: cx.shared.router.moves(),
             found: BTreeSet::new(),
         };
         self.list_next(listing, cx);
@@ -171,6 +174,12 @@ impl Connection {
             Some(shard) => {
                 let then = Then::Topics(Box::new(listing));
                 self.ask(&shard, Request::Stats, Ports::None, then);
+            }
+            // A topic between two shards is in neither, and clients unsubscribe from what is not listed.
+            None if !cx.shared.router.is_still_since(listing.moves) => {
+                listing.moves = cx.shared.router.moves();
+                listing.left.clone_from(&cx.shared.handles);
+                self.list_next(listing, cx);
             }
             // Each of them is one, whether somebody has used it or not.
             None if cx.shared.records.any_partitioned() => {

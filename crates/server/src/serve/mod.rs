@@ -5,13 +5,17 @@
 //! LOOKUP names the port of a topic's owner. Read `connection.rs` first, then `produce.rs` and
 //! `consume.rs`.
 
+mod claims;
 mod connection;
 mod consume;
 mod consumer;
 mod context;
+mod demand;
 mod host;
+mod leave;
 mod login;
 mod lookup;
+mod meter;
 mod opening;
 mod outbox;
 mod partitions;
@@ -27,22 +31,25 @@ mod wake;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::Sender;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::net::TcpListener;
 use pelton_shard::{Control, Kv, MakeResident, PushError, Resident, Runtime, SERVER_FILE, reply};
 
+pub(crate) use claims::Held;
 pub use context::Limits;
 pub(crate) use context::{Counters, Shared};
+pub(crate) use demand::Demanded;
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use records::{Ask, Record};
 pub(crate) use refusal::Refusal;
 pub(crate) use schemas::Stored;
 pub(crate) use topic::{Named, made_subscription};
 
+use claims::Claims;
 use host::Host;
 use records::Records;
 
@@ -101,6 +108,10 @@ impl Server {
             durability: serving.durability,
             limits: serving.limits,
             records,
+            producers: Claims::default(),
+            consumers: Claims::default(),
+            bars: Claims::default(),
+            hosts: plain.iter().map(|_| OnceLock::new()).collect(),
             default_partitions: serving.default_partitions,
             log,
             counters: Counters::default(),

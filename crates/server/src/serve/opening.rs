@@ -1,4 +1,4 @@
-//! Producers and consumers on their way in: what comes for one of them meanwhile waits.
+//! Producers and consumers on their way in or out: what comes for one of them meanwhile waits.
 //!
 //! A client that has waited too long asks again under the same id, or gives up and closes it. Each of its
 //! requests is carried out once the first one has been answered, in order: so there is never a second

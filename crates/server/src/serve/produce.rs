@@ -8,20 +8,20 @@ use pelton_shard::broker::{
 };
 use pelton_shard::rings::{SlotSender, slots};
 use pelton_shard::{Ports, ProducerSignal, Publish};
-use pelton_wire::commands::{
-    AccessMode, CloseProducer, Producer as Asked, ProducerSuccess, Send, SendError,
-};
-use pelton_wire::{Entry, NO_ID, ProtocolError, SchemaType, ServerError};
+use pelton_wire::commands::{AccessMode, CloseProducer, Producer as Asked, ProducerSuccess, Send};
+use pelton_wire::{SchemaType, ServerError};
 
+use super::claims::{Claim, Held};
 use super::connection::{Connection, End, Next, OWED_BYTES_MAX, OWED_MAX};
-use super::context::{ConnectionId, Context};
+use super::context::Context;
+use super::leave::Closing;
 use super::opening::Opened;
-use super::producer::{Answered, Closing, Producer, RING_ENTRIES};
+use super::producer::{Answered, Producer, RING_ENTRIES, entry_of};
 use super::records::Ask;
 use super::refusal::Refusal;
 use super::schemas::Stored;
 use super::topic::{Named, Topic, made_subscription};
-use super::waiting::{Then, Waiting};
+use super::waiting::Then;
 use crate::security::Right;
 
 /// Producers of one connection. Source: wire spec 9.
@@ -37,6 +37,7 @@ pub(crate) struct OpeningProducer {
     pub(crate) producer_id: u64,
     pub(crate) named: Named,
     pub(crate) name: String,
+    pub(crate) claim: Claim,
     pub(crate) access: ProducerAccess,
     /// Of the attachment that it takes up again.
     topic_epoch: Option<u64>,
@@ -54,29 +55,29 @@ pub(crate) struct ProducerEnds {
 
 impl Connection {
     pub(crate) fn open_producer(&mut self, asked: &Asked<'_>, cx: &mut Context) {
+        let opened = Opened::Producer(asked.producer_id);
+        if self.opening.defer(opened, *asked) {
+            return;
+        }
         if let Some(open) = self.producers.get(&asked.producer_id) {
             let (name, answered) = (open.name.clone(), open.answered_open);
             self.give_producer(asked.request_id, &name, &answered);
             return;
         }
-        let opened = Opened::Producer(asked.producer_id);
-        if self.opening.defer(opened, *asked) {
-            return;
-        }
-        let opening = match self.may_open_producer(asked, cx) {
-            Ok(opening) => opening,
+        let (opening, other) = match self.may_open_producer(asked, cx) {
+            Ok(claimed) => claimed,
             Err(refusal) => return self.refuse(asked.request_id, &refusal),
         };
-        match cx.take_producer_name(&opening.named.name, &opening.name, self.id) {
-            Ok(()) => {
+        match other {
+            None => {
                 self.opening.begin(opened);
                 self.begin_producer(opening, asked, cx);
             }
-            Err(holder) if self.is_to_probe(holder) => {
+            Some(held) if self.is_to_probe(&held) => {
                 self.opening.begin(opened);
-                cx.probe(holder, self.id, *asked);
+                self.probe(held, *asked, cx);
             }
-            Err(_) => {
+            Some(_) => {
                 let name = opening.name;
                 let text = format!("Producer with name '{name}' is already connected to topic");
                 let refusal = Refusal::new(ServerError::ProducerBusy, text);
@@ -85,22 +86,16 @@ impl Connection {
         }
     }
 
-    /// Whether it is to be seen if the other connection is still there, before it is believed to hold
-    /// what this one wants. Source: wire spec 5.1.
-    pub(crate) fn is_to_probe(&self, holder: ConnectionId) -> bool {
-        holder != self.id && !self.has_probed
-    }
-
+    /// With who had its name before.
     fn may_open_producer(
         &self,
         asked: &Asked<'_>,
         cx: &mut Context,
-    ) -> Result<OpeningProducer, Refusal> {
+    ) -> Result<(OpeningProducer, Option<Arc<Held>>), Refusal> {
         let named = self.named(asked.topic, &[Right::Produce], cx)?;
         if asked.initial_subscription().is_some() {
             self.check(&[Right::Consume], named.namespace(), cx)?;
         }
-        cx.check_owner(&named.name)?;
         if self.producers.len() >= PRODUCERS_MAX {
             return Err(Refusal::not_allowed("the connection has 10,000 producers"));
         }
@@ -109,7 +104,11 @@ impl Connection {
             Some(name) => name.to_owned(),
             None => cx.new_name(),
         };
-        Ok(OpeningProducer {
+        let by = self.holder(Opened::Producer(asked.producer_id));
+        let (claim, other) = cx.shared.producers.claim(&named.name, &name, Some(by));
+        cx.shared.check_bar(&named.name, None)?;
+        let opening = OpeningProducer {
+            claim,
             request_id: asked.request_id,
             producer_id: asked.producer_id,
             named,
@@ -124,7 +123,8 @@ impl Connection {
             schema_version: None,
             initial_subscription: asked.initial_subscription().map(str::to_owned),
             topic: None,
-        })
+        };
+        Ok((opening, other))
     }
 
     fn begin_producer(&mut self, opening: OpeningProducer, asked: &Asked<'_>, cx: &mut Context) {
@@ -163,8 +163,9 @@ impl Connection {
             Then::ConsumerTopic(opening) => opening.named.name.clone(),
             _ => return,
         };
+        let owner = cx.owner(&name);
         let request = Request::OpenTopic { name, durability };
-        self.ask(cx.own_shard(), request, Ports::None, then);
+        self.ask(owner, request, Ports::None, then);
     }
 
     pub(crate) fn producer_topic(
@@ -173,7 +174,7 @@ impl Connection {
         id: TopicId,
         cx: &Context,
     ) {
-        let topic = Topic::new(&opening.named, id, cx.own_shard());
+        let topic = Topic::new(&opening.named, id, cx.owner(&opening.named.name));
         if let Some(subscription) = opening.initial_subscription.take() {
             self.make_subscription(&topic, subscription);
         }
@@ -203,7 +204,7 @@ impl Connection {
     /// wants, so that nothing it sends is let go.
     fn make_subscription(&mut self, topic: &Topic, subscription: String) {
         let (request, ports) = made_subscription(topic.id, subscription, InitialPosition::Earliest);
-        let then = Then::InitialSubscription(topic.handle.clone());
+        let then = Then::InitialSubscription(topic.clone());
         self.ask(&topic.handle, request, ports, then);
     }
 
@@ -212,17 +213,21 @@ impl Connection {
         opening: OpeningProducer,
         ends: ProducerEnds,
         opened: OpenedProducer,
+        cx: &Context,
     ) {
         let ProducerEnds { ring, signal } = ends;
         let OpeningProducer {
             request_id,
             producer_id,
             name,
+            claim,
+            access,
             schema_version,
             topic,
             ..
         } = opening;
-        let Some(topic) = topic else { return };
+        let Some(mut topic) = topic else { return };
+        self.attached_to(&mut topic, cx);
         let answered = Answered {
             ready: true,
             schema_version,
@@ -232,7 +237,16 @@ impl Connection {
         self.closed_producers.remove(&producer_id);
         self.opening.end(Opened::Producer(producer_id));
         self.give_producer(request_id, &name, &answered);
-        let producer = Producer::new(topic, name, opened.id, ring, signal, answered);
+        let can_leave = access == ProducerAccess::Shared;
+        let producer = Producer::new(
+            topic,
+            (name, claim),
+            can_leave,
+            opened.id,
+            ring,
+            signal,
+            answered,
+        );
         self.producers.insert(producer_id, producer);
     }
 
@@ -248,13 +262,7 @@ impl Connection {
         });
     }
 
-    pub(crate) fn refuse_producer(
-        &mut self,
-        opening: &OpeningProducer,
-        refusal: &Refusal,
-        cx: &mut Context,
-    ) {
-        cx.free_producer_name(&opening.named.name, &opening.name);
+    pub(crate) fn refuse_producer(&mut self, opening: &OpeningProducer, refusal: &Refusal) {
         self.opening.end(Opened::Producer(opening.producer_id));
         self.refuse(opening.request_id, refusal);
     }
@@ -269,39 +277,11 @@ impl Connection {
             return;
         }
         match self.producers.get_mut(&asked.producer_id) {
-            // It ends at the end of the turn, or when the last receipt it is owed has been given.
-            Some(producer) => producer.closing = Some(Closing::Client(asked.request_id)),
-            None => self.succeed(asked.request_id),
-        }
-    }
-
-    /// Ends the producers whose clients have closed them and that are owed nothing.
-    pub(crate) fn close_settled(&mut self) {
-        let settled = |producer: &Producer| producer.closing.filter(|_| !producer.owes());
-        while let Some((producer_id, closing)) = self
-            .producers
-            .iter()
-            .find_map(|(&id, producer)| Some((id, settled(producer)?)))
-        {
-            let Some(producer) = self.producers.remove(&producer_id) else {
-                return;
-            };
-            if closing == Closing::Server {
-                self.closed_producers.insert(producer_id);
-                self.out.push(CloseProducer {
-                    producer_id,
-                    request_id: NO_ID,
-                    ..CloseProducer::default()
-                });
+            Some(producer) => {
+                producer.closing = Some(Closing::Client(asked.request_id));
+                self.opening.begin(opened);
             }
-            let request_id = match closing {
-                Closing::Client(request_id) => Some(request_id),
-                Closing::Server => None,
-            };
-            let Producer {
-                topic, id, name, ..
-            } = producer;
-            self.wait_for(Waiting::producer_closed(&topic, id, name, request_id));
+            None => self.succeed(asked.request_id),
         }
     }
 
@@ -317,6 +297,9 @@ impl Connection {
                 false => Err(End::Rule("a SEND of a producer that is not open")),
             };
         };
+        if producer.closing.is_some() {
+            return Ok(Next::Frame); // a client sends again what has no receipt
+        }
         let waits = producer.has_aside() || !producer.has_room(&self.waker);
         // Acks come behind the SENDs of the same client, and may be what makes room.
         let must_read_on = !self.consumers.is_empty();
@@ -324,33 +307,15 @@ impl Connection {
         if self.owed_bytes >= OWED_BYTES_MAX || (is_owed_enough && !must_read_on) {
             return Ok(Next::Later);
         }
-        let refused = match Entry::received(content) {
-            Ok(_) if send.txnid_most_bits.is_some() => {
-                Refusal::not_allowed("Transactions are not enabled.")
-            }
-            Ok(entry) => {
-                self.owed += 1;
-                self.owed_bytes += entry.stored.len();
-                if waits {
-                    self.aside += 1;
-                    producer.set_aside(*send, content);
-                } else {
-                    producer.publish(send, &entry, cx.now.mono_ns);
-                }
-                return Ok(Next::Frame);
-            }
-            Err(ProtocolError::Checksum { .. }) => Refusal::new(
-                ServerError::Checksum,
-                "the checksum does not fit what arrived",
-            ),
-            Err(error) => return Err(End::Protocol(error)),
-        };
-        self.out.push(SendError {
-            producer_id: send.producer_id,
-            sequence_id: send.sequence_id,
-            error: refused.code,
-            message: &refused.text,
-        });
+        let entry = entry_of(send, content)?;
+        self.owed += 1;
+        self.owed_bytes += content.len();
+        if waits {
+            self.aside += 1;
+            producer.set_aside(*send, content);
+        } else {
+            producer.take(send, &entry, content.len(), cx.now.mono_ns);
+        }
         Ok(Next::Frame)
     }
 

@@ -13,8 +13,12 @@ use pelton_shard::{
     ReceiptState,
 };
 use pelton_wire::commands::{Command, Send, SendError, SendReceipt};
-use pelton_wire::{Entry, MessageId, Split, checksum_of, encode_before, split};
+use pelton_wire::{
+    Entry, MessageId, ProtocolError, ServerError, Split, checksum_of, encode_before, split,
+};
 
+use super::claims::Claim;
+use super::leave::Closing;
 use super::outbox::Outbox;
 use super::refusal;
 use super::topic::Topic;
@@ -27,6 +31,9 @@ pub(crate) const RING_ENTRIES: usize = 256;
 pub(crate) struct Producer {
     pub(crate) topic: Topic,
     pub(crate) name: String,
+    pub(crate) claim: Claim,
+    /// Not if it has the topic for itself: another one could take that before it is back.
+    pub(crate) can_leave: bool,
     pub(crate) id: ProducerId,
     ring: SlotSender<Publish>,
     signal: Arc<ProducerSignal>,
@@ -56,27 +63,45 @@ pub(crate) struct Answered {
     pub(crate) last_sequence: Option<u64>,
 }
 
-/// Who closes a producer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Closing {
-    /// Its client, by this request.
-    Client(u64),
-    /// The server: its client is told.
-    Server,
-}
-
 /// What a receipt says, known since the SEND.
 #[derive(Clone, Copy, Debug)]
 struct Owed {
     sequence_id: u64,
     highest_sequence_id: u64,
     bytes: usize,
+    /// It was not published. Clients take an error that overtakes receipts for the loss of those, and send
+    /// again what is stored.
+    refused: Option<Unfit>,
+}
+
+/// Why a SEND is not published.
+pub(crate) type Unfit = &'static (ServerError, &'static str);
+
+/// The entry of a SEND, or why it is refused.
+///
+/// # Errors
+/// It is not of this protocol.
+pub(crate) fn entry_of<'a>(
+    send: &Send<'_>,
+    content: &'a [u8],
+) -> Result<Result<Entry<'a>, Unfit>, ProtocolError> {
+    const TRANSACTION: Unfit = &(ServerError::NotAllowed, "Transactions are not enabled.");
+    const CHECKSUM: Unfit = &(
+        ServerError::Checksum,
+        "the checksum does not fit what arrived",
+    );
+    match Entry::received(content) {
+        Ok(_) if send.txnid_most_bits.is_some() => Ok(Err(TRANSACTION)),
+        Err(ProtocolError::Checksum { .. }) => Ok(Err(CHECKSUM)),
+        entry => entry.map(Ok),
+    }
 }
 
 impl Producer {
     pub(crate) fn new(
         topic: Topic,
-        name: String,
+        (name, claim): (String, Claim),
+        can_leave: bool,
         id: ProducerId,
         ring: SlotSender<Publish>,
         signal: Arc<ProducerSignal>,
@@ -85,6 +110,8 @@ impl Producer {
         Producer {
             topic,
             name,
+            claim,
+            can_leave,
             id,
             ring,
             signal,
@@ -128,11 +155,11 @@ impl Producer {
         while let Ok(Split::Whole { frame, bytes }) = split(&aside[self.aside_taken..], u32::MAX)
             && self.has_room(waker)
         {
-            // Its checksum was right when it came.
-            if let (Command::Send(send), Ok(entry)) =
-                (frame.command, Entry::received(frame.content))
+            // It was of this protocol when it came.
+            if let Command::Send(send) = frame.command
+                && let Ok(entry) = entry_of(&send, frame.content)
             {
-                self.publish(&send, &entry, arrived_ns);
+                self.take(&send, &entry, frame.content.len(), arrived_ns);
             }
             self.aside_taken += bytes;
             count += 1;
@@ -146,8 +173,28 @@ impl Producer {
         count
     }
 
-    /// Publishes an entry, for which there is room.
-    pub(crate) fn publish(&mut self, send: &Send<'_>, entry: &Entry<'_>, arrived_ns: u64) {
+    /// Takes a SEND with so many bytes of content, for which there is room: it is owed an answer.
+    pub(crate) fn take(
+        &mut self,
+        send: &Send<'_>,
+        entry: &Result<Entry<'_>, Unfit>,
+        bytes: usize,
+        arrived_ns: u64,
+    ) {
+        let (highest_sequence_id, refused) = match entry {
+            Ok(entry) => (self.publish(send, entry, arrived_ns), None),
+            Err(unfit) => (send.sequence_id, Some(*unfit)),
+        };
+        self.owed.push_back(Owed {
+            sequence_id: send.sequence_id,
+            highest_sequence_id,
+            bytes,
+            refused,
+        });
+    }
+
+    /// Publishes an entry; its last sequence.
+    fn publish(&mut self, send: &Send<'_>, entry: &Entry<'_>, arrived_ns: u64) -> u64 {
         let Entry {
             stored, metadata, ..
         } = entry;
@@ -194,12 +241,8 @@ impl Producer {
         });
         debug_assert!(pushed.is_ok(), "the caller saw that there is room");
         self.next += 1;
-        self.owed.push_back(Owed {
-            sequence_id: send.sequence_id,
-            highest_sequence_id: last_sequence,
-            bytes: stored.len(),
-        });
         self.topic.handle.published(self.id.slot);
+        last_sequence
     }
 
     /// Whether another producer has taken the topic for itself.
@@ -222,6 +265,17 @@ impl Producer {
         let (mut count, mut bytes) = (0, 0);
         self.signal.wait_for_progress(waker);
         while let Some(&owed) = self.owed.front() {
+            if let Some(&(error, message)) = owed.refused {
+                out.push(SendError {
+                    producer_id,
+                    sequence_id: owed.sequence_id,
+                    error,
+                    message,
+                });
+                self.owed.pop_front();
+                (count, bytes) = (count + 1, bytes + owed.bytes);
+                continue;
+            }
             let index = (self.answered % RECEIPTS_PER_PAGE as u64) as u8;
             let Some(page) = self.pages.front() else {
                 break;

@@ -1,7 +1,7 @@
 //! Why a request is refused: the code a client decides by, and the text it shows. Source: wire spec 4.
 
 use pelton_shard::ReceiptState;
-use pelton_shard::broker::{Refusal as Unstored, RequestError};
+use pelton_shard::broker::{BacklogPolicy, Refusal as Unstored, RequestError};
 use pelton_wire::ServerError;
 
 /// A code of the protocol and its text.
@@ -22,7 +22,7 @@ impl Refusal {
         Refusal::new(ServerError::NotAllowed, text)
     }
 
-    /// The server starts or stops, or the topic is elsewhere.
+    /// The server starts or stops, or the topic is being deleted.
     pub(crate) fn not_ready(text: impl Into<String>) -> Refusal {
         Refusal::new(ServerError::ServiceNotReady, text)
     }
@@ -42,6 +42,11 @@ impl From<RequestError> for Refusal {
                 ServerError::ConsumerBusy
             }
             RequestError::KeyRanges { .. } => ServerError::ConsumerAssign,
+            // With this one a client that comes again keeps what it has not sent yet.
+            RequestError::BacklogQuota {
+                policy: BacklogPolicy::ProducerRequestHold,
+                ..
+            } => ServerError::ProducerBlockedQuotaExceededError,
             RequestError::BacklogQuota { .. } => ServerError::ProducerBlockedQuotaExceededException,
             RequestError::ProducerBusy { .. } => ServerError::ProducerBusy,
             RequestError::ProducerFenced { .. } => ServerError::ProducerFenced,

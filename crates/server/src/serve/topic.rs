@@ -20,6 +20,9 @@ pub(crate) struct Topic {
     pub(crate) id: TopicId,
     /// Of the shard that had it when it was opened. If it moves, that one passes on what comes for it.
     pub(crate) handle: ShardHandle,
+    /// Its moves that the connection had been told of when it opened it. Who comes back to a port from which
+    /// he was sent away is served there.
+    pub(crate) known_moves: u64,
     /// n of `-partition-n`; message ids carry it.
     pub(crate) partition: Option<i32>,
 }
@@ -30,6 +33,7 @@ impl Topic {
             name: named.name.as_str().into(),
             id,
             handle: handle.clone(),
+            known_moves: 0,
             partition: named.partition,
         }
     }

@@ -3,17 +3,22 @@
 use std::task::{Poll, Waker};
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::broker::{ConsumerId, ProducerAccess, ProducerId, Reply, Request, RequestError};
+use pelton_shard::broker::{
+    ConsumerId, ConsumerStats, ProducerAccess, Reply, Request, RequestError,
+};
 use pelton_shard::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, ShardHandle, reply};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{AckResponse, Success};
 
+use super::claims::Claim;
 use super::connection::{Connection, End};
-use super::consume::OpeningConsumer;
+use super::consume::{OpeningConsumer, Unsubscribing};
 use super::consumer::{Consumer, Ends};
-use super::context::{ConnectionId, Context};
+use super::context::Context;
+use super::leave::{Closing, Detached};
 use super::login::Client;
 use super::lookup::{AskedPartitions, Listing};
+use super::opening::Opened;
 use super::produce::{OpeningProducer, ProducerEnds};
 use super::producer::Producer;
 use super::records::{self, Ask, Record};
@@ -33,6 +38,7 @@ enum From {
     Shard(ReplyFrom<Answer>),
     Record(ReplyFrom<records::Answer>),
     Prover(ReplyFrom<Proven>),
+    Holder(ReplyFrom<bool>),
 }
 
 /// What was answered.
@@ -41,6 +47,8 @@ pub(crate) enum Answered {
     Shard(Answer),
     Record(records::Answer),
     Proven(Proven),
+    /// Whether the name is free.
+    Freed(bool),
 }
 
 /// What an answer is for.
@@ -52,28 +60,30 @@ pub(crate) enum Then {
     ProducerTopic(Box<OpeningProducer>),
     ProducerOpen(Box<(OpeningProducer, ProducerEnds)>),
     /// The subscription that a producer wants to exist; its consumer is closed at once.
-    InitialSubscription(ShardHandle),
-    ProducerClosed {
-        /// Nobody if the server closed it.
-        request_id: Option<u64>,
-        topic: String,
-        name: String,
+    InitialSubscription(Topic),
+    /// Whether who holds a name is still there; the request that wants it, as a frame.
+    Probed(Vec<u8>),
+    Detached(Box<Detached>),
+    /// The same for a connection that was gone before: its name is held until then.
+    LetGo {
+        _claim: Claim,
     },
     /// Whether the topic is there, which is not to be made.
     ConsumerFound(Box<OpeningConsumer>),
     ConsumerAdmitted(Box<(OpeningConsumer, Durability)>),
     ConsumerTopic(Box<OpeningConsumer>),
     ConsumerOpen(Box<(OpeningConsumer, Ends)>),
-    ConsumerClosed {
-        /// Nobody if the server closed it.
-        request_id: Option<u64>,
-        topic: String,
-        subscription: String,
-        by: ConnectionId,
+    /// What a consumer that is to leave has not acked.
+    Counted(u64, ConsumerId),
+    Rewound {
+        consumer_id: u64,
+        consumer: ConsumerId,
+        epoch: u64,
     },
-    Unsubscribed {
-        request_id: u64,
-    },
+    /// Those that found no room in the lane.
+    AcksTaken,
+    Unsubscribing(Box<Unsubscribing>),
+    Unsubscribed(Box<Unsubscribing>),
     Acked {
         request_id: u64,
         consumer_id: u64,
@@ -109,38 +119,42 @@ impl Waiting {
         Waiting { from, then }
     }
 
-    /// Detaches a producer; `request_id` if its client asks for that.
-    pub(crate) fn producer_closed(
-        topic: &Topic,
-        producer: ProducerId,
-        name: String,
-        request_id: Option<u64>,
-    ) -> Waiting {
-        let then = Then::ProducerClosed {
-            request_id,
-            topic: topic.name.to_string(),
-            name,
+    /// Detaches a producer.
+    pub(crate) fn producer_closed(producer_id: u64, producer: Producer) -> Waiting {
+        let then = Then::Detached(Box::new(Detached {
+            opened: Opened::Producer(producer_id),
+            topic: producer.topic.clone(),
+            closing: producer.closing.unwrap_or(Closing::Quiet),
+            claim: producer.claim,
+        }));
+        let request = Request::CloseProducer {
+            producer: producer.id,
         };
-        let request = Request::CloseProducer { producer };
-        Waiting::asked(&topic.handle, request, Ports::None, then)
+        Waiting::asked(&producer.topic.handle, request, Ports::None, then)
     }
 
-    /// Detaches a consumer; `request_id` if its client asks for that.
+    /// Detaches a consumer.
     pub(crate) fn consumer_closed(
+        consumer_id: u64,
         consumer: Consumer,
-        by: ConnectionId,
-        request_id: Option<u64>,
+        closing: Closing,
     ) -> Waiting {
-        let then = Then::ConsumerClosed {
-            request_id,
-            topic: consumer.topic.name.to_string(),
-            subscription: consumer.subscription,
-            by,
-        };
+        let then = Then::Detached(Box::new(Detached {
+            opened: Opened::Consumer(consumer_id),
+            topic: consumer.topic.clone(),
+            closing,
+            claim: consumer.claim,
+        }));
         let request = Request::CloseConsumer {
             consumer: consumer.id,
         };
         Waiting::asked(&consumer.topic.handle, request, Ports::None, then)
+    }
+
+    /// Demands something of who holds a name.
+    pub(crate) fn demanded(from: ReplyFrom<bool>, then: Then) -> Waiting {
+        let from = From::Holder(from);
+        Waiting { from, then }
     }
 
     /// Has a producer that waits for a topic of its own wait no more, if this is one, and of that id.
@@ -179,6 +193,7 @@ impl Waiting {
             From::Shard(from) => from.poll(waker).map_ok(Answered::Shard),
             From::Record(from) => from.poll(waker).map_ok(Answered::Record),
             From::Prover(from) => from.poll(waker).map_ok(Answered::Proven),
+            From::Holder(from) => from.poll(waker).map_ok(Answered::Freed),
         }
     }
 }
@@ -204,12 +219,17 @@ impl Connection {
     /// Looks for answers, and acts on them; how many there were.
     pub(crate) fn take_answers(&mut self, cx: &mut Context) -> Result<usize, End> {
         let mut count = 0;
-        for waiting in std::mem::take(&mut self.waiting) {
+        let mut all = std::mem::take(&mut self.waiting).into_iter();
+        while let Some(waiting) = all.next() {
             match waiting.poll(&self.waker) {
                 Poll::Pending => self.waiting.push(waiting),
                 Poll::Ready(answer) => {
                     count += 1;
-                    self.on_answer(waiting.then, answer, cx)?;
+                    if let Err(end) = self.on_answer(waiting.then, answer, cx) {
+                        // What they attach is to be detached.
+                        self.waiting.extend(all);
+                        return Err(end);
+                    }
                 }
             }
         }
@@ -239,40 +259,35 @@ impl Connection {
             }
             (Then::ProducerAdmitted(opening), answer) => match record(answer) {
                 Ok(Record::Version(version)) => self.producer_admitted(*opening, version, cx),
-                Ok(_) => self.refuse_producer(&opening, &stopping(), cx),
-                Err(refusal) => self.refuse_producer(&opening, &refusal, cx),
+                Ok(_) => self.refuse_producer(&opening, &stopping()),
+                Err(refusal) => self.refuse_producer(&opening, &refusal),
             },
             (Then::ProducerTopic(opening), answer) => match shard_answer(answer) {
                 Ok(Reply::Topic(topic)) => self.producer_topic(*opening, topic, cx),
-                Ok(_) => self.refuse_producer(&opening, &stopping(), cx),
-                Err(refusal) => self.refuse_producer(&opening, &refusal, cx),
+                Ok(_) => self.refuse_producer(&opening, &stopping()),
+                Err(refusal) => self.refuse_producer(&opening, &refusal),
             },
             (Then::ProducerOpen(boxed), answer) => match shard_answer(answer) {
                 Ok(Reply::Producer(opened)) => {
                     let (opening, ends) = *boxed;
-                    self.producer_open(opening, ends, opened);
+                    self.producer_open(opening, ends, opened, cx);
                 }
-                Ok(_) => self.refuse_producer(&boxed.0, &stopping(), cx),
-                Err(refusal) => self.refuse_producer(&boxed.0, &refusal, cx),
+                Ok(_) => self.refuse_producer(&boxed.0, &stopping()),
+                Err(refusal) => self.refuse_producer(&boxed.0, &refusal),
             },
-            (Then::InitialSubscription(shard), answer) => {
+            (Then::InitialSubscription(topic), answer) => {
                 if let Ok(Reply::Consumer(consumer)) = shard_answer(answer) {
-                    let_go(&shard, consumer);
+                    let_go(cx.owner(&topic.name), consumer);
                 }
             }
-            (
-                Then::ProducerClosed {
-                    request_id,
-                    topic,
-                    name,
-                },
-                _,
-            ) => {
-                cx.free_producer_name(&topic, &name);
-                if let Some(request_id) = request_id {
-                    self.succeed(request_id);
-                }
+            (Then::Probed(frame), answer) => {
+                self.has_probed = !matches!(answer, Ok(Answered::Freed(true)));
+                let done = self.redo(&frame, cx);
+                self.has_probed = false;
+                done?;
             }
+            (Then::Detached(detached), _) => self.detached(*detached, cx),
+            (Then::LetGo { .. }, _) => {}
             (Then::ConsumerFound(opening), answer) => match shard_answer(answer) {
                 Ok(Reply::Found(found)) => {
                     self.admit_consumer(*opening, Some(found.durability), cx)
@@ -300,27 +315,36 @@ impl Connection {
                 Ok(_) => self.refuse_consumer(&boxed.0, &stopping()),
                 Err(refusal) => self.refuse_consumer(&boxed.0, &refusal),
             },
+            (Then::Counted(consumer_id, id), answer) => {
+                let done =
+                    |of: ConsumerStats| of.delivered_messages.saturating_sub(of.unacked_messages);
+                self.counted((consumer_id, id), counts(answer).map(done), cx.now.mono_ns);
+            }
             (
-                Then::ConsumerClosed {
-                    request_id,
-                    topic,
-                    subscription,
-                    by,
+                Then::Rewound {
+                    consumer_id,
+                    consumer,
+                    epoch,
                 },
-                _,
+                answer,
             ) => {
-                cx.uncount_consumer(&topic, &subscription, by);
-                if let Some(request_id) = request_id {
-                    self.succeed(request_id);
+                if let Some(found) = self.consumers.get_mut(&consumer_id) {
+                    // A seek since has begun the count anew.
+                    let counts = counts(answer).filter(|_| found.id == consumer);
+                    found.rewound(counts.map_or(0, |of| of.delivered_messages), epoch);
                 }
             }
-            (Then::Unsubscribed { request_id }, answer) => match shard_answer(answer) {
+            (Then::AcksTaken, _) => self.has_overflowed = false,
+            (Then::Unsubscribing(going), answer) => {
+                let has_ended = matches!(answer, Ok(Answered::Freed(true)));
+                self.go_on_unsubscribing(going, has_ended, cx);
+            }
+            (Then::Unsubscribed(going), answer) => match shard_answer(answer) {
                 // One that is not durable went with its consumer.
-                Ok(_) => self.succeed(request_id),
-                Err(refusal) if refusal.code == ServerError::SubscriptionNotFound => {
-                    self.succeed(request_id);
+                Err(refusal) if refusal.code != ServerError::SubscriptionNotFound => {
+                    self.refuse(going.request_id, &refusal);
                 }
-                Err(refusal) => self.refuse(request_id, &refusal),
+                _ => self.succeed(going.request_id),
             },
             (
                 Then::Acked {
@@ -359,7 +383,12 @@ impl Connection {
                     consumer_id,
                 },
                 answer,
-            ) => self.give_consumer_stats(request_id, consumer_id, shard_answer(answer)),
+            ) => self.give_consumer_stats(
+                request_id,
+                consumer_id,
+                shard_answer(answer),
+                cx.now.mono_ns,
+            ),
             (Then::Topics(listing), answer) => self.give_topics(*listing, shard_answer(answer), cx),
             (Then::EachPartition(listing), answer) => {
                 self.give_partitions(*listing, record(answer));
@@ -390,16 +419,12 @@ impl Connection {
     /// Lets go of everything: the shard detaches what was attached, and what is still being attached
     /// is seen to by `cx`.
     pub(crate) fn abandon(&mut self, cx: &mut Context) {
-        for producer in std::mem::take(&mut self.producers).into_values() {
-            let Producer {
-                topic, id, name, ..
-            } = producer;
-            cx.orphans
-                .push(Waiting::producer_closed(&topic, id, name, None));
+        for (id, producer) in std::mem::take(&mut self.producers) {
+            cx.orphans.push(Waiting::producer_closed(id, producer));
         }
-        for consumer in std::mem::take(&mut self.consumers).into_values() {
+        for (id, consumer) in std::mem::take(&mut self.consumers) {
             cx.orphans
-                .push(Waiting::consumer_closed(consumer, self.id, None));
+                .push(Waiting::consumer_closed(id, consumer, Closing::Quiet));
         }
         for waiting in &self.waiting {
             waiting.cancel_producer(None);
@@ -424,41 +449,27 @@ pub(crate) fn settle_orphans(cx: &mut Context, waker: &Waker) {
             Poll::Ready(answer) => answer,
         };
         let reply = shard_answer(answer).ok();
-        match (orphan.then, reply) {
+        let (named, claim, request) = match (orphan.then, reply) {
             (Then::ProducerOpen(boxed), Some(Reply::Producer(opened))) => {
-                let OpeningProducer { topic, name, .. } = boxed.0;
-                let Some(topic) = topic else { continue };
-                cx.orphans
-                    .push(Waiting::producer_closed(&topic, opened.id, name, None));
-                waker.wake_by_ref(); // nobody has looked at it, so nobody would be woken
+                let request = Request::CloseProducer {
+                    producer: opened.id,
+                };
+                (boxed.0.named, boxed.0.claim, request)
             }
-            // Refused, or not yet that far.
-            (Then::ProducerOpen(boxed), _) => {
-                cx.free_producer_name(&boxed.0.named.name, &boxed.0.name);
-            }
-            (Then::ProducerTopic(opening) | Then::ProducerAdmitted(opening), _) => {
-                cx.free_producer_name(&opening.named.name, &opening.name);
-            }
-            (Then::ProducerClosed { topic, name, .. }, _) => cx.free_producer_name(&topic, &name),
             (Then::ConsumerOpen(boxed), Some(Reply::Consumer(consumer))) => {
-                if let Some(topic) = boxed.0.topic {
-                    let_go(&topic.handle, consumer);
-                }
+                let request = Request::CloseConsumer { consumer };
+                (boxed.0.named, boxed.0.claim, request)
             }
-            (Then::InitialSubscription(shard), Some(Reply::Consumer(consumer))) => {
-                let_go(&shard, consumer);
+            (Then::InitialSubscription(topic), Some(Reply::Consumer(consumer))) => {
+                let_go(cx.owner(&topic.name), consumer);
+                continue;
             }
-            (
-                Then::ConsumerClosed {
-                    topic,
-                    subscription,
-                    by,
-                    ..
-                },
-                _,
-            ) => cx.uncount_consumer(&topic, &subscription, by),
-            _ => {}
-        }
+            _ => continue,
+        };
+        let then = Then::LetGo { _claim: claim };
+        let closed = Waiting::asked(cx.owner(&named.name), request, Ports::None, then);
+        cx.orphans.push(closed);
+        waker.wake_by_ref(); // nobody has looked at it, so nobody would be woken
     }
 }
 
@@ -474,6 +485,14 @@ pub(crate) fn send(shard: &ShardHandle, request: Request, ports: Ports) -> Reply
         let _stopped = shard.keep_control(control);
     }
     from
+}
+
+/// Those of a consumer, if it is attached.
+fn counts(answer: Result<Answered, NoReply>) -> Option<ConsumerStats> {
+    match shard_answer(answer) {
+        Ok(Reply::ConsumerStats { stats, .. }) => Some(*stats),
+        _ => None,
+    }
 }
 
 /// The record, or why there is none.
@@ -496,6 +515,7 @@ fn shard_answer(answer: Result<Answered, NoReply>) -> Result<Reply, Refusal> {
 mod tests {
     use std::net::TcpListener;
 
+    use super::super::context::ConnectionId;
     use super::super::socket::Socket;
     use super::*;
 
@@ -505,6 +525,7 @@ mod tests {
         let peer = listener.local_addr().expect("bound");
         let stream = pelton_shard::net::TcpStream::connect(peer).expect("a peer");
         let id = ConnectionId {
+            shard: 0,
             index: 0,
             serial: 1,
         };

@@ -4,10 +4,11 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
 use pelton_wire::commands::{
-    Command, Connect, Flow, Message, Producer, ProducerSuccess, Send, SubType, Subscribe,
+    Ack, Command, Connect, Flow, Message, Producer, ProducerSuccess, Send, SubType, Subscribe,
 };
 use pelton_wire::{
-    MessageMetadata, Split, encode, encode_before, encode_entry_before, frame_bytes_max, split,
+    MessageId, MessageMetadata, Split, Values, encode, encode_before, encode_entry_before,
+    frame_bytes_max, split,
 };
 
 use rustls::ClientConnection;
@@ -46,8 +47,12 @@ impl Client {
     }
 
     pub(crate) fn connect(&mut self) {
+        self.connect_as("raw");
+    }
+
+    pub(crate) fn connect_as(&mut self, client_version: &str) {
         self.send(Connect {
-            client_version: "raw",
+            client_version,
             protocol_version: Some(20),
             ..Connect::default()
         });
@@ -210,6 +215,29 @@ impl Client {
             Command::SendError(error) => panic!("{error:?}"),
             _ => None,
         });
+    }
+
+    /// Ledger and entry of the next message.
+    pub(crate) fn receive_id(&mut self) -> (u64, u64) {
+        self.expect("a message", |command| match command {
+            Command::Message(it) => Some((it.message_id.ledger_id, it.message_id.entry_id)),
+            _ => None,
+        })
+    }
+
+    /// Acks, and waits until that counts.
+    pub(crate) fn ack(&mut self, consumer_id: u64, (ledger, entry): (u64, u64)) {
+        self.send(Ack {
+            consumer_id,
+            message_id: Values::new(&[MessageId::new(ledger, entry)]),
+            request_id: Some(0),
+            ..Ack::default()
+        });
+        let error = self.expect("ACK_RESPONSE", |command| match command {
+            Command::AckResponse(response) => Some(response.error),
+            _ => None,
+        });
+        assert_eq!(error, None);
     }
 
     /// The payload of the next message.

@@ -1,36 +1,295 @@
-//! Clients of a topic that goes to another shard.
+//! Clients of a topic that lives on another shard, or goes to one (wire spec 1.1).
 
-use pelton_wire::commands::SubType;
+use std::time::Instant;
 
-use crate::client::Client;
-use crate::server::Server;
+use pelton_wire::NO_ID;
+use pelton_wire::commands::{
+    Command, GetTopicsOfNamespace, Pong, Seek, SubType, Subscribe, Unsubscribe,
+};
+
+use crate::client::{Client, published};
+use crate::server::{PATIENCE, Server};
+
+const TOPIC: &str = "/admin/v2/persistent/public/default/t";
+
+/// With the addresses of the shard that owns the topic `t`, and of the other one.
+fn two_shards(durability: &str) -> (Server, String, String) {
+    let server = Server::start(&[
+        "--shards",
+        "2",
+        "--balance=false",
+        "--durability",
+        durability,
+    ]);
+    let owner = server.owner_of("t");
+    let mut others = (0..).map(|id| server.owner_of(&format!("t{id}")));
+    let other = others.find(|other| *other != owner).expect("there are two");
+    (server, owner, other)
+}
+
+fn unload(server: &Server) {
+    server.ask("PUT", &format!("{TOPIC}/unload"), "");
+}
+
+fn at(address: &str) -> Client {
+    let mut client = Client::at(address, None);
+    client.connect();
+    client
+}
+
+fn producer(address: &str) -> Client {
+    let mut client = at(address);
+    assert_eq!(client.produce("t", 1, "p"), Ok(()));
+    client
+}
+
+fn consumer(address: &str) -> Client {
+    let mut client = at(address);
+    assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
+    client.flow(2, 1_000_000);
+    client
+}
+
+/// Where a close by the server points to; empty if nowhere.
+fn sent_to(command: Command<'_>) -> Option<String> {
+    let (request_id, url) = match command {
+        Command::CloseProducer(close) => (close.request_id, close.assigned_broker_service_url),
+        Command::CloseConsumer(close) => (close.request_id, close.assigned_broker_service_url),
+        _ => return None,
+    };
+    assert_eq!(request_id, NO_ID);
+    Some(url.unwrap_or_default().replace("pulsar://", ""))
+}
 
 #[test]
-fn clients_go_on_while_their_topic_moves_and_get_each_message_once() {
-    let server = Server::start(&["--shards", "2"]);
-    let mut client = Client::connected(&server);
-    // One that lives on the shard that the client is connected to.
-    let names = (1..).map(|id| (id, format!("t{id}")));
-    let mut own = names.filter(|(id, name)| client.produce(name, *id, "p").is_ok());
-    let (id, topic) = own.next().expect("there are two shards");
-    drop(own);
-    assert_eq!(
-        client.subscribe(&topic, "s", SubType::Exclusive, id),
-        Ok(())
-    );
-    client.flow(id, 1_000);
-    let unload = format!("/admin/v2/persistent/public/default/{topic}/unload");
+fn a_producer_is_sent_to_the_new_owner_and_what_has_no_receipt_by_then_is_not_stored() {
+    let (server, owner, _) = two_shards("synced");
+    let (mut client, mut next) = (producer(&owner), 0_u64);
+    server.ask("PUT", &format!("{TOPIC}/subscription/s"), "");
+    for _ in 0..6 {
+        let mut sent = next;
+        let to = std::thread::scope(|scope| {
+            scope.spawn(|| unload(&server));
+            loop {
+                while sent < next + 50 {
+                    client.publish(1, sent, &sent.to_le_bytes());
+                    sent += 1;
+                }
+                let heard = client.expect("a receipt or the close", |command| match command {
+                    Command::SendReceipt(receipt) => Some(Ok(receipt.sequence_id)),
+                    other => sent_to(other).map(Err),
+                });
+                match heard {
+                    Ok(sequence) => assert_eq!(sequence, next),
+                    Err(to) => break to,
+                }
+                next += 1;
+            }
+        });
+        assert_eq!(to, server.owner_of("t"));
+        client.publish(1, sent, b"late");
+        client.ping();
+        client = producer(&to);
+    }
+    client.publish(1, next, &next.to_le_bytes());
+    let mut reader = consumer(&server.owner_of("t"));
+    for number in 0..=next {
+        assert_eq!(reader.receive(), number.to_le_bytes());
+    }
+}
+
+#[test]
+fn a_consumer_goes_on_until_it_has_acked_and_is_then_sent_to_the_new_owner() {
+    let (server, owner, other) = two_shards("memory");
+    let (mut client, mut sender) = (consumer(&owner), producer(&other));
+    sender.publish(1, 0, b"before");
+    let first = client.receive_id();
+    unload(&server);
+    sender.publish(1, 1, b"through the mesh");
+    let second = client.receive_id();
+    client.ack(2, first);
+    client.ack(2, second);
+    assert_eq!(client.expect("the close", sent_to), other);
+    sender.publish(1, 2, b"after");
+    assert_eq!(consumer(&other).receive(), b"after");
+}
+
+#[test]
+fn clients_that_cannot_follow_and_readers_go_on_and_get_each_message_once() {
+    let (server, owner, _) = two_shards("memory");
+    let mut client = Client::at(&owner, None);
+    client.connect_as("magnetar/1.7.4");
+    assert_eq!(client.produce("t", 1, "p"), Ok(()));
+    assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
+    client.flow(2, 1_000);
+    let mut reader = reader(&owner);
+    unload(&server);
     for lap in 0..20 {
         let numbers = lap * 10..lap * 10 + 10;
         for number in numbers.clone() {
-            client.publish(id, number, &number.to_le_bytes());
+            client.publish(1, number, &number.to_le_bytes());
             if number % 7 == 0 {
-                server.ask("PUT", &unload, "");
+                unload(&server);
             }
         }
         for number in numbers {
             assert_eq!(client.receive(), number.to_le_bytes(), "lap {lap}");
+            assert_eq!(reader.receive(), number.to_le_bytes(), "lap {lap}");
         }
     }
+}
+
+#[test]
+fn a_move_is_no_failover() {
+    let (server, owner, other) = two_shards("memory");
+    let mut client = producer(&owner);
+    for id in [2, 3] {
+        assert_eq!(client.subscribe("t", "s", SubType::Failover, id), Ok(()));
+        client.flow(id, 10);
+    }
+    unload(&server);
+    assert_eq!(client.expect("the close", sent_to), other);
+    producer(&other).publish(1, 0, b"through the mesh");
+    assert_eq!(client.receive(), b"through the mesh");
+}
+
+fn reader(address: &str) -> Client {
+    let mut client = at(address);
+    client.send(Subscribe {
+        topic: "t",
+        subscription: "reader",
+        durable: Some(false),
+        ..Subscribe::default()
+    });
+    assert_eq!(client.answer(0), Ok(()));
+    client.flow(0, 1_000);
+    client
+}
+
+#[test]
+fn a_reader_that_seeks_after_a_move_finds_its_place_at_the_new_owner() {
+    let (server, owner, other) = two_shards("memory");
+    let (mut client, mut sender) = (reader(&owner), producer(&other));
+    sender.publish(1, 0, b"first");
+    assert_eq!(client.receive(), b"first");
+    unload(&server);
+    client.send(Seek {
+        request_id: 7,
+        message_publish_time: Some(0),
+        ..Seek::default()
+    });
+    assert_eq!(client.answer(7), Ok(()));
+    assert_eq!(reader(&other).receive(), b"first");
     client.ping();
+}
+
+#[test]
+fn any_port_serves_a_topic_and_names_are_held_across_ports() {
+    let (server, owner, other) = two_shards("synced");
+    let (mut client, mut sender) = (consumer(&other), producer(&other));
+    sender.publish(1, 0, b"through the mesh");
+    sender.receipt(0);
+    let id = client.receive_id();
+    client.ack(2, id);
+    let stats = server.get(&format!("{TOPIC}/stats"));
+    assert_eq!(stats["subscriptions"]["s"]["msgBacklog"], 0);
+    assert_eq!(stats["pelton"]["clientsThroughMesh"], 2);
+    std::thread::scope(|scope| {
+        let second = scope.spawn(|| at(&owner).produce("t", 1, "p"));
+        sender.expect("PING", |it| matches!(it, Command::Ping(_)).then_some(()));
+        sender.send(Pong {});
+        let busy = second.join().expect("an answer").expect_err("it is held");
+        assert!(busy.contains("ProducerBusy"), "{busy}");
+    });
+    // This one is silent.
+    let _newcomer = consumer(&owner);
+    client.is_closed();
+}
+
+#[test]
+fn force_ends_the_clients_of_all_ports_even_a_producer_that_waits_for_room() {
+    let (server, owner, other) = two_shards("synced");
+    let [mut near, mut far] = [&owner, &other].map(|address| at(address));
+    for client in [&mut near, &mut far] {
+        assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
+    }
+    near.send(Unsubscribe {
+        consumer_id: 2,
+        request_id: 3,
+        force: Some(true),
+    });
+    assert_eq!(near.answer(3), Ok(()));
+    assert_eq!(far.expect("the close", sent_to), "");
+
+    let mut client = consumer(&other);
+    server.ask("DELETE", &format!("{TOPIC}/subscription/s?force=true"), "");
+    assert_eq!(client.expect("the close", sent_to), "");
+
+    let (mut client, mut sender) = (consumer(&owner), producer(&other));
+    server.post(&format!("{TOPIC}/backlogQuota"), r#"{"limitSize":1}"#);
+    (0..3).for_each(|number| sender.publish(1, number, b"more than there is room for"));
+    sender.ping();
+    assert_eq!(server.http("DELETE", TOPIC, "").0, 412);
+    server.ask("DELETE", &format!("{TOPIC}?force=true"), "");
+    assert_eq!(client.expect("the close", sent_to), "");
+    assert_eq!(sender.expect("the close", sent_to), "");
+    assert_eq!(server.http("GET", &format!("{TOPIC}/stats"), "").0, 404);
+}
+
+#[test]
+fn with_one_shard_an_unload_has_clients_come_again_in_place() {
+    let server = Server::start(&[]);
+    let (mut client, mut sender) = (consumer(&server.address), producer(&server.address));
+    sender.publish(1, 0, b"not acked");
+    client.receive();
+    unload(&server);
+    assert_eq!(client.expect("the close", sent_to), "");
+    assert_eq!(sender.expect("the close", sent_to), "");
+    assert_eq!(sender.produce("t", 1, "p"), Ok(()));
+    assert_eq!(consumer(&server.address).receive(), b"not acked");
+}
+
+#[test]
+fn a_topic_is_listed_and_counted_while_it_is_between_two_shards() {
+    let (server, owner, _) = two_shards("synced");
+    server.ask("PUT", TOPIC, "");
+    let mut client = at(&owner);
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| (0..30).for_each(|_| unload(&server)));
+        while !mover.is_finished() {
+            client.send(GetTopicsOfNamespace {
+                namespace: "public/default",
+                ..GetTopicsOfNamespace::default()
+            });
+            let listed = client.expect("topics", |command| match command {
+                Command::GetTopicsOfNamespaceResponse(all) => Some(all.topics.into_iter().count()),
+                _ => None,
+            });
+            assert_eq!(listed, 1);
+            assert_eq!(server.get("/pelton/overview")["topicsTotal"], 1);
+        }
+    });
+}
+
+#[test]
+fn the_balancer_takes_a_topic_from_a_busy_shard_and_its_producer_is_told() {
+    let server = Server::start(&["--shards", "2"]);
+    let mut client = Client::connected(&server);
+    let names = (0..).map(|id| format!("t{id}"));
+    let here = names.filter(|name| server.owner_of(name) == server.address);
+    for (id, name) in (0..4).zip(here) {
+        assert_eq!(client.produce(&name, id, "p"), Ok(()));
+    }
+    let flood: Vec<u8> = (0..1_000)
+        .flat_map(|id| published(id % 4, id, b"load"))
+        .collect();
+    let mut socket = client.stream.try_clone().expect("a socket");
+    // It ends with the server.
+    std::thread::spawn(move || while std::io::Write::write_all(&mut socket, &flood).is_ok() {});
+    let began = Instant::now();
+    let to = client.expect("the close", |command| {
+        assert!(began.elapsed() < 2 * PATIENCE, "nothing moves");
+        sent_to(command)
+    });
+    assert!(!to.is_empty() && to != server.address, "{to}");
 }

@@ -3,9 +3,10 @@
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
+
+use crossbeam_channel::{Receiver, unbounded};
 
 /// Nothing in these tests takes so long; what does has failed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -115,6 +116,26 @@ impl Server {
 
     /// The same with another method.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) {
+        assert_eq!(self.http(method, path, body), (204, String::new()));
+    }
+
+    pub(crate) fn get(&self, path: &str) -> serde_json::Value {
+        let (status, body) = self.http("GET", path, "");
+        assert_eq!(status, 200, "{path}: {body}");
+        serde_json::from_str(&body).expect("JSON")
+    }
+
+    /// The address of the shard that owns a topic.
+    pub(crate) fn owner_of(&self, topic: &str) -> String {
+        let found = self.get(&format!(
+            "/lookup/v2/topic/persistent/public/default/{topic}"
+        ));
+        let url = found["brokerUrl"].as_str().expect("a URL");
+        url.replace("pulsar://", "")
+    }
+
+    /// Status and body of the answer.
+    pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let admin = self.address_of("http");
         let mut stream = TcpStream::connect(admin).expect("it listens");
         let length = body.len();
@@ -122,7 +143,8 @@ impl Server {
         write!(stream, "{head}\r\nconnection: close\r\n\r\n{body}").expect("a socket");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 204"), "{answer}");
+        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+        (head[9..12].parse().expect("a status"), body.to_owned())
     }
 
     /// Asks it to end, in order.
@@ -147,7 +169,7 @@ impl Drop for Server {
 }
 
 fn lines(from: impl Read + Send + 'static) -> Receiver<String> {
-    let (sender, receiver) = channel();
+    let (sender, receiver) = unbounded();
     thread::spawn(move || {
         for line in BufReader::new(from).lines().map_while(Result::ok) {
             if sender.send(line).is_err() {

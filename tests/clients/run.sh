@@ -46,6 +46,13 @@ start 2 "$work/parted"
 timeout 180 "$PYTHON" partitioned.py "$url" "$admin" after
 ended
 
+for durability in memory synced; do
+  echo "--- moved under load, $durability"
+  start 2 "$work/moved-$durability" --durability "$durability" --balance=false
+  timeout 300 "$PYTHON" follows.py "$url" "$admin" 10
+  ended
+done
+
 echo "--- killed under load"
 survive timeout 300 "$PYTHON" survives.py
 

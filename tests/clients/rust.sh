@@ -46,6 +46,13 @@ for shards in 1 4; do
   ended
 done
 
+for durability in memory synced; do
+  echo "--- moved under load, $durability"
+  start 2 "$work/moved-$durability" --durability "$durability" --balance=false
+  timeout 300 "$CARGO_TARGET_DIR/debug/follows" "$url" "$admin" 20
+  ended
+done
+
 echo "--- killed under load"
 survive timeout 300 "$CARGO_TARGET_DIR/debug/survives"
 
@@ -53,8 +60,6 @@ survive timeout 300 "$CARGO_TARGET_DIR/debug/survives"
 known=$work/known
 sed 's/ *#.*//' >"$known" <<'EOF'
 consumer::tests::seek_single_consumer # back to what is acked: that is kept only if the topic has a retention
-producer::tests::producer_resends_pending_messages_after_topic_unload # topics cannot be unloaded
-producer::tests::producer_send_times_out_when_it_cannot_be_recreated # the same
 EOF
 echo "--- tests of the pulsar crate"
 listen=127.0.0.1:6650 admin_listen=127.0.0.1:8080 start 1 "$work/own"

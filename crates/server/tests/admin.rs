@@ -197,6 +197,69 @@ fn topics_and_subscriptions_are_made_shown_and_removed() {
 }
 
 #[test]
+fn topics_go_by_their_namespace_unless_they_have_their_own_after_a_restart_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let of_all = |name: &str| format!("/admin/v2/namespaces/public/default/{name}");
+    let applied = |server: &Server, topic: &str, name: &str| {
+        server.expect(200, "GET", &format!("{topic}/{name}?applied=true"), "")
+    };
+    let quota = json!({ "limitSize": 1000, "limitTime": -1, "policy": "producer_exception" });
+    let retention = json!({ "retentionTimeInMinutes": 10, "retentionSizeInMB": 5 });
+    let set = [
+        ("retention", retention),
+        ("backlogQuota", quota),
+        ("messageTTL", json!(60)),
+        ("maxUnackedMessagesPerConsumer", json!(70)),
+        ("maxUnackedMessagesPerSubscription", json!(80)),
+        ("dispatchRate", rate(100)),
+        ("subscriptionDispatchRate", rate(10)),
+    ];
+    let (later, stranger) = (format!("{TOPIC}2"), "/admin/v2/persistent/public/other/t");
+    server.expect(204, "PUT", TOPIC, "");
+    server.expect(204, "PUT", stranger, "");
+    for (name, value) in &set {
+        server.expect(204, "GET", &of_all(name), "");
+        server.expect(204, "POST", &of_all(name), &value.to_string());
+        assert_eq!(&applied(&server, TOPIC, name), value);
+        assert_ne!(&applied(&server, stranger, name), value);
+    }
+    server.expect(
+        412,
+        "POST",
+        &of_all("retention"),
+        r#"{"retentionSizeInMB":1}"#,
+    );
+    // Its own, although it is the default.
+    let own = format!("{TOPIC}/messageTTL");
+    server.expect(204, "POST", &own, "0");
+    server.stop();
+
+    let server = Server::start(dir.path());
+    server.expect(204, "PUT", &later, "");
+    for (name, value) in &set {
+        assert_eq!(&server.expect(200, "GET", &of_all(name), ""), value);
+        assert_eq!(&applied(&server, &later, name), value);
+    }
+    server.expect(204, "POST", &of_all("messageTTL"), "90");
+    assert_eq!(applied(&server, TOPIC, "messageTTL"), 0);
+    server.expect(204, "DELETE", &own, "");
+    assert_eq!(applied(&server, TOPIC, "messageTTL"), 90);
+    server.expect(204, "DELETE", &of_all("messageTTL"), "");
+    assert_eq!(applied(&server, &later, "messageTTL"), 0);
+    // What a topic had goes with it; what one with partitions has is theirs.
+    server.expect(204, "POST", &own, "5");
+    server.expect(204, "DELETE", TOPIC, "");
+    server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
+    server.expect(204, "GET", &own, "");
+    server.expect(204, "POST", &own, "7");
+    let partition = format!("{TOPIC}-partition-1");
+    server.expect(204, "PUT", &partition, "");
+    assert_eq!(applied(&server, &partition, "messageTTL"), 7);
+    server.stop();
+}
+
+#[test]
 fn policies_take_effect_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());

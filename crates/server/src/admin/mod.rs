@@ -37,7 +37,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use pelton_shard::broker::flow::{Admission, CONTROL_BURST, ControlQuota};
 use pelton_shard::{Clock, spawn_named};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::LocalSet;
 use tokio::time;
 use tokio_rustls::TlsAcceptor;
@@ -77,8 +77,6 @@ struct State {
     shared: Arc<Shared>,
     clock: Clock,
     collector: RefCell<Collector>,
-    /// A policy is read, changed and written: one at a time.
-    policies: Mutex<()>,
     /// What callers may still ask, by address: a call is a request to one shard or to each.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
 }
@@ -107,7 +105,6 @@ pub(crate) fn start(
             shared: Arc::clone(&shared),
             clock,
             collector: RefCell::new(Collector::new(shared.handles.len())),
-            policies: Mutex::new(()),
             quotas: RefCell::default(),
         };
         if let Err(error) = run(listener, state) {

@@ -44,7 +44,7 @@ fn none(name: &str) -> Failure {
     Failure::not_found(format!("topic {name:?} has no partitions"))
 }
 
-async fn count(on: &On<'_>) -> Result<u32, Failure> {
+pub(super) async fn count(on: &On<'_>) -> Result<u32, Failure> {
     let named = on.named.clone();
     match record(on.state, Ask::Partitions { named }).await? {
         Record::Partitions(partitions) => Ok(partitions),

@@ -1,128 +1,81 @@
-//! Parts of a topic's policy, by the names operators know. Source: wire spec 10.
+//! Policies of namespaces and topics, by the names operators know. Source: wire spec 10.
 
-use pelton_shard::broker::{BacklogQuota, Policy};
-use serde::de::DeserializeOwned;
+use pelton_wire::Namespace;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Answered, Failure};
+use super::ask::record;
 use super::route::Asked;
+use super::{State, rates};
+use crate::serve::{Ask, Part, Record};
 
-/// One part: how it is read and set.
-struct Part {
-    name: &'static str,
-    get: fn(&Policy) -> Value,
-    set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
+/// The backlog quota under the name of its kind.
+const QUOTA_MAP: &str = "backlogQuotaMap";
+const QUOTA_KIND: &str = "destination_storage";
+
+/// Some have another name where it is of a namespace.
+pub(super) fn part(name: &str) -> Option<&'static Part> {
+    Part::named(match name {
+        QUOTA_MAP => "backlogQuota",
+        "deduplication" => "deduplicationEnabled",
+        "maxUnackedMessagesPerConsumer" => "maxUnackedMessagesOnConsumer",
+        "maxUnackedMessagesPerSubscription" => "maxUnackedMessagesOnSubscription",
+        name => name,
+    })
 }
 
-const PARTS: [Part; 10] = [
-    Part {
-        name: "retention",
-        get: |policy| json!(policy.retention),
-        set: |policy, value| put(&mut policy.retention, value),
-    },
-    Part {
-        name: "messageTTL",
-        get: |policy| json!(policy.message_ttl_seconds),
-        set: |policy, value| put(&mut policy.message_ttl_seconds, value),
-    },
-    Part {
-        name: "backlogQuota",
-        get: |policy| json!(policy.backlog_quota),
-        set: |policy, value| put(&mut policy.backlog_quota, value),
-    },
-    Part {
-        name: "backlogQuotaMap",
-        get: |policy| json!({ "destination_storage": policy.backlog_quota }),
-        set: |policy, value| {
-            let quota = value.get("destination_storage").cloned();
-            put(
-                &mut policy.backlog_quota,
-                quota.unwrap_or(json!(BacklogQuota::default())),
-            )
-        },
-    },
-    Part {
-        name: "maxUnackedMessagesOnConsumer",
-        get: |policy| json!(policy.max_unacked_messages_per_consumer),
-        set: |policy, value| put(&mut policy.max_unacked_messages_per_consumer, value),
-    },
-    Part {
-        name: "maxUnackedMessagesOnSubscription",
-        get: |policy| json!(policy.max_unacked_messages_per_subscription),
-        set: |policy, value| put(&mut policy.max_unacked_messages_per_subscription, value),
-    },
-    Part {
-        name: "deduplicationEnabled",
-        get: |policy| json!(policy.deduplication_enabled),
-        set: |policy, value| put(&mut policy.deduplication_enabled, value),
-    },
-    Part {
-        name: "dispatchRate",
-        get: |policy| json!(policy.dispatch_rate),
-        set: |policy, value| put(&mut policy.dispatch_rate, value),
-    },
-    Part {
-        name: "subscriptionDispatchRate",
-        get: |policy| json!(policy.subscription_dispatch_rate),
-        set: |policy, value| put(&mut policy.subscription_dispatch_rate, value),
-    },
-    Part {
-        name: "delayedDelivery",
-        get: |policy| {
-            json!({
-                "active": policy.delayed_delivery_enabled,
-                "maxDeliveryDelayInMillis": policy.delayed_delivery_max_delay_in_millis,
-            })
-        },
-        set: |policy, value| {
-            let of = |key: &str| value.get(key).cloned();
-            if let Some(active) = of("active") {
-                put(&mut policy.delayed_delivery_enabled, active)?;
-            }
-            let most_ms = of("maxDeliveryDelayInMillis").unwrap_or(json!(0));
-            put(&mut policy.delayed_delivery_max_delay_in_millis, most_ms)
-        },
-    },
-];
-
-pub(super) fn is_known(name: &str) -> bool {
-    part(name).is_ok()
+pub(super) async fn of_namespace(
+    state: &State,
+    namespace: String,
+    name: &str,
+    asked: &Asked<'_>,
+) -> Answered {
+    Namespace::parse(&namespace).map_err(|error| Failure::bad(error.to_string()))?;
+    answer(state, namespace, name, asked).await
 }
 
-/// The value as it was set, or nothing if it is the default.
-pub(super) fn get(policy: &Policy, name: &str) -> Answered {
-    let get = part(name)?.get;
-    let value = get(policy);
-    match value == get(&Policy::default()) {
-        true => Ok(Answer::done()),
-        false => Ok(Answer::json(&value)),
+/// `scope` is a namespace, or a topic in full.
+pub(super) async fn answer(
+    state: &State,
+    scope: String,
+    name: &str,
+    asked: &Asked<'_>,
+) -> Answered {
+    let part =
+        part(name).ok_or_else(|| Failure::not_found(format!("there is no policy {name:?}")))?;
+    let value = match asked.method.as_str() {
+        "GET" => {
+            return Ok(match record(state, Ask::Policy { scope, part }).await? {
+                Record::Policy(Some(value)) => shown(name, &value),
+                _ => Answer::done(),
+            });
+        }
+        "POST" | "PUT" => Some(value_of(name, asked)?),
+        "DELETE" => None,
+        method => return Err(rates::not_offered(method)),
+    };
+    record(state, Ask::SetPolicy { scope, part, value }).await?;
+    Ok(Answer::done())
+}
+
+pub(super) fn shown(name: &str, value: &Value) -> Answer {
+    match name {
+        QUOTA_MAP => Answer::json(&json!({ QUOTA_KIND: value })),
+        _ => Answer::json(value),
     }
 }
 
 /// The value is the body; tools give plain numbers in the query as well (`?messageTTL=60`).
-pub(super) fn set(policy: &mut Policy, name: &str, asked: &Asked<'_>) -> Result<(), Failure> {
+fn value_of(name: &str, asked: &Asked<'_>) -> Result<Value, Failure> {
     let plain = asked.of_query(name);
     let text = match &plain {
         Some(value) if asked.body.is_empty() => value.as_bytes(),
         _ => asked.body,
     };
-    let part = part(name)?;
-    let changed = serde_json::from_slice(text).and_then(|value| (part.set)(policy, value));
-    changed.map_err(|error| Failure::bad(format!("the value of {name} is not valid: {error}")))
-}
-
-pub(super) fn unset(policy: &mut Policy, name: &str) -> Result<(), Failure> {
-    let part = part(name)?;
-    let default = (part.get)(&Policy::default());
-    (part.set)(policy, default).map_err(|error| Failure::broken(error.to_string()))
-}
-
-fn part(name: &str) -> Result<&'static Part, Failure> {
-    let part = PARTS.iter().find(|part| part.name == name);
-    part.ok_or_else(|| Failure::not_found(format!("there is no policy {name:?}")))
-}
-
-fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
-    *place = serde_json::from_value(value)?;
-    Ok(())
+    let value: Value = serde_json::from_slice(text)
+        .map_err(|error| Failure::bad(format!("the value of {name} is not valid: {error}")))?;
+    Ok(match name {
+        QUOTA_MAP => value.get(QUOTA_KIND).cloned().unwrap_or(json!({})),
+        _ => value,
+    })
 }

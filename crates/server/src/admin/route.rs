@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::answer::{Answer, Answered, Failure};
 use super::topics::{self, On};
-use super::{State, access, metrics, rates, stats};
+use super::{State, access, metrics, policies, rates, stats};
 use crate::serve::Named;
 
 /// The one cluster there is.
@@ -69,6 +69,9 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
                 _ => None,
             };
             topics_of(state, tenant, name, domain).await
+        }
+        ["admin", "v2", "namespaces", tenant, name, policy] => {
+            policies::of_namespace(state, format!("{tenant}/{name}"), policy, &asked).await
         }
         ["admin", "v2", domain, tenant, name] if asked.is_get() => {
             topics_of(state, tenant, name, Some(domain_of(domain)?)).await

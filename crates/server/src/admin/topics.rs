@@ -38,7 +38,7 @@ impl On<'_> {
             (_, [subscription, "dispatchRate"]) => {
                 rates::of_subscription(self, subscription, asked).await
             }
-            (_, [policy]) if policies::is_known(policy) => self.policy(policy, asked).await,
+            (_, [policy]) if policies::part(policy).is_some() => self.policy(policy, asked).await,
             (method, row) => Err(Failure::not_found(format!(
                 "{method} of {:?} is not offered for a topic",
                 row.join("/")
@@ -61,6 +61,8 @@ impl On<'_> {
             durability,
         };
         let _topic = ask(self.state.owner(name), request, Ports::None).await?;
+        let named = self.named.clone();
+        record(self.state, Ask::Govern { named }).await?;
         Ok(Answer::done())
     }
 
@@ -81,6 +83,8 @@ impl On<'_> {
         }
         let shard = self.state.owner(&name);
         ask(shard, Request::DeleteTopic { name }, Ports::None).await?;
+        let named = self.named.clone();
+        record(self.state, Ask::Deleted { named }).await?;
         Ok(Answer::done())
     }
 
@@ -235,23 +239,15 @@ impl On<'_> {
     }
 
     async fn policy(&self, name: &str, asked: &Asked<'_>) -> Answered {
-        let _one_at_a_time = self.state.policies.lock().await;
-        let topic = self.topic().await?;
-        let mut policy = topic.found.policy.clone();
-        match asked.method.as_str() {
-            "GET" => return policies::get(&policy, name),
-            "POST" | "PUT" => policies::set(&mut policy, name, asked)?,
-            "DELETE" => policies::unset(&mut policy, name)?,
-            method => {
-                return Err(rates::not_offered(method));
+        if partitions::count(self).await? == 0 {
+            let in_force = self.topic().await?.found.policy;
+            let applied =
+                asked.method == "GET" && asked.of_query("applied").as_deref() == Some("true");
+            if let Some(part) = policies::part(name).filter(|_| applied) {
+                return Ok(policies::shown(name, &(part.get)(&in_force)));
             }
         }
-        let request = Request::SetPolicy {
-            topic: topic.id(),
-            policy: Box::new(policy),
-        };
-        topic.ask(request).await?;
-        Ok(Answer::done())
+        policies::answer(self.state, self.named.name.clone(), name, asked).await
     }
 }
 

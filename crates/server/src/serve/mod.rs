@@ -19,6 +19,7 @@ mod meter;
 mod opening;
 mod outbox;
 mod partitions;
+mod policies;
 mod produce;
 mod producer;
 mod records;
@@ -44,6 +45,7 @@ pub use context::Limits;
 pub(crate) use context::{Counters, Shared};
 pub(crate) use demand::Demanded;
 pub use partitions::PARTITIONS_MAX;
+pub(crate) use policies::Part;
 pub(crate) use records::{Ask, Record};
 pub(crate) use refusal::Refusal;
 pub(crate) use schemas::Stored;
@@ -97,7 +99,9 @@ impl Server {
             None => Default::default(),
         };
         let records = records(runtime).map_err(|error| {
-            format!("opening the schemas failed: {error}; make the data directory readable")
+            format!(
+                "opening schemas and policies failed: {error}; make the data directory readable"
+            )
         })?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
@@ -216,7 +220,7 @@ fn host_name() -> String {
 fn records(runtime: &Runtime) -> io::Result<Records> {
     let path = runtime.dir().map(|dir| dir.join(SERVER_FILE));
     let store = path.map(|path| Kv::open(&path)).transpose()?;
-    Records::start(store)
+    Records::start(store, runtime)
 }
 
 /// Puts listeners on their shard's thread.

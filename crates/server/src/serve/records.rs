@@ -1,5 +1,5 @@
-//! What the server keeps beside the data: schemas of topics and numbers of partitions, by a thread of their
-//! own.
+//! What the server keeps beside the data: schemas, numbers of partitions, rights and policies, by a thread
+//! of their own.
 //!
 //! Any shard asks for any topic. Without a directory what it says is gone with the process.
 
@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use pelton_shard::{Kv, ReplyFrom, ReplyTo, reply, spawn_named};
+use pelton_shard::{Kv, ReplyFrom, ReplyTo, Runtime, reply, spawn_named};
 use pelton_wire::ServerError;
+use serde_json::Value;
 
 use super::partitions::Partitions;
+use super::policies::{Part, Policies};
 use super::refusal::Refusal;
 use super::schemas::{Found, Schemas, Stored};
 use super::topic::Named;
@@ -25,6 +27,8 @@ pub(crate) struct Records {
     asks: Sender<(Ask, ReplyTo<Answer>)>,
     /// Some topic has partitions: until then nobody is asked about them.
     any_partitioned: Arc<AtomicBool>,
+    /// The same of policies.
+    any_policies: Arc<AtomicBool>,
     /// As they are now: whoever checks one waits for nobody.
     rights: Arc<ArcSwap<Rights>>,
 }
@@ -54,6 +58,18 @@ pub(crate) enum Ask {
     Unpartition { named: Named },
     /// Every partition there is.
     EachPartition,
+    /// What is set of a part of the policy, for a namespace or a topic.
+    Policy { scope: String, part: &'static Part },
+    /// Sets it, or unsets it.
+    SetPolicy {
+        scope: String,
+        part: &'static Part,
+        value: Option<Value>,
+    },
+    /// Has a topic that may be new go by what is set for it.
+    Govern { named: Named },
+    /// A topic was deleted.
+    Deleted { named: Named },
     /// Gives a role these rights in a namespace, and no others.
     Grant {
         namespace: String,
@@ -70,7 +86,8 @@ pub(crate) enum Record {
     Schema(Option<Found>),
     Partitions(u32),
     Names(Vec<String>),
-    Granted,
+    Policy(Option<Value>),
+    Done,
 }
 
 impl Records {
@@ -78,7 +95,7 @@ impl Records {
     ///
     /// # Errors
     /// The store cannot be read, or the kernel gives no thread.
-    pub(crate) fn start(store: Option<Kv>) -> io::Result<Records> {
+    pub(crate) fn start(store: Option<Kv>, runtime: &Runtime) -> io::Result<Records> {
         let kept = match &store {
             Some(store) => store.load()?,
             None => Vec::new(),
@@ -86,7 +103,15 @@ impl Records {
         let partitions = Partitions::load(&kept)?;
         let any_partitioned = Arc::new(AtomicBool::new(partitions.any()));
         let rights = Arc::new(ArcSwap::from_pointee(Rights::load(&kept)?));
+        let policies = Policies::load(&kept, runtime)?;
+        if policies.any() {
+            let governed = policies.topics().and_then(|all| policies.govern(&all));
+            governed.map_err(|refusal| io::Error::other(refusal.text))?;
+        }
+        let any_policies = Arc::new(AtomicBool::new(policies.any()));
         let mut keeper = Keeper {
+            policies,
+            any_policies: Arc::clone(&any_policies),
             schemas: Schemas::load(&kept)?,
             partitions,
             store,
@@ -98,6 +123,7 @@ impl Records {
         Ok(Records {
             asks,
             any_partitioned,
+            any_policies,
             rights,
         })
     }
@@ -114,6 +140,11 @@ impl Records {
         self.rights.load()
     }
 
+    /// Whether a policy was ever set.
+    pub(crate) fn any_policies(&self) -> bool {
+        self.any_policies.load(Ordering::Acquire)
+    }
+
     /// Whether there are topics with partitions.
     pub(crate) fn any_partitioned(&self) -> bool {
         self.any_partitioned.load(Ordering::Acquire)
@@ -121,6 +152,8 @@ impl Records {
 }
 
 struct Keeper {
+    policies: Policies,
+    any_policies: Arc<AtomicBool>,
     schemas: Schemas,
     partitions: Partitions,
     store: Option<Kv>,
@@ -162,10 +195,23 @@ impl Keeper {
             }
             Ask::Unpartition { named } => {
                 self.partitions.forget(store, &named)?;
+                self.policies.forget(store, &named.name)?;
                 (self.any_partitioned).store(self.partitions.any(), Ordering::Release);
                 Ok(Record::Partitions(0))
             }
             Ask::EachPartition => Ok(Record::Names(self.partitions.each().collect())),
+            Ask::Policy { scope, part } => Ok(Record::Policy(self.policies.get(&scope, part))),
+            Ask::SetPolicy { scope, part, value } => {
+                // Before topics are listed: one that is made later asks for itself.
+                self.any_policies.store(true, Ordering::Release);
+                self.policies.set(store, &scope, part, value)?;
+                Ok(Record::Done)
+            }
+            Ask::Govern { named } => self.policies.govern(&[named]).map(|()| Record::Done),
+            Ask::Deleted { named } => {
+                self.policies.forget(store, &named.name)?;
+                Ok(Record::Done)
+            }
             Ask::Grant {
                 namespace,
                 role,
@@ -175,7 +221,7 @@ impl Keeper {
                 (all.grant(store, &namespace, role, rights))
                     .map_err(|error| not_kept("rights", &error))?;
                 self.rights.store(Arc::new(all));
-                Ok(Record::Granted)
+                Ok(Record::Done)
             }
         }
     }

@@ -4,7 +4,7 @@ use std::task::{Poll, Waker};
 
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{
-    ConsumerId, ConsumerStats, ProducerAccess, Reply, Request, RequestError,
+    ConsumerId, ConsumerStats, ProducerAccess, Reply, Request, RequestError, TopicId,
 };
 use pelton_shard::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, ShardHandle, reply};
 use pelton_wire::ServerError;
@@ -58,6 +58,8 @@ pub(crate) enum Then {
     Proven(Option<Box<Client>>),
     ProducerAdmitted(Box<OpeningProducer>),
     ProducerTopic(Box<OpeningProducer>),
+    /// Its topic goes by what is set for its namespace.
+    ProducerGoverned(Box<OpeningProducer>, TopicId),
     ProducerOpen(Box<(OpeningProducer, ProducerEnds)>),
     /// The subscription that a producer wants to exist; its consumer is closed at once.
     InitialSubscription(Topic),
@@ -72,6 +74,8 @@ pub(crate) enum Then {
     ConsumerFound(Box<OpeningConsumer>),
     ConsumerAdmitted(Box<(OpeningConsumer, Durability)>),
     ConsumerTopic(Box<OpeningConsumer>),
+    /// Its topic goes by what is set for its namespace.
+    ConsumerGoverned(Box<OpeningConsumer>, TopicId),
     ConsumerOpen(Box<(OpeningConsumer, Ends)>),
     /// What a consumer that is to leave has not acked.
     Counted(u64, ConsumerId),
@@ -263,8 +267,17 @@ impl Connection {
                 Err(refusal) => self.refuse_producer(&opening, &refusal),
             },
             (Then::ProducerTopic(opening), answer) => match shard_answer(answer) {
+                Ok(Reply::Topic(topic)) if cx.shared.records.any_policies() => {
+                    let named = opening.named.clone();
+                    let then = Then::ProducerGoverned(opening, topic);
+                    self.ask_record(Ask::Govern { named }, then, cx);
+                }
                 Ok(Reply::Topic(topic)) => self.producer_topic(*opening, topic, cx),
                 Ok(_) => self.refuse_producer(&opening, &stopping()),
+                Err(refusal) => self.refuse_producer(&opening, &refusal),
+            },
+            (Then::ProducerGoverned(opening, topic), answer) => match record(answer) {
+                Ok(_) => self.producer_topic(*opening, topic, cx),
                 Err(refusal) => self.refuse_producer(&opening, &refusal),
             },
             (Then::ProducerOpen(boxed), answer) => match shard_answer(answer) {
@@ -303,8 +316,17 @@ impl Connection {
                 Err(refusal) => self.refuse_consumer(&boxed.0, &refusal),
             },
             (Then::ConsumerTopic(opening), answer) => match shard_answer(answer) {
+                Ok(Reply::Topic(topic)) if cx.shared.records.any_policies() => {
+                    let named = opening.named.clone();
+                    let then = Then::ConsumerGoverned(opening, topic);
+                    self.ask_record(Ask::Govern { named }, then, cx);
+                }
                 Ok(Reply::Topic(topic)) => self.consumer_topic(*opening, topic, cx),
                 Ok(_) => self.refuse_consumer(&opening, &stopping()),
+                Err(refusal) => self.refuse_consumer(&opening, &refusal),
+            },
+            (Then::ConsumerGoverned(opening, topic), answer) => match record(answer) {
+                Ok(_) => self.consumer_topic(*opening, topic, cx),
                 Err(refusal) => self.refuse_consumer(&opening, &refusal),
             },
             (Then::ConsumerOpen(boxed), answer) => match shard_answer(answer) {

@@ -82,3 +82,29 @@ fn backlog_by_a_limit_and_backlog_by_a_slow_consumer_are_told_apart_by_the_count
         assert_eq!(withheld > 0.0, is_limited, "{topic}: {withheld}");
     }
 }
+
+#[test]
+fn a_rate_of_the_namespace_holds_for_a_topic_that_a_client_makes_and_ends_at_once() {
+    let server = Server::start(&[]);
+    let path = "/admin/v2/namespaces/public/default/subscriptionDispatchRate";
+    server.post(
+        path,
+        r#"{"dispatchThrottlingRateInMsg": 2, "ratePeriodInSecond": 3600}"#,
+    );
+    let [mut producer, mut consumer] = [(); 2].map(|()| Client::connected(&server));
+    assert_eq!(consumer.subscribe("t", "s", SubType::Shared, 1), Ok(()));
+    consumer.flow(1, 100);
+    consumer.ping();
+    assert_eq!(producer.produce("t", 1, "p"), Ok(()));
+    for number in 0..10 {
+        producer.publish(1, number, &number.to_le_bytes());
+        producer.receipt(number);
+    }
+    let stats = server.get("/admin/v2/persistent/public/default/t/stats");
+    let out = stats["msgOutCounter"].as_u64().expect("a number");
+    assert!((2..=3).contains(&out), "the burst, and one of debt: {out}");
+    server.ask("DELETE", path, "");
+    for number in 0..10_u64 {
+        assert_eq!(consumer.receive(), number.to_le_bytes());
+    }
+}

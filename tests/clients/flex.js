@@ -1,6 +1,6 @@
 // What the `pulsar-flex` client does with `pelton serve`: each ack is answered, and what was not acked comes again.
 //
-//     flex.js HOST:PORT
+//     flex.js HOST:PORT ADMIN
 const assert = require('node:assert');
 const { Producer, Consumer, logLevel } = require('pulsar-flex');
 
@@ -9,6 +9,17 @@ const common = {
   discoveryServers: [process.argv[2]],
   logLevel: logLevel.ERROR,
 };
+
+// Unloads the topic, and waits until producer and consumer are on its owner's port.
+async function unload() {
+  const path = `${process.argv[3]}/admin/v2/${common.topic.replace('://', '/')}`;
+  assert((await fetch(`${path}/unload`, { method: 'PUT' })).ok);
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, 50));
+    const { publishers, subscriptions, pelton } = await (await fetch(`${path}/stats`)).json();
+    if (publishers.length && subscriptions.s.consumers.length && !pelton.clientsThroughMesh) return;
+  }
+}
 
 async function main() {
   const consumer = new Consumer({
@@ -22,6 +33,7 @@ async function main() {
   }
   await producer.sendBatch({ messages: [5, 6, 7, 8, 9].map((i) => ({ payload: `${i}`, properties: { i: `${i}` } })) });
   const got = [];
+  let afterUnload;
   await new Promise((resolve, reject) => {
     setTimeout(() => reject(new Error(`got ${got} only`)), 20000).unref();
     consumer.run({
@@ -35,14 +47,20 @@ async function main() {
         await ack();
         got.push(Number(properties.i));
         if (got.length === 10) resolve();
+        if (got.length === 11) afterUnload();
       },
     });
   });
   assert.deepStrictEqual([...got].sort(), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
   assert.notDeepStrictEqual(got, [...got].sort(), 'the one that was given back comes later');
+  await unload();
+  const came = new Promise((resolve) => { afterUnload = resolve; });
+  await producer.sendMessage({ payload: '10', properties: { i: '10' } });
+  await came;
+  assert.strictEqual(got[10], 10);
   await consumer.unsubscribe();
   await producer.close();
-  console.log('ok   ten messages, each ack answered, one given back');
+  console.log('ok   ten messages, each ack answered, one given back; one more after an unload');
 }
 
 main().then(() => process.exit(0), (error) => {

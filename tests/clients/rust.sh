@@ -42,7 +42,7 @@ for shards in 1 4; do
   echo "--- $shards shard(s)"
   start "$shards" "$work/data-$shards"
   timeout 180 "$CARGO_TARGET_DIR/debug/pulsar" "$url"
-  timeout 60 "$CARGO_TARGET_DIR/debug/magnetar" "$url"
+  timeout 60 "$CARGO_TARGET_DIR/debug/magnetar" "$url" "$admin"
   ended
 done
 

@@ -252,7 +252,7 @@ impl Connection {
     /// The same of all but receipts.
     fn is_answered_within(&self, parts: usize) -> bool {
         self.waiting.len() + self.opening.frames() < OWED_MAX / parts
-            && self.out.len() < OUT_BYTES_MAX / parts
+            && self.out.answers_len() < OUT_BYTES_MAX / parts
             && !self.has_overflowed
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct Outbox {
     front_written: usize,
     /// Bytes not yet written.
     bytes: usize,
+    /// Bytes of commands without content, less all that was written since.
+    answer_bytes: usize,
     spare: Vec<u8>,
 }
 
@@ -50,13 +52,20 @@ impl Outbox {
         self.bytes
     }
 
+    /// By how many bytes answers are ahead of what its reader takes. Messages have a bound of their own.
+    pub(crate) fn answers_len(&self) -> usize {
+        self.answer_bytes
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
     /// Adds a command without content.
     pub(crate) fn push<'a>(&mut self, command: impl Into<Command<'a>>) {
+        let before = self.bytes;
         self.append(|out| pelton_wire::encode(command, out));
+        self.answer_bytes += self.bytes - before;
     }
 
     /// Adds a command, and as its content the body of an entry.
@@ -120,6 +129,7 @@ impl Outbox {
 
     fn written(&mut self, written: usize) {
         self.bytes -= written;
+        self.answer_bytes = self.answer_bytes.saturating_sub(written);
         self.front_written += written;
         while let Some(front) = self.pieces.front() {
             let bytes = front.bytes().len();

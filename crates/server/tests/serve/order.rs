@@ -1,13 +1,15 @@
 //! What comes right behind something else, or faster than it can be taken.
 
+use std::time::Instant;
+
 use pelton_wire::commands::{
-    Ack, CloseProducer, Command, ConsumerStats, Flow, Producer, RedeliverUnacknowledgedMessages,
-    SubType,
+    Ack, CloseConsumer, CloseProducer, Command, ConsumerStats, Producer,
+    RedeliverUnacknowledgedMessages, SubType,
 };
 use pelton_wire::{MessageId, Values, encode};
 
 use crate::client::{Client, published};
-use crate::server::Server;
+use crate::server::{PATIENCE, Server};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
@@ -63,18 +65,35 @@ fn a_producer_that_is_opened_right_behind_its_close_is_open() {
     producer.receipt(0);
 }
 
-#[test]
-fn the_first_message_of_a_new_epoch_is_the_first_that_is_not_acked() {
-    let (_server, mut producer, mut consumer) = with_both(&[]);
+/// With a consumer that is given more than its socket takes: the rest waits in its ring.
+fn crowded() -> (Server, Client) {
+    let (server, mut producer, mut consumer) = with_both(&[]);
+    consumer.flow(2, 1_000_000);
+    consumer.ping();
     for sequence in 0..2_000 {
         producer.publish(1, sequence, &[0; 10_000]);
     }
     producer.receipt(1_999);
-    // More than a socket takes: the rest waits in the ring.
-    consumer.send(Flow {
+    (server, consumer)
+}
+
+#[test]
+fn a_client_is_heard_while_its_socket_is_full_of_messages() {
+    let (server, mut client) = crowded();
+    let mut other = Client::connected(&server);
+    client.send(CloseConsumer {
         consumer_id: 2,
-        message_permits: 1_000_000,
+        ..CloseConsumer::default()
     });
+    let began = Instant::now();
+    while other.subscribe("t", "s", SubType::Shared, 1).is_err() {
+        assert!(began.elapsed() < PATIENCE / 2, "its close is not read");
+    }
+}
+
+#[test]
+fn the_first_message_of_a_new_epoch_is_the_first_that_is_not_acked() {
+    let (_server, mut consumer) = crowded();
     let first = consumer.receive_id();
     for epoch in 1..5 {
         consumer.send(RedeliverUnacknowledgedMessages {

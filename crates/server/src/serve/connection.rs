@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::task::Waker;
 
 use pelton_shard::broker::flow::Admission;
@@ -19,7 +18,7 @@ use super::consumer::{Consumer, Told};
 use super::context::{ConnectionId, Context, count};
 use super::leave::Closing;
 use super::login::Client;
-use super::opening::Opening;
+use super::opening::{Opened, Opening};
 use super::outbox::Outbox;
 use super::producer::Producer;
 use super::refusal::Refusal;
@@ -122,8 +121,8 @@ pub(crate) struct Connection {
     pub(crate) closed_producers: BTreeSet<u64>,
     /// One of its topics may live on another shard.
     pub(crate) is_astray: bool,
-    /// Topics for which it was told of another port, with how often they had moved by then.
-    pub(crate) sent_away: BTreeMap<Rc<str>, u64>,
+    /// Those that were told of another port, with how often their topics had moved by then.
+    pub(crate) sent_away: BTreeMap<Opened, u64>,
     /// Consumers that may be about to leave.
     pub(crate) leaving: BTreeSet<u64>,
     /// Its acks found no room in a lane: it is read again when they have been taken.

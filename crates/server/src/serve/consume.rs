@@ -231,7 +231,7 @@ impl Connection {
         let Some(mut topic) = opening.topic.take() else {
             return;
         };
-        self.attached_to(&mut topic, cx);
+        self.attached_to(Opened::Consumer(consumer_id), &mut topic, cx);
         let consumer = Consumer::new(topic, opening, id, ends, cx.now.mono_ns);
         self.consumers.insert(consumer_id, consumer);
         self.opening.end(Opened::Consumer(consumer_id));

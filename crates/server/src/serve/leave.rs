@@ -109,7 +109,7 @@ impl Connection {
                 let name = detached.topic.name;
                 let moves = cx.shared.router.moves_of(&name);
                 let urls = (Some(cx.owner_of(&name).1), cx.shared.tls_url_of(&name));
-                self.sent_away.insert(name, moves);
+                self.sent_away.insert(detached.opened, moves);
                 urls
             }
         };
@@ -131,9 +131,9 @@ impl Connection {
 
     /// A producer or consumer was attached: perhaps elsewhere than it was asked for, and only shards that
     /// have had its port know where acks are to go.
-    pub(crate) fn attached_to(&mut self, topic: &mut Topic, cx: &Context) {
+    pub(crate) fn attached_to(&mut self, opened: Opened, topic: &mut Topic, cx: &Context) {
         topic.handle = cx.owner(&topic.name).clone();
-        topic.known_moves = self.sent_away.get(&topic.name).copied().unwrap_or(0);
+        topic.known_moves = self.sent_away.remove(&opened).unwrap_or(0);
         self.is_astray |= topic.handle.index() != cx.shard;
     }
 

@@ -227,7 +227,7 @@ impl Connection {
             ..
         } = opening;
         let Some(mut topic) = topic else { return };
-        self.attached_to(&mut topic, cx);
+        self.attached_to(Opened::Producer(producer_id), &mut topic, cx);
         let answered = Answered {
             ready: true,
             schema_version,

@@ -20,7 +20,7 @@ pub(crate) struct Topic {
     pub(crate) id: TopicId,
     /// Of the shard that had it when it was opened. If it moves, that one passes on what comes for it.
     pub(crate) handle: ShardHandle,
-    /// Its moves that the connection had been told of when it opened it. Who comes back to a port from which
+    /// Its moves that who opened it had been told of on this connection. Who comes back to a port from which
     /// he was sent away is served there.
     pub(crate) known_moves: u64,
     /// n of `-partition-n`; message ids carry it.

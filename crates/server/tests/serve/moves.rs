@@ -153,6 +153,19 @@ fn a_move_is_no_failover() {
     assert_eq!(client.receive(), b"through the mesh");
 }
 
+#[test]
+fn who_comes_too_late_is_sent_on_and_who_comes_back_is_served() {
+    let (server, owner, other) = two_shards("memory");
+    let mut client = producer(&owner);
+    unload(&server);
+    assert_eq!(client.expect("the close", sent_to), other);
+    assert_eq!(client.produce("t", 1, "p"), Ok(()));
+    assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
+    assert_eq!(client.expect("the close", sent_to), other);
+    client.publish(1, 0, b"through the mesh");
+    client.receipt(0);
+}
+
 fn reader(address: &str) -> Client {
     let mut client = at(address);
     client.send(Subscribe {

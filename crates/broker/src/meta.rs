@@ -104,9 +104,11 @@ pub(crate) fn durability_name(durability: Durability) -> &'static str {
     }
 }
 
-/// A metadata record that cannot be read.
+/// A metadata record that cannot be read, or does not go with the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("reading metadata record {key:?} failed: {why}; it was not written by this version")]
+#[error(
+    "reading metadata record {key:?} failed: {why}; put back a copy of the whole directory, as this version wrote it"
+)]
 pub struct RestoreError {
     /// Key of the record.
     pub key: String,

@@ -73,7 +73,7 @@ impl Broker {
     /// Takes over the metadata of this shard and the cursors that its log recovered, at `now`.
     ///
     /// # Errors
-    /// A record that cannot be read; nothing was changed on disk.
+    /// A record that cannot be read, or is older than the log; nothing was changed on disk.
     pub fn restore(
         &mut self,
         records: &[(String, Vec<u8>)],
@@ -83,11 +83,6 @@ impl Broker {
         self.now = now;
         let next_key = format!("{NEXT_KEY_PREFIX}{}", self.options.shard);
         let by_key: BTreeMap<_, _> = cursors.iter().map(|c| ((c.topic, c.sub), c)).collect();
-        // A cursor may be in the log although the metadata that was to name it was lost with a crash:
-        // its id must not become another subscription's.
-        for cursor in cursors {
-            self.next_key = self.next_key.max((cursor.sub.0 & KEY_MASK) + 1);
-        }
         for (key, value) in records {
             if *key == next_key {
                 let text = String::from_utf8_lossy(value);
@@ -112,6 +107,23 @@ impl Broker {
             if record.shard == self.options.shard {
                 self.restore_topic(&record, &by_key);
             }
+        }
+        // An id is written down before it is used, so this topic was not deleted: it is not known.
+        if let Some(unknown) = self
+            .log
+            .unopened()
+            .find(|key| key.0 & KEY_MASK >= self.next_key)
+        {
+            let why = format!(
+                "it is older than the log, which has a topic with id {}",
+                unknown.0
+            );
+            return Err(RestoreError { key: next_key, why });
+        }
+        // A cursor may be in the log although the metadata that was to name it was lost with a crash:
+        // its id must not become another subscription's.
+        for cursor in cursors {
+            self.next_key = self.next_key.max((cursor.sub.0 & KEY_MASK) + 1);
         }
         self.log.forget_unopened();
         Ok(())

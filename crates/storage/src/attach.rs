@@ -1,6 +1,6 @@
 //! Topics meet what recovery found of them; topics and subscriptions nobody wants are forgotten.
 use crate::cursor::{Image, Sub};
-use crate::entry::{SubKey, TopicSlot};
+use crate::entry::{SubKey, TopicKey, TopicSlot};
 use crate::index::Spot;
 use crate::log::Log;
 use crate::segments::{SegmentState, Segments};
@@ -37,6 +37,13 @@ impl Log {
         if let (Some(store), Some(live)) = (&mut self.store, topic.live.as_deref_mut()) {
             live.forget_stored(live.end, &mut store.segments);
         }
+    }
+
+    /// Topics that recovery found something of and that were not opened.
+    pub fn unopened(&self) -> impl Iterator<Item = TopicKey> {
+        self.store
+            .iter()
+            .flat_map(|store| store.recovered.keys().copied())
     }
 
     /// After all topics and subscriptions that the metadata knows were opened: forgets recovered

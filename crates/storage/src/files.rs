@@ -5,7 +5,7 @@
 //! an unsynced commit, and is cut with all that follows.
 use std::collections::BTreeSet;
 
-use crate::format::{Reader, SegmentHeader, VERSION, section};
+use crate::format::{BlockHeader, Reader, SegmentHeader, VERSION, section};
 use crate::op::SegmentId;
 use crate::page::PAGE_BYTES;
 use crate::recover::{RecoverError, SegmentInfo};
@@ -327,7 +327,6 @@ impl File {
             return Ok(());
         }
         // Without a header the file is taken for empty, unless blocks of its life are in it.
-        let Some(log_id) = log_id else { return Ok(()) };
         let page = PAGE_BYTES as u64;
         let bytes = self
             .info
@@ -337,6 +336,11 @@ impl File {
         if bytes < 4 * page {
             return Ok(());
         }
+        // If no other file knows the log, its own first block does.
+        let own = BlockHeader::peek(window.get(page, PAGE_BYTES)?).map(|first| first.log_id);
+        let Some(log_id) = log_id.or(own) else {
+            return Ok(());
+        };
         let header = SegmentHeader {
             log_id,
             segment: self.info.id.0,

@@ -202,3 +202,44 @@ fn a_shard_that_panics_while_it_is_built_ends_the_open_and_is_named() {
         "{error}"
     );
 }
+
+/// Leaves one unacked entry in a new topic.
+fn leave_an_entry(dir: &Path) {
+    let runtime = open(in_dir(dir)).unwrap();
+    let topic = open_topic(runtime.handle(0), "t", Durability::Synced);
+    let _consumer = TestConsumer::open(runtime.handle(0), topic, 4);
+    let mut producer = TestProducer::open(runtime.handle(0), topic, 4);
+    assert!(is_stored(producer.send(b"x").unwrap().wait()));
+}
+
+#[test]
+fn metadata_from_before_a_topic_does_not_pass_for_its_deletion() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("meta.redb");
+    drop(open(in_dir(dir.path())).unwrap());
+    let old = fs::read(&path).unwrap();
+    leave_an_entry(dir.path());
+    let new = fs::read(&path).unwrap();
+    fs::write(&path, old).unwrap();
+    let (_, text) = error_of(in_dir(dir.path()));
+    assert!(text.contains("older than the log"), "{text}");
+    fs::write(&path, new).unwrap();
+    let runtime = open(in_dir(dir.path())).unwrap();
+    let topic = open_topic(runtime.handle(0), "t", Durability::Synced);
+    let mut consumer = TestConsumer::open(runtime.handle(0), topic, 4);
+    assert_eq!(consumer.recv().unwrap().body, b"x");
+}
+
+#[test]
+fn blocks_are_noticed_though_no_segment_has_a_header_left() {
+    let dir = tempfile::tempdir().unwrap();
+    leave_an_entry(dir.path());
+    for segment in fs::read_dir(dir.path().join("shard-0")).unwrap() {
+        let path = segment.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        bytes.iter_mut().take(4_096).for_each(|byte| *byte = 0);
+        fs::write(&path, bytes).unwrap();
+    }
+    let (_, text) = error_of(in_dir(dir.path()));
+    assert!(text.contains("its header is bad"), "{text}");
+}

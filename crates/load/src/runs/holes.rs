@@ -36,7 +36,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         "ack-holes: publishing {} messages",
         units::count(2 * holes)
     ));
-    publish(&topic, 2 * holes)?;
+    publish(bench, &topic, 2 * holes)?;
     let mut first = None;
     let received = take(&mut consumer, 2 * holes, |position, _| {
         first.get_or_insert(position);
@@ -117,10 +117,13 @@ fn open(engine: &Engine, shape: &Shape) -> Result<(Topic, Consumer), LoadError> 
     Ok((topic, subscribe.open().map_err(LoadError::engine)?))
 }
 
-fn publish(topic: &Topic, messages: u64) -> Result<(), LoadError> {
+fn publish(bench: &Bench<'_>, topic: &Topic, messages: u64) -> Result<(), LoadError> {
     let mut producer = topic.producer().open().map_err(LoadError::engine)?;
     let mut payload = [0; HEADER_BYTES];
     for sequence in 0..messages {
+        if bench.stopped() {
+            return Err(LoadError::Interrupted);
+        }
         let header = Header {
             producer: 0,
             key: 0,

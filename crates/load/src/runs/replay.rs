@@ -23,13 +23,6 @@ pub(crate) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {
         .as_deref()
         .expect("checked: replay has an input");
     let events = Events::read(path, options.key.as_deref())?;
-    if !events.timed && options.speed.is_some() {
-        return Err(LoadError::Input {
-            path: path.to_owned(),
-            why: "its lines have no time_ms, so there is no speed to multiply".into(),
-            remedy: "leave --speed out, or give --rate R",
-        });
-    }
     Ok(Arc::new(events))
 }
 
@@ -146,7 +139,11 @@ fn pace(options: &Options, events: &Events) -> (Pace, String) {
         );
     }
     if !events.timed || events.span_ns() == 0 {
-        return (Pace::Saturated, "as fast as possible".into());
+        let told = match options.speed {
+            Some(_) => "as fast as possible (no time_ms passes, so --speed changes nothing)",
+            None => "as fast as possible",
+        };
+        return (Pace::Saturated, told.into());
     }
     let span_s = events.span_ns() as f64 / 1e9;
     let speed = options.speed.unwrap_or(span_s / options.seconds());

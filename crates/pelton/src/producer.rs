@@ -399,6 +399,7 @@ impl Producer {
             framed.intended_ns
         };
         let (page, first) = self.pages.page_of(sequence);
+        self.ring.peek_free(PREFETCH_AHEAD, Publish::prefetch);
         let batch = &mut self.batch;
         let pushed = self.ring.push_with(|slot| {
             fill(batch, slot);
@@ -439,6 +440,9 @@ impl Producer {
         Some(self.pages.take_failure(self.next).map_or(Ok(()), Err))
     }
 }
+
+/// Pushes that take about as long as a cache line does from one core to another.
+const PREFETCH_AHEAD: usize = 4;
 
 /// What is known of an entry besides its body.
 struct Framed {

@@ -85,6 +85,19 @@ impl<T> SlotSender<T> {
         Ok(result)
     }
 
+    /// Lets `f` look at the slot that is pushed after so many others, if it is known to be free.
+    #[inline]
+    pub fn peek_free(&mut self, after: usize, f: impl FnOnce(&T)) {
+        if after < self.writer.room(&self.ring.positions) {
+            let slot = self.ring.slot(self.writer.next().wrapping_add(after));
+            slot.with(|slot| {
+                // SAFETY: the slot is the pusher's: next + after - head < capacity, head was read
+                // with Acquire, and a SlotSender cannot be cloned.
+                f(unsafe { &*slot });
+            });
+        }
+    }
+
     /// Whether the next push succeeds. Reads the receiver's cache line only when the room that was
     /// seen there last is used up.
     #[inline]

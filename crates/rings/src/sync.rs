@@ -99,3 +99,15 @@ pub(crate) fn check_capacity(capacity: usize) {
         "the capacity of a ring is a power of two from 1 to 2^30, not {capacity}",
     );
 }
+
+/// Asks for the cache line at an address, to write to it soon; nothing but on x86-64. Stores leave a
+/// core in order, so one to a line that another core has read holds up all behind it.
+#[inline]
+pub fn prefetch_for_write<T>(address: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a hint: it reads and writes nothing, and no address makes it fault.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address.addr(), options(nomem, nostack, preserves_flags));
+    }
+    let _ = address;
+}

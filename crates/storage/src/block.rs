@@ -125,6 +125,16 @@ impl Block {
         std::mem::swap(&mut self.metas, &mut other.metas);
     }
 
+    /// Writes to each cache line that a consumer has read of many small entries, which are of no use
+    /// any more. In this loop the lines come back from its core together; appends wait for them one by one.
+    #[inline]
+    fn reclaim_lines(&mut self) {
+        if self.metas.len() >= RECLAIM_ENTRIES_MIN {
+            self.metas.fill(EntryMeta::default());
+            self.data.fill(0);
+        }
+    }
+
     /// Forgets the entries and keeps the memory.
     pub(crate) fn clear(&mut self) {
         self.data.clear();
@@ -183,6 +193,8 @@ impl fmt::Debug for Block {
 /// Entries a block holds at most: at 64 B bodies this is 32 KiB of bodies and 48 KiB of metas,
 /// which stays in a private cache while it goes from producer to consumer.
 const SLOTS_MAX: usize = 512;
+/// Fewer entries are large ones, whose copies ask for many lines at once, or not worth a loop.
+const RECLAIM_ENTRIES_MIN: usize = 16;
 /// Smallest class: 512 B.
 const CLASS_BITS_MIN: u32 = 9;
 /// Largest class blocks grow to by themselves: 64 KiB. Larger ones are for one large entry.
@@ -388,6 +400,9 @@ impl BlockPool {
         let Some(inner) = Arc::get_mut(&mut block) else {
             return Err(block);
         };
+        if matches!(kind, BlockKind::Memory(_)) {
+            inner.reclaim_lines();
+        }
         inner.metas.clear();
         let class = match kind {
             BlockKind::Read => {

@@ -6,6 +6,7 @@ use std::task::Waker;
 
 use pelton_broker::storage::Position;
 use pelton_broker::{Chunk, Numbered, Outcome, Refusal};
+use pelton_rings::prefetch_for_write;
 
 use super::user_code::UserWaker;
 use super::{ProducerSignal, ProducerState};
@@ -32,6 +33,16 @@ pub struct Publish {
     /// Where sequences `sequence .. sequence + 256` are answered: given with each sequence that is a
     /// multiple of [`RECEIPTS_PER_PAGE`], and only then. The shard takes it out.
     pub page: Option<Arc<ReceiptPage>>,
+}
+
+impl Publish {
+    /// Has the slot and the start of its body come back from the shard's core before they are written.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch_for_write(self);
+        prefetch_for_write(self.body.as_ptr());
+        prefetch_for_write(self.body.as_ptr().wrapping_add(64));
+    }
 }
 
 /// What few entries have: times, numbers that outlive their producer, a place in a larger message.

@@ -5,12 +5,23 @@
 
 use std::collections::BTreeSet;
 
+use pelton_storage::TopicSlot;
+
 use crate::Now;
 use crate::broker::SubIndex;
 
 /// A sleeping shard looks at the wall clock so often while it waits for one of its instants: nobody
 /// says when it steps.
 const LOOK_AGAIN_MS: u64 = 1_000;
+
+/// What is due at an instant of the monotonic clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Alarm {
+    /// The subscription has something to do.
+    Sub(SubIndex),
+    /// The entry of this ordinal, whose read failed, may be read again (rule D38).
+    Read(TopicSlot, u64),
+}
 
 /// Who is to be woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

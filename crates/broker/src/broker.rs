@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, Log, LogEvent, Ticket, TopicSlot};
 
-use crate::alarms::{Sleeper, WallAlarms};
+use crate::alarms::{Alarm, Sleeper, WallAlarms};
 use crate::change::Answer;
 use crate::copy::Ending;
 use crate::dead_letter::DeadLetters;
@@ -94,8 +94,8 @@ pub struct Broker {
     pub(crate) engine: EngineLimits,
     /// Who may get more since something was acked or came back.
     pub(crate) freed: Freed,
-    /// When a subscription has something to do though nothing happens, monotonic nanoseconds.
-    alarms: BTreeSet<(u64, SubIndex)>,
+    /// When there is something to do though nothing happens, monotonic nanoseconds.
+    alarms: BTreeSet<(u64, Alarm)>,
     /// The same by the wall clock.
     pub(crate) wall_alarms: WallAlarms,
     pub(crate) dead_letters: DeadLetters,
@@ -367,6 +367,7 @@ impl Broker {
     fn on_log_event(&mut self, event: LogEvent) {
         match event {
             LogEvent::Ready(slot) | LogEvent::Fetched(slot) => self.wake_slot(slot),
+            LogEvent::ReadFailed(slot, ordinal) => self.read_later(slot, ordinal),
             LogEvent::DiskFull(full) => {
                 let state = if full {
                     LogState::DiskFull
@@ -494,27 +495,47 @@ impl Broker {
         if next_ns != armed_ns {
             self.disarm(index, armed_ns);
             if next_ns != u64::MAX {
-                self.alarms.insert((next_ns, index));
+                self.alarms.insert((next_ns, Alarm::Sub(index)));
             }
         }
     }
 
     pub(crate) fn disarm(&mut self, index: SubIndex, armed_ns: u64) {
         if armed_ns != u64::MAX {
-            self.alarms.remove(&(armed_ns, index));
+            self.alarms.remove(&(armed_ns, Alarm::Sub(index)));
         }
     }
 
     fn ring_alarms(&mut self) {
-        while let Some(&(at_ns, index)) = self.alarms.first()
+        while let Some(&(at_ns, alarm)) = self.alarms.first()
             && at_ns <= self.now.mono_ns
         {
             self.alarms.pop_first();
-            self.sub_mut(index).armed_ns = u64::MAX;
-            self.on_alarm(index);
+            self.ring(alarm);
         }
         if !self.wall_alarms.is_empty() {
             self.ring_wall_alarms();
+        }
+    }
+
+    #[cold]
+    fn ring(&mut self, alarm: Alarm) {
+        match alarm {
+            Alarm::Sub(index) => {
+                self.sub_mut(index).armed_ns = u64::MAX;
+                self.on_alarm(index);
+            }
+            Alarm::Read(slot, ordinal) => {
+                self.log.retry_read(slot, ordinal);
+                self.wake_slot(slot);
+            }
+        }
+    }
+
+    #[cold]
+    fn read_later(&mut self, slot: TopicSlot, ordinal: u64) {
+        if let Some(at_ns) = self.log.plan_retry(slot, ordinal, self.now.mono_ns) {
+            self.alarms.insert((at_ns, Alarm::Read(slot, ordinal)));
         }
     }
 

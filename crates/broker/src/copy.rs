@@ -121,7 +121,7 @@ impl Broker {
             return ToCopy::Run(block, first, count);
         }
         match self.log.locate(slot, next) {
-            Place::Failed | Place::Gone => ToCopy::Damaged,
+            Place::Failed | Place::Resting | Place::Gone => ToCopy::Damaged,
             Place::Memory(..) | Place::Reading => ToCopy::Later,
             Place::OnDisk => {
                 let _: Fetch = self.log.fetch(slot, next, READ_ENTRIES, READ_BYTES);

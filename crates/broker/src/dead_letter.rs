@@ -90,6 +90,8 @@ enum Written {
     Sent(u64),
     /// The entry is being read; its completion brings the next turn.
     Awaited,
+    /// Its read failed: others go first until this monotonic nanosecond.
+    Later(u64),
     /// There is nothing to copy any more.
     Gone,
 }
@@ -173,6 +175,7 @@ impl Broker {
                 Written::Gone => {
                     self.dead_letters.jobs.remove(&token);
                 }
+                Written::Later(at_ns) => self.dead_letters.retries.arm(at_ns, token),
                 Written::Awaited => return,
             }
             self.dead_letters.unsent.pop_front();
@@ -200,6 +203,10 @@ impl Broker {
                     sub.damaged_entries += 1;
                     sub.window.set(ordinal, State::Damaged, 0);
                     return Written::Gone;
+                }
+                Place::Resting => {
+                    let failure = self.log.read_failure(sub.slot, ordinal);
+                    return Written::Later(failure.map_or(0, |failure| failure.retry_ns));
                 }
                 Place::OnDisk => {
                     self.log.fetch(sub.slot, ordinal, 1, 0);

@@ -246,7 +246,10 @@ impl Pass {
                     sub.pass_over(candidate, position, self.now_ns);
                     Offered::Skipped
                 }
-                Place::Reading => Offered::Awaited,
+                Place::Reading | Place::Resting => {
+                    sub.awaits_ns.get_or_insert(self.now_ns);
+                    Offered::Awaited
+                }
                 Place::OnDisk | Place::Memory(..) => {
                     sub.awaits_ns.get_or_insert(self.now_ns);
                     match sub.fetch(log, candidate, permits, self.allowance.as_ref()) {

@@ -100,7 +100,7 @@ counters! {
     SegmentsAllocated = "pelton_segments_allocated_total", Count, None, "Segments allocated in a hurry, because none was ready.";
     SegmentsUnlinked = "pelton_segments_unlinked_total", Count, None, "Consumed segments unlinked.";
     ReadsRepeated = "pelton_disk_reads_repeated_total", Count, None, "Reads of entries that failed and were tried again.";
-    EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries whose reads all failed; their neighbours are served.";
+    EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries found damaged by three reads; their neighbours are served.";
     Enters = "pelton_io_uring_enter_total", Count, None, "Calls of io_uring_enter.";
     RingOverflows = "pelton_io_uring_overflow_total", Count, None, "Completions that did not fit the ring; above 0 is a bug.";
 }

@@ -56,7 +56,9 @@
 //!
 //! An entry that cannot be read any more, because the disk has changed it, is passed over: it is not
 //! delivered, not acked, and stays in the backlog. [`SubscriptionStats::damaged_entries`] counts such
-//! entries and the notes of [`Engine::stats`] name the first; no receive fails for it.
+//! entries and the notes of [`Engine::stats`] name the first; no receive fails for it. A read that the
+//! disk refuses is no damage: the subscription waits at that entry, which is tried again after 10 ms,
+//! doubling to 10 s ([`Why::ReadFailed`]).
 //!
 //! # Permits
 //!

@@ -353,7 +353,7 @@ fn read_topic(
                         break;
                     }
                 }
-                Place::Failed => {
+                Place::Failed | Place::Resting => {
                     topic.bad.extend(log.position(slot, ordinal));
                     break;
                 }

@@ -54,7 +54,9 @@ pub enum Place<'a> {
     OnDisk,
     /// Being read: [`LogEvent::Fetched`] follows.
     Reading,
-    /// Stored and unreadable (three failed reads or a wrong checksum). Its neighbours may be fine.
+    /// Its read failed, and it is not read again before [`Log::retry_read`].
+    Resting,
+    /// Damaged: three reads gave bytes that are not the entry. Its neighbours may be fine.
     Failed,
     /// Trimmed, or never appended.
     Gone,
@@ -69,7 +71,7 @@ pub enum Fetch {
     NoBuffer,
     /// The entry is being read.
     AlreadyReading,
-    /// There is nothing to read: the entry is in memory, gone, or failed.
+    /// There is nothing to read: the entry is in memory, gone, resting, or damaged.
     NotNeeded,
 }
 
@@ -80,6 +82,8 @@ pub enum LogEvent {
     Ready(TopicSlot),
     /// A read of this topic ended, well or badly: ask `locate` again.
     Fetched(TopicSlot),
+    /// The disk refused to read the entry of this ordinal: call [`Log::plan_retry`].
+    ReadFailed(TopicSlot, u64),
     /// A write or sync failed; nothing unproven gets a receipt any more.
     Poisoned {
         /// What failed.
@@ -362,6 +366,8 @@ impl Log {
         }
         if live.is_reading(ordinal) {
             Place::Reading
+        } else if live.rests(ordinal) {
+            Place::Resting
         } else {
             Place::OnDisk
         }

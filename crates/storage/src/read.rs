@@ -23,8 +23,10 @@ pub(crate) struct ReadPlan {
     segment: u32,
     offset: u64,
     len: u32,
-    /// Reads that failed, came back short, or had a wrong checksum.
+    /// Reads that had a wrong checksum.
     attempts: u8,
+    /// Reads that failed or came back short.
+    errors: u8,
     /// Reads that were interrupted.
     busy: u8,
 }
@@ -34,7 +36,7 @@ const GAP_BYTES_MAX: u64 = 24 << 10;
 /// Reads in flight per log and per topic (2.6).
 const READS_MAX: usize = 64;
 const TOPIC_READS_MAX: usize = 8;
-/// A range is read this often before its entries count as unreadable (2.8).
+/// A range is read this often in a row before it is given up (2.8).
 const ATTEMPTS_MAX: u8 = 3;
 /// EINTR and EAGAIN are repeated this often.
 const BUSY_MAX: u8 = 8;
@@ -83,6 +85,9 @@ impl Log {
         }
         let generation = topic.generation;
         let (mut next, mut left, mut bytes_left) = (ordinal, want_entries, read_ahead_bytes);
+        if let Some(most) = live.fetch_entries_max {
+            (left, bytes_left) = (left.clamp(1, most), 0);
+        }
         let mut in_flight = store.reads_in_flight();
         let mut started = false;
         while (left > 0 || bytes_left > 0) && in_flight < READS_MAX {
@@ -182,10 +187,10 @@ impl Log {
         let mut metas = std::mem::take(&mut self.read_scratch);
         metas.clear();
         let whole = self.check_read(&plan, &buffer.as_slice()[..read], &mut metas);
-        if !whole && attempts < ATTEMPTS_MAX {
+        if !whole && read < buffer.len() {
+            self.on_failed_read(store, plan, buffer, done.result);
+        } else if !whole && attempts < ATTEMPTS_MAX {
             self.read_again(store, ReadPlan { attempts, ..plan }, buffer);
-        } else if !whole && read == 0 && plan.count > 1 {
-            self.read_half(store, &plan, buffer);
         } else {
             store.stats.reads += 1;
             store.stats.bytes_read += read as u64;
@@ -197,6 +202,30 @@ impl Log {
             self.events.push_back(LogEvent::Fetched(slot));
         }
         self.read_scratch = metas;
+    }
+
+    /// The bytes did not come, so nothing is known of them: no entry is damaged by this.
+    #[cold]
+    fn on_failed_read(
+        &mut self,
+        store: &mut Store,
+        plan: ReadPlan,
+        buffer: PageBuf,
+        result: Result<usize, DiskError>,
+    ) {
+        let errors = plan.errors + 1;
+        if errors < ATTEMPTS_MAX && self.read_failure(plan.slot, plan.first).is_none() {
+            return self.read_again(store, ReadPlan { errors, ..plan }, buffer);
+        }
+        if plan.count > 1 {
+            return self.read_half(store, &plan, buffer);
+        }
+        let error = match result {
+            Ok(read) => format!("the read ended after {read} of {} bytes", plan.len),
+            Err(error) => error.to_string(),
+        };
+        self.pool.put_read(buffer);
+        self.read_failed(plan.slot, plan.first, error);
     }
 
     fn read_again(&mut self, store: &mut Store, plan: ReadPlan, buffer: PageBuf) {
@@ -220,7 +249,8 @@ impl Log {
         match half {
             Some(half) => {
                 buffer.set_len(half.len as usize);
-                self.read_again(store, half, buffer);
+                let errors = plan.errors;
+                self.read_again(store, ReadPlan { errors, ..half }, buffer);
             }
             None => self.pool.put_read(buffer),
         }
@@ -254,6 +284,7 @@ impl Log {
         let Some(live) = self.topics[plan.slot.0 as usize].live.as_deref_mut() else {
             return self.pool.put_read(buffer);
         };
+        live.read_succeeded(plan.first);
         let base = plan.first.max(live.first);
         for (ordinal, meta) in (base..).zip(metas) {
             if is_bad(meta) && live.failed.insert(ordinal) {
@@ -399,6 +430,7 @@ fn plan_range(
         offset: start,
         len: (stop.next_multiple_of(page) - start) as u32,
         attempts: 0,
+        errors: 0,
         busy: 0,
     })
 }

@@ -1,5 +1,5 @@
 //! State of one topic in memory: a few words while it is idle, the rest made at its first append.
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::block::{Block, BlockKind, CLASS_GROW_MAX, class_for};
@@ -7,6 +7,7 @@ use crate::cursor::Subs;
 use crate::entry::{Durability, EntryMeta, NewEntry, TopicKey};
 use crate::index::{Index, Spot, Totals};
 use crate::position::{LedgerList, LedgerRun, Position};
+use crate::retry::ReadFailure;
 use crate::segments::Segments;
 use crate::sequences::Sequences;
 
@@ -83,8 +84,12 @@ pub(crate) struct Live {
     pub(crate) subs: Subs,
     /// Of producers whose sequences count.
     pub(crate) sequences: Sequences,
-    /// Ordinals that could not be read.
+    /// Ordinals that are damaged.
     pub(crate) failed: BTreeSet<u64>,
+    /// Entries whose last read failed, by ordinal.
+    pub(crate) read_failures: BTreeMap<u64, ReadFailure>,
+    /// Entries of one fetch, for a while after a failed read.
+    pub(crate) fetch_entries_max: Option<u32>,
     /// Stretches being read: first ordinal and count.
     pub(crate) reading: Vec<(u64, u32)>,
     /// Trimming that waits for the commit of the entries it concerns.
@@ -242,6 +247,7 @@ impl Live {
         if self.block_index(ordinal).is_some()
             || self.is_reading(ordinal)
             || self.failed.contains(&ordinal)
+            || self.rests(ordinal)
         {
             return ordinal;
         }
@@ -258,6 +264,9 @@ impl Live {
         }
         if let Some(&failed) = self.failed.range(ordinal..).next() {
             end = end.min(failed);
+        }
+        if let Some((&failed, _)) = self.read_failures.range(ordinal..).next() {
+            end = end.min(failed.max(ordinal + 1)); // it is read alone, and fails alone
         }
         end.min(self.ready).max(ordinal)
     }
@@ -277,7 +286,10 @@ impl Live {
         if run.0 != Spot::PENDING {
             segments.consumed(run.0, run.1);
         }
-        self.failed = self.failed.split_off(&before);
+        if !(self.failed.is_empty() && self.read_failures.is_empty()) {
+            self.failed = self.failed.split_off(&before);
+            self.read_failures = self.read_failures.split_off(&before);
+        }
     }
 
     /// Meta of an entry in memory.

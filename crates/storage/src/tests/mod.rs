@@ -171,7 +171,7 @@ impl World {
                 continue;
             }
             match self.log.locate(slot, next) {
-                Place::Failed => {
+                Place::Failed | Place::Resting => {
                     bodies.push(b"FAILED".to_vec());
                     next += 1;
                 }

@@ -115,6 +115,18 @@ fn a_bad_sector_fails_what_is_in_it_and_its_neighbours_are_served() {
     // A read is whole pages: whoever shares the sector's page shares its fate.
     assert!(failed.len() <= 6, "{failed:?}");
     assert!((0..100).all(|number| failed.contains(&number) || bodies[number] == body(number)));
+    let stats = world.log.stats();
+    assert_eq!(
+        (stats.entries_failed, stats.segments_quarantined),
+        (0, 0),
+        "it is no damage"
+    );
+    world.disk.bad_sectors.clear();
+    for number in failed {
+        world.log.retry_read(slot, number as u64);
+    }
+    assert!(world.bodies(slot, 0).into_iter().eq((0..100).map(body)));
+    assert_eq!(world.log.read_failure(slot, 31), None);
 }
 
 #[test]

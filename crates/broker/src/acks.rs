@@ -6,7 +6,6 @@ use pelton_storage::{AckDelta, Log, Position, TopicSlot};
 
 use crate::ack_set::AckSet;
 use crate::broker::{Flush, SubIndex};
-use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::terminate::End;
 use crate::window::State;
@@ -101,11 +100,10 @@ impl Broker {
                         State::Replay => sub.end_replay(&self.log, ordinal),
                         State::Delayed => sub.end_delay(&self.log, ordinal),
                         State::Later => sub.end_later(&self.log, ordinal),
+                        State::Damaged => sub.end_damage(ordinal),
                         _ => {}
                     }
-                    if matches!(sub.selector, Selector::KeyShared(_)) {
-                        self.freed.note_key(); // what stood behind it may go
-                    }
+                    self.freed.note_key(); // what stood behind it may go
                 }
             }
             if !sub.partial.is_empty() {
@@ -167,6 +165,9 @@ impl Broker {
     pub(crate) fn wake_freed(&mut self, index: SubIndex) {
         if !self.freed.any() {
             return;
+        }
+        if self.sub(index).holds.ranges_ns.is_some() {
+            self.look_at_ranges(index);
         }
         while let Some(slot) = self.freed.pop() {
             self.offer(index, slot);

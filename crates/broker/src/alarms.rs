@@ -9,6 +9,7 @@ use pelton_storage::TopicSlot;
 
 use crate::Now;
 use crate::broker::SubIndex;
+use crate::watchdog::Suspect;
 
 /// A sleeping shard looks at the wall clock so often while it waits for one of its instants: nobody
 /// says when it steps.
@@ -21,6 +22,10 @@ pub(crate) enum Alarm {
     Sub(SubIndex),
     /// The entry of this ordinal, whose read failed, may be read again (rule D38).
     Read(TopicSlot, u64),
+    /// Unacked messages are added up (rule D106).
+    Census,
+    /// The watchdog looks a second time (rule D145).
+    Suspect(Suspect),
 }
 
 /// Who is to be woken.

@@ -10,6 +10,7 @@ use crate::alarms::{Alarm, Sleeper, WallAlarms};
 use crate::change::Answer;
 use crate::copy::Ending;
 use crate::dead_letter::DeadLetters;
+use crate::holds::Census;
 use crate::leases::EngineLimits;
 use crate::meta::MetaWaits;
 use crate::producers::Producer;
@@ -18,6 +19,7 @@ use crate::seek::SeekWait;
 use crate::subscription::{Consumer, Subscription};
 use crate::topic::Topic;
 use crate::unacked::Freed;
+use crate::watchdog::Watchdog;
 use crate::{
     ConsumerId, Effect, Event, Handled, LogState, Now, Policy, ProducerId, Reply, Request,
     RequestError, RequestId, Retention, TopicId,
@@ -37,6 +39,9 @@ pub struct Options {
     /// What is kept of topics that no durable subscription has claimed yet, where their policy keeps
     /// nothing: who subscribes soon finds it.
     pub unclaimed: Retention,
+    /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
+    /// (`maxUnackedMessagesPerBroker`); 0: any number.
+    pub max_unacked_messages: u64,
 }
 
 impl Default for Options {
@@ -48,6 +53,7 @@ impl Default for Options {
             durable: false,
             dispatch_rate: None,
             unclaimed: Retention::default(),
+            max_unacked_messages: 0,
         }
     }
 }
@@ -99,6 +105,8 @@ pub struct Broker {
     /// The same by the wall clock.
     pub(crate) wall_alarms: WallAlarms,
     pub(crate) dead_letters: DeadLetters,
+    pub(crate) census: Census,
+    pub(crate) watchdog: Watchdog,
     pub(crate) receipts: ReceiptBook,
     pub(crate) effects: VecDeque<Effect>,
     pub(crate) meta: MetaWaits,
@@ -156,6 +164,8 @@ impl Broker {
             alarms: BTreeSet::new(),
             wall_alarms: WallAlarms::default(),
             dead_letters: DeadLetters::default(),
+            census: Census::default(),
+            watchdog: Watchdog::default(),
             receipts: ReceiptBook::default(),
             effects: VecDeque::new(),
             meta: MetaWaits::default(),
@@ -464,12 +474,21 @@ impl Broker {
                 subscription,
                 rate,
             } => self.set_subscription_rate(id, topic, &subscription, rate),
+            Request::SetPaused {
+                topic,
+                subscription,
+                paused,
+            } => self.set_paused(id, topic, &subscription, paused),
             Request::SetDispatchRate { rate } => self.set_dispatch_rate(id, rate),
             Request::BeginCopy(head) => self.take_copy(id, head),
             Request::EndCopy(copy, end) => self.end_copy(id, copy, end),
             Request::DeadLetter(letter) => self.take_letter(id, letter),
             Request::Stats => Ok(Some(Reply::Stats(Box::new(self.stats())))),
-            Request::Explain { topic } => Ok(Some(Reply::Explain(self.explain(topic)))),
+            Request::Explain { topic } => {
+                Ok(Some(Reply::Explain(
+                    self.explain(topic, self.now, |_| Vec::new()),
+                )))
+            }
         }
     }
 
@@ -506,6 +525,10 @@ impl Broker {
         }
     }
 
+    pub(crate) fn alarm_in(&mut self, wait_ns: u64, alarm: Alarm) {
+        self.alarms.insert((self.now.mono_ns + wait_ns, alarm));
+    }
+
     fn ring_alarms(&mut self) {
         while let Some(&(at_ns, alarm)) = self.alarms.first()
             && at_ns <= self.now.mono_ns
@@ -525,6 +548,8 @@ impl Broker {
                 self.sub_mut(index).armed_ns = u64::MAX;
                 self.on_alarm(index);
             }
+            Alarm::Census => self.take_census(),
+            Alarm::Suspect(suspect) => self.rescue(suspect),
             Alarm::Read(slot, ordinal) => {
                 self.log.retry_read(slot, ordinal);
                 self.wake_slot(slot);

@@ -13,7 +13,7 @@ use crate::broker::SubIndex;
 use crate::producers::Producer;
 use crate::subscription::{Consumer, Subscription};
 use crate::topic::{Topic, put};
-use crate::{Broker, CopyEnd, CopyId, Now, TopicId};
+use crate::{Broker, CopyEnd, CopyId, Explanation, Now, Reason, TopicId};
 
 /// A topic between two cores, with its subscriptions, consumers and producers.
 #[derive(Debug)]
@@ -73,6 +73,16 @@ impl CarriedTopic {
     #[must_use]
     pub fn id(&self) -> TopicId {
         self.id
+    }
+
+    /// Each of its subscriptions, standing still for this reason.
+    pub fn explain(&self, reason: &Reason) -> impl Iterator<Item = Explanation> {
+        self.subs.iter().map(|sub| Explanation {
+            topic: self.topic.name.to_string(),
+            subscription: sub.name.to_string(),
+            kind: sub.kind,
+            reasons: vec![reason.clone()],
+        })
     }
 
     /// Port slots of its consumers.
@@ -276,6 +286,7 @@ impl Broker {
         }
         self.note_busy(TopicId(index)); // what it did elsewhere is of no window here
         self.arm_next_sweep(index);
+        self.arm_census();
         self.mark_trim(index);
         self.look_at_quota(index);
         TopicId(index)

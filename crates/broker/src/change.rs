@@ -40,6 +40,8 @@ pub(crate) enum Change {
     Policy(TopicId, Arc<Policy>),
     /// What the subscription goes by, if not by its topic's policy.
     SubscriptionRate(SubIndex, Option<DispatchRate>),
+    /// Whether the subscription is paused.
+    Paused(SubIndex, bool),
     /// What the engine goes by.
     DispatchRate(DispatchRate),
     /// A topic of another shard is copied to this one, under this id.
@@ -215,6 +217,10 @@ impl Broker {
                 self.use_subscription_rate(index, rate);
                 Reply::Done
             }
+            Change::Paused(index, paused) => {
+                self.use_paused(index, paused);
+                Reply::Done
+            }
             Change::DispatchRate(rate) => {
                 self.use_dispatch_rate(rate);
                 Reply::Done
@@ -248,6 +254,7 @@ impl Broker {
                 .filter(|sub| sub.durable)
                 .map(|sub| SubscriptionRecord {
                     dispatch_rate: sub.limits.as_ref().and_then(|limits| limits.own),
+                    paused: sub.paused_ns.is_some(),
                     ..SubscriptionRecord::new(&sub.name, sub.key)
                 })
                 .collect(),

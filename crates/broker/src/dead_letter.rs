@@ -14,7 +14,7 @@ use crate::properties::push_property;
 use crate::timers::Timers;
 use crate::topic::Topic;
 use crate::window::State;
-use crate::{Broker, Effect};
+use crate::{Broker, Effect, Why};
 
 /// Copies on their way at a time; the others wait.
 const SENT_MAX: usize = 64;
@@ -83,6 +83,9 @@ struct Job {
     ordinal: u64,
     reason: Reason,
     failures: u32,
+    /// Of the first failure and of the next attempt, monotonic nanoseconds.
+    failed_ns: u64,
+    retry_ns: u64,
 }
 
 /// How far the writing of a copy came.
@@ -155,6 +158,8 @@ impl Broker {
                 ordinal,
                 reason,
                 failures: 0,
+                failed_ns: 0,
+                retry_ns: 0,
             },
         );
         self.want(index); // what stood behind it may go
@@ -200,8 +205,8 @@ impl Broker {
             match self.log.locate(sub.slot, ordinal) {
                 Place::Gone => return Written::Gone,
                 Place::Failed => {
-                    sub.damaged_entries += 1;
-                    sub.window.set(ordinal, State::Damaged, 0);
+                    sub.mark_damaged(ordinal, self.now.mono_ns);
+                    self.skip_damaged(index);
                     return Written::Gone;
                 }
                 Place::Resting => {
@@ -269,6 +274,32 @@ impl Broker {
         })
     }
 
+    /// The oldest copy of a subscription that could not be read or appended.
+    pub(crate) fn letter_blocked(&self, index: SubIndex) -> Option<crate::Reason> {
+        let sub = self.sub(index);
+        let topic = self.topic_at(sub.topic);
+        let name = &topic.policy.dead_letter.as_ref()?.topic;
+        let waits =
+            |job: &&Job| job.index == index && sub.window.get(job.ordinal) == State::DeadLettering;
+        self.dead_letters
+            .jobs
+            .values()
+            .filter(waits)
+            .find_map(|job| {
+                if job.failures == 0 {
+                    return self.read_failed(sub, job.ordinal);
+                }
+                let why = Why::DeadLetterBlocked {
+                    topic: name
+                        .clone()
+                        .unwrap_or_else(|| default_name(topic, &sub.name)),
+                    attempt: job.failures,
+                    retry_in_ms: self.ms_until(job.retry_ns),
+                };
+                Some(self.since(job.failed_ns, why))
+            })
+    }
+
     /// What became of a copy. Durable: the original is done; else it is tried again (rule D120).
     pub(crate) fn dead_lettered(&mut self, token: u64, stored: bool) {
         let letters = &mut self.dead_letters;
@@ -278,8 +309,12 @@ impl Broker {
         };
         if !stored {
             let doublings = job.failures.min(16);
+            if job.failures == 0 {
+                job.failed_ns = self.now.mono_ns;
+            }
             job.failures += 1;
             let wait_ns = (RETRY_FIRST_NS << doublings).min(RETRY_MAX_NS);
+            job.retry_ns = self.now.mono_ns + wait_ns;
             letters.retries.arm(self.now.mono_ns + wait_ns, token);
             return;
         }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Stop, Withheld};
-use pelton_storage::{Block, EntryMeta, Fetch, Log, Place, Position};
+use pelton_storage::{Block, EntryMeta, Fetch, Log, Place};
 
 use crate::ack_set::AckSet;
 use crate::broker::SubIndex;
@@ -152,7 +152,7 @@ impl Broker {
             );
             match offered {
                 Offered::Gone(entries) => sub.selector.took(port, entries),
-                Offered::Skipped => {}
+                Offered::Skipped => return Passed::Over(candidate.ordinal, Over::Damaged),
                 Offered::ChunkOf(port) => {
                     let consumer = self.consumers[port as usize].as_mut();
                     owner = Some(port).filter(|_| sub.may_have_chunk(candidate, port, consumer));
@@ -242,8 +242,7 @@ impl Pass {
         else {
             return match log.locate(sub.slot, candidate.ordinal) {
                 Place::Failed | Place::Gone => {
-                    let position = log.position(sub.slot, candidate.ordinal);
-                    sub.pass_over(candidate, position, self.now_ns);
+                    sub.pass_over(candidate, self.now_ns);
                     Offered::Skipped
                 }
                 Place::Reading | Place::Resting => {
@@ -418,14 +417,9 @@ impl Subscription {
             .map_or(0, |redelivery| redelivery.count)
     }
 
-    /// A damaged entry is counted and passed over, never acked, at no cost (rule D6).
-    fn pass_over(&mut self, candidate: Candidate, position: Option<Position>, now_ns: u64) {
-        if self.damaged_entries == 0 {
-            self.damaged_ns = now_ns;
-        }
-        self.damaged_entries += 1;
-        self.first_damaged = self.first_damaged.or(position);
-        self.window.set(candidate.ordinal, State::Damaged, 0);
+    /// A damaged entry is counted and passed over at no cost (rule D6).
+    fn pass_over(&mut self, candidate: Candidate, now_ns: u64) {
+        self.mark_damaged(candidate.ordinal, now_ns);
         match candidate.state {
             State::Replay => self.replay.remove(candidate.ordinal),
             _ => self.read = candidate.ordinal + 1,

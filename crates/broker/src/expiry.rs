@@ -32,6 +32,7 @@ pub(crate) struct Gone {
     pub(crate) dead_lettered: u64,
     pub(crate) rejected: u64,
     pub(crate) evicted: u64,
+    pub(crate) damaged: u64,
 }
 
 impl Topic {
@@ -224,6 +225,7 @@ impl Broker {
             (Over::Late, DeadlineAction::Drop) => {
                 self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.late);
             }
+            (Over::Damaged, _) => self.skip_damaged(index),
             (Over::Expired, _) => {
                 self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.expired);
             }

@@ -3,383 +3,45 @@
 //! Everything is read from the state that dispatch itself goes by, when somebody asks: the path of a
 //! message pays two stores for it, the instants of the last hand-over. Asking changes nothing.
 
-use std::fmt;
-
-use pelton_flow::{ScopeKind, Unit};
-use pelton_storage::Position;
-use serde::{Serialize, Serializer};
-
 use crate::broker::SubIndex;
 use crate::keyed::{hash_of, look_ahead_of};
 use crate::keys::KeyOrder;
 use crate::load::HotTopic;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
-use crate::throttled::name_of;
-use crate::{Broker, SubscriptionKind, TopicId};
+use crate::times::Fate;
+use crate::window::State;
+use crate::{Broker, Explanation, Now, Reason, TopicId, Why};
 
 /// Keys that are listed one by one; there may be as many as hashes.
 const KEYS_LISTED_MAX: usize = 16;
 
-/// A subscription that is not moving, or of which a consumer is not, and why.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Explanation {
-    /// Topic name.
-    pub topic: String,
-    /// Subscription name.
-    pub subscription: String,
-    /// How its consumers share its entries.
-    #[serde(rename = "type")]
-    pub kind: SubscriptionKind,
-    /// All that holds, what stops the subscription as a whole first.
-    pub reasons: Vec<Reason>,
-}
-
-/// One thing that holds entries up.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Reason {
-    /// Since when without a break, Unix milliseconds.
-    #[serde(rename = "sinceUnixMs")]
-    pub since_unix_ms: u64,
-    /// What it is.
-    #[serde(flatten)]
-    pub why: Why,
-}
-
-/// What holds entries up. The list is that of section 19 of the dispatch specification; each has a
-/// wake that ends it.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(
-    tag = "kind",
-    rename_all = "snake_case",
-    rename_all_fields = "camelCase"
-)]
-#[non_exhaustive]
-pub enum Why {
-    /// Everything that is durable was handed over. Ends with the next durable entry.
-    CaughtUp {
-        /// The last entry that can be delivered, if one is known.
-        #[serde(serialize_with = "as_text")]
-        position: Option<Position>,
-    },
-    /// Nobody is attached.
-    NoConsumer,
-    /// The consumer has asked for no more than it got. Ends with its next grant.
-    NoPermits {
-        /// Its name.
-        consumer: String,
-        /// Permits in messages; below zero is debt.
-        available: i64,
-        /// All it ever asked for, messages.
-        granted: u64,
-        /// All it ever got, messages.
-        delivered: u64,
-        /// Messages it must ask for before it gets an entry.
-        owed: i64,
-    },
-    /// Too much is not acked. Ends with acks, or with a change of the limit.
-    UnackedCap {
-        /// Whose cap it is.
-        scope: CapScope,
-        /// Messages handed over and not acked.
-        unacked: u64,
-        /// The cap, messages.
-        limit: u64,
-        /// It goes on once so many are left.
-        resume_at: u64,
-    },
-    /// A rate limit has no token for the next entry, or it is the turn of others that want some.
-    /// Ends by itself, or with a change of the limit.
-    RateLimited {
-        /// Whose limit it is.
-        scope: ScopeKind,
-        /// What it counts.
-        unit: Unit,
-        /// Whole tokens in hand; below zero is debt.
-        level: i64,
-        /// Tokens a second.
-        rate: f64,
-        /// When the entry may go, if nobody else wants tokens; microseconds from now.
-        next_token_in_us: u64,
-    },
-    /// The engine's limit spans shards, and this one waits for its next tokens.
-    LeaseWait {
-        /// What the limit counts.
-        unit: Unit,
-        /// Dispatchers of this shard that want tokens.
-        asked: u32,
-        /// Since shard 0 was asked, microseconds.
-        waited_us: u64,
-    },
-    /// The key has moved to another consumer, and the old one still holds messages of it.
-    KeyDraining {
-        /// The key's hash.
-        hash: u16,
-        /// Who holds them.
-        old_owner: String,
-        /// Who waits, if anybody owns the key.
-        new_owner: Option<String>,
-        /// Messages held.
-        left: u64,
-    },
-    /// The owner of the key may not get entries, for reasons of its own.
-    KeyBlocked {
-        /// The key's hash.
-        hash: u16,
-        /// The entry that waits.
-        #[serde(serialize_with = "as_text")]
-        position: Option<Position>,
-        /// The owner.
-        owner: String,
-        /// `no_permits` or `unacked_cap`: listed for the owner as well.
-        owner_reason: &'static str,
-    },
-    /// So many entries were put aside for keys that may not go that no further ones are looked at.
-    KeyLookAheadFull {
-        /// Entries put aside.
-        in_replay: u64,
-        /// How many may be.
-        limit: u64,
-        /// The hash with most of them.
-        hottest_hash: Option<u16>,
-        /// Its part of them, 0 to 1.
-        hottest_share: f64,
-    },
-    /// No consumer has asked for this key (sticky ranges). Ends when one attaches.
-    KeyNoOwner {
-        /// The key's hash.
-        hash: u16,
-    },
-    /// The new active consumer waits for what the old one holds.
-    FailoverWait {
-        /// The old one, if it is still attached.
-        old: Option<String>,
-        /// The new one.
-        new: String,
-        /// When the wait ends at the latest, Unix milliseconds.
-        until_unix_ms: u64,
-        /// Messages the old one holds.
-        old_unacked: u64,
-    },
-    /// The next entry has not the topic's durability yet. Ends with a commit.
-    AwaitDurable {
-        /// The entry.
-        #[serde(serialize_with = "as_text")]
-        position: Option<Position>,
-    },
-    /// The next entry is being read.
-    AwaitDisk {
-        /// The entry.
-        #[serde(serialize_with = "as_text")]
-        position: Option<Position>,
-    },
-    /// The next entry must be read, and no read buffer is free.
-    ReadMemoryFull,
-    /// Entries that cannot be read were passed over; they stay unacked.
-    Damaged {
-        /// How many.
-        entries: u64,
-    },
-    /// All that is left is to be delivered later, as its publisher said.
-    Delayed {
-        /// Entries that wait.
-        entries: u64,
-        /// When the first one is due, Unix milliseconds.
-        next_due_unix_ms: u64,
-    },
-    /// All that is left was nacked and waits for its delay to pass.
-    RedeliveryDelay {
-        /// Entries that wait.
-        entries: u64,
-        /// When the first one is due, Unix milliseconds.
-        next_due_unix_ms: u64,
-    },
-    /// The topic alone keeps its shard busy, and no move to another shard helps. Ends when it has less
-    /// to do, or is split.
-    HotTopic {
-        /// Its load in percent of one shard.
-        load: f64,
-        /// By how much its shard is over the least busy one, in the same unit.
-        gap: f64,
-    },
-    /// A seek is not durable yet.
-    Seeking,
-    /// The log has failed. Ends when the engine is opened again.
-    LogPoisoned {
-        /// The first failure.
-        error: String,
-    },
-}
-
-/// Whose cap on unacked messages it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CapScope {
-    /// That of the consumer of this name.
-    Consumer(String),
-    /// That of the subscription.
-    Subscription,
-}
-
-impl Explanation {
-    /// The first reason: what stops the subscription as a whole, if it is stopped.
-    #[must_use]
-    pub fn first(&self) -> Option<&Reason> {
-        self.reasons.first()
-    }
-}
-
-/// One line: which subscription, and each reason.
-impl fmt::Display for Explanation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{} ({:?})", self.topic, self.subscription, self.kind)?;
-        for (reason, sign) in self
-            .reasons
-            .iter()
-            .zip([": "].into_iter().chain(std::iter::repeat("; ")))
-        {
-            write!(f, "{sign}{}", reason.why)?;
-        }
-        Ok(())
-    }
-}
-
-/// What it is and what ends it, without the time.
-impl fmt::Display for Why {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Why::CaughtUp { .. } => f.write_str("everything was handed over"),
-            Why::NoConsumer => f.write_str("no consumer is attached"),
-            Why::NoPermits { consumer, owed, .. } => {
-                write!(
-                    f,
-                    "consumer {consumer} must ask for {owed} more messages to get any"
-                )
-            }
-            Why::UnackedCap {
-                scope,
-                unacked,
-                limit,
-                resume_at,
-            } => {
-                match scope {
-                    CapScope::Consumer(name) => write!(f, "consumer {name} holds")?,
-                    CapScope::Subscription => f.write_str("its consumers hold")?,
-                }
-                write!(
-                    f,
-                    " {unacked} unacked messages of at most {limit}, and goes on at {resume_at}"
-                )
-            }
-            Why::RateLimited {
-                scope,
-                unit,
-                next_token_in_us,
-                ..
-            } => {
-                let whose = match scope {
-                    ScopeKind::Broker => "engine",
-                    ScopeKind::Topic => "topic",
-                    ScopeKind::Subscription => "subscription",
-                };
-                write!(
-                    f,
-                    "the rate limit of the {whose} on {} gives the next token in {:.3} s",
-                    name_of(*unit),
-                    *next_token_in_us as f64 / 1e6
-                )
-            }
-            Why::LeaseWait {
-                unit, waited_us, ..
-            } => {
-                write!(
-                    f,
-                    "shard 0 was asked {waited_us} us ago for its part of the engine's rate limit on {}",
-                    name_of(*unit)
-                )
-            }
-            Why::KeyDraining {
-                hash,
-                old_owner,
-                left,
-                ..
-            } => {
-                write!(
-                    f,
-                    "key hash {hash} has moved, and {old_owner} still holds {left} messages of it"
-                )
-            }
-            Why::KeyBlocked {
-                hash,
-                owner,
-                owner_reason,
-                ..
-            } => {
-                write!(
-                    f,
-                    "key hash {hash} waits for its owner {owner} ({owner_reason})"
-                )
-            }
-            Why::KeyLookAheadFull {
-                in_replay, limit, ..
-            } => {
-                write!(
-                    f,
-                    "{in_replay} entries wait for their keys, and at most {limit} may"
-                )
-            }
-            Why::KeyNoOwner { hash } => write!(f, "nobody has asked for key hash {hash}"),
-            Why::FailoverWait {
-                new, old_unacked, ..
-            } => {
-                write!(
-                    f,
-                    "{new} takes over, once the old consumer's {old_unacked} messages are acked"
-                )
-            }
-            Why::AwaitDurable { .. } => f.write_str("the next entry is not durable yet"),
-            Why::AwaitDisk { .. } => f.write_str("the next entry is being read"),
-            Why::ReadMemoryFull => f.write_str("no read buffer is free"),
-            Why::Damaged { entries } => {
-                write!(f, "{entries} entries cannot be read and were passed over")
-            }
-            Why::RedeliveryDelay { entries, .. } => {
-                write!(f, "{entries} nacked entries wait for their delay to pass")
-            }
-            Why::Delayed { entries, .. } => {
-                write!(f, "{entries} entries are to be delivered later")
-            }
-            Why::HotTopic { load, gap } => {
-                write!(
-                    f,
-                    "the topic takes {load:.0} % of its shard, which is {gap:.0} points over the least busy one, \
-                     and no move helps: split it, or give it a shard of its own"
-                )
-            }
-            Why::Seeking => f.write_str("a seek is not durable yet"),
-            Why::LogPoisoned { error } => {
-                write!(f, "the log has failed, open the engine again: {error}")
-            }
-        }
-    }
-}
-
 impl Broker {
     /// Every subscription of the shard, or of one topic, that is not moving or has a consumer that is
-    /// not. One with a pass queued is moving.
-    pub(crate) fn explain(&self, topic: Option<TopicId>) -> Vec<Explanation> {
+    /// not. One with a pass queued is moving. `of_shell` gives, for the name of a topic, the reasons
+    /// that only the shell knows.
+    pub fn explain(
+        &mut self,
+        topic: Option<TopicId>,
+        now: Now,
+        of_shell: impl Fn(&str) -> Vec<Reason>,
+    ) -> Vec<Explanation> {
+        self.now = now;
         let topics = self.names.values().copied();
         topics
             .filter(|&index| topic.is_none_or(|topic| topic.0 == index))
             .flat_map(|index| self.topic_at(index).subs.iter())
-            .filter_map(|&index| self.explain_sub(index))
+            .filter_map(|&index| self.explain_sub(index, &of_shell))
             .collect()
     }
 
-    fn explain_sub(&self, index: SubIndex) -> Option<Explanation> {
+    fn explain_sub(
+        &self,
+        index: SubIndex,
+        of_shell: &impl Fn(&str) -> Vec<Reason>,
+    ) -> Option<Explanation> {
         let sub = self.sub(index);
-        let mut reasons = if sub.wanted {
+        let mut reasons = if sub.wanted && sub.paused_ns.is_none() {
             Vec::new()
         } else {
             self.reasons_of_all(sub)
@@ -387,20 +49,39 @@ impl Broker {
         for consumer in self.consumers_of(sub) {
             reasons.extend(self.reason_of(sub, consumer));
         }
-        if sub.damaged_entries > 0 {
-            let entries = sub.damaged_entries;
-            reasons.push(self.since(sub.damaged_ns, Why::Damaged { entries }));
+        reasons.extend(self.letter_blocked(index));
+        if !sub.damaged.is_empty() {
+            let (position, entries) = (self.first_damaged(sub), sub.damaged.len() as u64);
+            reasons.push(self.since(sub.damaged_ns, Why::Damaged { position, entries }));
         }
         if let Some(hot) = self.topic_at(sub.topic).load.hot(self.now.mono_ns) {
             let HotTopic { load, gap, .. } = hot;
             reasons.push(self.since(hot.since_ns, Why::HotTopic { load, gap }));
         }
+        reasons.extend(of_shell(&self.topic_at(sub.topic).name));
         (!reasons.is_empty()).then(|| Explanation {
             topic: self.topic_at(sub.topic).name.to_string(),
             subscription: sub.name.to_string(),
             kind: sub.kind,
             reasons,
         })
+    }
+
+    /// Whether it has entries to send and a consumer for them, with no pass queued and no reason: a
+    /// lost wake-up, or a reason that is missing from the list.
+    pub(crate) fn lacks_reason(&self, index: SubIndex) -> bool {
+        let sub = self.sub(index);
+        let is_free = |consumer: &Consumer| blocked_by(consumer).is_none();
+        let has_entries = || {
+            sub.replay.entries() > 0
+                || sub.first_unread() < self.log.ready_end(sub.slot)
+                || sub.chunks.aside() > 0 && self.consumers_of(sub).all(is_free)
+        };
+        let has_consumer = || match sub.selector.active() {
+            Some(slot) => self.consumer_at(sub, slot).is_some_and(is_free),
+            None => self.consumers_of(sub).any(is_free),
+        };
+        !sub.wanted && has_entries() && has_consumer() && self.reasons_of_all(sub).is_empty()
     }
 
     /// What stops the subscription as a whole.
@@ -413,13 +94,18 @@ impl Broker {
         if sub.seeks > 0 {
             reasons.push(self.since(sub.seek_ns, Why::Seeking));
         }
+        reasons.extend(
+            sub.paused_ns
+                .map(|since_ns| self.since(since_ns, Why::Paused)),
+        );
         if sub.consumers.is_empty() {
             reasons.push(self.since(sub.alone_ns, Why::NoConsumer));
         }
-        if sub.blocked {
+        if sub.is_at_cap() {
             let why = sub.caps.why_subscription(sub.unacked);
             reasons.push(self.since(sub.moved_ns, why));
         }
+        reasons.extend(self.reasons_of_holds(sub));
         reasons.extend(self.reasons_of_limits(sub));
         reasons.extend(self.failover_wait(sub));
         reasons.extend(self.next_entry(sub));
@@ -432,20 +118,19 @@ impl Broker {
     /// What the next entry waits for, if it is not a consumer.
     fn next_entry(&self, sub: &Subscription) -> Option<Reason> {
         let position = |ordinal| self.log.position(sub.slot, ordinal);
-        if sub.replay.entries() + sub.chunks.aside() > 0 {
-            return None;
+        let owed = match &sub.selector {
+            Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
+            _ => sub.replay.first().map(|(ordinal, _)| ordinal),
+        };
+        if let Some(ordinal) = owed {
+            return self.awaited(sub, ordinal);
         }
         let (ready_end, end) = (self.log.ready_end(sub.slot), self.log.end(sub.slot));
-        let next = sub.read.max(sub.window.floor());
+        let next = sub.first_unread();
         if next < ready_end {
-            let waits_ns = sub.awaits_ns?;
-            let why = match self.starved.iter().any(|&index| self.is(index, sub)) {
-                true => Why::ReadMemoryFull,
-                false => Why::AwaitDisk {
-                    position: position(next),
-                },
-            };
-            return Some(self.since(waits_ns, why));
+            return self
+                .delayed_index_full(sub, next)
+                .or_else(|| self.awaited(sub, next));
         }
         if next < end {
             let position = position(next);
@@ -466,8 +151,47 @@ impl Broker {
             };
             return Some(self.since(sub.moved_ns, why));
         }
+        if sub.replay.entries() + sub.chunks.aside() > 0 {
+            return None; // they wait for their keys or owners
+        }
         let position = self.log.position_before(sub.slot, ready_end);
         Some(self.since(sub.moved_ns, Why::CaughtUp { position }))
+    }
+
+    /// The pass ended at this entry because it is not in memory, and the wake for that is armed.
+    fn awaited(&self, sub: &Subscription, ordinal: u64) -> Option<Reason> {
+        let since_ns = sub.awaits_ns?;
+        if let Some(failed) = self.read_failed(sub, ordinal) {
+            return Some(failed);
+        }
+        if self.starved.iter().any(|&index| self.is(index, sub)) {
+            return Some(self.since(since_ns, Why::ReadMemoryFull));
+        }
+        let position = self.log.position(sub.slot, ordinal);
+        let reason = || self.since(since_ns, Why::AwaitDisk { position });
+        self.log.is_reading(sub.slot).then(reason)
+    }
+
+    pub(crate) fn read_failed(&self, sub: &Subscription, ordinal: u64) -> Option<Reason> {
+        let failure = self.log.read_failure(sub.slot, ordinal)?;
+        let why = Why::ReadFailed {
+            position: self.log.position(sub.slot, ordinal),
+            error: failure.error.clone(),
+            attempt: failure.attempt,
+            retry_in_ms: self.ms_until(failure.retry_ns),
+        };
+        Some(self.since(failure.since_ns, why))
+    }
+
+    /// The pass ended at this entry because it could not be put aside until its time (rule D124).
+    fn delayed_index_full(&self, sub: &Subscription, ordinal: u64) -> Option<Reason> {
+        let topic = self.topic_at(sub.topic);
+        let times = topic.times_for(sub.kind, self.now)?;
+        let limit = topic.policy.delayed_delivery_max_entries_per_subscription;
+        let entries = sub.later.len();
+        let is_early = matches!(times.fate_of(&self.log, sub.slot, ordinal), Fate::Later(_));
+        (is_early && entries >= limit)
+            .then(|| self.since(sub.moved_ns, Why::DelayedIndexFull { entries, limit }))
     }
 
     fn failover_wait(&self, sub: &Subscription) -> Option<Reason> {
@@ -533,6 +257,12 @@ impl Broker {
     /// What stops one consumer, whatever the others do.
     fn reason_of(&self, sub: &Subscription, consumer: &Consumer) -> Option<Reason> {
         let why = match blocked_by(consumer)? {
+            UNWRITABLE => {
+                let why = Why::Unwritable {
+                    consumer: consumer.name.clone(),
+                };
+                return Some(self.since(consumer.unwritable_ns?, why));
+            }
             UNACKED_CAP => sub.caps.why_consumer(&consumer.name, consumer.unacked),
             _ => {
                 let available = consumer.account.available();
@@ -554,8 +284,8 @@ impl Broker {
     }
 
     fn consumer_at(&self, sub: &Subscription, slot: u32) -> Option<&Consumer> {
-        let attached = sub.consumers.contains(&slot);
-        attached.then(|| self.consumers[slot as usize].as_ref())?
+        let consumer = self.consumers[slot as usize].as_ref();
+        consumer.filter(|consumer| self.is(consumer.sub, sub))
     }
 
     fn is(&self, index: SubIndex, sub: &Subscription) -> bool {
@@ -570,6 +300,10 @@ impl Broker {
         }
     }
 
+    pub(crate) fn ms_until(&self, mono_ns: u64) -> u64 {
+        mono_ns.saturating_sub(self.now.mono_ns).div_ceil(1_000_000)
+    }
+
     /// The wall clock at a monotonic instant, as it stands now, to the nearest millisecond.
     fn wall_ms_at(&self, mono_ns: u64) -> u64 {
         let now = self.now;
@@ -582,23 +316,27 @@ impl Broker {
     }
 }
 
+impl Subscription {
+    /// The first entry that was never handed over nor put aside, whether it exists yet or not.
+    pub(crate) fn first_unread(&self) -> u64 {
+        let mut next = self.read.max(self.window.floor());
+        while self.window.get(next) != State::Unread {
+            next += 1;
+        }
+        next
+    }
+}
+
+const UNWRITABLE: &str = "unwritable";
 const NO_PERMITS: &str = "no_permits";
 const UNACKED_CAP: &str = "unacked_cap";
 
 fn blocked_by(consumer: &Consumer) -> Option<&'static str> {
     if consumer.account.available() <= 0 {
         Some(NO_PERMITS)
+    } else if consumer.blocked {
+        Some(UNACKED_CAP)
     } else {
-        consumer.blocked.then_some(UNACKED_CAP)
-    }
-}
-
-/// `ledger:entry`, as operators write it.
-fn as_text<S: Serializer>(position: &Option<Position>, serializer: S) -> Result<S::Ok, S::Error> {
-    match position {
-        Some(position) => {
-            serializer.collect_str(&format_args!("{}:{}", position.ledger, position.entry))
-        }
-        None => serializer.serialize_none(),
+        consumer.unwritable_ns.map(|_| UNWRITABLE)
     }
 }

@@ -7,7 +7,7 @@ use crate::dispatch::{Candidate, Offered, Pass, Passed};
 use crate::keys::{KeyOrder, look_ahead_limit};
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
-use crate::times::Screened;
+use crate::times::{Over, Screened};
 use crate::window::State;
 use crate::{Broker, Policy};
 
@@ -103,6 +103,7 @@ impl Broker {
                     if let Selector::KeyShared(order) = &mut sub.selector {
                         order.remove(next.ordinal, hash);
                     }
+                    return Passed::Over(next.ordinal, Over::Damaged);
                 }
                 // Chunks are told from other entries on Shared alone.
                 Offered::Awaited | Offered::ChunkOf(_) => return passed,

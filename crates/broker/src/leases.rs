@@ -24,6 +24,8 @@ pub enum LimitNews {
     Ask(Unit, Ask),
     /// From shard 0, the answer.
     Lease(Unit, Lease),
+    /// From any shard to all others: messages that its consumers hold (rule D106).
+    Unacked(u64),
 }
 
 /// The engine's limit on one shard.
@@ -132,13 +134,16 @@ impl Broker {
         let now_ns = self.now.mono_ns;
         let shards = self.options.shards;
         let EngineLimits { scope, leases, .. } = &mut self.engine;
-        let leases = leases.get_or_insert_with(|| Leases::new(shards));
+        let new = || Leases::new(shards);
         match news {
+            LimitNews::Unacked(unacked) => self.hear_of_unacked(from, unacked),
             LimitNews::Rate(rate) => self.limit_engine(rate),
             LimitNews::Ask(unit, ask) => {
+                let leases = leases.get_or_insert_with(new);
                 leases.coordinators[unit as usize].on_ask(now_ns, from, ask);
             }
             LimitNews::Lease(unit, lease) => {
+                let leases = leases.get_or_insert_with(new);
                 leases.asked[unit as usize] = None;
                 leases.lessees[unit as usize].on_lease(scope.bucket_mut(unit), lease);
                 let wake = scope.wake();

@@ -53,6 +53,9 @@ pub struct SubscriptionRecord {
     /// Its own rate limit; none: what the topic's policy says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dispatch_rate: Option<DispatchRate>,
+    /// An operator has paused it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 impl SubscriptionRecord {
@@ -61,6 +64,7 @@ impl SubscriptionRecord {
             name: name.to_owned(),
             key: key.0,
             dispatch_rate: None,
+            paused: false,
         }
     }
 }

@@ -38,6 +38,7 @@ impl Broker {
                         State::Replay => sub.end_replay(&self.log, ordinal),
                         State::Delayed => sub.end_delay(&self.log, ordinal),
                         State::Later => sub.end_later(&self.log, ordinal),
+                        State::Damaged => sub.end_damage(ordinal),
                         _ => {}
                     }
                 }

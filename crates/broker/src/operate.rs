@@ -1,8 +1,10 @@
-//! What operators ask for: a topic that exists, and a backlog done away with.
+//! What operators ask for: a topic that exists, a backlog done away with, a pause.
 
 use pelton_storage::Durability;
 
-use crate::{Broker, Policy, Reply, RequestError, SkipTo, TopicId};
+use crate::broker::SubIndex;
+use crate::change::{Answer, Change};
+use crate::{Broker, Policy, Reply, RequestError, RequestId, SkipTo, TopicId};
 
 /// Entries that one request does away with at most: others have their turn too.
 const SKIP_ENTRIES_MAX: u64 = 10_000;
@@ -33,6 +35,42 @@ impl Broker {
             durability: topic.durability,
             policy: Policy::clone(&topic.policy),
         })))
+    }
+
+    /// A pause is as durable as the subscription.
+    pub(crate) fn set_paused(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        name: &str,
+        paused: bool,
+    ) -> Answer {
+        let found = self.find_sub(topic, name)?;
+        let index = found.ok_or_else(|| RequestError::NotFound {
+            what: "subscription",
+            name: name.to_owned(),
+        })?;
+        let (key, durable) = (self.sub(index).key, self.sub(index).durable);
+        let is_stored = self.topic_at(topic.0).durability.is_stored() && durable;
+        let change = Change::Paused(index, paused);
+        self.change(id, (topic, is_stored), change, |record| {
+            if let Some(sub) = record.subscriptions.iter_mut().find(|sub| sub.key == key.0) {
+                sub.paused = paused;
+            }
+        })
+    }
+
+    /// No consumer of a paused subscription is eligible; acks, timers and elections go on.
+    pub(crate) fn use_paused(&mut self, index: SubIndex, paused: bool) {
+        let now_ns = self.now.mono_ns;
+        let sub = self.sub_mut(index);
+        sub.paused_ns = paused.then(|| sub.paused_ns.unwrap_or(now_ns));
+        for slot in sub.consumers.clone() {
+            if let Some(consumer) = self.consumers[slot as usize].as_mut() {
+                consumer.look_at_way(paused);
+            }
+            self.offer(index, slot);
+        }
     }
 
     /// Acks the lowest entries of a subscription, held or not, as its consumers would.

@@ -15,6 +15,15 @@ pub struct Policy {
     pub max_unacked_messages_per_subscription: u64,
     /// A consumer or subscription at its cap goes on once this part of the cap is left.
     pub max_unacked_messages_unblock_ratio: f64,
+    /// Consumers that one subscription may have; 0: any number. Those who are attached stay.
+    pub max_consumers_per_subscription: u32,
+    /// With so many holes between its acks a subscription is given nothing new until one is filled;
+    /// 0: any number. Compared about once a second; no ack is ever lost (rule D101).
+    pub managed_ledger_max_unacked_ranges_to_persist: u64,
+    /// Whether the engine acks a damaged entry; else it stays in the backlog (rule D6).
+    pub auto_skip_non_recoverable_data: bool,
+    /// Whether a subscription that stands still for no reason is woken and counted (rule D145).
+    pub unblock_stuck_subscription_enabled: bool,
     /// How fast all subscriptions together are given entries.
     pub dispatch_rate: DispatchRate,
     /// How fast each subscription is that has no rate of its own.
@@ -181,6 +190,10 @@ impl Default for Policy {
             max_unacked_messages_per_consumer: 50_000,
             max_unacked_messages_per_subscription: 200_000,
             max_unacked_messages_unblock_ratio: 0.5,
+            max_consumers_per_subscription: 0,
+            managed_ledger_max_unacked_ranges_to_persist: 10_000_000,
+            auto_skip_non_recoverable_data: false,
+            unblock_stuck_subscription_enabled: true,
             dispatch_rate: DispatchRate::default(),
             subscription_dispatch_rate: DispatchRate::default(),
             dispatch_throttling_on_non_backlog_consumer_enabled: true,

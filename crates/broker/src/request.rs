@@ -110,6 +110,15 @@ pub enum Request {
         /// `None`: that of the policy again.
         rate: Option<DispatchRate>,
     },
+    /// Pauses a subscription, or resumes it: while it is paused, its consumers get nothing.
+    SetPaused {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Subscription name.
+        subscription: String,
+        /// False resumes.
+        paused: bool,
+    },
     /// Makes a place for a durable topic of another shard, whose entries follow.
     BeginCopy(Box<CopyHead>),
     /// All of them are there, and this is the rest: answered when the topic is this shard's.
@@ -145,6 +154,7 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
+            | Request::SetPaused { topic, .. }
             | Request::SetSubscriptionRate { topic, .. } => Some(*topic),
             Request::Explain { topic } => *topic,
             Request::OpenTopic { .. }
@@ -173,6 +183,7 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
+            | Request::SetPaused { topic, .. }
             | Request::SetSubscriptionRate { topic, .. }
             | Request::Explain { topic: Some(topic) } => *topic = id,
             _ => {}
@@ -371,6 +382,18 @@ pub enum RequestError {
         kind: SubscriptionKind,
         /// Consumers attached.
         consumers: usize,
+    },
+    /// The subscription has as many consumers as the topic's policy allows.
+    #[error(
+        "subscription {subscription:?} of topic {topic:?} may have {limit} consumer(s): close one, or raise maxConsumersPerSubscription"
+    )]
+    TooManyConsumers {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// Consumers it may have.
+        limit: u32,
     },
     /// The keys that a KeyShared consumer asked for cannot be its own.
     #[error("subscribing to {subscription:?} of topic {topic:?} failed: {why}")]

@@ -154,8 +154,11 @@ impl Broker {
         for slot in self.sub(index).consumers.clone() {
             let serial = self.serial();
             let (granter, account) = Granter::pair();
+            self.settle_account(index, slot);
+            let paused = self.sub(index).paused_ns.is_some();
             let consumer = self.consumers[slot as usize].as_mut().expect("attached");
             let ended = consumer.begin_again(serial, account, now_ns);
+            consumer.look_at_way(paused);
             self.effects.push_back(Effect::Reset {
                 consumer: ConsumerId {
                     slot,
@@ -205,6 +208,7 @@ impl Broker {
         sub.new_acks.clear();
         sub.new_partial.clear();
         sub.partial.clear();
+        sub.damaged.clear();
         if let Some(set) = part {
             let messages = self.log.messages(sub.slot, ordinal).unwrap_or(0);
             backlog -= u64::from(messages.saturating_sub(set.left()));
@@ -215,6 +219,7 @@ impl Broker {
         sub.skipped_messages = done.cast_signed() - sub.acked_messages.cast_signed();
         let topic = sub.topic;
         self.arm(index);
+        self.look_at_ranges(index);
         if self.topic_at(topic).times.is_some() {
             self.arm_later(index);
             self.list_times(topic);

@@ -50,6 +50,13 @@ pub struct SubscriptionStats {
     pub active_consumer: Option<String>,
     /// At its cap of unacked messages.
     pub blocked: bool,
+    /// An operator has paused it.
+    pub paused: bool,
+    /// Runs of acked entries behind the first one that is not.
+    pub ack_ranges: u64,
+    /// Everything up to this entry is acked.
+    #[serde(serialize_with = "ledger_and_entry")]
+    pub mark_delete: Option<Position>,
     /// Entries not yet acked.
     pub backlog_entries: u64,
     /// Messages not yet acked.
@@ -76,12 +83,14 @@ pub struct SubscriptionStats {
     pub jumped_messages: u64,
     /// Messages of a non-persistent topic that no consumer could take.
     pub dropped_messages: u64,
-    /// Entries that could not be read and were passed over, not acked, since the engine was opened
-    /// (rule D6). They stay in its backlog.
+    /// Entries that could not be read and were passed over, and are not acked (rule D6). They stay
+    /// in its backlog.
     pub damaged_entries: u64,
-    /// The first of them that was met.
+    /// The first of them.
     #[serde(serialize_with = "ledger_and_entry")]
     pub first_damaged: Option<Position>,
+    /// Messages of damaged entries that the engine acked (`autoSkipNonRecoverableData`).
+    pub damaged_skipped_messages: u64,
     /// Messages that outlived the topic's time to live, handed over or not.
     pub expired_messages: u64,
     /// Messages whose deadline passed before they were handed over, and that were dropped.
@@ -110,6 +119,8 @@ pub struct ConsumerStats {
     pub name: String,
     /// At its cap of unacked messages.
     pub blocked: bool,
+    /// There is room on the way to it.
+    pub writable: bool,
     /// Permits in messages; below zero is debt.
     pub available_permits: i64,
     /// Messages handed over to it.
@@ -160,14 +171,15 @@ impl Broker {
     fn sub_stats(&self, index: SubIndex, topic: &Topic) -> SubscriptionStats {
         let sub = self.sub(index);
         let floor = sub.window.floor();
-        let holes = (floor..sub.window.end())
-            .filter(|&o| sub.window.get(o) == crate::window::State::Acked)
-            .count() as u64;
+        let holes = sub.window.acked_entries();
         SubscriptionStats {
             name: sub.name.to_string(),
             kind: sub.kind,
             active_consumer: self.active_of(sub).map(|consumer| consumer.name.clone()),
-            blocked: sub.blocked,
+            blocked: sub.is_at_cap() || sub.holds.engine_ns.is_some(),
+            paused: sub.paused_ns.is_some(),
+            ack_ranges: sub.window.acked_ranges(),
+            mark_delete: self.log.position_before(topic.slot, floor),
             backlog_entries: self.log.end(topic.slot).max(floor) - floor - holes,
             backlog_messages: sub.backlog_messages(topic.messages),
             backlog_bytes: self.log.bytes_from(topic.slot, floor),
@@ -181,8 +193,9 @@ impl Broker {
             seeking: sub.seeks > 0,
             jumped_messages: sub.jumped_messages,
             dropped_messages: sub.dropped_messages,
-            damaged_entries: sub.damaged_entries,
-            first_damaged: sub.first_damaged,
+            damaged_entries: sub.damaged.len() as u64,
+            first_damaged: self.first_damaged(sub),
+            damaged_skipped_messages: sub.gone.damaged,
             expired_messages: sub.gone.expired,
             deadline_dropped_messages: sub.gone.late,
             dead_lettered_messages: sub.gone.dead_lettered,
@@ -210,6 +223,7 @@ impl Broker {
             .map_or_else(ConsumerStats::default, |consumer| ConsumerStats {
                 name: consumer.name.clone(),
                 blocked: consumer.blocked,
+                writable: consumer.unwritable_ns.is_none(),
                 available_permits: consumer.account.available(),
                 delivered_messages: consumer.account.delivered(),
                 unacked_messages: consumer.unacked,

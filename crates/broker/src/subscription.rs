@@ -1,6 +1,6 @@
 //! A subscription: its cursor, what it owes again, and its consumers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_flow::{Account, Average};
 use pelton_storage::{CursorState, Durability, Log, Position, SubKey, Ticket, TopicSlot};
@@ -11,6 +11,7 @@ use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
 use crate::chunks::Chunks;
 use crate::expiry::Gone;
+use crate::holds::Holds;
 use crate::keys::AssignError;
 use crate::limits::SubLimits;
 use crate::load::Done;
@@ -61,6 +62,8 @@ pub(crate) struct Subscription {
     pub(crate) armed_ns: u64,
     /// Entries in [`State::Later`], by the Unix millisecond at which they are due.
     pub(crate) later: Timers,
+    /// When the last entry is due that `later` had no room for.
+    pub(crate) later_full_ms: u64,
     /// When the broker will look at `later`.
     pub(crate) armed_later: Armed,
     /// What is before this was swept by the policy's deadline.
@@ -73,8 +76,13 @@ pub(crate) struct Subscription {
     /// The sticky bit of rule D57: queued for a pass.
     pub(crate) wanted: bool,
     pub(crate) caps: Caps,
-    /// At its unacked cap: nothing that was never sent is sent (rule D105).
+    /// At its unacked cap, or held: nothing that was never sent is sent (rule D105).
     pub(crate) blocked: bool,
+    pub(crate) holds: Holds,
+    /// Since when an operator has it paused, monotonic nanoseconds.
+    pub(crate) paused_ns: Option<u64>,
+    /// Messages debited from attachments that have ended.
+    pub(crate) debited_messages: u64,
     /// Once a rate limit concerned it.
     pub(crate) limits: Option<Box<SubLimits>>,
     /// Messages handed over and not acked.
@@ -95,10 +103,10 @@ pub(crate) struct Subscription {
     pub(crate) awaits_ns: Option<u64>,
     pub(crate) jumped_messages: u64,
     pub(crate) dropped_messages: u64,
-    pub(crate) damaged_entries: u64,
+    /// Entries in [`State::Damaged`].
+    pub(crate) damaged: BTreeSet<u64>,
     /// Since when there is any.
     pub(crate) damaged_ns: u64,
-    pub(crate) first_damaged: Option<Position>,
     /// Acked since the last record, behind the floor: (first ordinal, entries).
     pub(crate) new_acks: Vec<(u64, u64)>,
     /// Acked in part since the last record.
@@ -127,8 +135,10 @@ pub(crate) struct Consumer {
     pub(crate) parked: bool,
     /// At its unacked cap.
     pub(crate) blocked: bool,
-    /// There is room on the way to it.
-    writable: bool,
+    /// There is room on the way to it, and its subscription is not paused.
+    open: bool,
+    /// Since when there is no such room, monotonic nanoseconds.
+    pub(crate) unwritable_ns: Option<u64>,
     /// It was told that nothing more comes.
     pub(crate) at_end: bool,
     pub(crate) unacked: u64,
@@ -156,7 +166,8 @@ impl Consumer {
             offered: false,
             parked: false,
             blocked: false,
-            writable: true,
+            open: true,
+            unwritable_ns: None,
             at_end: false,
             unacked: 0,
             average: Average::default(),
@@ -171,12 +182,17 @@ impl Consumer {
         self.account = account;
         self.parked = false;
         self.blocked = false;
-        self.writable = true;
+        self.unwritable_ns = None;
         self.at_end = false;
         self.unacked = 0;
         self.average = Average::default();
         self.moved_ns = now_ns;
         std::mem::replace(&mut self.serial, serial)
+    }
+
+    /// The room on the way to it, or the pause of its subscription, may have changed.
+    pub(crate) fn look_at_way(&mut self, paused: bool) {
+        self.open = self.unwritable_ns.is_none() && !paused;
     }
 
     /// Whether a serial is one of its own, of now or before a seek.
@@ -192,7 +208,7 @@ impl Consumer {
 
     /// Whether it may get an entry now. One without permits is parked: its next grant is an event.
     pub(crate) fn may_go(&mut self) -> bool {
-        if self.blocked || !self.writable {
+        if self.blocked || !self.open {
             return false;
         }
         if self.account.available() > 0 || !self.account.park() {
@@ -231,6 +247,7 @@ impl Subscription {
             delayed_ns: 0,
             armed_ns: u64::MAX,
             later: Timers::default(),
+            later_full_ms: 0,
             armed_later: Armed::default(),
             swept: floor,
             gone: Gone::default(),
@@ -239,6 +256,9 @@ impl Subscription {
             wanted: false,
             caps: Caps::default(),
             blocked: false,
+            holds: Holds::default(),
+            paused_ns: None,
+            debited_messages: 0,
             limits: None,
             unacked: 0,
             delivered_messages: 0,
@@ -251,9 +271,8 @@ impl Subscription {
             awaits_ns: None,
             jumped_messages: 0,
             dropped_messages: 0,
-            damaged_entries: 0,
+            damaged: BTreeSet::new(),
             damaged_ns: 0,
-            first_damaged: None,
             new_acks: Vec::new(),
             new_partial: Vec::new(),
             ranges: Vec::new(),
@@ -350,6 +369,14 @@ impl Broker {
                     consumers,
                 });
             }
+            let limit = self.topic_at(topic.0).policy.max_consumers_per_subscription;
+            if limit > 0 && consumers >= limit as usize {
+                return Err(RequestError::TooManyConsumers {
+                    topic: self.topic_at(topic.0).name.to_string(),
+                    subscription: name,
+                    limit,
+                });
+            }
             if sub.durable != asked.durable {
                 return Err(RequestError::NotPossible {
                     what: "subscription",
@@ -434,7 +461,8 @@ impl Broker {
         let caps = Caps::new(asked.kind, &topic.policy);
         let name = asked.consumer.clone();
         let (level, account) = (asked.priority_level, asked.account);
-        let consumer = Consumer::new(serial, index, name, level, account, self.now.mono_ns);
+        let mut consumer = Consumer::new(serial, index, name, level, account, self.now.mono_ns);
+        consumer.look_at_way(sub.paused_ns.is_some());
         put(&mut self.consumers, slot, consumer);
         sub.consumers.push(slot);
         sub.waits_until_ns = None;
@@ -470,6 +498,7 @@ impl Broker {
             self.give_back_all(index, Some(id.slot), Return::Ended);
         }
         self.left(index, id.slot);
+        self.settle_account(index, id.slot);
         if let Some(mut consumer) = self.consumers[id.slot as usize].take() {
             debug_assert_eq!(consumer.unacked, 0, "all it held went back");
             let _revoked = consumer.account.revoke();
@@ -502,7 +531,10 @@ impl Broker {
         let Some(consumer) = self.consumers[id.slot as usize].as_mut() else {
             return;
         };
-        consumer.writable = writable;
+        consumer.unwritable_ns =
+            (!writable).then(|| consumer.unwritable_ns.unwrap_or(self.now.mono_ns));
+        let sub = self.subs[consumer.sub.0 as usize].as_ref();
+        consumer.look_at_way(sub.is_some_and(|sub| sub.paused_ns.is_some()));
         if writable {
             let index = consumer.sub;
             self.offer(index, id.slot);

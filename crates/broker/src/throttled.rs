@@ -7,11 +7,11 @@ use serde::Serializer;
 
 use crate::Broker;
 use crate::dispatch::{LOOKED_AT_MAX, Pass};
-use crate::explain::{Reason, Why};
 use crate::keyed::hash_of;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::times::{Fate, Times};
+use crate::why::{Reason, Why};
 use crate::window::State;
 
 impl Subscription {

@@ -51,6 +51,8 @@ pub(crate) enum Over {
     Expired,
     /// Its deadline has passed.
     Late,
+    /// It was found damaged, and passed over.
+    Damaged,
 }
 
 /// What a pass does with its next candidate.
@@ -157,6 +159,7 @@ impl Times<'_> {
             Fate::Later(at_ms) => {
                 let max = self.policy.delayed_delivery_max_entries_per_subscription;
                 if next.state == State::Unread && sub.later.len() >= max {
+                    sub.later_full_ms = at_ms;
                     return Screened::Full;
                 }
                 sub.put_aside(log, next, at_ms);
@@ -207,7 +210,10 @@ impl Broker {
     /// Takes note of when the first of its entries is due by the wall clock.
     pub(crate) fn arm_later(&mut self, index: SubIndex) {
         let sub = self.subs[index.0 as usize].as_mut().expect("in use");
-        let at_ms = sub.later.next_due().unwrap_or(u64::MAX);
+        let mut at_ms = sub.later.next_due().unwrap_or(u64::MAX);
+        if sub.later_full_ms > self.now.wall_ms {
+            at_ms = at_ms.min(sub.later_full_ms);
+        }
         self.wall_alarms
             .set(Sleeper::Sub(index), &mut sub.armed_later, at_ms);
     }

@@ -148,6 +148,7 @@ impl Broker {
                 self.now.mono_ns,
             );
             sub.skipped_messages = 0;
+            sub.paused_ns = stored.paused.then_some(self.now.mono_ns);
             if let Some(cursor) = cursor {
                 sub.restore(cursor, &self.log);
             }
@@ -272,6 +273,8 @@ impl Broker {
             if !delays {
                 self.heed_no_later(index);
             }
+            self.look_at_ranges(index);
+            self.skip_damaged(index);
             self.want(index);
         }
         self.apply_limits(topic.0);

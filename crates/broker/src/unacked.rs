@@ -2,10 +2,10 @@
 
 use pelton_flow::Messages;
 
-use crate::explain::{CapScope, Why};
+use crate::holds::Holds;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
-use crate::{Policy, SubscriptionKind};
+use crate::{CapScope, Policy, SubscriptionKind, Why};
 
 /// One delivery is debited everywhere at once: permits, unacked and counters move by the same P.
 #[inline]
@@ -93,6 +93,8 @@ pub(crate) struct Caps {
 struct Cap {
     limit: u64,
     resume_at: u64,
+    /// Who is blocked stays so from this many on: one above `resume_at`, or 0 under a hold.
+    stays_from: u64,
 }
 
 impl Default for Caps {
@@ -121,7 +123,7 @@ impl Caps {
     /// Takes over changed caps: who is blocked by them now.
     pub(crate) fn apply(self, sub: &mut Subscription, consumers: &mut [Option<Consumer>]) {
         sub.caps = self;
-        sub.blocked = self.subscription.blocks(sub.blocked, sub.unacked);
+        sub.change_holds(|_| {});
         for &slot in &sub.consumers {
             if let Some(consumer) = consumers[slot as usize].as_mut() {
                 consumer.blocked = self.consumer.blocks(consumer.blocked, consumer.unacked);
@@ -155,12 +157,40 @@ impl Caps {
     }
 }
 
+impl Subscription {
+    /// Whether its own cap blocks it, whatever else holds it.
+    pub(crate) fn is_at_cap(&self) -> bool {
+        let Cap {
+            limit, resume_at, ..
+        } = self.caps.subscription;
+        let was = if self.holds.any() {
+            self.holds.was_at_cap
+        } else {
+            self.blocked
+        };
+        self.unacked >= limit || was && self.unacked > resume_at
+    }
+
+    /// A hold is a cap that no ack lifts, so a pass has nothing more to look at.
+    pub(crate) fn change_holds(&mut self, change: impl FnOnce(&mut Holds)) {
+        self.holds.was_at_cap = self.is_at_cap();
+        change(&mut self.holds);
+        self.blocked = self.holds.was_at_cap || self.holds.any();
+        let cap = &mut self.caps.subscription;
+        cap.stays_from = match self.holds.any() {
+            true => 0,
+            false => cap.resume_at.saturating_add(1),
+        };
+    }
+}
+
 impl Cap {
     fn new(limit: u64, ratio: f64) -> Self {
         if limit == 0 {
             return Self {
                 limit: u64::MAX,
                 resume_at: u64::MAX,
+                stays_from: u64::MAX,
             };
         }
         // At the limit itself nobody goes on, whatever the ratio: there is no room.
@@ -168,6 +198,7 @@ impl Cap {
         Self {
             limit,
             resume_at: resume_at.min(limit - 1),
+            stays_from: resume_at.min(limit - 1) + 1,
         }
     }
 
@@ -183,7 +214,7 @@ impl Cap {
     #[inline]
     fn blocks(&self, blocked: bool, unacked: u64) -> bool {
         if blocked {
-            unacked > self.resume_at
+            unacked >= self.stays_from
         } else {
             unacked >= self.limit
         }

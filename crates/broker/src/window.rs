@@ -75,6 +75,9 @@ pub(crate) struct Window {
     /// First entry that is not acked: one past the mark-delete.
     floor: u64,
     states: VecDeque<u64>,
+    /// Entries behind the floor that are acked, and the runs that they form.
+    acked: u64,
+    ranges: u64,
 }
 
 impl Window {
@@ -82,6 +85,8 @@ impl Window {
         Self {
             floor,
             states: VecDeque::new(),
+            acked: 0,
+            ranges: 0,
         }
     }
 
@@ -92,6 +97,16 @@ impl Window {
     /// One past the last entry with a state of its own; all later ones are unread.
     pub(crate) fn end(&self) -> u64 {
         self.floor.wrapping_add(self.states.len() as u64)
+    }
+
+    /// Entries behind the floor that are acked.
+    pub(crate) fn acked_entries(&self) -> u64 {
+        self.acked
+    }
+
+    /// Runs of them: as many as there are holes.
+    pub(crate) fn acked_ranges(&self) -> u64 {
+        self.ranges
     }
 
     pub(crate) fn get(&self, ordinal: u64) -> State {
@@ -163,15 +178,28 @@ impl Window {
     #[inline]
     pub(crate) fn ack(&mut self, ordinal: u64) -> (State, u32) {
         if ordinal != self.floor {
-            let before = (self.get(ordinal), self.messages(ordinal));
-            if ordinal > self.floor {
-                self.put((ordinal - self.floor) as usize, State::Acked.pack(0));
-            }
-            return before;
+            return self.ack_out_of_order(ordinal);
         }
         let word = self.states.pop_front().unwrap_or_default();
         self.floor += 1;
         self.pass_acked();
+        (State::unpack(word), word as u32)
+    }
+
+    fn ack_out_of_order(&mut self, ordinal: u64) -> (State, u32) {
+        let Some(offset) = ordinal.checked_sub(self.floor) else {
+            return (State::Acked, 0);
+        };
+        let (offset, acked) = (offset as usize, State::Acked.pack(0));
+        if offset >= self.states.len() {
+            self.put(offset, State::Unread.pack(0));
+        }
+        let word = std::mem::replace(&mut self.states[offset], acked);
+        if word != acked {
+            let joins = |at| u64::from(self.states.get(at) == Some(&acked));
+            self.ranges = self.ranges + 1 - joins(offset - 1) - joins(offset + 1);
+            self.acked += 1;
+        }
         (State::unpack(word), word as u32)
     }
 
@@ -180,16 +208,26 @@ impl Window {
         while self.floor < ordinal {
             self.states.pop_front();
             self.floor += 1;
+            self.pass_acked();
         }
-        self.pass_acked();
     }
 
     #[inline]
     fn pass_acked(&mut self) {
+        if self.states.front() == Some(&State::Acked.pack(0)) {
+            self.pass_range();
+        }
+    }
+
+    #[inline(never)]
+    fn pass_range(&mut self) {
+        let first = self.floor;
         while self.states.front() == Some(&State::Acked.pack(0)) {
             self.states.pop_front();
             self.floor += 1;
         }
+        self.acked -= self.floor - first;
+        self.ranges -= 1;
     }
 
     #[inline(always)]
@@ -278,6 +316,10 @@ mod tests {
                     prop_assert_eq!(window.get(ordinal), expected);
                 }
                 prop_assert!(window.get(window.floor()) != State::Acked);
+                let acked = (window.floor()..41).filter(|&at| window.get(at) == State::Acked);
+                let firsts = acked.clone().filter(|&at| window.get(at - 1) != State::Acked);
+                prop_assert_eq!(window.acked_entries(), acked.count() as u64);
+                prop_assert_eq!(window.acked_ranges(), firsts.count() as u64);
             }
         }
     }

@@ -13,7 +13,7 @@ use pelton_broker::storage::{
 use crate::Chance;
 
 const SECTOR: usize = 512;
-/// A range is read three times before its entries count as damaged; the fake fails fewer.
+/// A range is read three times before it has to rest; single faults strike fewer.
 const READ_FAILURES_MAX: u8 = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -42,6 +42,8 @@ pub enum Fault {
     Sync,
     /// A read fails.
     Read,
+    /// The next 8 to 15 reads fail: too many to be repeated at once.
+    ReadOutage,
     /// A read ends early.
     ShortRead,
     /// A read is interrupted.
@@ -64,6 +66,8 @@ pub struct Disk {
     files_max: Option<usize>,
     /// How often a range could not be read in this life.
     failures: BTreeMap<(SegmentId, u64), u8>,
+    /// Reads that are still to fail.
+    outage: u64,
     /// A write or sync went wrong in this life: the log may be poisoned.
     pub harmed: bool,
     /// A sync failed in this life: what was only written may be gone.
@@ -79,6 +83,7 @@ impl Disk {
     pub fn fault(&mut self, fault: Fault, chance: u64) {
         match fault {
             Fault::Full => self.files_max = Some(self.files.len() + (chance % 2) as usize),
+            Fault::ReadOutage => self.outage = 8 + chance % 8,
             Fault::Room => self.files_max = None,
             fault if self.next.len() < 4 => self.next.push((fault, chance)),
             _ => {}
@@ -87,6 +92,7 @@ impl Disk {
 
     /// From now on everything goes well.
     pub fn heal(&mut self) {
+        self.outage = 0;
         self.next.clear();
         self.files_max = None;
     }
@@ -353,6 +359,10 @@ impl Disk {
         buffer: &mut PageBuf,
     ) -> Result<usize, DiskError> {
         let read = self.read(segment, offset, buffer.as_mut_slice())?;
+        if self.outage > 0 {
+            self.outage -= 1;
+            return Err(error(DiskError::EIO, "the device does not answer"));
+        }
         let failed = self.failures.get(&(segment, offset)).copied();
         let may_fail = failed.is_none_or(|failed| failed < READ_FAILURES_MAX);
         let wanted = |fault| matches!(fault, Fault::Read | Fault::ShortRead | Fault::Interrupt);

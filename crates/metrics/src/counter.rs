@@ -56,6 +56,9 @@ counters! {
     // Dispatched.
     EntriesOut = "pelton_entries_out_total", Count, None, "Entries handed to consumers.";
     MessagesOut = "pelton_messages_out_total", Count, None, "Messages handed to consumers.";
+    AcksIgnored = "pelton_ack_ignored_total", Count, None, "Acks and nacks that named nothing they could act on.";
+    PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Ends of consumers at which permits did not add up; must stay 0.";
+    WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Subscriptions that stood still for no reason and were woken; must stay 0.";
 
     // The turn loop.
     Turns = "pelton_turns_total", Count, None, "Turns that did something.";

@@ -131,6 +131,14 @@ impl Builder {
         self
     }
 
+    /// Messages that all Shared and KeyShared subscriptions together may hold unacked; 0, the default:
+    /// any number. It is compared once a second. At the limit, subscriptions that hold more than 16 % of
+    /// it are given nothing new, until the engine or they themselves are below half.
+    pub fn max_unacked_messages(mut self, messages: u64) -> Builder {
+        self.options.max_unacked_messages = messages;
+        self
+    }
+
     /// Opens although segments with live entries are missing, or the end of a log that is known to have
     /// been there when the engine was last opened or closed: what they held is lost and reported. Off by
     /// default, when that is an error.

@@ -6,6 +6,7 @@
 
 mod control;
 mod data;
+mod pause;
 mod position;
 mod rate;
 
@@ -15,5 +16,6 @@ pub use control::{
 pub use data::{
     AckError, ForwardError, GrantError, ReceiptError, RecvError, SendError, TrySendError,
 };
+pub use pause::PauseError;
 pub use position::{PositionError, TerminateError};
 pub use rate::RateError;

@@ -170,9 +170,9 @@ pub use delivery::{Delivery, Entry, OnDrop};
 pub use driver::Driver;
 pub use engine::{Builder, Engine};
 pub use error::{
-    AckError, BalanceError, DeleteError, ForwardError, GrantError, PolicyError, PositionError,
-    ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError, SubscribeError,
-    TerminateError, TopicError, TrySendError,
+    AckError, BalanceError, DeleteError, ForwardError, GrantError, PauseError, PolicyError,
+    PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError,
+    SubscribeError, TerminateError, TopicError, TrySendError,
 };
 pub use handler::{Forwarder, HandlerDelivery, HandlerGuard};
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::consumer::SubscribeBuilder;
-use crate::error::{DeleteError, PolicyError, RateError, TerminateError, TopicError};
+use crate::error::{DeleteError, PauseError, PolicyError, RateError, TerminateError, TopicError};
 use crate::pending::{Pending, ask};
 use crate::port::{NoReply, Owners, Ports, Reply, Request, RequestError, ShardHandle, TopicId};
 use crate::producer::ProducerBuilder;
@@ -329,6 +329,51 @@ impl Topic {
         ask(asked, shard, request, Ports::None, move |answer| {
             rate_changed(of, answer)
         })
+    }
+
+    /// Pauses a subscription, or with `false` resumes it, and blocks until that is as durable as the
+    /// subscription. While it is paused nothing is handed over; its consumers stay, keep their permits,
+    /// and may receive and ack what they were given before. A non-persistent topic drops what comes.
+    ///
+    /// # Errors
+    /// [`PauseError`]; nothing was changed.
+    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
+        let of = self.name_of(subscription);
+        let pending = self.begin_set_paused(subscription, paused);
+        pending.wait().unwrap_or(Err(PauseError::WouldBlock { of }))
+    }
+
+    /// As [`Topic::set_paused`], to be waited for, awaited or driven.
+    pub fn begin_set_paused(
+        &self,
+        subscription: &str,
+        paused: bool,
+    ) -> Pending<Result<(), PauseError>> {
+        let of = self.name_of(subscription);
+        let request = Request::SetPaused {
+            topic: self.inner.id,
+            subscription: subscription.to_owned(),
+            paused,
+        };
+        let (asked, shard) = (self.inner.asking(), self.inner.shard());
+        ask(
+            asked,
+            shard,
+            request,
+            Ports::None,
+            move |answer| match answer {
+                Ok(Ok(_)) => Ok(()),
+                Err(_) => Err(PauseError::EngineClosed { of }),
+                Ok(Err(RequestError::NotFound { .. })) => Err(PauseError::NotFound { of }),
+                Ok(Err(RequestError::Metadata { error, .. })) => {
+                    Err(PauseError::Metadata { of, error })
+                }
+                Ok(Err(error)) => {
+                    let why = error.to_string();
+                    Err(PauseError::Refused { of, why })
+                }
+            },
+        )
     }
 
     fn name_of(&self, subscription: &str) -> String {

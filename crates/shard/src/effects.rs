@@ -294,6 +294,9 @@ impl Shard {
                 }
                 Err(_) => return reply.send(Err(no_port("consumers"))),
             },
+            (Request::Explain { topic }, _) => {
+                return reply.send(Ok(Reply::Explain(self.explain(*topic, now))));
+            }
             (Request::CloseProducer { producer }, _) => Then::ProducerClosed(*producer),
             (Request::CloseConsumer { consumer }, _) => Then::ConsumerClosed(*consumer),
             _ => Then::Nothing,
@@ -358,6 +361,16 @@ impl Shard {
         counters.add(Counter::ShortTransfers, driver.short_transfers);
         counters.add(Counter::ForcedData, self.inbox.take_forced());
         self.shared.refusals.take(counters);
+        let faults = self.broker.take_faults();
+        counters.add(Counter::AcksIgnored, faults.acks_ignored);
+        counters.add(Counter::PermitViolations, faults.permit_violations);
+        counters.add(Counter::WatchdogRescues, faults.rescues);
+        if let Some(name) = faults.last_rescued {
+            let note = format!("subscription {name} stood still for no reason and was woken");
+            if !self.notes.contains(&note) {
+                self.notes.push(note);
+            }
+        }
         self.levels
             .look(now.mono_ns, self.inbox.stalled(), counters);
         let lanes = LaneLevels {

@@ -28,6 +28,7 @@ mod consumers;
 mod copying;
 mod disk;
 mod effects;
+mod explain;
 mod follow;
 mod inbox;
 mod mesh;

@@ -22,7 +22,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{CopyEnd, CopyHead, CopyId, Now, TopicId};
+use pelton_broker::{CopyEnd, CopyHead, CopyId, Now, Reason, TopicId, Why};
 
 use crate::copying::{Copied, CopyIn, CopyOut, Entries};
 use crate::follow::Settling;
@@ -181,6 +181,33 @@ impl Moves {
     pub(crate) fn holds_one(&self) -> bool {
         let leaving = self.leaving.as_ref();
         leaving.is_some_and(|leaving| matches!(leaving.phase, Phase::Storing(_)))
+    }
+
+    /// That topic.
+    pub(crate) fn held(&self) -> Option<&Parcel> {
+        match &self.leaving.as_ref()?.phase {
+            Phase::Storing(parcel) => Some(parcel),
+            _ => None,
+        }
+    }
+
+    /// The topic that is leaving, and how far it is.
+    pub(crate) fn reason(&self, now: Now) -> Option<(&str, Reason)> {
+        let leaving = self.leaving.as_ref()?;
+        let phase = match (&leaving.phase, &leaving.copy) {
+            (Phase::Asking { .. }, _) => "asking",
+            (Phase::Clear { .. }, Some(CopyOut { held_ns: None, .. })) => "copying",
+            (Phase::Clear { .. }, _) => "draining",
+            (Phase::Storing(_), _) => "storing",
+            (Phase::Gone { .. }, _) => return None,
+        };
+        let age_us = now.mono_ns.saturating_sub(leaving.asked.asked_ns) / 1_000;
+        let to = leaving.record.to;
+        let reason = Reason {
+            since_unix_ms: now.wall_ms.saturating_sub(age_us / 1_000),
+            why: Why::Moving { to, phase, age_us },
+        };
+        Some((&leaving.record.topic, reason))
     }
 
     fn is_moving(&self, topic: &str) -> bool {

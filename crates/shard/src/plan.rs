@@ -161,6 +161,7 @@ impl Plan {
                 shards: options.shards as u32,
                 dispatch_rate: options.dispatch_rate,
                 unclaimed: options.unclaimed,
+                max_unacked_messages: options.max_unacked_messages,
                 idle: options.idle,
                 verdict: self.verdict,
                 cpu: cpus.get(index).copied(),

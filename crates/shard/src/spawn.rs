@@ -49,6 +49,8 @@ pub struct EngineOptions {
     pub dispatch_rate: Option<DispatchRate>,
     /// What is kept of topics that nobody has subscribed to for good; by default nothing.
     pub unclaimed: Retention,
+    /// Messages that all Shared and KeyShared subscriptions may hold unacked; 0: any number.
+    pub max_unacked_messages: u64,
     /// Places in a shard's control lane, a power of two.
     pub control_slots: usize,
     /// Places in a shard's data lane, a power of two.
@@ -67,6 +69,7 @@ impl Default for EngineOptions {
             log: LogOptions::default(),
             dispatch_rate: None,
             unclaimed: Retention::default(),
+            max_unacked_messages: 0,
             control_slots: CONTROL_LANE_SLOTS,
             data_slots: DATA_LANE_SLOTS,
         }

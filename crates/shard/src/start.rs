@@ -52,6 +52,7 @@ pub(crate) struct Seed {
     pub(crate) shards: u32,
     pub(crate) dispatch_rate: Option<DispatchRate>,
     pub(crate) unclaimed: Retention,
+    pub(crate) max_unacked_messages: u64,
     pub(crate) idle: Idle,
     pub(crate) verdict: SpinVerdict,
     pub(crate) cpu: Option<usize>,
@@ -86,6 +87,7 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
         shards: seed.shards,
         dispatch_rate: seed.dispatch_rate,
         durable: seed.on_disk.is_some(),
+        max_unacked_messages: seed.max_unacked_messages,
         unclaimed: seed.unclaimed,
     };
     let mut wall = Wall::new(&seed.clock);
@@ -135,6 +137,7 @@ pub(crate) fn build_simulated(mut seed: Seed, world: World) -> Result<Shard, Ope
         shards: seed.shards,
         dispatch_rate: seed.dispatch_rate,
         durable: true,
+        max_unacked_messages: seed.max_unacked_messages,
         unclaimed: seed.unclaimed,
     };
     let mut wall = Wall::new(&seed.clock);

@@ -345,10 +345,19 @@ impl Shard {
             self.levels.end_idle(mono_ns, counters);
         }
         self.outbox.set_now(mono_ns);
-        Now {
-            mono_ns,
-            wall_ms: self.wall.at(mono_ns, &self.clock),
+        match self.wall.reckoned(mono_ns) {
+            Some(wall_ms) => Now { mono_ns, wall_ms },
+            None => self.now_and_then(mono_ns),
         }
+    }
+
+    /// Ten times a second while there are turns: the wall clock is read, and the watchdog goes round.
+    #[cold]
+    fn now_and_then(&mut self, mono_ns: u64) -> Now {
+        let wall_ms = self.wall.at(mono_ns, &self.clock);
+        let now = Now { mono_ns, wall_ms };
+        self.broker.patrol(now);
+        now
     }
 }
 
@@ -420,10 +429,16 @@ impl Wall {
         }
     }
 
-    pub(crate) fn at(&mut self, mono_ns: u64, clock: &Clock) -> u64 {
+    /// By the last read, unless that is too old.
+    #[inline]
+    fn reckoned(&self, mono_ns: u64) -> Option<u64> {
         let since_ns = mono_ns.saturating_sub(self.read_at_ns);
-        if since_ns < WALL_CLOCK_EVERY_NS {
-            return self.wall_ms + since_ns / 1_000_000;
+        (since_ns < WALL_CLOCK_EVERY_NS).then(|| self.wall_ms + since_ns / 1_000_000)
+    }
+
+    pub(crate) fn at(&mut self, mono_ns: u64, clock: &Clock) -> u64 {
+        if let Some(wall_ms) = self.reckoned(mono_ns) {
+            return wall_ms;
         }
         *self = Wall {
             read_at_ns: mono_ns,

@@ -140,6 +140,12 @@ impl Watch {
         self.busy_ns
     }
 
+    /// The turn that ended at `now_ns`, if it was a long one.
+    pub(crate) fn long_turn_until(&self, now_ns: u64) -> Option<LongTurn> {
+        let last = self.long_turns.back().copied();
+        last.filter(|turn| turn.started_ns + turn.took_ns >= now_ns)
+    }
+
     /// The records, oldest first.
     pub(crate) fn long_turns(&self) -> Vec<LongTurn> {
         self.long_turns.iter().copied().collect()

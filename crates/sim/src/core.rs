@@ -11,11 +11,12 @@ use pelton_broker::{
     Broker, BrokerStats, ConsumerId, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
     InitialPosition, Letter, LogState, MetaDone, Now, OpenProducer, Options, Policy, ProducerId,
     Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, Subscribe, TOPIC_PREFIX,
-    TopicId, TopicRecord, producer_number,
+    TopicId, TopicRecord, Why, producer_number,
 };
 use pelton_fakes::{Disk, Meta};
 
 use crate::cursor::Still;
+use crate::oracle::{Check, hold};
 use crate::sequences::{names, producer_name};
 use crate::sub::Wish;
 
@@ -297,6 +298,37 @@ impl Core {
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.broker.next_deadline()
+    }
+
+    /// Between two turns a backlog has a pass queued, or a reason (rule D145). No watchdog runs here.
+    pub(crate) fn check_reasons(&mut self) -> Check {
+        let unexplained = self.broker.unexplained();
+        hold("D145 no reason", unexplained.is_none(), || {
+            format!("{unexplained:?} stands still")
+        })?;
+        let faults = self.broker.take_faults();
+        hold("D13 conservation", faults.permit_violations == 0, || {
+            format!("{faults:?}")
+        })
+    }
+
+    /// Whether somebody waits for a failed read whose time to be tried again has not come.
+    pub(crate) fn waits_for_retry(&mut self, now: Now) -> bool {
+        let rests = |why: &Why| {
+            matches!(
+                why,
+                Why::ReadFailed {
+                    retry_in_ms: 1..,
+                    ..
+                }
+            )
+        };
+        self.next_deadline().is_some() && {
+            let all = self.broker.explain(None, now, |_| Vec::new());
+            all.iter()
+                .flat_map(|one| &one.reasons)
+                .any(|reason| rests(&reason.why))
+        }
     }
 
     /// Counts of every topic; reading them asks for nothing else.

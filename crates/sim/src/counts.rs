@@ -253,6 +253,11 @@ fn check_sub(
         kind: told.kind,
         active_consumer: told.active_consumer.clone(),
         blocked: told.blocked,
+        paused: false,
+        ack_ranges: (1..entries.len())
+            .filter(|&at| sub.cursor.is_acked(at) && !sub.cursor.is_acked(at - 1))
+            .count() as u64,
+        mark_delete: told.mark_delete,
         backlog_entries,
         backlog_messages,
         backlog_bytes: match sub.passed {
@@ -271,6 +276,7 @@ fn check_sub(
         dropped_messages: 0,
         damaged_entries: 0,
         first_damaged: None,
+        damaged_skipped_messages: 0,
         expired_messages: 0,
         deadline_dropped_messages: 0,
         dead_lettered_messages: 0,
@@ -309,6 +315,7 @@ fn check_sub(
         let expected = ConsumerStats {
             name: consumer.name.clone(),
             blocked: told.blocked,
+            writable: true,
             available_permits: consumer.granted as i64 - consumer.delivered as i64,
             delivered_messages: consumer.delivered,
             unacked_messages: sub.unacked(Some(at), entries),

@@ -388,6 +388,7 @@ impl World {
             let due = self.core.next_deadline();
             let is_due = due.is_some_and(|due_ns| due_ns <= self.now.mono_ns);
             if !self.in_flight() && !self.core.has_work() && !is_due {
+                self.core.check_reasons()?;
                 return self.rules.check_rest(&self.consumers, (self.now, due));
             }
         }

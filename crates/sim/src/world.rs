@@ -214,13 +214,17 @@ impl World {
         shard.core.tick(now);
         self.pump(at)?;
         self.oracle.check_passed(at, &self.consumers)?;
+        self.shards[at].core.check_reasons()?;
         let shard = &self.shards[at];
         // Within a millisecond of a deadline it may wait for a buffer.
         let soon = |at: u64| at <= now.mono_ns + 1_000_000;
         let waits = shard.core.next_deadline().is_some_and(soon);
         if !self.in_flight(at) && !waits && !shard.core.has_work() && !shard.disk.lied {
             let rest = (shard.poisoned, shard.core.next_deadline());
-            self.oracle.check_rest(at, rest, &self.consumers)?;
+            let at_rest = self.oracle.check_rest(at, rest, &self.consumers);
+            if at_rest.is_err() && !self.shards[at].core.waits_for_retry(now) {
+                return at_rest;
+            }
         }
         Ok(())
     }
@@ -267,7 +271,10 @@ impl World {
                 continue;
             }
             let moves = completions && self.shards[at].disk.has_room();
-            if moves || self.totals.delivered > delivered {
+            if moves
+                || self.totals.delivered > delivered
+                || self.shards[at].core.waits_for_retry(self.now)
+            {
                 idle = 0;
             }
             idle += 1;

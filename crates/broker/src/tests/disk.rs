@@ -17,6 +17,10 @@ pub(super) struct FakeDisk {
     pub(super) holds_syncs: bool,
     /// Reads stay in flight.
     pub(super) holds_reads: bool,
+    /// Reads fail.
+    pub(super) fails_reads: bool,
+    /// Of the next log that is opened on it.
+    pub(super) read_buffers: Option<u32>,
     /// The next metadata operation fails and changes nothing.
     pub(super) fails_meta: bool,
     /// Metadata operations stay in flight.
@@ -32,6 +36,7 @@ impl FakeDisk {
         FakeDisk {
             files: self.files,
             meta: self.meta,
+            read_buffers: self.read_buffers,
             ..FakeDisk::default()
         }
     }
@@ -40,6 +45,9 @@ impl FakeDisk {
         let options = LogOptions {
             segment_bytes: 256 << 10,
             log_id: 7,
+            read_buffers: self
+                .read_buffers
+                .unwrap_or(LogOptions::default().read_buffers),
             ..LogOptions::default()
         };
         let bytes = |file: &Vec<u8>| file.len() as u64;
@@ -188,6 +196,10 @@ impl FakeDisk {
                 self.files.remove(&segment);
             }
             DiskOpKind::Sync { .. } | DiskOpKind::Prewrite { .. } | DiskOpKind::Forget { .. } => {}
+        }
+        if reads && self.fails_reads {
+            let (errno, text) = (DiskError::EIO, "read of a test failed".to_owned());
+            done.result = Err(DiskError { errno, text });
         }
         if proves && self.holds_syncs || reads && self.holds_reads {
             return self.held.push(done);

@@ -2,7 +2,7 @@
 
 use pelton_storage::Durability;
 
-use super::world::World;
+use super::world::{Mail, World};
 use crate::keys::KeyRange;
 use crate::{
     Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, Subscribe, SubscriptionKind, Why,
@@ -15,11 +15,11 @@ fn world(kind: SubscriptionKind) -> World {
 }
 
 /// The reasons alone.
-fn whys(world: &mut World) -> Vec<Why> {
+pub(super) fn whys(world: &mut World) -> Vec<Why> {
     world.why().into_iter().map(|(_, why)| why).collect()
 }
 
-fn kinds(world: &mut World) -> Vec<String> {
+pub(super) fn kinds(world: &mut World) -> Vec<String> {
     let kind = |why: Why| {
         let value = serde_json::to_value(why).expect("it is a plain object");
         value["kind"].as_str().expect("it is tagged").to_owned()
@@ -137,7 +137,7 @@ fn a_new_active_waits_for_what_the_old_one_holds() {
 }
 
 /// Until what was published is durable: the first segment takes a few turns.
-fn settle_all(world: &mut World) {
+pub(super) fn settle_all(world: &mut World) {
     for _ in 0..5 {
         world.settle();
     }
@@ -194,26 +194,102 @@ fn an_entry_that_is_being_read_is_awaited() {
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_is_told_of_for_good() {
-    let mut world = World::with(Durability::Synced);
-    world.attach(0);
-    let odd = 0x5EED_F00D_5EED_F00D;
-    // Enough commits of a page or more that the segment with the odd one is sealed.
-    for sequence in (0..10).chain(odd..odd + 90) {
-        world.sequence = sequence;
-        world.publish(1, 1);
-        settle_all(&mut world);
-    }
-    let mut disk = world.disk;
-    disk.spoil(&u64::to_le_bytes(odd));
-    let mut world = World::reopen(disk, Durability::Synced);
+fn a_consumer_that_takes_nothing_is_unwritable_and_its_keys_say_so() {
+    let mut world = world(SubscriptionKind::KeyShared);
+    let consumer = world.attach(0);
+    world.flow(consumer, 10);
+    let way = |writable| Event::Writable { consumer, writable };
+    world.at_ms(7);
+    world.send(way(false));
+    world.at_ms(9);
+    world.publish_keyed(5, 1);
+    world.settle();
+    assert_eq!(kinds(&mut world), ["key_blocked", "unwritable"]);
+    assert_eq!(world.why()[1].0, 7);
+    world.send(way(true));
+    assert_eq!(world.settle(), 1);
+    assert_eq!(kinds(&mut world), ["caught_up"]);
+}
+
+/// Entries that are due at these Unix milliseconds, and room for two of them to wait.
+fn delayed(due_ms: &[u64]) -> (World, crate::ConsumerId) {
+    let mut world = world(SubscriptionKind::Shared);
     world.wish.capped = true;
+    world.policy(Policy {
+        delayed_delivery_max_entries_per_subscription: 2,
+        ..Policy::default()
+    });
     let c = world.attach(0);
-    world.at_ms(12);
-    world.flow(c, 200);
-    let damaged = world.why().pop();
-    assert_eq!(damaged, Some((12, Why::Damaged { entries: 1 })));
-    assert_eq!(world.got.len(), 99);
+    for &at_ms in due_ms {
+        world.publish_with(|entry| entry.deliver_at_ms = at_ms);
+    }
+    world.flow(c, 10);
+    (world, c)
+}
+
+#[test]
+fn a_full_index_of_delays_holds_the_next_entry_no_longer_than_its_own_time() {
+    let (mut world, _) = delayed(&[900, 800, 50, 0]);
+    assert_eq!(
+        whys(&mut world),
+        [Why::DelayedIndexFull {
+            entries: 2,
+            limit: 2
+        }]
+    );
+    assert_eq!((world.pass_until_ms(49), world.pass_until_ms(50)), (0, 2));
+    assert_eq!(
+        whys(&mut world),
+        [Why::Delayed {
+            entries: 2,
+            next_due_unix_ms: 800
+        }]
+    );
+    assert_eq!(world.pass_until_ms(900), 2);
+    assert_eq!(kinds(&mut world), ["caught_up"]);
+}
+
+#[test]
+fn an_ack_makes_room_in_a_full_index_of_delays() {
+    let (mut world, c) = delayed(&[0, 900, 900, 900, 0]);
+    let mut position = world.got[0].1;
+    position.entry = 1;
+    world.ack(c, position);
+    assert_eq!(world.settle(), 1);
+}
+
+#[test]
+fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
+    let mut world = world(SubscriptionKind::Shared);
+    world.wish.capped = true;
+    world.policy(Policy {
+        dead_letter: Some(crate::DeadLetter::default()),
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    world.publish(1, 1);
+    world.flow(consumer, 10);
+    world.mail = Mail::Fails;
+    world.at_ms(20);
+    let position = world.got[0].1;
+    world.send(Event::Reject { consumer, position });
+    world.settle();
+    world.pass_ns(150_500_000);
+    let blocked = Why::DeadLetterBlocked {
+        topic: "t-s-DLQ".to_owned(),
+        attempt: 2,
+        retry_in_ms: 150,
+    };
+    assert_eq!(
+        world
+            .why()
+            .pop()
+            .map(|(since_ms, why)| (since_ms.abs_diff(20) <= 1, why)),
+        Some((true, blocked))
+    );
+    world.mail = Mail::Works;
+    world.pass_ns(150_000_000);
+    assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod disk;
 mod ends;
 mod explain;
 mod found;
+mod holds;
 mod keeping;
 mod kinds;
 mod leases;
@@ -26,6 +27,7 @@ mod producers;
 mod reads;
 mod stages;
 mod times;
+mod unreadable;
 mod world;
 
 use world::World;

@@ -305,6 +305,13 @@ impl SubscribeBuilder {
                 kind,
                 consumers,
             },
+            Ok(Err(RequestError::TooManyConsumers { limit, .. })) => {
+                SubscribeError::TooManyConsumers {
+                    topic,
+                    subscription,
+                    limit,
+                }
+            }
             Ok(Err(RequestError::KeyRanges { why, .. })) => SubscribeError::KeyRanges {
                 topic,
                 subscription,

@@ -329,6 +329,18 @@ pub enum SubscribeError {
         /// Consumers attached.
         consumers: usize,
     },
+    /// The subscription has as many consumers as the topic's policy allows.
+    #[error(
+        "subscribing {subscription:?} to {topic:?} failed: it may have {limit} consumer(s); close one, or raise max_consumers_per_subscription"
+    )]
+    TooManyConsumers {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// Consumers it may have.
+        limit: u32,
+    },
     /// The key ranges asked for cannot be this consumer's own.
     #[error("subscribing {subscription:?} to {topic:?} failed: {why}; ask for free ranges")]
     KeyRanges {

@@ -38,9 +38,9 @@ impl From<RequestError> for Refusal {
                 ..
             } => ServerError::SubscriptionNotFound,
             RequestError::NotFound { .. } => ServerError::ConsumerNotFound,
-            RequestError::ConsumerBusy { .. } | RequestError::InUse { .. } => {
-                ServerError::ConsumerBusy
-            }
+            RequestError::ConsumerBusy { .. }
+            | RequestError::TooManyConsumers { .. }
+            | RequestError::InUse { .. } => ServerError::ConsumerBusy,
             RequestError::KeyRanges { .. } => ServerError::ConsumerAssign,
             RequestError::BacklogQuota { .. } => ServerError::ProducerBlockedQuotaExceededException,
             RequestError::ProducerBusy { .. } => ServerError::ProducerBusy,

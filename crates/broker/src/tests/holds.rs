@@ -1,0 +1,163 @@
+//! What is looked at now and then: ack ranges, unacked messages of the engine, and the watchdog.
+
+use pelton_flow::{Grant, Messages};
+use pelton_storage::Durability;
+
+use super::explain::{settle_all, whys};
+use super::world::World;
+use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, SubscriptionKind, Why};
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// The watchdog goes round, and a second passes; how many deliveries that made.
+fn patrol(world: &mut World) -> usize {
+    world.broker.patrol(world.now);
+    world.pass_ns(SECOND_NS)
+}
+
+/// Six entries of which every second one is acked: as many holes as there may be.
+fn with_holes(durability: Durability) -> (World, ConsumerId) {
+    let mut world = World::with(durability);
+    world.wish.capped = true;
+    world.policy(Policy {
+        managed_ledger_max_unacked_ranges_to_persist: 3,
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    world.publish(6, 1);
+    settle_all(&mut world);
+    world.flow(consumer, 100);
+    for at in [1, 3, 5] {
+        world.ack(consumer, world.got[at].1);
+    }
+    world.ask(Request::FlushAcks { consumer }).unwrap();
+    patrol(&mut world);
+    (world, consumer)
+}
+
+#[test]
+fn at_the_cap_of_ack_ranges_replay_goes_on_and_new_entries_wait_for_an_ack() {
+    let (mut world, c) = with_holes(Durability::Memory);
+    world.publish(4, 1);
+    assert_eq!(world.settle(), 0);
+    assert_eq!(
+        whys(&mut world),
+        [Why::AckRangesFull {
+            ranges: 3,
+            limit: 3
+        }]
+    );
+    world.nack(c, world.got[2].1);
+    assert_eq!(world.settle(), 1);
+    world.close(c);
+    let c = world.attach(1);
+    assert_eq!(world.flow(c, 100), 3);
+    world.ack(c, world.got[2].1);
+    assert_eq!(world.settle(), 4);
+}
+
+#[test]
+fn after_a_restart_the_cap_of_ack_ranges_does_not_keep_the_holes_back() {
+    let (world, _) = with_holes(Durability::Synced);
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    let c = world.attach(0);
+    patrol(&mut world);
+    assert_eq!((world.stats().ack_ranges, world.flow(c, 100)), (3, 3));
+}
+
+#[test]
+fn at_the_cap_of_the_engine_large_holders_of_any_shard_wait_until_it_is_below_half() {
+    let mut worlds = [(0, 45), (1, 45), (2, 10)].map(|(shard, entries)| {
+        let mut world = World::in_memory(Options {
+            shard,
+            shards: 3,
+            max_unacked_messages: 100,
+            ..Options::default()
+        });
+        world.wish.capped = true;
+        let c = world.attach(0);
+        world.publish(entries, 1);
+        world.flow(c, 1_000);
+        world
+    });
+    // A second passes; then who gets an entry that is published.
+    let goes_on = |worlds: &mut [World; 3]| {
+        for from in 0..3 {
+            patrol(&mut worlds[from as usize]);
+            for (to, news) in std::mem::take(&mut worlds[from as usize].news) {
+                worlds[to as usize].send(Event::Limit { from, news });
+            }
+        }
+        worlds.each_mut().map(|world| {
+            world.publish(1, 1);
+            world.settle() > 0
+        })
+    };
+    assert_eq!(goes_on(&mut worlds), [false, false, true]);
+    let cap = Why::UnackedCap {
+        scope: CapScope::Broker,
+        unacked: 100,
+        limit: 100,
+        resume_at: 49,
+    };
+    assert_eq!(whys(&mut worlds[0]), [cap]);
+    worlds[1].ack_all();
+    assert_eq!(goes_on(&mut worlds), [false, true, true], "56 are left");
+    worlds[2].ack_all();
+    assert_eq!(goes_on(&mut worlds), [true; 3], "47 are left");
+    worlds[0].pass_ns(3 * SECOND_NS);
+    assert_eq!(worlds[0].broker.next_deadline(), None, "it sleeps");
+}
+
+#[test]
+fn the_watchdog_wakes_and_counts_a_subscription_whose_doorbell_was_lost_and_no_other() {
+    use SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        for enabled in [true, false] {
+            let mut world = World::new();
+            (world.wish.kind, world.wish.capped) = (kind, true);
+            world.policy(Policy {
+                unblock_stuck_subscription_enabled: enabled,
+                ..Policy::default()
+            });
+            let c = world.attach(0);
+            world.publish(3, 1);
+            world.pass_ns(5 * SECOND_NS);
+            world.broker.patrol(world.now);
+            assert_eq!(world.broker.next_deadline(), None, "it has a reason");
+            assert_eq!(world.granters.get_mut(&c).unwrap().grant(5), Grant::Ring);
+            assert_eq!(world.pass_ns(60 * SECOND_NS), 0, "ticks hide nothing");
+            assert_eq!(world.broker.unexplained().as_deref(), Some("t/s"));
+            assert_eq!(patrol(&mut world), if enabled { 3 } else { 0 });
+            assert_eq!(world.broker.take_faults().rescues, u64::from(enabled));
+            assert_eq!(world.broker.next_deadline(), None);
+        }
+    }
+}
+
+#[test]
+fn a_doorbell_that_is_only_late_is_no_rescue() {
+    let mut world = World::new();
+    let consumer = world.attach(0);
+    world.publish(3, 1);
+    world.pass_ns(SECOND_NS);
+    let _ring = world.granters.get_mut(&consumer).unwrap().grant(1);
+    world.broker.patrol(world.now);
+    world.send(Event::Granted { consumer });
+    assert_eq!(world.pass_ns(2 * SECOND_NS), 1);
+    assert_eq!(world.broker.take_faults(), Faults::default());
+}
+
+#[test]
+fn permits_that_do_not_add_up_are_counted_once() {
+    let mut world = World::new();
+    world.publish(3, 10);
+    for stolen in [0, 1, 0] {
+        let c = world.attach(0);
+        world.flow(c, 15);
+        let consumer = world.broker.consumers[0].as_mut().unwrap();
+        consumer.account.spend(Messages(stolen));
+        world.close(c);
+        assert_eq!(world.broker.take_faults().permit_violations, stolen);
+    }
+}

@@ -1,0 +1,170 @@
+//! Entries that are not to be had from the disk: not yet, not now (rule D38), or never (rule D6).
+
+use pelton_storage::Durability;
+
+use super::disk::FakeDisk;
+use super::explain::{kinds, settle_all, whys};
+use super::world::World;
+use crate::{ConsumerId, InitialPosition, Policy, Request, SkipTo, SubscriptionKind, Why};
+
+/// The body of entry 10.
+const ODD: u64 = 0x5EED_F00D_5EED_F00D;
+const KINDS: [SubscriptionKind; 3] = [
+    SubscriptionKind::Exclusive,
+    SubscriptionKind::Shared,
+    SubscriptionKind::KeyShared,
+];
+
+/// A hundred entries on disk alone, the first ones in a sealed segment, and a consumer without permits.
+fn cold(kind: SubscriptionKind, change: impl FnOnce(&mut FakeDisk)) -> (World, ConsumerId) {
+    let mut world = World::with(Durability::Synced);
+    world.attach(0);
+    for sequence in (0..10).chain(ODD..ODD + 90) {
+        world.sequence = sequence;
+        world.publish(1, 1);
+        settle_all(&mut world);
+    }
+    change(&mut world.disk);
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    (world.wish.kind, world.wish.capped) = (kind, true);
+    let c = world.attach(0);
+    (world, c)
+}
+
+fn damaged(kind: SubscriptionKind) -> (World, ConsumerId) {
+    cold(kind, |disk| disk.spoil(&ODD.to_le_bytes()))
+}
+
+#[test]
+fn a_failed_read_is_tried_again_after_ten_ms_doubling_to_ten_seconds_and_order_holds() {
+    for kind in KINDS {
+        let (mut world, c) = cold(kind, |_| {});
+        world.disk.fails_reads = true;
+        assert_eq!(world.flow(c, 200), 0);
+        for failures in 1..=12 {
+            let why = whys(&mut world).remove(0);
+            let Why::ReadFailed {
+                position: Some(at),
+                attempt,
+                retry_in_ms,
+                ..
+            } = why
+            else {
+                panic!("{kind:?}: {why:?}");
+            };
+            assert_eq!((at.entry, attempt), (0, failures));
+            let wait_ms = (5 << failures).min(10_000);
+            assert!(retry_in_ms.abs_diff(wait_ms) <= wait_ms / 20 + 1, "{why}");
+            world.pass_ns(retry_in_ms * 1_000_000);
+        }
+        assert_eq!(
+            (world.permits("c0"), world.stats().damaged_entries),
+            (200, 0)
+        );
+        world.disk.fails_reads = false;
+        assert_eq!(world.flow(c, 1), 0, "a trigger does not hurry it");
+        world.pass_ns(11_000_000_000);
+        assert!(world.got.iter().map(|got| got.1.entry).eq(0..100));
+        assert_eq!(kinds(&mut world), ["caught_up"]);
+    }
+}
+
+#[test]
+fn an_ack_of_the_entry_that_cannot_be_read_lets_the_others_go_at_once() {
+    let (mut world, c) = cold(SubscriptionKind::Exclusive, |_| {});
+    world.disk.fails_reads = true;
+    world.flow(c, 5);
+    let Why::ReadFailed { position, .. } = whys(&mut world).remove(0) else {
+        panic!("no read failed");
+    };
+    world.disk.fails_reads = false;
+    world.ack(c, position.unwrap());
+    assert_eq!(world.settle(), 5);
+}
+
+#[test]
+fn replay_awaits_the_disk_too_and_others_wait_for_that_read_or_its_buffer() {
+    let (mut world, c) = cold(SubscriptionKind::Shared, |disk| disk.read_buffers = Some(1));
+    assert_eq!(world.flow(c, 200), 100);
+    world.disk.holds_reads = true;
+    world.nack(c, world.got[0].1);
+    world.settle();
+    for (slot, name, entry) in [(1, "same", 0), (2, "other", 50)] {
+        let initial = InitialPosition::At(world.got[entry].1);
+        let c = world.subscribe(name, slot, |asked| asked.initial = initial);
+        world.flow(c.unwrap(), 1);
+    }
+    let all = world.broker.explain(None, world.now, |_| Vec::new());
+    let firsts: Vec<_> = all.iter().map(|one| &one.reasons[0].why).collect();
+    let position = Some(world.got[0].1);
+    let awaits = Why::AwaitDisk { position };
+    assert_eq!(firsts, [&awaits, &awaits, &Why::ReadMemoryFull]);
+    world.disk.let_go(true);
+    assert_eq!(world.settle(), 3);
+}
+
+#[test]
+fn a_damaged_entry_is_told_of_until_it_is_acked_skipped_or_sought_past() {
+    for end in ["ack", "skip", "seek"] {
+        let (mut world, c) = damaged(SubscriptionKind::Shared);
+        world.at_ms(12);
+        assert_eq!(world.flow(c, 200), 99);
+        let position = world.stats().first_damaged;
+        assert_eq!(position.map(|at| at.entry), Some(10));
+        let entries = 1;
+        assert_eq!(
+            world.why().pop(),
+            Some((12, Why::Damaged { position, entries }))
+        );
+        let (topic, subscription) = (world.topic, "s".to_owned());
+        match end {
+            "ack" => world.ack(c, position.unwrap()),
+            "skip" => {
+                let to = SkipTo::End;
+                world
+                    .ask(Request::Skip {
+                        topic,
+                        subscription,
+                        to,
+                    })
+                    .unwrap();
+            }
+            _ => {
+                let to = InitialPosition::Latest.into();
+                world
+                    .ask(Request::Seek {
+                        topic,
+                        subscription,
+                        to,
+                    })
+                    .unwrap();
+            }
+        }
+        let stats = world.stats();
+        assert_eq!(
+            (stats.damaged_entries, stats.first_damaged),
+            (0, None),
+            "{end}"
+        );
+    }
+}
+
+#[test]
+fn by_policy_a_damaged_entry_is_acked_whether_it_was_met_before_or_after() {
+    for (kind, permits_before) in KINDS.into_iter().zip([0, 50, 0]) {
+        let (mut world, c) = damaged(kind);
+        world.flow(c, permits_before);
+        world.policy(Policy {
+            auto_skip_non_recoverable_data: true,
+            ..Policy::default()
+        });
+        world.flow(c, 200);
+        world.ack_all();
+        let stats = world.stats();
+        assert_eq!((stats.backlog_messages, stats.damaged_entries), (0, 0));
+        assert_eq!(
+            (stats.acked_messages, stats.damaged_skipped_messages),
+            (99, 1)
+        );
+    }
+}

@@ -48,6 +48,8 @@ pub struct Consumer {
     owed: u32,
     /// Marks of seeks taken from the ring.
     resets: u32,
+    /// The number of a seek whose mark was still to be taken, and what was granted since that seek.
+    early: (u32, u32),
     waiter: Waiter,
 }
 
@@ -88,6 +90,7 @@ impl Consumer {
             chunk,
             owed: 0,
             resets: 0,
+            early: (0, 0),
             waiter,
         }
     }
@@ -191,7 +194,8 @@ impl Consumer {
     /// # Errors
     /// [`GrantError`] if more than the window would be outstanding; nothing was granted.
     pub fn grant(&mut self, n: u32) -> Result<(), GrantError> {
-        let outstanding = self.granter.outstanding();
+        let seeks = self.seeks();
+        let outstanding = self.permits_after(seeks);
         if outstanding + i64::from(n) > i64::from(self.window) {
             return Err(GrantError::Window {
                 asked: n,
@@ -199,7 +203,12 @@ impl Consumer {
                 window: self.window,
             });
         }
-        self.give(n);
+        if seeks == self.resets {
+            self.give(n);
+        } else {
+            self.early = (seeks, outstanding as u32 + n);
+            self.come_to_reset();
+        }
         Ok(())
     }
 
@@ -207,7 +216,30 @@ impl Consumer {
     /// itself counts, hand-over instead of receipt, is in [`crate::Engine::stats`].
     #[must_use]
     pub fn permits(&self) -> i64 {
-        self.granter.outstanding()
+        self.permits_after(self.seeks())
+    }
+
+    /// Those of an attachment that a seek has ended count no more.
+    fn permits_after(&self, seeks: u32) -> i64 {
+        if seeks == self.resets {
+            self.granter.outstanding()
+        } else {
+            i64::from(self.first_grant(seeks))
+        }
+    }
+
+    /// What the attachment begins with that the seek of this number makes.
+    fn first_grant(&self, seek: u32) -> u32 {
+        match (self.chunk, self.early) {
+            (Some(_), _) => self.window,
+            (None, (of, granted)) if of == seek => granted,
+            (None, _) => 0,
+        }
+    }
+
+    /// Seeks of its subscription, whether it has come to them or not.
+    pub(crate) fn seeks(&self) -> u32 {
+        self.signal.resets()
     }
 
     /// Seeks of its subscription that it has come to. With each of them its permits start again, and
@@ -408,7 +440,10 @@ impl Consumer {
     }
 
     /// An entry, the end, or nothing; with a waker, that is woken for the next of either.
-    fn take_or_end(&mut self, waker: Option<&Waker>) -> Option<Result<Delivery, RecvError>> {
+    pub(crate) fn take_or_end(
+        &mut self,
+        waker: Option<&Waker>,
+    ) -> Option<Result<Delivery, RecvError>> {
         if let Some(waker) = waker {
             self.signal.wait_for_delivery(waker);
         }
@@ -490,16 +525,14 @@ impl Consumer {
         }
     }
 
-    /// A seek has ended the attachment; the new one is granted its window.
+    /// A seek has ended the attachment; the new one is granted its window, or what was granted by hand.
     #[cold]
     fn begin_again(&mut self, becomes: ConsumerId, granter: Granter) {
         self.source = Arc::new(self.source.after_seek(becomes));
         self.granter = granter;
         self.resets = self.resets.wrapping_add(1);
         self.owed = 0;
-        if self.chunk.is_some() {
-            self.give(self.window);
-        }
+        self.give(self.first_grant(self.resets));
     }
 
     /// Behind the entry at which a closure panicked.
@@ -550,7 +583,7 @@ impl Consumer {
     }
 
     #[cold]
-    fn would_block(&self) -> RecvError {
+    pub(crate) fn would_block(&self) -> RecvError {
         RecvError::WouldBlock {
             topic: self.topic().to_owned(),
             subscription: self.subscription().to_owned(),

@@ -250,13 +250,13 @@ impl Delivery {
     }
 
     /// As [`Delivery::nack`], but not before `delay` from now, whatever the topic's policy says; in
-    /// milliseconds, 49 days at most.
+    /// milliseconds, rounded up, 49 days at most. Exclusive and Failover know no delay.
     pub fn nack_after(mut self, delay: Duration) {
         self.settled = true;
         self.source.push(Data::NackLater {
             consumer: self.source.id,
             position: self.position(),
-            delay_ms: u32::try_from(delay.as_millis()).unwrap_or(u32::MAX),
+            delay_ms: u32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
         });
     }
 

@@ -155,6 +155,7 @@ mod receipt;
 mod consumer;
 mod delivery;
 mod handler;
+mod partitioned;
 mod position;
 mod reader;
 
@@ -176,6 +177,7 @@ pub use error::{
 };
 pub use handler::{Forwarder, HandlerDelivery, HandlerGuard};
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
+pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 pub use pending::Pending;
 pub use position::LastPosition;
 pub use producer::{Producer, ProducerBuilder, QUEUE_ENTRIES_MAX};

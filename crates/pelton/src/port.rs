@@ -1,7 +1,7 @@
 //! What this crate uses of the shard, in one place.
 
 pub(crate) use pelton_shard::broker::flow::{Account, Grant, Granter};
-pub(crate) use pelton_shard::broker::keys::key_hash;
+pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{Block, EntryMeta};
 pub(crate) use pelton_shard::broker::{
     AckSet, ConsumerId, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer, OpenedProducer,

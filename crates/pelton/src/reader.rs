@@ -69,8 +69,9 @@ impl ReaderBuilder {
 /// then passed over (`jumped_messages` of its statistics).
 pub struct Reader {
     consumer: Consumer,
-    /// The last entry given out, since the last seek of its own.
+    /// The last entry given out, and how many seeks there were before it.
     read: Option<Position>,
+    resets: u32,
 }
 
 impl Reader {
@@ -78,6 +79,7 @@ impl Reader {
         Reader {
             consumer,
             read: None,
+            resets: 0,
         }
     }
 
@@ -143,7 +145,8 @@ impl Reader {
         let LastPosition { last, mark_delete } =
             asked.unwrap_or_else(|_| Err(would_block(names.0, names.1)))?;
         // Its own acks may still be on their way.
-        Ok(last > mark_delete.max(self.read))
+        let read = self.read.filter(|_| self.resets == self.consumer.seeks());
+        Ok(last > mark_delete.max(read))
     }
 
     /// Moves it: the next entry read is the first one there. See [`Topic::seek`].
@@ -151,9 +154,7 @@ impl Reader {
     /// # Errors
     /// As [`Topic::seek`].
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
-        self.consumer.seek(to)?;
-        self.read = None;
-        Ok(())
+        self.consumer.seek(to)
     }
 
     /// As [`Consumer::reached_end`].
@@ -164,7 +165,7 @@ impl Reader {
     fn done_with(&mut self, delivery: Delivery) -> Delivery {
         let position = delivery.position();
         self.consumer.ack_position(position);
-        self.read = Some(position);
+        (self.read, self.resets) = (Some(position), self.consumer.resets());
         delivery
     }
 }

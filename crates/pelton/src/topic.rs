@@ -8,7 +8,7 @@ use crate::error::{DeleteError, PauseError, PolicyError, RateError, TerminateErr
 use crate::pending::{Pending, ask};
 use crate::port::{NoReply, Owners, Ports, Reply, Request, RequestError, ShardHandle, TopicId};
 use crate::producer::ProducerBuilder;
-use crate::{Clock, DispatchRate, Durability, Idle, Policy};
+use crate::{Clock, DispatchRate, Durability, Idle, PartitionedTopic, Policy};
 
 /// What handles need to know of their engine.
 #[derive(Clone, Debug)]
@@ -81,6 +81,43 @@ impl TopicBuilder {
         self.begin()
             .wait()
             .unwrap_or(Err(TopicError::WouldBlock { name }))
+    }
+
+    /// Opens so many topics, `<name>-partition-0` and on, as [`TopicBuilder::open`] does. Their number
+    /// may grow from one call to the next; keys then change their partitions.
+    ///
+    /// # Errors
+    /// [`TopicError::Refused`] for none, or fewer than there are: the others would never be read. Else
+    /// that of the first partition that cannot be opened; those before it stay.
+    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
+        let TopicBuilder {
+            name,
+            durability,
+            settings,
+            limits,
+        } = self;
+        let name_of = |number| format!("{name}-partition-{number}");
+        let beyond = name_of(partitions);
+        let (asked, shard) = (
+            (settings.engine_id, settings.waiting),
+            settings.owners.of(&beyond),
+        );
+        let find = Request::FindTopic { name: beyond };
+        let has_more = ask(asked, shard, find, Ports::None, |answer| {
+            matches!(answer, Ok(Ok(_)))
+        });
+        let Ok(has_more) = has_more.wait() else {
+            return Err(TopicError::WouldBlock { name });
+        };
+        if has_more || partitions == 0 {
+            let why = format!("{partitions} partitions are too few; ask for all it has, or more");
+            return Err(TopicError::Refused { name, why });
+        }
+        let open = |number| {
+            TopicBuilder::new(name_of(number), durability, settings.clone(), limits).open()
+        };
+        let partitions = (0..partitions).map(open).collect::<Result<_, _>>()?;
+        Ok(PartitionedTopic { partitions })
     }
 
     /// As [`TopicBuilder::open`], to be waited for, awaited or driven.

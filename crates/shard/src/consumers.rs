@@ -236,7 +236,8 @@ impl Consumers {
         match &mut port.to {
             To::Ring { ring, spilled } => {
                 let waits = !spilled.is_empty();
-                spilled.clear();
+                // The handle counts marks: those of earlier seeks stay.
+                spilled.retain(|arrival| matches!(arrival, Arrival::Reset { .. }));
                 let mark = Arrival::Reset { becomes, granter };
                 if let Err(Full(mark)) = ring.push(mark) {
                     spilled.push_back(mark);

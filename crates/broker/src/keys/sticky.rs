@@ -21,6 +21,10 @@ impl Sticky {
         let mut wanted = ranges.to_vec();
         wanted.sort_unstable();
         for (at, &range) in wanted.iter().enumerate() {
+            if range.first > range.last {
+                let (first, last) = (range.first.into(), range.last.into());
+                return Err(AssignError::OutOfRange { first, last });
+            }
             let own = at.checked_sub(1).map(|before| wanted[before]);
             let own = own.filter(|before| before.last >= range.first);
             if let Some(other) = own.or_else(|| self.overlapping(range)) {

@@ -1,8 +1,10 @@
 //! `Engine::explain`: why nothing moves, as a user sees it.
 
-use pelton::{InitialPosition, SubscriptionKind, Why};
+use std::sync::mpsc;
 
-use crate::common::{eventually, memory, receive};
+use pelton::{Clock, Engine, InitialPosition, SubscriptionKind, Verdict, Why};
+
+use crate::common::{LONG, eventually, memory, receive, some_turns, subscribed};
 
 /// What the user of a service at a standstill asks first: is it us, or is it the consumers?
 #[test]
@@ -62,4 +64,79 @@ fn a_consumer_that_asks_for_too_little_is_named_and_one_that_reads_all_is_caught
         !billing.reasons.iter().any(|reason| owes(&reason.why)),
         "{billing}"
     );
+}
+
+#[test]
+fn a_shard_is_behind_while_entries_wait_after_a_long_turn() {
+    let (clock, hands) = Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let clock = engine.clock().clone();
+    let slow = topic.subscribe("s").begin_handler(move |_| {
+        hands.set_ns(clock.now_ns() + 1_000_000);
+        Verdict::Ack
+    });
+    let _slow = driver.run_until(slow).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let receipts: Vec<_> = (0..200).map(|_| producer.send("x").unwrap()).collect();
+    driver.run_once();
+    let all = driver.run_until(engine.begin_explain()).unwrap();
+    let why = &all[0].reasons.last().unwrap().why;
+    assert!(
+        matches!(
+            why,
+            Why::ShardBehind {
+                turn_us: 5_000..,
+                lane_depth: 1..
+            }
+        ),
+        "{why}"
+    );
+    for receipt in receipts {
+        driver.run_until(receipt).unwrap();
+    }
+    let all = driver.run_until(engine.begin_explain()).unwrap();
+    assert!(!format!("{all:?}").contains("ShardBehind"));
+}
+
+/// The clock stands still, so the move waits for its new owner as long as that is held up.
+#[test]
+fn a_topic_is_moving_until_its_new_owner_has_it() {
+    let (clock, _hands) = Clock::manual();
+    let engine = Engine::in_memory().clock(clock).shards(2).open().unwrap();
+    let (topic, _consumer) = subscribed(&engine, "t", "s");
+    let mut others = (0..).map(|n| engine.topic(format!("other-{n}")).open().unwrap());
+    let other = others.find(|other| other.shard() != topic.shard()).unwrap();
+    let ((entered, is_in), (go, wait)) = (mpsc::channel(), mpsc::channel::<()>());
+    let stands = other.subscribe("s").handler(move |_| {
+        entered.send(()).unwrap();
+        let _ = wait.recv_timeout(LONG);
+        Verdict::Ack
+    });
+    let (_stands, mut producer) = (stands.unwrap(), other.producer().open().unwrap());
+    producer.send("x").unwrap();
+    is_in.recv_timeout(LONG).unwrap();
+    let to = other.shard() as u32;
+    let mut moved = engine.begin_move_topic("t", to, "a test");
+    assert!(moved.try_take().is_none());
+    // Requests to a shard are taken in order: this answer says that the one before it was.
+    topic.last_position("s").unwrap();
+    let mut asked = engine.begin_explain();
+    assert!(asked.try_take().is_none());
+    topic.last_position("s").unwrap();
+    drop(go);
+    let all = asked.wait_timeout(LONG).unwrap().unwrap();
+    let moving = Why::Moving {
+        to,
+        phase: "asking",
+        age_us: 0,
+    };
+    let mut reasons = all
+        .iter()
+        .filter(|one| one.topic == "t")
+        .flat_map(|one| &one.reasons);
+    assert!(reasons.any(|reason| reason.why == moving), "{all:?}");
+    moved.wait_timeout(LONG).unwrap().unwrap();
+    some_turns(&engine);
+    assert!(!format!("{:?}", engine.explain()).contains("Moving"));
 }

@@ -5,6 +5,7 @@
 )]
 
 mod common;
+mod scene;
 
 mod asynchronous;
 mod balance;
@@ -15,9 +16,12 @@ mod errors;
 mod explain;
 mod handlers;
 mod keeping;
+mod kinds;
 mod messages;
 mod moves;
+mod partitions;
 mod permits;
+mod positions;
 mod producers;
 mod rates;
 mod redelivery;

@@ -1,0 +1,132 @@
+//! One topic of a simulated engine. Its clock jumps, so "nothing more comes" is known without a wait.
+
+use std::time::Duration;
+
+use pelton::{
+    Consumer, Delivery, Driver, Durability, Engine, Message, OnDrop, Policy, Position, Producer,
+    SeekTo, Simulation, SubscribeBuilder, SubscribeError, SubscriptionKind, SubscriptionStats,
+    Topic, Why,
+};
+
+/// Longer than anything takes that waits for no timer.
+const REST: Duration = Duration::from_millis(50);
+
+pub(crate) struct Scene {
+    pub(crate) producer: Producer,
+    pub(crate) topic: Topic,
+    pub(crate) driver: Driver,
+    pub(crate) engine: Engine,
+    pub(crate) world: Simulation,
+}
+
+impl Scene {
+    pub(crate) fn new(durability: Durability) -> Scene {
+        Scene::open(Engine::simulated(1), durability)
+    }
+
+    fn open(world: Simulation, durability: Durability) -> Scene {
+        let (engine, mut driver) = world.open().unwrap();
+        let topic = engine.topic("t").durability(durability).begin();
+        let topic = driver.run_until(topic).unwrap();
+        let producer = driver.run_until(topic.producer().begin()).unwrap();
+        Scene {
+            producer,
+            topic,
+            driver,
+            engine,
+            world,
+        }
+    }
+
+    pub(crate) fn after_power_cut(self) -> Scene {
+        self.world.cut_power(self.driver);
+        Scene::open(self.world, self.topic.durability())
+    }
+
+    /// A consumer of subscription "s" that keeps the deliveries that are dropped.
+    pub(crate) fn try_join(
+        &mut self,
+        kind: SubscriptionKind,
+        with: impl FnOnce(SubscribeBuilder) -> SubscribeBuilder,
+    ) -> Result<Consumer, SubscribeError> {
+        let subscribe = self.topic.subscribe("s").kind(kind).on_drop(OnDrop::Keep);
+        self.driver.run_until(with(subscribe).begin())
+    }
+
+    pub(crate) fn join(
+        &mut self,
+        kind: SubscriptionKind,
+        with: impl FnOnce(SubscribeBuilder) -> SubscribeBuilder,
+    ) -> Consumer {
+        self.try_join(kind, with).unwrap()
+    }
+
+    /// An entry for each letter, which is its key too; each in a turn of its own.
+    pub(crate) fn send(&mut self, letters: &str) -> Vec<Position> {
+        let send = |letter| {
+            let receipt = self.producer.send_message(Message::new(letter).key(letter));
+            self.driver.run_until(receipt.unwrap()).unwrap()
+        };
+        letters.as_bytes().chunks(1).map(send).collect()
+    }
+
+    /// One entry with a message for each letter.
+    pub(crate) fn send_batch(&mut self, letters: &str) -> Position {
+        let messages = letters.as_bytes().chunks(1).map(Message::new);
+        let receipt = self.producer.send_batch(messages).unwrap();
+        self.driver.run_until(receipt).unwrap()
+    }
+
+    pub(crate) fn rest(&mut self) {
+        self.driver.run_for(REST);
+    }
+
+    /// All that comes.
+    pub(crate) fn take(&mut self, consumer: &mut Consumer) -> Vec<Delivery> {
+        let (mut all, mut quiet) = (Vec::new(), 0);
+        // The mark of a seek may take a round of its own, and the grant behind it another.
+        while quiet < 3 {
+            self.rest();
+            let before = (all.len(), consumer.resets());
+            all.extend(std::iter::from_fn(|| consumer.try_recv().unwrap()));
+            quiet += u32::from(before == (all.len(), consumer.resets()));
+        }
+        all
+    }
+
+    /// The letters of all that comes.
+    pub(crate) fn read(&mut self, consumer: &mut Consumer) -> String {
+        letters(&self.take(consumer))
+    }
+
+    pub(crate) fn seek(&mut self, to: impl Into<SeekTo>) {
+        self.driver
+            .run_until(self.topic.begin_seek("s", to))
+            .unwrap();
+    }
+
+    pub(crate) fn set_policy(&mut self, policy: &Policy) {
+        self.driver
+            .run_until(self.topic.begin_set_policy(policy))
+            .unwrap();
+    }
+
+    pub(crate) fn stats(&mut self) -> SubscriptionStats {
+        self.rest();
+        let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
+        stats.subscription("t", "s").unwrap().clone()
+    }
+
+    /// The first reason.
+    pub(crate) fn why(&mut self) -> Why {
+        let all = self.driver.run_until(self.engine.begin_explain()).unwrap();
+        all[0].reasons[0].why.clone()
+    }
+}
+
+pub(crate) fn letters(deliveries: &[Delivery]) -> String {
+    let messages = deliveries.iter().flat_map(Delivery::messages);
+    messages
+        .map(|message| char::from(message.payload[0]))
+        .collect()
+}

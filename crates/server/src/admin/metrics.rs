@@ -2,6 +2,8 @@
 //!
 //! Gauges of topics have Pulsar's names, so that dashboards made for it work. Source: wire spec 11.
 
+use std::sync::atomic::Ordering;
+
 use pelton_metrics::{Kind, Page, shard_page, throttled_page};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::{LaneLevels, ShardStats};
@@ -54,6 +56,18 @@ fn connections(page: &mut Page, state: &State) {
     );
     for (kind, value) in events {
         page.number(&[("kind", kind)], value);
+    }
+    page.family(
+        "pelton_flow_ignored_total",
+        Kind::Counter,
+        "FLOW commands that granted nothing, by reason.",
+    );
+    let counters = &state.shared.counters;
+    for (reason, counter) in [
+        ("out_of_range", &counters.flow_out_of_range),
+        ("no_consumer", &counters.flow_for_nobody),
+    ] {
+        page.number(&[("reason", reason)], counter.load(Ordering::Relaxed));
     }
 }
 

@@ -74,8 +74,12 @@ fn of_subscription(
         "msgBacklog": sub.backlog_messages,
         "backlogSize": sub.backlog_bytes,
         "msgInReplay": sub.replay_entries,
-        "unackedMessages": sub.unacked_messages,
+        "unackedMessages": as_i32(sub.unacked_messages),
         "blockedSubscriptionOnUnackedMsgs": sub.blocked,
+        "totalMsgExpired": sub.expired_messages,
+        "drainingHashesCount": sub.draining_keys,
+        "totalNonContiguousDeletedMessagesRange": sub.ack_ranges,
+        "markDeletePosition": sub.mark_delete.map(|at| format!("{}:{}", at.ledger, at.entry)),
         "consumers": consumers,
         "pelton": {
             "backlogEntries": sub.backlog_entries,
@@ -84,10 +88,17 @@ fn of_subscription(
             "expiredMessages": sub.expired_messages,
             "droppedMessages": sub.dropped_messages,
             "deadLetteredMessages": sub.dead_lettered_messages,
+            "deadlineDroppedMessages": sub.deadline_dropped_messages,
+            "totalAvailablePermits": sub.consumers.iter().map(|it| it.available_permits).sum::<i64>(),
+            "paused": sub.paused,
             "damagedEntries": sub.damaged_entries,
             "reasons": explanation.map_or(&[][..], |explanation| &explanation.reasons),
         },
     });
+    // There are no filters on the server.
+    for outcome in ["Processed", "Accepted", "Rejected", "Rescheduled"] {
+        value[format!("filter{outcome}MsgCount")] = json!(0);
+    }
     for (name, field) in sub.throttled.fields() {
         value[name] = json!(field);
     }
@@ -97,12 +108,22 @@ fn of_subscription(
 fn of_consumer(consumer: &ConsumerStats) -> Value {
     json!({
         "consumerName": consumer.name,
-        "availablePermits": consumer.available_permits,
-        "unackedMessages": consumer.unacked_messages,
+        "availablePermits": as_i32(consumer.available_permits),
+        "unackedMessages": as_i32(consumer.unacked_messages),
         "msgOutCounter": consumer.delivered_messages,
         "avgMessagesPerEntry": (consumer.avg_messages_per_entry + 0.5).floor() as u64,
         "blockedConsumerOnUnackedMsgs": consumer.blocked,
+        "pelton": {
+            "permitsGranted": consumer.delivered_messages.saturating_add_signed(consumer.available_permits),
+            "permitsDelivered": consumer.delivered_messages,
+            "writable": consumer.writable,
+        },
     })
+}
+
+/// For fields that Pulsar's tools read into 32 bits (rule D5).
+fn as_i32(number: impl Into<i128>) -> i32 {
+    number.into().clamp(i32::MIN.into(), i32::MAX.into()) as i32
 }
 
 /// What waits, of one topic or of all, and why: each reason with the sentence that says it.

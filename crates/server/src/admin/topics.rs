@@ -131,6 +131,15 @@ impl On<'_> {
     async fn change(&self, name: &str, row: &[&str], body: &[u8]) -> Answered {
         let topic = self.topic().await?;
         match row {
+            [what @ ("pause" | "resume")] => {
+                let request = Request::SetPaused {
+                    topic: topic.id(),
+                    subscription: name.to_owned(),
+                    paused: *what == "pause",
+                };
+                topic.ask(request).await?;
+                Ok(Answer::done())
+            }
             ["skip_all"] => self.skip(&topic, name, SkipTo::End).await,
             ["skip", messages] => {
                 let messages = number(messages)?;

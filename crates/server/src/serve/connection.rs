@@ -486,7 +486,7 @@ impl Connection {
             Command::AuthResponse(asked) => self.renew(&asked, cx)?,
             Command::Send(send) => return self.send(&send, content, cx),
             Command::Ack(ack) => self.ack(&ack),
-            Command::Flow(flow) => self.flow(flow),
+            Command::Flow(flow) => self.flow(flow, cx),
             Command::Producer(asked) => self.open_producer(&asked, cx),
             Command::CloseProducer(asked) => self.close_producer(&asked),
             Command::Subscribe(asked) => self.subscribe(&asked, cx),

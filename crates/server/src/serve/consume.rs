@@ -20,7 +20,7 @@ use pelton_wire::{MessageId, NO_ID, ServerError};
 
 use super::connection::Connection;
 use super::consumer::{Consumer, Ends, RING_RUNS, Told, position_of};
-use super::context::{ConnectionId, Context, Forced};
+use super::context::{ConnectionId, Context, Forced, count};
 use super::opening::Opened;
 use super::produce::{check_length, registers};
 use super::records::Ask;
@@ -229,10 +229,15 @@ impl Connection {
         self.refuse(opening.request_id, refusal);
     }
 
-    pub(crate) fn flow(&mut self, asked: Flow) {
+    pub(crate) fn flow(&mut self, asked: Flow, cx: &Context) {
         // A client may send it behind our close of its consumer.
-        if let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) {
-            consumer.grant(asked.message_permits);
+        let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) else {
+            return count(&cx.shared.counters.flow_for_nobody);
+        };
+        if consumer.parked_ns.is_some() {
+            count(&cx.shared.counters.flow_for_nobody);
+        } else if !consumer.grant(asked.message_permits) {
+            count(&cx.shared.counters.flow_out_of_range);
         }
     }
 

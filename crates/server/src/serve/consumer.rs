@@ -92,11 +92,13 @@ impl Consumer {
         }
     }
 
-    /// Permits its client gave.
-    pub(crate) fn grant(&mut self, messages: u32) {
-        if self.parked_ns.is_none() && self.granter.grant(messages) == Grant::Ring {
+    /// Permits its client gave; false if they do not count.
+    pub(crate) fn grant(&mut self, messages: u32) -> bool {
+        let grant = self.granter.grant(messages);
+        if grant == Grant::Ring {
             self.topic.handle.granted(self.id.slot);
         }
+        grant != Grant::Ignored
     }
 
     /// Its client has subscribed again after a seek.

@@ -92,10 +92,13 @@ pub(crate) struct Counters {
     pub(crate) unproven: AtomicU64,
     pub(crate) evicted: AtomicU64,
     pub(crate) accept_errors: AtomicU64,
+    /// FLOW of nothing or of too much (rule D18), and for a consumer that is not there (rule D19).
+    pub(crate) flow_out_of_range: AtomicU64,
+    pub(crate) flow_for_nobody: AtomicU64,
 }
 
 impl Counters {
-    /// Each with its name; all but the first only rise.
+    /// Those of connections, each with its name; all but the first only rise.
     pub(crate) fn all(&self) -> [(&'static str, u64); 8] {
         let Counters {
             accepted,
@@ -106,6 +109,7 @@ impl Counters {
             unproven,
             evicted,
             accept_errors,
+            ..
         } = self;
         [
             ("open", open),

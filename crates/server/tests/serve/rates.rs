@@ -39,6 +39,45 @@ fn sum(page: &str, family: &str, topic: &str) -> f64 {
 }
 
 #[test]
+fn t18_permits_are_clamped_when_shown_ignored_flow_is_counted_and_a_pause_holds() {
+    let server = Server::start(&[]);
+    let (topic, path) = (
+        "persistent://public/default/t",
+        "/admin/v2/persistent/public/default/t",
+    );
+    let mut client = Client::connected(&server);
+    assert_eq!(client.subscribe(topic, "s", SubType::Shared, 1), Ok(()));
+    assert_eq!(client.produce(topic, 2, "p"), Ok(()));
+    http(&server, "POST", &format!("{path}/subscription/s/pause"), "");
+    for (consumer, permits) in [(1, u32::MAX), (1, u32::MAX), (1, 0), (9, 1)] {
+        client.flow(consumer, permits);
+    }
+    client.publish(2, 0, b"x");
+    client.receipt(0);
+    let stats = http(&server, "GET", &format!("{path}/stats"), "").replace(' ', "");
+    for field in [
+        r#""availablePermits":2147483647"#,
+        r#""totalAvailablePermits":8589934590"#,
+        r#""permitsGranted":8589934590"#,
+        r#""kind":"paused""#,
+    ] {
+        assert!(stats.contains(field), "{field}: {stats}");
+    }
+    let page = http(&server, "GET", "/metrics", "");
+    for reason in ["out_of_range", "no_consumer"] {
+        let line = format!("pelton_flow_ignored_total{{reason=\"{reason}\"}} 1\n");
+        assert!(page.contains(&line), "{page}");
+    }
+    http(
+        &server,
+        "POST",
+        &format!("{path}/subscription/s/resume"),
+        "",
+    );
+    assert_eq!(client.receive(), b"x");
+}
+
+#[test]
 fn backlog_by_a_limit_and_backlog_by_a_slow_consumer_are_told_apart_by_the_counters_alone() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);

@@ -600,6 +600,14 @@ impl World {
             })?;
             self.grant(1 << 20)?;
             self.settle()?;
+            while self
+                .cores
+                .iter_mut()
+                .any(|core| core.waits_for_retry(self.now))
+            {
+                self.now.mono_ns += 1_000_000_000;
+                self.settle()?;
+            }
             let mut entries = self.entries.iter().enumerate();
             let missing =
                 entries.find(|(_, it)| it.is_promised && !it.is_acked && it.held.is_none());

@@ -56,6 +56,9 @@ counters! {
     // Dispatched.
     EntriesOut = "pelton_entries_out_total", Count, None, "Entries handed to consumers.";
     MessagesOut = "pelton_messages_out_total", Count, None, "Messages handed to consumers.";
+    AcksIgnored = "pelton_ack_ignored_total", Count, None, "Acks and nacks that named nothing they could act on.";
+    PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Ends of consumers at which permits did not add up; must stay 0.";
+    WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Subscriptions that stood still for no reason and were woken; must stay 0.";
 
     // The turn loop.
     Turns = "pelton_turns_total", Count, None, "Turns that did something.";
@@ -100,7 +103,7 @@ counters! {
     SegmentsAllocated = "pelton_segments_allocated_total", Count, None, "Segments allocated in a hurry, because none was ready.";
     SegmentsUnlinked = "pelton_segments_unlinked_total", Count, None, "Consumed segments unlinked.";
     ReadsRepeated = "pelton_disk_reads_repeated_total", Count, None, "Reads of entries that failed and were tried again.";
-    EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries whose reads all failed; their neighbours are served.";
+    EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries found damaged by three reads; their neighbours are served.";
     Enters = "pelton_io_uring_enter_total", Count, None, "Calls of io_uring_enter.";
     RingOverflows = "pelton_io_uring_overflow_total", Count, None, "Completions that did not fit the ring; above 0 is a bug.";
 }

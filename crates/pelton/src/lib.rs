@@ -56,7 +56,9 @@
 //!
 //! An entry that cannot be read any more, because the disk has changed it, is passed over: it is not
 //! delivered, not acked, and stays in the backlog. [`SubscriptionStats::damaged_entries`] counts such
-//! entries and the notes of [`Engine::stats`] name the first; no receive fails for it.
+//! entries and the notes of [`Engine::stats`] name the first; no receive fails for it. A read that the
+//! disk refuses is no damage: the subscription waits at that entry, which is tried again after 10 ms,
+//! doubling to 10 s ([`Why::ReadFailed`]).
 //!
 //! # Permits
 //!
@@ -153,6 +155,7 @@ mod receipt;
 mod consumer;
 mod delivery;
 mod handler;
+mod partitioned;
 mod position;
 mod reader;
 
@@ -168,12 +171,13 @@ pub use delivery::{Delivery, Entry, OnDrop};
 pub use driver::Driver;
 pub use engine::{Builder, Engine};
 pub use error::{
-    AckError, BalanceError, DeleteError, ForwardError, GrantError, PolicyError, PositionError,
-    ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError, SubscribeError,
-    TerminateError, TopicError, TrySendError,
+    AckError, BalanceError, DeleteError, ForwardError, GrantError, PauseError, PolicyError,
+    PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError,
+    SubscribeError, TerminateError, TopicError, TrySendError,
 };
 pub use handler::{Forwarder, HandlerDelivery, HandlerGuard};
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
+pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 pub use pending::Pending;
 pub use position::LastPosition;
 pub use producer::{Producer, ProducerBuilder, QUEUE_ENTRIES_MAX};

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::consumer::SubscribeBuilder;
-use crate::error::{DeleteError, PolicyError, RateError, TerminateError, TopicError};
+use crate::error::{DeleteError, PauseError, PolicyError, RateError, TerminateError, TopicError};
 use crate::pending::{Pending, ask};
 use crate::port::{NoReply, Owners, Ports, Reply, Request, RequestError, ShardHandle, TopicId};
 use crate::producer::ProducerBuilder;
-use crate::{Clock, DispatchRate, Durability, Idle, Policy};
+use crate::{Clock, DispatchRate, Durability, Idle, PartitionedTopic, Policy};
 
 /// What handles need to know of their engine.
 #[derive(Clone, Debug)]
@@ -81,6 +81,43 @@ impl TopicBuilder {
         self.begin()
             .wait()
             .unwrap_or(Err(TopicError::WouldBlock { name }))
+    }
+
+    /// Opens so many topics, `<name>-partition-0` and on, as [`TopicBuilder::open`] does. Their number
+    /// may grow from one call to the next; keys then change their partitions.
+    ///
+    /// # Errors
+    /// [`TopicError::Refused`] for none, or fewer than there are: the others would never be read. Else
+    /// that of the first partition that cannot be opened; those before it stay.
+    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
+        let TopicBuilder {
+            name,
+            durability,
+            settings,
+            limits,
+        } = self;
+        let name_of = |number| format!("{name}-partition-{number}");
+        let beyond = name_of(partitions);
+        let (asked, shard) = (
+            (settings.engine_id, settings.waiting),
+            settings.owners.of(&beyond),
+        );
+        let find = Request::FindTopic { name: beyond };
+        let has_more = ask(asked, shard, find, Ports::None, |answer| {
+            matches!(answer, Ok(Ok(_)))
+        });
+        let Ok(has_more) = has_more.wait() else {
+            return Err(TopicError::WouldBlock { name });
+        };
+        if has_more || partitions == 0 {
+            let why = format!("{partitions} partitions are too few; ask for all it has, or more");
+            return Err(TopicError::Refused { name, why });
+        }
+        let open = |number| {
+            TopicBuilder::new(name_of(number), durability, settings.clone(), limits).open()
+        };
+        let partitions = (0..partitions).map(open).collect::<Result<_, _>>()?;
+        Ok(PartitionedTopic { partitions })
     }
 
     /// As [`TopicBuilder::open`], to be waited for, awaited or driven.
@@ -329,6 +366,51 @@ impl Topic {
         ask(asked, shard, request, Ports::None, move |answer| {
             rate_changed(of, answer)
         })
+    }
+
+    /// Pauses a subscription, or with `false` resumes it, and blocks until that is as durable as the
+    /// subscription. While it is paused nothing is handed over; its consumers stay, keep their permits,
+    /// and may receive and ack what they were given before. A non-persistent topic drops what comes.
+    ///
+    /// # Errors
+    /// [`PauseError`]; nothing was changed.
+    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
+        let of = self.name_of(subscription);
+        let pending = self.begin_set_paused(subscription, paused);
+        pending.wait().unwrap_or(Err(PauseError::WouldBlock { of }))
+    }
+
+    /// As [`Topic::set_paused`], to be waited for, awaited or driven.
+    pub fn begin_set_paused(
+        &self,
+        subscription: &str,
+        paused: bool,
+    ) -> Pending<Result<(), PauseError>> {
+        let of = self.name_of(subscription);
+        let request = Request::SetPaused {
+            topic: self.inner.id,
+            subscription: subscription.to_owned(),
+            paused,
+        };
+        let (asked, shard) = (self.inner.asking(), self.inner.shard());
+        ask(
+            asked,
+            shard,
+            request,
+            Ports::None,
+            move |answer| match answer {
+                Ok(Ok(_)) => Ok(()),
+                Err(_) => Err(PauseError::EngineClosed { of }),
+                Ok(Err(RequestError::NotFound { .. })) => Err(PauseError::NotFound { of }),
+                Ok(Err(RequestError::Metadata { error, .. })) => {
+                    Err(PauseError::Metadata { of, error })
+                }
+                Ok(Err(error)) => {
+                    let why = error.to_string();
+                    Err(PauseError::Refused { of, why })
+                }
+            },
+        )
     }
 
     fn name_of(&self, subscription: &str) -> String {

@@ -38,9 +38,9 @@ impl From<RequestError> for Refusal {
                 ..
             } => ServerError::SubscriptionNotFound,
             RequestError::NotFound { .. } => ServerError::ConsumerNotFound,
-            RequestError::ConsumerBusy { .. } | RequestError::InUse { .. } => {
-                ServerError::ConsumerBusy
-            }
+            RequestError::ConsumerBusy { .. }
+            | RequestError::TooManyConsumers { .. }
+            | RequestError::InUse { .. } => ServerError::ConsumerBusy,
             RequestError::KeyRanges { .. } => ServerError::ConsumerAssign,
             // With this one a client that comes again keeps what it has not sent yet.
             RequestError::BacklogQuota {

@@ -1,8 +1,9 @@
 //! Engines in a world made from a seed, for tests of what is built on them.
 
 use std::fmt;
+use std::time::Duration;
 
-use pelton_shard::{Fault, World};
+use pelton_shard::{Fault, World, nanos};
 
 use crate::{Driver, Engine, OpenError};
 
@@ -38,8 +39,17 @@ impl Simulation {
     /// # Errors
     /// [`OpenError`]: the disk holds what no crash leaves, which is a fault of the engine.
     pub fn open(&self) -> Result<(Engine, Driver), OpenError> {
+        self.open_with_shards(1)
+    }
+
+    /// The same with several shards, each on a disk of its own. They take turns in an order that follows
+    /// from the seed, and now and then one falls behind. The balancer is a thread, and no part of the world.
+    ///
+    /// # Errors
+    /// As [`Simulation::open`], and if there are fewer shards than before.
+    pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
         let builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES);
-        builder.open_simulated(&self.world)
+        builder.shards(shards).open_simulated(&self.world)
     }
 
     /// A number below `n`, which is not 0, from the same seed: for choices of the caller's own.
@@ -50,7 +60,31 @@ impl Simulation {
 
     /// Something goes wrong on the disk, at the next chance for it.
     pub fn fault(&self, fault: Fault) {
-        self.world.fault(fault);
+        self.fault_of(0, fault);
+    }
+
+    /// The same on the disk of any shard.
+    ///
+    /// # Panics
+    /// No engine of this world had that shard.
+    pub fn fault_of(&self, shard: usize, fault: Fault) {
+        self.world.fault(shard, fault);
+    }
+
+    /// The next write of metadata by a shard fails.
+    ///
+    /// # Panics
+    /// No engine can have that shard.
+    pub fn metadata_fault_of(&self, shard: usize) {
+        self.world.metadata_fault(shard);
+    }
+
+    /// One of several shards takes no turn for so long from now, as if it had no CPU.
+    ///
+    /// # Panics
+    /// No engine of this world had that shard.
+    pub fn stall(&self, shard: usize, time: Duration) {
+        self.world.stall(shard, nanos(time));
     }
 
     /// The process dies: what the engine wrote is there, what it had in memory is not. Its handles say

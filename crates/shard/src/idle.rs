@@ -294,7 +294,11 @@ impl Shard {
         }
     }
 
-    fn timeout_ns(&mut self, deadline_ns: Option<u64>, at_most_ns: Option<u64>) -> Option<u64> {
+    pub(crate) fn timeout_ns(
+        &mut self,
+        deadline_ns: Option<u64>,
+        at_most_ns: Option<u64>,
+    ) -> Option<u64> {
         let looks_again = self.inbox.producers.any_held()
             || self.consumers.any_spilled()
             || self.outbox.waits_for_room();

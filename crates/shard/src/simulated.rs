@@ -15,6 +15,7 @@ use pelton_broker::{MetaOp, Now};
 use pelton_fakes::{Chance, Disk, Fault, Meta};
 use pelton_sys::{Clock, ManualClock};
 
+use crate::SHARDS_MAX;
 use crate::disk::Answer;
 use crate::error::OpenError;
 use crate::plan::Records;
@@ -30,6 +31,8 @@ const TURN_NS: u64 = 1_000;
 const OPERATION_NS: (u64, u64) = (10_000, 1_000_000);
 /// One of so many reads goes wrong, in a way that the engine gets over by itself.
 const READ_FAULTS_ONE_IN: u64 = 8;
+/// Of several shards, one loses its CPU after one of so many turns, for up to so long.
+const STALLS: (u64, u64) = (6, 400_000);
 
 /// Everything around an engine that is made from a seed. Clones are the same world.
 #[derive(Clone)]
@@ -37,6 +40,8 @@ pub struct World {
     inner: Rc<RefCell<Inner>>,
     /// Number of the engine's life that uses this clone; what an earlier one asks for is not heard.
     life: u64,
+    /// The shard that uses it.
+    shard: usize,
 }
 
 struct Inner {
@@ -44,12 +49,21 @@ struct Inner {
     hands: ManualClock,
     now: Now,
     chance: Chance,
+    /// By shard.
+    sides: Vec<Side>,
+    meta: Meta,
+    life: u64,
+}
+
+/// What one shard has of the world.
+#[derive(Default)]
+struct Side {
     disk: Disk,
     /// When each operation in flight of the disk ends, in its order.
     ends_ns: Vec<u64>,
-    meta: Meta,
     meta_ends_ns: u64,
-    life: u64,
+    /// It takes no turn before this.
+    stalled_until_ns: u64,
 }
 
 impl World {
@@ -62,15 +76,14 @@ impl World {
             hands,
             now: START,
             chance: Chance(seed),
-            disk: Disk::default(),
-            ends_ns: Vec::new(),
-            meta: Meta::new(1),
-            meta_ends_ns: 0,
+            sides: vec![Side::default()],
+            meta: Meta::new(SHARDS_MAX),
             life: 0,
         };
         inner.pass(0);
         World {
             inner: Rc::new(RefCell::new(inner)),
+            shard: 0,
             life: 0,
         }
     }
@@ -81,16 +94,22 @@ impl World {
         self.inner.borrow_mut().chance.below(n)
     }
 
-    /// Something goes wrong on the disk, at the next chance for it.
-    pub fn fault(&self, fault: Fault) {
+    /// Something goes wrong on the disk of a shard, at the next chance for it.
+    pub fn fault(&self, shard: usize, fault: Fault) {
         let mut inner = self.inner.borrow_mut();
         let chance = inner.chance.draw();
-        inner.disk.fault(fault, chance);
+        inner.sides[shard].disk.fault(fault, chance);
     }
 
-    /// The next write of metadata fails.
-    pub fn metadata_fault(&self) {
-        self.inner.borrow_mut().meta.fail_next(0);
+    /// The next write of metadata by a shard fails.
+    pub fn metadata_fault(&self, shard: usize) {
+        self.inner.borrow_mut().meta.fail_next(shard);
+    }
+
+    /// One of several shards takes no turn for so many nanoseconds from now.
+    pub fn stall(&self, shard: usize, ns: u64) {
+        let mut inner = self.inner.borrow_mut();
+        inner.sides[shard].stalled_until_ns = inner.now.mono_ns.saturating_add(ns);
     }
 
     /// The engine's process is gone, and with `power` the machine's memory too. What was in flight is
@@ -98,16 +117,45 @@ impl World {
     pub fn crash(&self, power: bool) {
         let inner = &mut *self.inner.borrow_mut();
         inner.life += 1;
-        inner.ends_ns.clear();
-        inner.disk.crash(power, &mut inner.chance);
+        for side in &mut inner.sides {
+            side.ends_ns.clear();
+            side.disk.crash(power, &mut inner.chance);
+        }
         inner.meta.crash(&mut inner.chance);
     }
 
-    /// The same world for an engine that is being opened.
-    pub(crate) fn enter(&self) -> World {
-        let life = self.inner.borrow().life;
-        let inner = Rc::clone(&self.inner);
-        World { inner, life }
+    /// The same world for a shard of an engine that is being opened.
+    pub(crate) fn enter(&self, shard: usize) -> World {
+        let mut known = self.inner.borrow_mut();
+        if known.sides.len() <= shard {
+            known.sides.resize_with(shard + 1, Side::default);
+        }
+        let (inner, life) = (Rc::clone(&self.inner), known.life);
+        World { inner, life, shard }
+    }
+
+    /// When the shard gets its next turn, if it wants one at `wanted_ns` or when an operation ends.
+    pub(crate) fn turn_ns(&self, wanted_ns: Option<u64>) -> Option<u64> {
+        let inner = self.inner.borrow();
+        let due_ns = wanted_ns.into_iter().chain(inner.next_end_ns(self.shard));
+        Some(due_ns.min()?.max(inner.sides[self.shard].stalled_until_ns))
+    }
+
+    /// One of several shards has taken a turn: others may get ahead of it now.
+    pub(crate) fn stall_by_chance(&self) {
+        let (one_in, max_ns) = STALLS;
+        if self.below(one_in) == 0 {
+            self.stall(self.shard, self.below(max_ns));
+        }
+    }
+
+    pub(crate) fn now_ns(&self) -> u64 {
+        self.inner.borrow().now.mono_ns
+    }
+
+    /// Turns the clock on.
+    pub(crate) fn pass(&self, ns: u64) {
+        self.inner.borrow_mut().pass(ns);
     }
 
     /// An identity for a new log.
@@ -127,7 +175,7 @@ impl World {
     /// Recovers the log from what is on the disk, and carries out its repairs.
     pub(crate) fn recover(&self, options: LogOptions) -> Result<Recovered, OpenError> {
         let inner = &mut *self.inner.borrow_mut();
-        let disk = &inner.disk;
+        let disk = &inner.sides[self.shard].disk;
         let mut read = |id, offset, into: &mut [u8]| disk.read(id, offset, into);
         let recovered = Log::recover(options, &disk.infos(), &mut read);
         let recovered = recovered.map_err(|source| OpenError::Recover {
@@ -135,7 +183,7 @@ impl World {
             source,
         })?;
         for repair in &recovered.repairs {
-            inner.disk.repair(repair);
+            inner.sides[self.shard].disk.repair(repair);
         }
         Ok(recovered)
     }
@@ -147,12 +195,14 @@ impl World {
         if is_read && inner.chance.one_in(READ_FAULTS_ONE_IN) {
             let faults = [Fault::Read, Fault::ShortRead, Fault::Interrupt];
             let (which, chance) = (inner.chance.below(3), inner.chance.draw());
-            inner.disk.fault(faults[which as usize], chance);
+            inner.sides[self.shard]
+                .disk
+                .fault(faults[which as usize], chance);
         }
-        let done = inner.disk.submit(op);
+        let done = inner.sides[self.shard].disk.submit(op);
         if done.is_none() {
             let ends_ns = inner.end_ns();
-            inner.ends_ns.push(ends_ns);
+            inner.sides[self.shard].ends_ns.push(ends_ns);
         }
         done
     }
@@ -161,10 +211,10 @@ impl World {
         let Some(mut inner) = self.of_this_life() else {
             return;
         };
-        if !inner.meta.in_flight(0) {
-            inner.meta_ends_ns = inner.end_ns();
+        if !inner.meta.in_flight(self.shard) {
+            inner.sides[self.shard].meta_ends_ns = inner.end_ns();
         }
-        inner.meta.begin(0, op);
+        inner.meta.begin(self.shard, op);
     }
 
     /// What has ended by now, in the order of its end; a turn's time passes.
@@ -173,17 +223,17 @@ impl World {
             return;
         };
         inner.pass(TURN_NS);
-        while let Some(ends_ns) = inner.next_end_ns()
+        while let Some(ends_ns) = inner.next_end_ns(self.shard)
             && ends_ns <= inner.now.mono_ns
         {
-            inner.end_one(ends_ns, done);
+            inner.end_one(self.shard, ends_ns, done);
         }
     }
 
     /// Whether something has ended that nobody has been told of.
     pub(crate) fn is_due(&self) -> bool {
         self.of_this_life().is_some_and(|inner| {
-            let next_ns = inner.next_end_ns();
+            let next_ns = inner.next_end_ns(self.shard);
             next_ns.is_some_and(|ends_ns| ends_ns <= inner.now.mono_ns)
         })
     }
@@ -194,8 +244,8 @@ impl World {
             return 0;
         };
         let before = done.len();
-        while let Some(ends_ns) = inner.next_end_ns() {
-            inner.end_one(ends_ns, done);
+        while let Some(ends_ns) = inner.next_end_ns(self.shard) {
+            inner.end_one(self.shard, ends_ns, done);
         }
         done.len() - before
     }
@@ -204,7 +254,9 @@ impl World {
     /// stands still, if nothing would ever end the sleep.
     pub(crate) fn sleep(&self, ns: Option<u64>) -> bool {
         let mut inner = self.inner.borrow_mut();
-        let end_ns = inner.next_end_ns().filter(|_| inner.life == self.life);
+        let end_ns = inner
+            .next_end_ns(self.shard)
+            .filter(|_| inner.life == self.life);
         let end_ns = end_ns.map(|ends_ns| ends_ns.saturating_sub(inner.now.mono_ns));
         let until = [ns.filter(|&ns| ns < u64::MAX), end_ns];
         let Some(ns) = until.into_iter().flatten().min() else {
@@ -237,19 +289,23 @@ impl Inner {
         self.now.mono_ns + least_ns + self.chance.below(more_ns)
     }
 
-    fn next_end_ns(&self) -> Option<u64> {
-        let meta = Some(self.meta_ends_ns).filter(|_| self.meta.in_flight(0));
-        self.ends_ns.iter().copied().chain(meta).min()
+    fn next_end_ns(&self, shard: usize) -> Option<u64> {
+        let meta = Some(self.sides[shard].meta_ends_ns).filter(|_| self.meta.in_flight(shard));
+        self.sides[shard].ends_ns.iter().copied().chain(meta).min()
     }
 
     /// Ends the operation that is due at this time.
-    fn end_one(&mut self, ends_ns: u64, done: &mut VecDeque<Answer>) {
-        if let Some(at) = self.ends_ns.iter().position(|&other| other == ends_ns) {
-            self.ends_ns.remove(at);
-            done.push_back(Answer::Disk(self.disk.complete(at)));
-        } else if let Some(written) = self.meta.complete(0) {
+    fn end_one(&mut self, shard: usize, ends_ns: u64, done: &mut VecDeque<Answer>) {
+        if let Some(at) = self.sides[shard]
+            .ends_ns
+            .iter()
+            .position(|&other| other == ends_ns)
+        {
+            self.sides[shard].ends_ns.remove(at);
+            done.push_back(Answer::Disk(self.sides[shard].disk.complete(at)));
+        } else if let Some(written) = self.meta.complete(shard) {
             done.push_back(Answer::Meta(written));
-            self.meta_ends_ns = self.end_ns();
+            self.sides[shard].meta_ends_ns = self.end_ns();
         }
     }
 }

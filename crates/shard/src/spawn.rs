@@ -13,7 +13,7 @@ use pelton_broker::storage::Options as LogOptions;
 use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
 use pelton_sys::{Clock, DiskChoice, spawn_named};
 
-use crate::driver::Driver;
+use crate::driver::{Driven, Driver};
 use crate::error::OpenError;
 use crate::idle::Idle;
 use crate::plan::{Plan, Resources};
@@ -138,7 +138,7 @@ pub fn open_driven(options: EngineOptions) -> Result<(Runtime, Driver), OpenErro
     drive(options, None)
 }
 
-/// The same without any thread, on the clock and the disk of `world`.
+/// The same without any thread, on the clock and the disks of `world`, and with any number of shards.
 ///
 /// # Errors
 /// As [`open_driven`], and if a directory is asked for.
@@ -154,25 +154,24 @@ pub fn open_simulated(
 }
 
 fn drive(options: EngineOptions, world: Option<&World>) -> Result<(Runtime, Driver), OpenError> {
-    if options.shards != 1 {
+    if options.shards != 1 && world.is_none() {
         let text = format!("a driven engine has 1 shard, not {}", options.shards);
         return Err(OpenError::Options(text));
     }
     let mut plan = Plan::make(options, world)?;
-    let seed = plan.seeds().remove(0);
-    let shard = match world {
-        Some(world) => build_simulated(seed, world.enter())?,
-        None => build(seed, &plan.resources)?,
-    };
-    let (ended, end) = bounded::<Infallible>(0);
-    let report = Arc::new(OnceLock::new());
-    let driver = Driver::new(
-        shard,
-        Arc::clone(&plan.resources),
-        Arc::clone(&report),
-        ended,
-    );
-    let ends = vec![Ends { ended: end, report }];
+    let (mut shards, mut ends) = (Vec::new(), Vec::new());
+    for (index, seed) in plan.seeds().into_iter().enumerate() {
+        let shard = match world {
+            Some(world) => build_simulated(seed, world.enter(index))?,
+            None => build(seed, &plan.resources)?,
+        };
+        let (ended, end) = bounded::<Infallible>(0);
+        let report = Arc::new(OnceLock::new());
+        let resources = Arc::clone(&plan.resources);
+        shards.push(Driven::new(shard, resources, Arc::clone(&report), ended));
+        ends.push(Ends { ended: end, report });
+    }
+    let driver = Driver::new(shards, world.cloned());
     Ok((
         plan.into_runtime(ends, Vec::new(), Some(std::thread::current().id())),
         driver,

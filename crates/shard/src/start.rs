@@ -124,14 +124,15 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
 
 /// The same in a world of its own: its log is recovered from what is on the disk there.
 pub(crate) fn build_simulated(mut seed: Seed, world: World) -> Result<Shard, OpenError> {
-    let start = |source| OpenError::Start { shard: 0, source };
+    let shard = seed.shared.index;
+    let start = |source| OpenError::Start { shard, source };
     let poller = Poller::new().map_err(start)?;
     let _ = seed.shared.notifier.set(poller.notifier());
     let recovered = world.recover(seed.log.clone())?;
     seed.notes
-        .push(format!("shard 0 recovered: {:?}", recovered.report));
+        .push(format!("shard {shard} recovered: {:?}", recovered.report));
     let options = BrokerOptions {
-        shard: 0,
+        shard,
         shards: seed.shards,
         dispatch_rate: seed.dispatch_rate,
         durable: true,

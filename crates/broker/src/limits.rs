@@ -75,6 +75,12 @@ impl Broker {
         for sub in self.topic_at(index).subs.clone() {
             self.limit_sub(sub);
         }
+        // Only now is it known whether any rate follows the publishers.
+        if let Some(limits) = &mut self.topic_mut(index).limits
+            && !limits.follows
+        {
+            (limits.published, limits.samples) = Default::default();
+        }
     }
 
     /// The same of one subscription, which may be new.
@@ -293,8 +299,9 @@ impl Broker {
 
 impl Topic {
     fn published(&self) -> (u64, u64) {
-        let limits = self.limits.as_ref().filter(|limits| limits.follows);
-        limits.map_or((0, 0), |limits| limits.published)
+        self.limits
+            .as_ref()
+            .map_or((0, 0), |limits| limits.published)
     }
 }
 

@@ -29,6 +29,8 @@ pub struct CopyState {
     cursors: Vec<CursorState>,
     /// Producers whose entries are numbered, and the highest number of each.
     sequences: Vec<(u64, u64)>,
+    /// What was published to it: what is copied does not count a second time.
+    totals: Totals,
 }
 
 impl Log {
@@ -53,6 +55,7 @@ impl Log {
         let mut state = CopyState {
             cursors: Vec::new(),
             sequences: live.sequences.all().collect(),
+            totals: live.totals,
         };
         let mut after = None;
         while let Some(sub) = live.subs.next_after(after) {
@@ -121,6 +124,7 @@ impl Log {
     pub fn end_copy(&mut self, slot: TopicSlot, state: &CopyState) -> Ticket {
         // A ledger has one writer: the next append opens another.
         self.open_live(slot).next.ledger = 0;
+        self.open_live(slot).totals = state.totals;
         for cursor in &state.cursors {
             let sub = cursor.sub;
             self.open_sub(slot, sub, None);

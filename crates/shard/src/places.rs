@@ -63,6 +63,9 @@ pub(crate) struct Topics {
     ids: BTreeMap<Box<str>, TopicId>,
 }
 
+/// No core has so many.
+const NO_TOPIC: TopicId = TopicId(u32::MAX);
+
 /// 2^6 shards of 2^26 topics.
 const INDEX_BITS: u32 = 26;
 const _: () = assert!(crate::SHARDS_MAX <= 1 << (u32::BITS - INDEX_BITS));
@@ -78,7 +81,11 @@ impl Topics {
 
     /// Where a topic is, and its id in this shard's core if that is here.
     pub(crate) fn get(&self, id: TopicId) -> (Place, TopicId) {
-        let own = TopicId(id.0 & ((1 << INDEX_BITS) - 1));
+        let own = match id.0 >> INDEX_BITS == self.own {
+            true => TopicId(id.0 & ((1 << INDEX_BITS) - 1)),
+            // Unless it came here, it was deleted elsewhere, and its name has led here since.
+            false => NO_TOPIC,
+        };
         self.moved.get(&id).copied().unwrap_or((Place::Here, own))
     }
 
@@ -91,7 +98,9 @@ impl Topics {
     /// The id that handles know, of a topic that is here.
     pub(crate) fn public(&self, here: TopicId) -> TopicId {
         let mut moved = self.moved.iter();
-        let known = moved.find(|(_, (place, at))| !matches!(place, Place::At(_)) && *at == here);
+        // One that is held has left its index to the next that comes.
+        let known = moved
+            .find(|(_, (place, at))| matches!(place, Place::Here | Place::Settling) && *at == here);
         known.map_or(TopicId(self.own << INDEX_BITS | here.0), |(&id, _)| id)
     }
 

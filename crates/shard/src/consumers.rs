@@ -350,6 +350,13 @@ impl Consumers {
         (port.held_back && !port.stays_held_back()).then_some(port.id)?
     }
 
+    /// Names a consumer to be held back until [`Consumers::has_room`], unless it is already.
+    pub(crate) fn pause(&mut self, slot: u32) -> Option<ConsumerId> {
+        let port = self.ports.get_mut(slot as usize)?.as_mut()?;
+        port.id
+            .filter(|_| !std::mem::replace(&mut port.held_back, true))
+    }
+
     /// Whether runs wait for room in a ring.
     pub(crate) fn any_spilled(&self) -> bool {
         !self.spilled.is_empty()

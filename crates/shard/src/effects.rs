@@ -289,6 +289,7 @@ impl Shard {
             (Request::Subscribe(asked), ports) => match self.consumers.open(ports) {
                 Ok(opened) => {
                     asked.slot = opened;
+                    self.moves.reuse_consumer(opened);
                     self.inbox.set_consumers_used(self.consumers.used());
                     Then::ConsumerOpen { slot: opened }
                 }

@@ -104,6 +104,19 @@ impl Moves {
         }
     }
 
+    /// Whether the last owner of a topic may still have something for it.
+    pub(crate) fn is_settling(&self, topic: &str) -> bool {
+        self.settling.iter().any(|it| *it.name == *topic)
+    }
+
+    /// A slot has a new consumer, which need not be of the topic that the last one came with.
+    pub(crate) fn reuse_consumer(&mut self, slot: u32) {
+        for topic in &mut self.settling {
+            topic.consumers.retain(|&other| other != slot);
+            self.consumers.set(slot, Place::Here);
+        }
+    }
+
     /// An ack or the like, of a consumer whose port is not simply here.
     #[cold]
     pub(crate) fn redirect(&mut self, data: Data, place: Place, outbox: &mut Outbox) {
@@ -134,7 +147,7 @@ impl Shard {
         topic.waits.push_back(Direct::Control(item));
     }
 
-    /// A request that the old owner of its topic passed on: what came there before it is here.
+    /// A request that the old owner of its topic passed on, or that waited: what came before it is here.
     pub(crate) fn take_passed(&mut self, item: Stamped, now: Now) {
         if let place @ (Place::At(_) | Place::Held) = self.moves.place_of(&item.control) {
             return self.redirect_control(item, place);
@@ -194,7 +207,7 @@ impl Shard {
         for direct in topic.waits {
             match direct {
                 Direct::Data(data) => self.take_data(data, now),
-                Direct::Control(item) => self.on_control(*item, now),
+                Direct::Control(item) => self.take_passed(*item, now),
                 Direct::Letter(from, letter) => self.on_peer(from, *letter, now),
             }
         }

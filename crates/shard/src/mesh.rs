@@ -6,7 +6,7 @@
 //! own inbox (rule A7.2), so two full shards cannot block each other. The memory of a forwarded body
 //! goes home with its answer (rule A7.3).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use pelton_broker::storage::Position;
@@ -291,6 +291,19 @@ impl Outbox {
             position,
             stored: !refused,
         })
+    }
+
+    /// Slots of handlers whose forwards may be on their way to a shard that is neither this nor that one.
+    pub(crate) fn forwarders_past(&self, shard: u32) -> BTreeSet<u32> {
+        let mut peers = (0..).zip(&self.peers);
+        if !peers.any(|(to, peer)| to != self.own && to != shard && peer.unanswered > 0) {
+            return BTreeSet::new();
+        }
+        self.waiting
+            .iter()
+            .flatten()
+            .map(|it| it.consumer.slot)
+            .collect()
     }
 
     /// Sends a dead letter to the shard that owns its topic.

@@ -22,7 +22,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{CopyEnd, CopyHead, CopyId, Now, TopicId};
+use pelton_broker::{CopyEnd, CopyHead, CopyId, Event, Now, TopicId};
 
 use crate::copying::{Copied, CopyIn, CopyOut, Entries};
 use crate::follow::Settling;
@@ -121,6 +121,9 @@ struct Leaving {
     phase: Phase,
     /// Of a durable topic.
     copy: Option<CopyOut>,
+    /// Handlers that get nothing until it has left, by slot, and since when.
+    paused: Vec<u32>,
+    paused_ns: Option<u64>,
     sent_ns: u64,
     resumed_ns: u64,
     record: MoveRecord,
@@ -375,6 +378,8 @@ impl Shard {
             asked,
             phase: Phase::Asking { until_ns },
             copy,
+            paused: Vec::new(),
+            paused_ns: None,
             sent_ns: 0,
             resumed_ns: 0,
             record,
@@ -406,6 +411,9 @@ impl Shard {
     /// The topic is as if nobody had asked for the move.
     fn keep_topic(&mut self) -> Option<Leaving> {
         let leaving = self.moves.leaving.take()?;
+        for &slot in &leaving.paused {
+            self.shared.granted(slot); // the next turn finds that it has room
+        }
         if leaving.copy.is_some() {
             let ticket = leaving.ticket;
             self.broker.give_up_copy(&leaving.record.topic);
@@ -431,10 +439,6 @@ impl Shard {
             return;
         };
         let topic = leaving.record.topic.clone();
-        let wait = |leaving: &mut Leaving, until_ns| {
-            let look_ns = now.mono_ns + LOOK_AGAIN_NS;
-            leaving.phase = Phase::Clear { until_ns, look_ns };
-        };
         if let Err(error) = self.check_handles(&topic) {
             self.moves.leaving = Some(leaving);
             if let Some(leaving) = self.keep_topic() {
@@ -442,7 +446,10 @@ impl Shard {
             }
             return;
         }
-        let mut held_ns = self.clock.now_ns();
+        if self.moves.is_settling(&topic) {
+            return self.wait_or_stay(leaving, until_ns, "its last move has not ended", now);
+        }
+        let mut held_ns = leaving.paused_ns.unwrap_or_else(|| self.clock.now_ns());
         if let Some(copy) = &mut leaving.copy {
             let (to, ticket) = (leaving.record.to, leaving.ticket);
             let copied = self.copy_on(&topic, (to, ticket), copy);
@@ -450,35 +457,26 @@ impl Shard {
                 // Nearly: what is being stored now, and what comes until publishes wait.
                 copy.held_ns = Some(held_ns);
                 self.broker.hold(&topic);
-                wait(&mut leaving, now.mono_ns + BUSY_NS);
-                self.moves.leaving = Some(leaving);
-                return;
+                let why = "entries of it are being stored";
+                return self.wait_or_stay(leaving, now.mono_ns + BUSY_NS, why, now);
             }
             if copied != Copied::All {
-                let damaged = copied == Copied::Damaged;
-                let late = now.mono_ns >= until_ns;
-                wait(&mut leaving, until_ns);
-                self.moves.leaving = Some(leaving);
-                match (damaged, late) {
-                    (true, _) => self.stay("an entry of it cannot be read, nor copied"),
-                    (_, true) => self.stay("it does not take the topic's entries"),
-                    _ => {}
-                }
-                return;
+                let (until_ns, why) = match copied {
+                    Copied::Damaged => (0, "an entry of it cannot be read, nor copied"),
+                    _ => (until_ns, "it does not take the topic's entries"),
+                };
+                return self.wait_or_stay(leaving, until_ns, why, now);
             }
             held_ns = copy.held_ns.unwrap_or(held_ns);
         }
+        if self.pause_forwarders(&mut leaving, now) {
+            leaving.paused_ns = Some(held_ns);
+            let why = "what its handlers forwarded is not stored";
+            return self.wait_or_stay(leaving, until_ns, why, now);
+        }
         let carried = match self.broker.release_topic(&topic) {
             Ok(carried) => *carried,
-            Err(stays) => {
-                let late = now.mono_ns >= until_ns;
-                wait(&mut leaving, until_ns);
-                self.moves.leaving = Some(leaving);
-                if late {
-                    self.stay(&stays.to_string());
-                }
-                return;
-            }
+            Err(stays) => return self.wait_or_stay(leaving, until_ns, &stays.to_string(), now),
         };
         let record = &mut leaving.record;
         record.prepare_ns = held_ns.saturating_sub(record.requested_ns);
@@ -496,6 +494,38 @@ impl Shard {
             self.send(&mut leaving, parcel, held_ns);
         }
         self.moves.leaving = Some(leaving);
+    }
+
+    /// What a handler forwards from the new owner could overtake what it forwarded from here to a third
+    /// shard. True if there is any; such handlers get nothing more, so that it ends.
+    fn pause_forwarders(&mut self, leaving: &mut Leaving, now: Now) -> bool {
+        let forwarders = self.outbox.forwarders_past(leaving.record.to);
+        if forwarders.is_empty() {
+            return false;
+        }
+        let leaves = self.broker.leaves(&leaving.record.topic);
+        let mut slots = leaves.map(|it| it.consumers).unwrap_or_default();
+        slots.retain(|slot| forwarders.contains(slot));
+        for &slot in &slots {
+            if let Some(consumer) = self.consumers.pause(slot) {
+                let writable = false;
+                let _ = self
+                    .broker
+                    .handle(Event::Writable { consumer, writable }, now);
+                leaving.paused.push(slot);
+            }
+        }
+        !slots.is_empty()
+    }
+
+    /// The topic cannot leave yet: it is looked at again, or stays if its time is over.
+    fn wait_or_stay(&mut self, mut leaving: Leaving, until_ns: u64, why: &str, now: Now) {
+        let look_ns = now.mono_ns + LOOK_AGAIN_NS;
+        leaving.phase = Phase::Clear { until_ns, look_ns };
+        self.moves.leaving = Some(leaving);
+        if now.mono_ns >= until_ns {
+            self.stay(why);
+        }
     }
 
     /// The copy of a topic that was taken out is stored, and it goes there; or it stays.

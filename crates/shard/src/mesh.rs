@@ -390,6 +390,14 @@ impl Outbox {
             .any(|peer| peer.link.is_some() && !(peer.control.is_empty() && peer.data.is_empty()))
     }
 
+    /// Whether something waits for room in the ring of a peer that still takes it.
+    pub(crate) fn owes_any(&self) -> bool {
+        let waiting = self.peers.iter().filter(|peer| !peer.data.is_empty());
+        waiting
+            .flat_map(|peer| &peer.link)
+            .any(|link| !link.shared.inbox.is_closed())
+    }
+
     fn keep(&mut self, body: Vec<u8>) {
         if self.spare_bodies.len() < SPARE_BODIES_MAX
             && body.capacity() <= crate::port::BODY_KEPT_MAX

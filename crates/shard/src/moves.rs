@@ -100,6 +100,8 @@ pub(crate) struct Moves {
     waiting: VecDeque<Asked>,
     leaving: Option<Leaving>,
     last_ticket: u64,
+    /// Topics that may come: the shard and its ticket.
+    expected: Vec<(u32, u64)>,
     /// Topics that are copied to this shard.
     pub(crate) copies: Vec<CopyIn>,
     /// Topics that came in this turn: their old owners are told at its end.
@@ -158,6 +160,7 @@ impl Moves {
             waiting: VecDeque::new(),
             leaving: None,
             last_ticket: 0,
+            expected: Vec::new(),
             copies: Vec::new(),
             arrived: Vec::new(),
             settling: Vec::new(),
@@ -180,10 +183,9 @@ impl Moves {
         }
     }
 
-    /// Whether a topic of this shard is out of its core and may come back.
-    pub(crate) fn holds_one(&self) -> bool {
-        let leaving = self.leaving.as_ref();
-        leaving.is_some_and(|leaving| matches!(leaving.phase, Phase::Storing(_)))
+    /// Whether no topic is on its way from or to this shard, nor anything that follows one.
+    pub(crate) fn are_over(&self) -> bool {
+        self.leaving.is_none() && self.expected.is_empty() && self.settling.is_empty()
     }
 
     fn is_moving(&self, topic: &str) -> bool {
@@ -237,7 +239,7 @@ impl Shard {
     }
 
     /// The engine stops: what has not left stays. Dropping the replies says it.
-    fn stop_moves(&mut self) {
+    pub(crate) fn stop_moves(&mut self) {
         self.moves.waiting.clear();
         self.stop_copies();
         let Some(leaving) = &self.moves.leaving else {
@@ -263,6 +265,7 @@ impl Shard {
                 memory_bytes,
                 copy,
             } => {
+                self.moves.expected.push((from, ticket));
                 let refused = if self.stop.is_some() {
                     Some("it is stopping")
                 } else if !self.broker.log().has_room_for(memory_bytes) {
@@ -300,7 +303,10 @@ impl Shard {
             }
             Step::End { ticket, end } => self.take_copy_end(from, ticket, end),
             Step::Stored { ticket, outcome } => self.stored(ticket, outcome, now),
-            Step::Forget { ticket } => self.forget_copy(from, ticket),
+            Step::Forget { ticket } => {
+                self.moves.expected.retain(|&it| it != (from, ticket));
+                self.forget_copy(from, ticket);
+            }
             Step::Topic(parcel) => self.adopt(from, *parcel, now),
             Step::Adopted {
                 ticket,
@@ -415,10 +421,10 @@ impl Shard {
             self.shared.granted(slot); // the next turn finds that it has room
         }
         if leaving.copy.is_some() {
-            let ticket = leaving.ticket;
             self.broker.give_up_copy(&leaving.record.topic);
-            self.tell(leaving.record.to, Step::Forget { ticket });
         }
+        let ticket = leaving.ticket;
+        self.tell(leaving.record.to, Step::Forget { ticket });
         Some(leaving)
     }
 
@@ -556,11 +562,9 @@ impl Shard {
             }
             Err(why) => {
                 let _ = self.unpack(*parcel, now);
+                self.moves.leaving = Some(leaving);
+                self.stay(&why);
                 self.take_waiting(id, Place::Here, now);
-                let MoveTopic {
-                    topic, to, reply, ..
-                } = leaving.asked.request;
-                reply.send(Err(MoveError::Refused { topic, to, why }));
             }
         }
     }
@@ -582,6 +586,7 @@ impl Shard {
     fn adopt(&mut self, from: u32, parcel: Parcel, now: Now) {
         let arrived_ns = self.clock.now_ns();
         let ticket = parcel.ticket;
+        self.moves.expected.retain(|&it| it != (from, ticket));
         let here = self.unpack(parcel, now);
         self.moves.arrived.push(Arrived {
             from,

@@ -1,7 +1,8 @@
 //! Orderly stop: nothing new is taken, what was taken is made durable, everybody is told.
 //!
 //! ```text
-//! asked --> draining: publishes that are in the rings now are taken, later ones are refused
+//! asked --> draining: publishes that are in the rings now are taken, later ones are refused;
+//!                     a topic that has left its shard arrives, with all that follows it
 //!       --> closing:  the core commits everything and marks it; its receipts go out
 //!       --> stopped:  the rest is refused, the disk is shut down, handles are closed
 //! ```
@@ -133,12 +134,16 @@ impl Shard {
             stop.phase = Phase::Stopped;
         } else if stop.phase == Phase::Draining
             && self.inbox.producers.drained()
-            && !self.moves.holds_one()
+            && self.moves.are_over()
         {
             (stop.phase, stop.moved) = (Phase::Closing, true);
             self.broker.close();
             // What the close asks of the disk is carried out by the next turn.
-        } else if stop.phase == Phase::Closing && self.broker.quiet() && !self.broker.has_work() {
+        } else if stop.phase == Phase::Closing
+            && self.broker.quiet()
+            && !self.broker.has_work()
+            && !self.outbox.owes_any()
+        {
             (stop.phase, stop.clean) = (Phase::Stopped, !self.broker.is_poisoned());
         }
         if stop.phase != Phase::Stopped && now.mono_ns >= stop.deadline_ns {
@@ -147,6 +152,8 @@ impl Shard {
     }
 
     fn start_stop(&mut self, deadline_ns: u64, abort: bool, now: Now) {
+        // First: publishes that a move holds up are to be taken, not refused.
+        self.stop_moves();
         self.inbox.stop(abort);
         self.stop = Some(Stop {
             deadline_ns,

@@ -158,6 +158,21 @@ impl Broker {
         })
     }
 
+    /// What keeps a topic here and does not end by waiting: nobody is to be held up for that.
+    #[must_use]
+    pub fn obstacle(&self, name: &str) -> Option<&'static str> {
+        let topic = self.topic_at(*self.names.get(name)?);
+        if topic.access.is_waited_for() {
+            Some("a producer waits to have it for itself")
+        } else if topic.durability.is_stored() && self.is_poisoned() {
+            Some("its log has failed")
+        } else if self.dead_letters.any_failed(&topic.subs) {
+            Some("dead letters of it cannot be stored")
+        } else {
+            None
+        }
+    }
+
     /// What a topic waits for before it can leave.
     fn is_busy(&self, index: u32, leaves: &Leaves) -> Option<&'static str> {
         let topic = self.topic_at(index);

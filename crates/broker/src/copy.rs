@@ -231,6 +231,10 @@ impl Broker {
             } else if let Some(error) = &failed {
                 let error = error.clone();
                 self.answer(ending.id, Err(RequestError::Poisoned { error }));
+            } else if self.log.stats().disk_full > 0 {
+                // The topic stands still meanwhile, and room may never come.
+                let error = not_possible(&ending.record.name, "finds no room on the disk");
+                self.answer(ending.id, Err(error));
             } else {
                 self.endings.push(ending);
             }

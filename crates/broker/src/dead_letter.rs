@@ -106,6 +106,13 @@ impl DeadLetters {
         of.count() as u64
     }
 
+    /// Whether an entry of one of these subscriptions was refused, and is tried again.
+    pub(crate) fn any_failed(&self, subs: &[SubIndex]) -> bool {
+        self.jobs
+            .values()
+            .any(|job| job.failures > 0 && subs.contains(&job.index))
+    }
+
     /// The subscription goes on somewhere else, or ends. Answers that still come find nothing.
     pub(crate) fn forget(&mut self, index: SubIndex) {
         self.jobs.retain(|_, job| job.index != index);

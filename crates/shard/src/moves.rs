@@ -452,6 +452,10 @@ impl Shard {
             }
             return;
         }
+        if let Some(why) = self.broker.obstacle(&topic) {
+            self.moves.leaving = Some(leaving);
+            return self.stay(why);
+        }
         if self.moves.is_settling(&topic) {
             return self.wait_or_stay(leaving, until_ns, "its last move has not ended", now);
         }

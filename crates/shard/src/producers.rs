@@ -111,6 +111,16 @@ impl Producers {
     /// Its topic came to this shard. It is to be looked at, whether its handle says so or not.
     pub(crate) fn adopt(&mut self, slot: u32, mut port: ProducerPort, shard: u32) {
         port.set_home(shard);
+        if port.durable
+            && let Source::Ring { signal, .. } = &port.source
+        {
+            // Whether the log that it left had room is of no concern any more.
+            let (state, reason) = self
+                .log_state
+                .as_ref()
+                .unwrap_or(&(ProducerState::Open, None));
+            signal.set(*state, reason.as_deref());
+        }
         if self.stopping {
             port.stop();
             fence(Ordering::SeqCst);

@@ -13,7 +13,7 @@ use crate::broker::SubIndex;
 use crate::producers::Producer;
 use crate::subscription::{Consumer, Subscription};
 use crate::topic::{Topic, put};
-use crate::{Broker, CopyEnd, CopyId, Now, TopicId};
+use crate::{Broker, CopyEnd, CopyId, Explanation, Now, TopicId, Why};
 
 /// A topic between two cores, with its subscriptions, consumers and producers.
 #[derive(Debug)]
@@ -139,6 +139,23 @@ impl Broker {
 }
 
 impl Broker {
+    /// Why the subscriptions of a topic that was taken out for shard `to` get nothing.
+    #[must_use]
+    pub fn explain_carried(
+        &self,
+        topic: &CarriedTopic,
+        to: u32,
+        since_ns: u64,
+    ) -> Vec<Explanation> {
+        let explain = |sub: &Subscription| Explanation {
+            topic: topic.name().to_owned(),
+            subscription: sub.name.to_string(),
+            kind: sub.kind,
+            reasons: vec![self.since(since_ns, Why::Moving { to })],
+        };
+        topic.subs.iter().map(explain).collect()
+    }
+
     /// What would leave with a topic.
     ///
     /// # Errors

@@ -203,6 +203,11 @@ pub enum Why {
         /// By how much its shard is over the least busy one, in the same unit.
         gap: f64,
     },
+    /// The topic is between two shards. Ends when the new one has stored it, or has failed to.
+    Moving {
+        /// The new one.
+        to: u32,
+    },
     /// A seek is not durable yet.
     Seeking,
     /// The log has failed. Ends when the engine is opened again.
@@ -357,6 +362,7 @@ impl fmt::Display for Why {
                      and no move helps: split it, or give it a shard of its own"
                 )
             }
+            Why::Moving { to } => write!(f, "the topic is being stored on shard {to}"),
             Why::Seeking => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {
                 write!(f, "the log has failed, open the engine again: {error}")

@@ -80,6 +80,14 @@ counters! {
 
     // Balancing.
     HotTopics = "pelton_balance_hot_unit_total", Count, None, "Times a topic was found too hot for any move to help.";
+    MovesBegun = "pelton_moves_begun_total", Count, None, "Moves of topics from this shard; those without an outcome are running.";
+    MovesDone = "pelton_moves_total", Count, Some(("outcome", "done")), "Moves of topics from this shard, by outcome.";
+    MovesAborted = "pelton_moves_total", Count, Some(("outcome", "aborted")), "Moves of topics from this shard, by outcome.";
+    MovePrepareNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "prepare")), "Time of the moves that were done, by phase.";
+    MoveReleaseNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "release")), "Time of the moves that were done, by phase.";
+    MoveTravelNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "travel")), "Time of the moves that were done, by phase.";
+    MoveResumeNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "resume")), "Time of the moves that were done, by phase.";
+    MoveSettleNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "settle")), "Time of the moves that were done, by phase.";
 
     // The disk.
     Commits = "pelton_commits_total", Count, None, "Commit blocks written, seals and marks included.";

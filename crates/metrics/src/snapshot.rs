@@ -1,5 +1,7 @@
 //! Everything one shard measures, as one value that can be exchanged, merged and read.
 
+use std::collections::BTreeMap;
+
 use crate::{counter::Counters, histogram::Histogram, stage::Stages};
 
 /// Digits of a shard's histograms: 1 % error at 30 KiB each. Three digits take 216 KiB each, and four
@@ -29,12 +31,16 @@ pub struct ShardMetrics {
     pub fenced_wait: Histogram,
     /// Where the time of entries went, from arrival to ack: of one entry a millisecond, at most.
     pub stages: Stages,
+    /// Time for which a topic that was to leave this shard stood still, in nanoseconds.
+    pub move_pause: Histogram,
+    /// How often each topic was found too hot for any move to help, by name.
+    pub hot_topics: BTreeMap<String, u64>,
     /// The counters.
     pub counters: Counters,
 }
 
 impl ShardMetrics {
-    /// An empty set; allocates about 420 KiB, recording allocates nothing more.
+    /// An empty set; allocates about 450 KiB, recording a time allocates nothing more.
     #[must_use]
     pub fn new() -> ShardMetrics {
         let empty = || Histogram::new(SHARD_DIGITS);
@@ -45,6 +51,8 @@ impl ShardMetrics {
             control_wait: empty(),
             data_wait: empty(),
             fenced_wait: empty(),
+            move_pause: empty(),
+            hot_topics: BTreeMap::new(),
             stages: Stages::new(SHARD_DIGITS),
             counters: Counters::new(),
         }
@@ -56,6 +64,9 @@ impl ShardMetrics {
             mine.merge(theirs);
         }
         self.stages.merge(&other.stages);
+        for (topic, times) in &other.hot_topics {
+            *self.hot_topics.entry(topic.clone()).or_default() += times;
+        }
         self.counters.merge(&other.counters);
     }
 
@@ -63,10 +74,11 @@ impl ShardMetrics {
     pub fn clear(&mut self) {
         self.plain_mut().into_iter().for_each(Histogram::clear);
         self.stages.clear();
+        self.hot_topics.clear();
         self.counters = Counters::new();
     }
 
-    fn plain(&self) -> [&Histogram; 6] {
+    fn plain(&self) -> [&Histogram; 7] {
         let ShardMetrics {
             turn,
             sync,
@@ -74,13 +86,23 @@ impl ShardMetrics {
             control_wait,
             data_wait,
             fenced_wait,
+            move_pause,
+            hot_topics: _,
             stages: _,
             counters: _,
         } = self;
-        [turn, sync, read, control_wait, data_wait, fenced_wait]
+        [
+            turn,
+            sync,
+            read,
+            control_wait,
+            data_wait,
+            fenced_wait,
+            move_pause,
+        ]
     }
 
-    fn plain_mut(&mut self) -> [&mut Histogram; 6] {
+    fn plain_mut(&mut self) -> [&mut Histogram; 7] {
         let ShardMetrics {
             turn,
             sync,
@@ -88,10 +110,20 @@ impl ShardMetrics {
             control_wait,
             data_wait,
             fenced_wait,
+            move_pause,
+            hot_topics: _,
             stages: _,
             counters: _,
         } = self;
-        [turn, sync, read, control_wait, data_wait, fenced_wait]
+        [
+            turn,
+            sync,
+            read,
+            control_wait,
+            data_wait,
+            fenced_wait,
+            move_pause,
+        ]
     }
 }
 

@@ -191,6 +191,7 @@ pub fn shard_page(shards: &[(u32, &ShardMetrics)]) -> String {
     let mut page = Page::new();
     counters(&mut page, &shards);
     histograms(&mut page, &shards);
+    hot_topics(&mut page, &shards);
     page.finish()
 }
 
@@ -220,9 +221,24 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     }
 }
 
+fn hot_topics(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
+    let help = "Times this topic was found too hot for any move to help.";
+    page.family("pelton_balance_hot_topic_total", Kind::Counter, help);
+    for (shard, metrics) in shards {
+        for (topic, &times) in &metrics.hot_topics {
+            page.number(&[("shard", shard), ("topic", topic)], times);
+        }
+    }
+}
+
 fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     type Get = fn(&ShardMetrics) -> &Histogram;
-    const FAMILIES: [(&str, &str, Get); 5] = [
+    const FAMILIES: [(&str, &str, Get); 6] = [
+        (
+            "pelton_move_pause_seconds",
+            "Time for which a moving topic stood still.",
+            |m| &m.move_pause,
+        ),
         (
             "pelton_end_to_end_seconds",
             "Arrival of an entry to its ack; sampled.",

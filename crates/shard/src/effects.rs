@@ -230,6 +230,7 @@ impl Shard {
             Control::Hot { topic, hot } => {
                 self.broker.set_hot(&topic, hot);
                 self.watch.metrics.counters.increment(Counter::HotTopics);
+                *self.watch.metrics.hot_topics.entry(topic).or_default() += 1;
             }
             Control::Settle { make, reply } => reply.send(self.settle_resident(make)),
             Control::Move(asked) => self.ask_to_move(asked, item.pushed_ns),
@@ -297,6 +298,7 @@ impl Shard {
             },
             (Request::CloseProducer { producer }, _) => Then::ProducerClosed(*producer),
             (Request::CloseConsumer { consumer }, _) => Then::ConsumerClosed(*consumer),
+            (Request::Explain { topic: None }, _) => Then::AllExplained,
             _ => Then::Nothing,
         };
         let id = self.requests.insert(Pending::Request { reply, then });
@@ -311,6 +313,9 @@ impl Shard {
         }
         match self.requests.take(id) {
             Some(Pending::Request { reply, then }) => {
+                if let (Then::AllExplained, Ok(Reply::Explain(all))) = (then, &mut answer) {
+                    all.extend(self.explain_leaving());
+                }
                 self.settle(then, &answer);
                 reply.send(answer);
             }

@@ -22,7 +22,8 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{CopyEnd, CopyHead, CopyId, Event, Now, TopicId};
+use pelton_broker::{CopyEnd, CopyHead, CopyId, Event, Explanation, Now, TopicId};
+use pelton_metrics::Counter;
 
 use crate::copying::{Copied, CopyIn, CopyOut, Entries};
 use crate::follow::Settling;
@@ -211,6 +212,21 @@ impl Shard {
         self.moves.waiting.push_back(asked);
     }
 
+    /// Subscriptions that are in no core while the copy of their topic is stored.
+    pub(crate) fn explain_leaving(&self) -> Vec<Explanation> {
+        let Some(Leaving {
+            phase: Phase::Storing(parcel),
+            record,
+            ..
+        }) = &self.moves.leaving
+        else {
+            return Vec::new();
+        };
+        let since_ns = record.requested_ns + record.prepare_ns;
+        self.broker
+            .explain_carried(&parcel.topic, record.to, since_ns)
+    }
+
     /// End of a turn, when all that it brought is carried out: a topic can leave only now.
     pub(crate) fn step_moves(&mut self, now: Now) {
         let moves = &self.moves;
@@ -345,6 +361,7 @@ impl Shard {
             self.tell(leaving.record.to, Step::Mark { topic });
         }
         leaving.record.settle_ns = now.mono_ns.saturating_sub(leaving.resumed_ns);
+        self.watch.count_move(&leaving.record);
         leaving.asked.request.reply.send(Ok(leaving.record));
     }
 
@@ -366,6 +383,7 @@ impl Shard {
             Ok(memory_bytes) => memory_bytes,
             Err(error) => return asked.request.reply.send(Err(error)),
         };
+        self.watch.metrics.counters.increment(Counter::MovesBegun);
         self.moves.last_ticket += 1;
         let ticket = self.moves.last_ticket;
         let head = self.broker.begin_copy(topic);
@@ -417,6 +435,12 @@ impl Shard {
     /// The topic is as if nobody had asked for the move.
     fn keep_topic(&mut self) -> Option<Leaving> {
         let leaving = self.moves.leaving.take()?;
+        let metrics = &mut self.watch.metrics;
+        metrics.counters.increment(Counter::MovesAborted);
+        let held_ns = leaving.copy.as_ref().and_then(|copy| copy.held_ns);
+        if let Some(held_ns) = held_ns.or(leaving.paused_ns) {
+            metrics.move_pause.record(self.clock.now_ns() - held_ns);
+        }
         for &slot in &leaving.paused {
             self.shared.granted(slot); // the next turn finds that it has room
         }

@@ -37,7 +37,7 @@ pub(crate) enum Pending {
     Own,
 }
 
-/// What an answer means for the ports.
+/// What an answer means for the ports, or what the shard has to add to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
     Nothing,
@@ -45,6 +45,7 @@ pub(crate) enum Then {
     ProducerClosed(ProducerId),
     ConsumerOpen { slot: u32 },
     ConsumerClosed(ConsumerId),
+    AllExplained,
 }
 
 impl Requests {

@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use pelton_broker::storage::LogStats;
 use pelton_metrics::{Counter, ShardMetrics};
 
+use crate::port::MoveRecord;
+
 /// A turn longer than this is counted and leaves a record (A4.4): 5 ms.
 pub const LONG_TURN_NS: u64 = 5_000_000;
 
@@ -112,6 +114,18 @@ impl Watch {
             credit,
             work,
         });
+    }
+
+    /// A topic of this shard lives on another one now (C6.4).
+    pub(crate) fn count_move(&mut self, record: &MoveRecord) {
+        self.metrics.move_pause.record(record.pause_ns);
+        let counters = &mut self.metrics.counters;
+        counters.increment(Counter::MovesDone);
+        counters.add(Counter::MovePrepareNs, record.prepare_ns);
+        counters.add(Counter::MoveReleaseNs, record.release_ns);
+        counters.add(Counter::MoveTravelNs, record.travel_ns);
+        counters.add(Counter::MoveResumeNs, record.resume_ns);
+        counters.add(Counter::MoveSettleNs, record.settle_ns);
     }
 
     /// Adds what the log counted since the last call.

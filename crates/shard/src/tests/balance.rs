@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pelton_broker::{Reply, Request, Why};
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, ask, memory_topic, open_handler, options, spawn,
+    PATIENCE, TestConsumer, TestProducer, ask, memory_topic, open_handler, options, spawn, stats,
 };
 use crate::{EngineOptions, HandlerDelivery, Outlook, Ports, Rounds, Runtime, Verdict, open};
 
@@ -100,5 +100,8 @@ fn a_lone_hot_topic_is_named_where_somebody_asks_why() {
         while !reasons().any(|reason| matches!(reason.why, Why::HotTopic { .. })) {
             std::thread::yield_now();
         }
+        let page = pelton_metrics::shard_page(&[(0, &stats(handle).metrics)]);
+        let labels = format!("{{shard=\"0\",topic=\"{}\"}}", names[0]);
+        assert!(page.contains(&format!("pelton_balance_hot_topic_total{labels}")));
     });
 }

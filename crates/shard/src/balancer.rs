@@ -30,6 +30,9 @@ const HISTORY_MAX: usize = 1_000;
 /// A plan looks so many rounds ahead: more than any strategy counts by default.
 const LOOK_AHEAD_MAX: Round = 16;
 
+/// A shard of this score does all it can, and may be asked for any more than that.
+const SATURATED: f64 = 95.0;
+
 /// What the balancer sees, and what it would do about it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outlook {
@@ -218,13 +221,17 @@ impl Coordinator {
         self.next_ns = self.clock.now_ns() + nanos(ROUND);
         self.sample();
         let reports = self.reports();
-        let found = plan(&reports, self.round, &self.policy, &mut self.state);
+        let found = plan_with_care(&reports, self.round, &self.policy, &mut self.state);
         for planned in &found.moves {
             let outcome = match self.rounds {
                 Rounds::Act => self.carry_out(planned),
                 Rounds::Off | Rounds::Watch => Outcome::Dropped,
             };
             self.state.finish(planned, self.round, outcome);
+        }
+        if !found.moves.is_empty() {
+            // Moves restart windows, and what slow ones leave of a round is too short to judge by.
+            self.next_ns = self.clock.now_ns() + nanos(ROUND);
         }
         for hot in &found.hot_units {
             self.tell_hot(hot);
@@ -313,7 +320,7 @@ impl Coordinator {
             for report in &mut reports {
                 report.as_of += 1;
             }
-            found = plan(&reports, self.round + ahead, &self.policy, &mut state);
+            found = plan_with_care(&reports, self.round + ahead, &self.policy, &mut state);
         }
         Outlook {
             shards: self.scores(),
@@ -381,5 +388,94 @@ impl Coordinator {
         };
         // A full lane is a reason to say it later: it comes again.
         let _ = self.shards[spot.shard as usize].control(Control::Hot { topic, hot });
+    }
+}
+
+/// The plan of the strategy, but a saturated shard gives only half of what is planned for it.
+///
+/// Its sample says what topics got, not what they want: the largest are cut down to equal shares, and grow
+/// where they have room. Too little is put right by moving others, after a better sample; too much only by
+/// moving a topic back.
+fn plan_with_care(reports: &[Report], round: Round, policy: &Policy, state: &mut State) -> Plan {
+    let mut found = plan(reports, round, policy, state);
+    for report in reports.iter().filter(|report| report.score >= SATURATED) {
+        let leaving = found.moves.iter().filter(|it| it.from == report.shard);
+        let mut left = leaving.map(|it| it.reason.load).sum::<f64>() / 2.0;
+        // Half of a swap could make it worse.
+        if found.moves.iter().any(|it| it.to == report.shard) {
+            continue;
+        }
+        found.moves.retain(|planned| {
+            if planned.from != report.shard {
+                return true;
+            }
+            let goes = left > 0.0;
+            left -= planned.reason.load;
+            if !goes {
+                state.finish(planned, round, Outcome::Dropped);
+            }
+            goes
+        });
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use pelton_balance::UnitLoad;
+    use pelton_fakes::Chance;
+
+    use super::*;
+
+    type Planning = fn(&[Report], Round, &Policy, &mut State) -> Plan;
+
+    /// The scene of `pelton bench balance`: 20 topics want 130 points of one of two shards, each of which
+    /// serves its topics in turn. The first round in which one moves again, and the gap in the end.
+    fn play(planning: Planning, seed: u64) -> (Option<Round>, f64) {
+        let (mut chance, mut state) = (Chance(seed), State::default());
+        let (mut owners, mut again, mut gap) = ([ShardId(0); 20], None, 0.0);
+        for round in 1..=60 {
+            let reports = [0, 1].map(ShardId).map(|shard| {
+                let own: Vec<u64> = (0..20).filter(|&i| owners[i as usize] == shard).collect();
+                let (mut score, mut units) = (0.0, Vec::new());
+                for (at, &i) in own.iter().enumerate() {
+                    let share = (100.0 - score) / (own.len() - at) as f64;
+                    let noise = 0.99 + chance.below(200) as f64 / 10_000.0;
+                    let load = noise * f64::min(share, 130.0 * (i + 1) as f64 / 210.0);
+                    score += load;
+                    units.push(UnitLoad {
+                        unit: UnitId(i),
+                        load,
+                    });
+                }
+                Report {
+                    shard,
+                    as_of: round,
+                    score,
+                    throughput: None,
+                    units,
+                }
+            });
+            gap = (reports[0].score - reports[1].score).abs();
+            for planned in planning(&reports, round, &Policy::default(), &mut state).moves {
+                again = again.or((planned.from == ShardId(1)).then_some(round));
+                owners[planned.unit.0 as usize] = planned.to;
+                state.finish(&planned, round, Outcome::Done);
+            }
+        }
+        (again, gap)
+    }
+
+    #[test]
+    fn a_saturated_shard_is_relieved_in_steps_and_no_topic_moves_twice() {
+        let at_once: BTreeSet<_> = (0..200).filter_map(|seed| play(plan, seed).0).collect();
+        assert_eq!(at_once.first(), Some(&34), "one goes back after its grace");
+        for seed in 0..200 {
+            let (again, gap) = play(plan_with_care, seed);
+            assert!(
+                again.is_none() && gap < 15.0,
+                "seed {seed}: {again:?}, {gap}"
+            );
+        }
     }
 }

@@ -3,10 +3,10 @@
 use pelton_shard::balance::Policy;
 use pelton_shard::{Balancer, Outlook, Rounds, TopicMoved};
 
-use crate::Engine;
 use crate::error::BalanceError;
 use crate::pending::{Pending, answered};
 use crate::port::ReplyFrom;
+use crate::{Engine, MoveError};
 
 /// The balancer of an engine: [`Engine::balance`].
 ///
@@ -111,6 +111,20 @@ impl<'e> Balance<'e> {
     pub fn pin(&self, topic: &str) -> Result<(), BalanceError> {
         self.balancer()?.pin(topic, true);
         Ok(())
+    }
+
+    /// Takes a topic to a shard, unless it lives there, and keeps it there. Blocks until it has arrived.
+    ///
+    /// # Errors
+    /// [`BalanceError`]; after [`BalanceError::NotMoved`] the topic is pinned where it is.
+    pub fn pin_to(&self, topic: &str, shard: u32) -> Result<(), BalanceError> {
+        self.pin(topic)?;
+        // Any answer comes behind the pin, and behind a plan that was made without it.
+        self.history()?;
+        match self.engine.move_topic(topic, shard, "pinned") {
+            Ok(_) | Err(MoveError::AlreadyThere { .. }) => Ok(()),
+            Err(error) => Err(BalanceError::NotMoved(error)),
+        }
     }
 
     /// Lets a topic go again.

@@ -474,6 +474,9 @@ pub enum StatsError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BalanceError {
+    /// A topic did not get to the shard that it was to be pinned to.
+    #[error(transparent)]
+    NotMoved(crate::MoveError),
     /// Its thread could not be started.
     #[error("starting the balancer failed: {error}; raise the limit on threads, and try again")]
     NotStarted {

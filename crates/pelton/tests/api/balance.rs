@@ -39,7 +39,11 @@ fn topics_leave_a_busy_shard_once_the_balancer_acts_and_a_pinned_one_stays() {
     });
     let _handlers: Vec<_> = handlers.collect();
     let (balance, stop) = (engine.balance(), AtomicBool::new(false));
-    balance.pin(topics[0].name()).unwrap();
+    for shard in [1, 1, 0] {
+        balance.pin_to(topics[0].name(), shard).unwrap();
+        assert_eq!(topics[0].shard(), shard as usize);
+    }
+    assert!(balance.pin_to(topics[0].name(), 2).is_err());
     let sent = scope(|threads| {
         let sending = threads.spawn(|| {
             let opened = topics.iter().map(|it| it.producer().queue(64).open());

@@ -5,7 +5,8 @@ use crate::pending::{Call, Pending};
 use crate::port::{Answer, Control, Ports, Reply, Request, ShardHandle, ShardStats, reply};
 use crate::{Explanation, Idle, ShardMetrics, SubscriptionStats, TopicStats};
 
-/// Statistics of all shards, taken one after the other within microseconds.
+/// Statistics of all shards, taken one after the other within microseconds. A topic that moves just then
+/// may be listed by no shard, or by two.
 #[derive(Debug)]
 pub struct EngineStats {
     /// One per shard, by index. Counts of topics and subscriptions are levels; `metrics` holds what

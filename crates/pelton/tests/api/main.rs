@@ -17,6 +17,8 @@ mod handlers;
 mod keeping;
 mod messages;
 mod moves;
+mod moves_by_chance;
+mod moves_staged;
 mod permits;
 mod producers;
 mod rates;

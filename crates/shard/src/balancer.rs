@@ -5,7 +5,7 @@
 //! takes commands. To a shard it is one more that asks by the control lane. What is planned, and when, is
 //! decided by `pelton-balance`.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -219,8 +219,14 @@ impl Coordinator {
     /// A round: sample, plan, act, and say what is too hot.
     fn take_round(&mut self) {
         self.next_ns = self.clock.now_ns() + nanos(ROUND);
+        let before = self.reports();
         self.sample();
         let reports = self.reports();
+        // A move that somebody else asked for gives its topic grace as well (rule C7.2).
+        for unit in moved_between(&before, &reports) {
+            self.state
+                .forbid(unit, self.round.saturating_add(self.policy.grace_rounds));
+        }
         let found = plan_with_care(&reports, self.round, &self.policy, &mut self.state);
         for planned in &found.moves {
             let outcome = match self.rounds {
@@ -391,6 +397,18 @@ impl Coordinator {
     }
 }
 
+/// Units that another shard reports now than before.
+fn moved_between(before: &[Report], now: &[Report]) -> Vec<UnitId> {
+    let [before, mut now] = [before, now].map(|reports| {
+        let owners = reports
+            .iter()
+            .flat_map(|of| of.units.iter().map(|it| (it.unit, of.shard)));
+        owners.collect::<BTreeMap<_, _>>()
+    });
+    now.retain(|unit, shard| before.get(unit).is_some_and(|old| old != shard));
+    now.into_keys().collect()
+}
+
 /// The plan of the strategy, but a saturated shard gives only half of what is planned for it.
 ///
 /// Its sample says what topics got, not what they want: the largest are cut down to equal shares, and grow
@@ -464,6 +482,25 @@ mod tests {
             }
         }
         (again, gap)
+    }
+
+    #[test]
+    fn a_unit_has_moved_if_another_shard_reports_it_and_not_if_it_is_new_or_silent() {
+        let report = |shard, units: [u64; 2]| Report {
+            shard: ShardId(shard),
+            as_of: 1,
+            score: 2.0,
+            throughput: None,
+            units: units
+                .map(|unit| UnitLoad {
+                    unit: UnitId(unit),
+                    load: 1.0,
+                })
+                .into(),
+        };
+        let before = [report(0, [1, 2]), report(1, [3, 4])];
+        let now = [report(0, [1, 5]), report(1, [2, 3])];
+        assert_eq!(moved_between(&before, &now), [UnitId(2)]);
     }
 
     #[test]

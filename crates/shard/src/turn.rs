@@ -329,6 +329,8 @@ impl Shard {
                 let (consumer, position) = (settled.consumer, settled.position);
                 let data = match settled.stored {
                     true => Data::Ack { consumer, position },
+                    // It would be refused again and again, and the stop would never find an end.
+                    false if self.stop.is_some() => return,
                     false => Data::Nack { consumer, position },
                 };
                 self.take_data(data, now);

@@ -130,3 +130,20 @@ fn a_wait_for_what_will_never_happen_ends_the_test() {
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let _ = driver.run_until(consumer.recv_async());
 }
+
+#[test]
+fn a_stop_ends_though_a_handler_forwards_what_is_drained() {
+    let world = Engine::simulated(7);
+    let (engine, mut driver, topic) = open(&world);
+    let sink = driver.run_until(engine.topic("sink").begin()).unwrap();
+    let mut sink = driver.run_until(sink.begin_forwarder()).unwrap();
+    let shared = topic.subscribe("s").kind(SubscriptionKind::Shared);
+    let handler = shared.begin_handler(move |entry| {
+        entry.forward_entry(&mut sink).unwrap();
+        pelton::Verdict::Ack
+    });
+    let _guard = driver.run_until(handler).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    (0..500).for_each(|_| drop(producer.send("x")));
+    assert!(driver.shutdown(Duration::from_millis(50)).unwrap().clean);
+}

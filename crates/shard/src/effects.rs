@@ -230,6 +230,7 @@ impl Shard {
             Control::Hot { topic, hot } => {
                 self.broker.set_hot(&topic, hot);
                 self.watch.metrics.counters.increment(Counter::HotTopics);
+                *self.watch.metrics.hot_topics.entry(topic).or_default() += 1;
             }
             Control::Settle { make, reply } => reply.send(self.settle_resident(make)),
             Control::Move(asked) => self.ask_to_move(asked, item.pushed_ns),
@@ -289,6 +290,7 @@ impl Shard {
             (Request::Subscribe(asked), ports) => match self.consumers.open(ports) {
                 Ok(opened) => {
                     asked.slot = opened;
+                    self.moves.reuse_consumer(opened);
                     self.inbox.set_consumers_used(self.consumers.used());
                     Then::ConsumerOpen { slot: opened }
                 }

@@ -6,7 +6,7 @@
 //! own inbox (rule A7.2), so two full shards cannot block each other. The memory of a forwarded body
 //! goes home with its answer (rule A7.3).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use pelton_broker::storage::Position;
@@ -293,6 +293,19 @@ impl Outbox {
         })
     }
 
+    /// Slots of handlers whose forwards may be on their way to a shard that is neither this nor that one.
+    pub(crate) fn forwarders_past(&self, shard: u32) -> BTreeSet<u32> {
+        let mut peers = (0..).zip(&self.peers);
+        if !peers.any(|(to, peer)| to != self.own && to != shard && peer.unanswered > 0) {
+            return BTreeSet::new();
+        }
+        self.waiting
+            .iter()
+            .flatten()
+            .map(|it| it.consumer.slot)
+            .collect()
+    }
+
     /// Sends a dead letter to the shard that owns its topic.
     pub(crate) fn send_letter(&mut self, to: u32, token: u64, letter: Box<Letter>) {
         let origin = self.own;
@@ -375,6 +388,14 @@ impl Outbox {
         self.peers
             .iter()
             .any(|peer| peer.link.is_some() && !(peer.control.is_empty() && peer.data.is_empty()))
+    }
+
+    /// Whether something waits for room in the ring of a peer that still takes it.
+    pub(crate) fn owes_any(&self) -> bool {
+        let waiting = self.peers.iter().filter(|peer| !peer.data.is_empty());
+        waiting
+            .flat_map(|peer| &peer.link)
+            .any(|link| !link.shared.inbox.is_closed())
     }
 
     fn keep(&mut self, body: Vec<u8>) {

@@ -22,7 +22,8 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{CopyEnd, CopyHead, CopyId, Now, Reason, TopicId, Why};
+use pelton_broker::{CopyEnd, CopyHead, CopyId, Event, Now, Reason, TopicId, Why};
+use pelton_metrics::Counter;
 
 use crate::copying::{Copied, CopyIn, CopyOut, Entries};
 use crate::follow::Settling;
@@ -100,6 +101,8 @@ pub(crate) struct Moves {
     waiting: VecDeque<Asked>,
     leaving: Option<Leaving>,
     last_ticket: u64,
+    /// Topics that may come: the shard and its ticket.
+    expected: Vec<(u32, u64)>,
     /// Topics that are copied to this shard.
     pub(crate) copies: Vec<CopyIn>,
     /// Topics that came in this turn: their old owners are told at its end.
@@ -121,6 +124,9 @@ struct Leaving {
     phase: Phase,
     /// Of a durable topic.
     copy: Option<CopyOut>,
+    /// Handlers that get nothing until it has left, by slot, and since when.
+    paused: Vec<u32>,
+    paused_ns: Option<u64>,
     sent_ns: u64,
     resumed_ns: u64,
     record: MoveRecord,
@@ -155,6 +161,7 @@ impl Moves {
             waiting: VecDeque::new(),
             leaving: None,
             last_ticket: 0,
+            expected: Vec::new(),
             copies: Vec::new(),
             arrived: Vec::new(),
             settling: Vec::new(),
@@ -177,13 +184,12 @@ impl Moves {
         }
     }
 
-    /// Whether a topic of this shard is out of its core and may come back.
-    pub(crate) fn holds_one(&self) -> bool {
-        let leaving = self.leaving.as_ref();
-        leaving.is_some_and(|leaving| matches!(leaving.phase, Phase::Storing(_)))
+    /// Whether no topic is on its way from or to this shard, nor anything that follows one.
+    pub(crate) fn are_over(&self) -> bool {
+        self.leaving.is_none() && self.expected.is_empty() && self.settling.is_empty()
     }
 
-    /// That topic.
+    /// The topic of this shard that is out of its core and may come back.
     pub(crate) fn held(&self) -> Option<&Parcel> {
         match &self.leaving.as_ref()?.phase {
             Phase::Storing(parcel) => Some(parcel),
@@ -261,7 +267,7 @@ impl Shard {
     }
 
     /// The engine stops: what has not left stays. Dropping the replies says it.
-    fn stop_moves(&mut self) {
+    pub(crate) fn stop_moves(&mut self) {
         self.moves.waiting.clear();
         self.stop_copies();
         let Some(leaving) = &self.moves.leaving else {
@@ -287,6 +293,7 @@ impl Shard {
                 memory_bytes,
                 copy,
             } => {
+                self.moves.expected.push((from, ticket));
                 let refused = if self.stop.is_some() {
                     Some("it is stopping")
                 } else if !self.broker.log().has_room_for(memory_bytes) {
@@ -324,7 +331,10 @@ impl Shard {
             }
             Step::End { ticket, end } => self.take_copy_end(from, ticket, end),
             Step::Stored { ticket, outcome } => self.stored(ticket, outcome, now),
-            Step::Forget { ticket } => self.forget_copy(from, ticket),
+            Step::Forget { ticket } => {
+                self.moves.expected.retain(|&it| it != (from, ticket));
+                self.forget_copy(from, ticket);
+            }
             Step::Topic(parcel) => self.adopt(from, *parcel, now),
             Step::Adopted {
                 ticket,
@@ -363,6 +373,7 @@ impl Shard {
             self.tell(leaving.record.to, Step::Mark { topic });
         }
         leaving.record.settle_ns = now.mono_ns.saturating_sub(leaving.resumed_ns);
+        self.watch.count_move(&leaving.record);
         leaving.asked.request.reply.send(Ok(leaving.record));
     }
 
@@ -384,6 +395,7 @@ impl Shard {
             Ok(memory_bytes) => memory_bytes,
             Err(error) => return asked.request.reply.send(Err(error)),
         };
+        self.watch.metrics.counters.increment(Counter::MovesBegun);
         self.moves.last_ticket += 1;
         let ticket = self.moves.last_ticket;
         let head = self.broker.begin_copy(topic);
@@ -402,6 +414,8 @@ impl Shard {
             asked,
             phase: Phase::Asking { until_ns },
             copy,
+            paused: Vec::new(),
+            paused_ns: None,
             sent_ns: 0,
             resumed_ns: 0,
             record,
@@ -433,11 +447,20 @@ impl Shard {
     /// The topic is as if nobody had asked for the move.
     fn keep_topic(&mut self) -> Option<Leaving> {
         let leaving = self.moves.leaving.take()?;
-        if leaving.copy.is_some() {
-            let ticket = leaving.ticket;
-            self.broker.give_up_copy(&leaving.record.topic);
-            self.tell(leaving.record.to, Step::Forget { ticket });
+        let metrics = &mut self.watch.metrics;
+        metrics.counters.increment(Counter::MovesAborted);
+        let held_ns = leaving.copy.as_ref().and_then(|copy| copy.held_ns);
+        if let Some(held_ns) = held_ns.or(leaving.paused_ns) {
+            metrics.move_pause.record(self.clock.now_ns() - held_ns);
         }
+        for &slot in &leaving.paused {
+            self.shared.granted(slot); // the next turn finds that it has room
+        }
+        if leaving.copy.is_some() {
+            self.broker.give_up_copy(&leaving.record.topic);
+        }
+        let ticket = leaving.ticket;
+        self.tell(leaving.record.to, Step::Forget { ticket });
         Some(leaving)
     }
 
@@ -458,10 +481,6 @@ impl Shard {
             return;
         };
         let topic = leaving.record.topic.clone();
-        let wait = |leaving: &mut Leaving, until_ns| {
-            let look_ns = now.mono_ns + LOOK_AGAIN_NS;
-            leaving.phase = Phase::Clear { until_ns, look_ns };
-        };
         if let Err(error) = self.check_handles(&topic) {
             self.moves.leaving = Some(leaving);
             if let Some(leaving) = self.keep_topic() {
@@ -469,7 +488,14 @@ impl Shard {
             }
             return;
         }
-        let mut held_ns = self.clock.now_ns();
+        if let Some(why) = self.broker.obstacle(&topic) {
+            self.moves.leaving = Some(leaving);
+            return self.stay(why);
+        }
+        if self.moves.is_settling(&topic) {
+            return self.wait_or_stay(leaving, until_ns, "its last move has not ended", now);
+        }
+        let mut held_ns = leaving.paused_ns.unwrap_or_else(|| self.clock.now_ns());
         if let Some(copy) = &mut leaving.copy {
             let (to, ticket) = (leaving.record.to, leaving.ticket);
             let copied = self.copy_on(&topic, (to, ticket), copy);
@@ -477,35 +503,26 @@ impl Shard {
                 // Nearly: what is being stored now, and what comes until publishes wait.
                 copy.held_ns = Some(held_ns);
                 self.broker.hold(&topic);
-                wait(&mut leaving, now.mono_ns + BUSY_NS);
-                self.moves.leaving = Some(leaving);
-                return;
+                let why = "entries of it are being stored";
+                return self.wait_or_stay(leaving, now.mono_ns + BUSY_NS, why, now);
             }
             if copied != Copied::All {
-                let damaged = copied == Copied::Damaged;
-                let late = now.mono_ns >= until_ns;
-                wait(&mut leaving, until_ns);
-                self.moves.leaving = Some(leaving);
-                match (damaged, late) {
-                    (true, _) => self.stay("an entry of it cannot be read, nor copied"),
-                    (_, true) => self.stay("it does not take the topic's entries"),
-                    _ => {}
-                }
-                return;
+                let (until_ns, why) = match copied {
+                    Copied::Damaged => (0, "an entry of it cannot be read, nor copied"),
+                    _ => (until_ns, "it does not take the topic's entries"),
+                };
+                return self.wait_or_stay(leaving, until_ns, why, now);
             }
             held_ns = copy.held_ns.unwrap_or(held_ns);
         }
+        if self.pause_forwarders(&mut leaving, now) {
+            leaving.paused_ns = Some(held_ns);
+            let why = "what its handlers forwarded is not stored";
+            return self.wait_or_stay(leaving, until_ns, why, now);
+        }
         let carried = match self.broker.release_topic(&topic) {
             Ok(carried) => *carried,
-            Err(stays) => {
-                let late = now.mono_ns >= until_ns;
-                wait(&mut leaving, until_ns);
-                self.moves.leaving = Some(leaving);
-                if late {
-                    self.stay(&stays.to_string());
-                }
-                return;
-            }
+            Err(stays) => return self.wait_or_stay(leaving, until_ns, &stays.to_string(), now),
         };
         let record = &mut leaving.record;
         record.prepare_ns = held_ns.saturating_sub(record.requested_ns);
@@ -523,6 +540,38 @@ impl Shard {
             self.send(&mut leaving, parcel, held_ns);
         }
         self.moves.leaving = Some(leaving);
+    }
+
+    /// What a handler forwards from the new owner could overtake what it forwarded from here to a third
+    /// shard. True if there is any; such handlers get nothing more, so that it ends.
+    fn pause_forwarders(&mut self, leaving: &mut Leaving, now: Now) -> bool {
+        let forwarders = self.outbox.forwarders_past(leaving.record.to);
+        if forwarders.is_empty() {
+            return false;
+        }
+        let leaves = self.broker.leaves(&leaving.record.topic);
+        let mut slots = leaves.map(|it| it.consumers).unwrap_or_default();
+        slots.retain(|slot| forwarders.contains(slot));
+        for &slot in &slots {
+            if let Some(consumer) = self.consumers.pause(slot) {
+                let writable = false;
+                let _ = self
+                    .broker
+                    .handle(Event::Writable { consumer, writable }, now);
+                leaving.paused.push(slot);
+            }
+        }
+        !slots.is_empty()
+    }
+
+    /// The topic cannot leave yet: it is looked at again, or stays if its time is over.
+    fn wait_or_stay(&mut self, mut leaving: Leaving, until_ns: u64, why: &str, now: Now) {
+        let look_ns = now.mono_ns + LOOK_AGAIN_NS;
+        leaving.phase = Phase::Clear { until_ns, look_ns };
+        self.moves.leaving = Some(leaving);
+        if now.mono_ns >= until_ns {
+            self.stay(why);
+        }
     }
 
     /// The copy of a topic that was taken out is stored, and it goes there; or it stays.
@@ -553,11 +602,9 @@ impl Shard {
             }
             Err(why) => {
                 let _ = self.unpack(*parcel, now);
+                self.moves.leaving = Some(leaving);
+                self.stay(&why);
                 self.take_waiting(id, Place::Here, now);
-                let MoveTopic {
-                    topic, to, reply, ..
-                } = leaving.asked.request;
-                reply.send(Err(MoveError::Refused { topic, to, why }));
             }
         }
     }
@@ -579,6 +626,7 @@ impl Shard {
     fn adopt(&mut self, from: u32, parcel: Parcel, now: Now) {
         let arrived_ns = self.clock.now_ns();
         let ticket = parcel.ticket;
+        self.moves.expected.retain(|&it| it != (from, ticket));
         let here = self.unpack(parcel, now);
         self.moves.arrived.push(Arrived {
             from,

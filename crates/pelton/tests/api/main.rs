@@ -19,6 +19,8 @@ mod keeping;
 mod kinds;
 mod messages;
 mod moves;
+mod moves_by_chance;
+mod moves_staged;
 mod partitions;
 mod permits;
 mod positions;

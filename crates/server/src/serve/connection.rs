@@ -416,7 +416,7 @@ impl Connection {
             && !self
                 .waiting
                 .iter()
-                .any(|it| matches!(it.then, Then::Detached(_)))
+                .any(|it| matches!(it.then, Then::Detached(_) | Then::Acked { .. }))
             && self.out.is_empty()
             && !self.socket.owes()
     }

@@ -34,6 +34,10 @@ const ACKS_NS: u64 = 300_000_000;
 const AGAIN_NS: u64 = 1_000_000_000;
 const TRIES_MAX: u32 = 5;
 
+/// Ids of those it closed that a connection remembers: who follows a move never comes back for his. Clients
+/// count ids up, so the lowest is forgotten.
+const REMEMBERED_MAX: usize = 65_536;
+
 /// Who closes a producer or consumer, and what its client hears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
@@ -82,6 +86,9 @@ impl Connection {
         let settled = (self.producers).extract_if(.., |_, it| it.closing.is_some() && !it.owes());
         for (producer_id, producer) in settled.collect::<Vec<_>>() {
             if !matches!(producer.closing, Some(Closing::Client(_))) {
+                if self.closed_producers.len() >= REMEMBERED_MAX {
+                    self.closed_producers.pop_first();
+                }
                 self.closed_producers.insert(producer_id);
             }
             self.opening.begin(Opened::Producer(producer_id));
@@ -109,6 +116,9 @@ impl Connection {
                 let name = detached.topic.name;
                 let moves = cx.shared.router.moves_of(&name);
                 let urls = (Some(cx.owner_of(&name).1), cx.shared.tls_url_of(&name));
+                if self.sent_away.len() >= REMEMBERED_MAX {
+                    self.sent_away.pop_first();
+                }
                 self.sent_away.insert(detached.opened, moves);
                 urls
             }

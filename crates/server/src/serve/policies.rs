@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use pelton_shard::broker::{Policy, Reply, Request, RequestError};
-use pelton_shard::{Answer, Kv, KvWrite, Ports, ReplyFrom, Router, Runtime, ShardHandle};
+use pelton_shard::{Answer, Clock, Kv, KvWrite, Ports, ReplyFrom, Router, Runtime, ShardHandle};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ use super::waiting::send;
 
 /// Of keys in the server's store; behind it the scope.
 const KEY_PREFIX: &str = "policies/";
+
+/// How long a list of topics waits for those between two shards: clients that open wait behind it.
+const STILL_NS: u64 = 5_000_000_000;
 
 /// One part: how it is read and set.
 #[derive(Debug)]
@@ -115,6 +118,7 @@ pub(crate) struct Policies {
     scopes: BTreeMap<String, Values>,
     shards: Vec<ShardHandle>,
     router: Router,
+    clock: Clock,
 }
 
 impl Policies {
@@ -129,6 +133,7 @@ impl Policies {
             scopes,
             shards: runtime.handles().to_vec(),
             router: runtime.router(),
+            clock: runtime.clock(),
         })
     }
 
@@ -207,7 +212,8 @@ impl Policies {
     /// All that clients can reach.
     pub(crate) fn topics(&self) -> Result<Vec<Named>, Refusal> {
         let mut names = BTreeSet::new();
-        loop {
+        let until_ns = self.clock.now_ns() + STILL_NS;
+        while self.clock.now_ns() < until_ns {
             let moves = self.router.moves();
             for shard in &self.shards {
                 if let Some(Reply::Stats(stats)) = answer(send(shard, Request::Stats, Ports::None))?
@@ -219,6 +225,9 @@ impl Policies {
                 return Ok(names.iter().flat_map(|name| Named::parse(name)).collect());
             }
         }
+        Err(Refusal::not_ready(
+            "topics are moving, and do not go by the policy yet; set it again",
+        ))
     }
 
     fn ask(&self, named: &Named, request: Request) -> ReplyFrom<Answer> {

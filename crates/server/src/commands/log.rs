@@ -12,6 +12,7 @@ use pelton::{
     inspect::{self, DirReport, DumpedEntry, ShardLog, TopicLog},
 };
 use pelton_load::units;
+use pelton_wire::{Batch, Compression, Entry};
 
 use crate::outcome::{Failure, print, printed};
 
@@ -257,12 +258,19 @@ fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> 
         write!(out, " properties {}", shown(entry.properties))?;
     }
     writeln!(out)?;
-    let mut messages = Messages::of(entry.body);
+    body_lines(out, entry.body)
+}
+
+fn body_lines(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
+    // The server stores no entry without its checksum: that tells the two framings apart.
+    if let Ok(entry) = Entry::received(body)
+        && entry.checksum.is_some()
+    {
+        return served_lines(out, &entry);
+    }
+    let mut messages = Messages::of(body);
     for message in messages.by_ref() {
-        match message.key {
-            Some(key) => writeln!(out, "  {} -> {}", shown(key), shown(message.payload))?,
-            None => writeln!(out, "  {}", shown(message.payload))?,
-        }
+        message_line(out, message.key, message.payload)?;
     }
     if !messages.intact() {
         writeln!(
@@ -271,6 +279,34 @@ fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> 
         )?;
     }
     Ok(())
+}
+
+/// Of an entry as a client of the server sent it.
+fn served_lines(out: &mut impl Write, entry: &Entry<'_>) -> io::Result<()> {
+    let (metadata, payload) = (&entry.metadata, entry.payload);
+    if metadata.encryption_keys.into_iter().next().is_some() {
+        return writeln!(out, "  encrypted: {}", shown(payload));
+    }
+    if metadata.payload_compression() != Some(Compression::None) {
+        return writeln!(out, "  compressed: {}", shown(payload));
+    }
+    if !metadata.is_batch() {
+        return message_line(out, metadata.partition_key, payload);
+    }
+    for single in Batch::new(payload, metadata.message_count()) {
+        match single {
+            Ok(single) => message_line(out, single.metadata.partition_key, single.payload)?,
+            Err(error) => writeln!(out, "  the rest of the batch cannot be read: {error}")?,
+        }
+    }
+    Ok(())
+}
+
+fn message_line(out: &mut impl Write, key: Option<&[u8]>, payload: &[u8]) -> io::Result<()> {
+    match key {
+        Some(key) => writeln!(out, "  {} -> {}", shown(key), shown(payload)),
+        None => writeln!(out, "  {}", shown(payload)),
+    }
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -283,7 +319,34 @@ fn shown(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pelton_wire::{MessageMetadata, SingleMessageMetadata, encode_entry_before, push_single};
+
     use super::*;
+
+    fn check(metadata: &MessageMetadata<'_>, payload: &[u8], expected: &str) {
+        let (mut body, mut out) = (Vec::new(), Vec::new());
+        encode_entry_before(metadata, payload, &mut body);
+        body.extend_from_slice(payload);
+        body_lines(&mut out, &body).unwrap();
+        assert_eq!(String::from_utf8_lossy(&out), expected);
+    }
+
+    #[test]
+    fn what_clients_of_the_server_sent_is_shown_message_by_message() {
+        let mut metadata = MessageMetadata {
+            partition_key: Some(b"k"),
+            ..MessageMetadata::default()
+        };
+        check(&metadata, b"one", "  \"k\" -> \"one\"\n");
+        let mut batch = Vec::new();
+        for payload in [b"a", b"b"] {
+            push_single(&SingleMessageMetadata::default(), payload, &mut batch);
+        }
+        metadata.num_messages_in_batch = Some(2);
+        check(&metadata, &batch, "  \"a\"\n  \"b\"\n");
+        metadata.compression = Some(Compression::Lz4 as i32);
+        check(&metadata, b"z", "  compressed: \"z\"\n");
+    }
 
     #[test]
     fn long_and_binary_payloads_are_shown_in_one_short_line() {

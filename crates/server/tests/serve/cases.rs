@@ -252,8 +252,9 @@ fn conn_limit_handshake_counts_the_silent_and_forgets_whoever_is_gone() {
     Client::stranger(&server).is_closed();
     for client in &mut silent {
         client.is_closed();
-        server.says(&[&client.peer(), "did not connect in time"]);
     }
+    let peers = silent.iter().map(Client::peer).collect();
+    server.says_of_each(peers, "did not connect in time");
     let ten = || -> Vec<Client> { (0..10).map(|_| Client::connected(&server)).collect() };
     let mut known = ten();
     Client::stranger(&server).is_closed();

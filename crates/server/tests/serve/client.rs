@@ -98,7 +98,10 @@ impl Client {
     }
 
     /// Waits for such a command, or for the end.
-    fn find<T>(&mut self, mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>) -> Option<T> {
+    pub(crate) fn find<T>(
+        &mut self,
+        mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>,
+    ) -> Option<T> {
         loop {
             while let Split::Whole { frame, bytes } =
                 split(&self.received, frame_bytes_max(48 << 20)).expect("the server is sane")

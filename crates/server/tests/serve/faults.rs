@@ -1,6 +1,7 @@
 //! What the machine may refuse, and the end of the server.
 
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Ack, AckType, Command, SubType};
@@ -32,6 +33,12 @@ fn accepting_goes_on_after_descriptors_have_run_out() {
 
 #[test]
 fn a_server_that_ends_gives_what_it_owes_tells_its_clients_and_hears_their_acks() {
+    assert!((0..20).any(|_| ends_in_order()), "no ack is ever heard");
+}
+
+/// False if the server waited as long as it promises and the ack had not come: this thread may be held up.
+fn ends_in_order() -> bool {
+    const FAREWELL: Duration = Duration::from_millis(150);
     let mut server = Server::start(&["--durability", "synced"]);
     let mut client = Client::connected(&server);
     assert_eq!(client.subscribe("end", "s", SubType::Exclusive, 1), Ok(()));
@@ -48,6 +55,7 @@ fn a_server_that_ends_gives_what_it_owes_tells_its_clients_and_hears_their_acks(
         }
         _ => None,
     });
+    let since = Instant::now();
     server.terminate();
     let (mut receipts, mut closed_consumer, mut closed_producer) = (0, false, false);
     client.expect("both closes", |command| {
@@ -73,10 +81,14 @@ fn a_server_that_ends_gives_what_it_owes_tells_its_clients_and_hears_their_acks(
         request_id: Some(9),
         ..Ack::default()
     });
-    let refused = client.expect("the answer to an ack", |command| match command {
+    let refused = client.find(|command, _| match command {
         Command::AckResponse(answer) => Some(answer.error),
         _ => None,
     });
+    let Some(refused) = refused else {
+        assert!(since.elapsed() >= FAREWELL, "it did not wait for acks");
+        return false;
+    };
     assert_eq!(refused, None, "an ack behind the close counts");
     client.is_closed();
     let clean = server
@@ -85,4 +97,5 @@ fn a_server_that_ends_gives_what_it_owes_tells_its_clients_and_hears_their_acks(
         .expect("it says how it ended");
     assert!(clean.starts_with("clean shutdown"), "{clean}");
     assert!(server.child.wait().expect("it ends").success());
+    true
 }

@@ -22,8 +22,8 @@ fn whoever_does_not_connect_in_time_is_closed_and_pings_buy_no_time() {
     let mut known = Client::connected(&server);
     for client in [&mut silent, &mut half] {
         client.is_closed();
-        server.says(&[&client.peer(), "did not connect in time"]);
     }
+    server.says_of_each(vec![silent.peer(), half.peer()], "did not connect in time");
     // Its pings were answered until it was closed.
     while pinging.is_answered() {}
     known.ping();

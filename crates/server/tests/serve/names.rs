@@ -23,7 +23,7 @@ fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
     assert!(busy.contains("ProducerBusy"), "{busy}");
 
     let mut newcomer = Client::connected(&server);
-    let asked = |newcomer: &mut Client| {
+    let produce = |newcomer: &mut Client| {
         newcomer.send(pelton_wire::commands::Producer {
             topic: TOPIC,
             producer_id: 4,
@@ -31,6 +31,8 @@ fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
             producer_name: Some("p"),
             ..pelton_wire::commands::Producer::default()
         });
+    };
+    let subscribe = |newcomer: &mut Client| {
         newcomer.send(Subscribe {
             topic: TOPIC,
             subscription: "s",
@@ -40,20 +42,33 @@ fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
             ..Subscribe::default()
         });
     };
-    asked(&mut newcomer);
+    // One after the other: a PONG counts only for what was asked before it.
+    produce(&mut newcomer);
     holder.expect("PING", is_ping);
     holder.send(Pong {});
     let busy = newcomer.answer(4).expect_err("it is held");
     assert!(busy.contains("ProducerBusy"), "{busy}");
+    subscribe(&mut newcomer);
+    holder.expect("PING", is_ping);
+    holder.send(Pong {});
     let busy = newcomer.answer(5).expect_err("it is held");
     assert!(busy.contains("ConsumerBusy"), "{busy}");
 
     // Now it says nothing, and is gone; the newcomer is served meanwhile.
-    asked(&mut newcomer);
+    produce(&mut newcomer);
+    subscribe(&mut newcomer);
     holder.expect("PING", is_ping);
     newcomer.ping();
-    assert_eq!(newcomer.answer(4), Ok(()));
-    assert_eq!(newcomer.answer(5), Ok(()));
+    let mut granted = [(); 2].map(|()| {
+        newcomer.expect("an answer", |command| match command {
+            Command::ProducerSuccess(success) => Some(success.request_id),
+            Command::Success(success) => Some(success.request_id),
+            Command::Error(error) => panic!("{error:?}"),
+            _ => None,
+        })
+    });
+    granted.sort_unstable();
+    assert_eq!(granted, [4, 5]);
     holder.is_closed();
     server.says(&[&holder.peer(), "another wants a name"]);
 }

@@ -89,6 +89,14 @@ impl Server {
         }
     }
 
+    /// Waits for a line with `text` about each of the peers, in whatever order.
+    pub(crate) fn says_of_each(&self, mut peers: Vec<String>, text: &str) {
+        while !peers.is_empty() {
+            let line = self.says(&[text]);
+            peers.retain(|peer| !line.contains(peer));
+        }
+    }
+
     /// Whether a line that has all of `parts` was said, or is while one looks; others are passed over.
     pub(crate) fn says_soon(&self, parts: &[&str]) -> bool {
         let mut lines = self

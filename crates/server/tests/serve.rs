@@ -33,6 +33,8 @@ mod security;
 mod sequences;
 #[path = "serve/server.rs"]
 mod server;
+#[path = "serve/starts.rs"]
+mod starts;
 #[path = "serve/topics.rs"]
 mod topics;
 #[path = "serve/turns.rs"]

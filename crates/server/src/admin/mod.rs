@@ -81,24 +81,31 @@ struct State {
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
 }
 
-/// Listens, and answers until the process ends; gives the address.
+/// Takes its port; gives the address too.
 ///
 /// # Errors
-/// One line: which address was taken, or what else was not to be had.
-pub(crate) fn start(
-    listen: SocketAddr,
-    shared: &Arc<Shared>,
-    clock: Clock,
-) -> Result<SocketAddr, String> {
+/// One line: which address was taken.
+pub(crate) fn bind(listen: SocketAddr) -> Result<(SocketAddr, std::net::TcpListener), String> {
     let bound = std::net::TcpListener::bind(listen).and_then(|listener| {
         listener.set_nonblocking(true)?;
         Ok((listener.local_addr()?, listener))
     });
-    let (address, listener) = bound.map_err(|error| {
+    bound.map_err(|error| {
         format!(
             "listening on {listen} failed: {error}; end what uses it, or name another with --admin"
         )
-    })?;
+    })
+}
+
+/// Answers until the process ends.
+///
+/// # Errors
+/// One line: the kernel gives no thread.
+pub(crate) fn start(
+    listener: std::net::TcpListener,
+    shared: &Arc<Shared>,
+    clock: Clock,
+) -> Result<(), String> {
     let shared = Arc::clone(shared);
     let thread = move || {
         let state = State {
@@ -113,7 +120,7 @@ pub(crate) fn start(
     };
     spawn_named("pelton-admin", thread)
         .map_err(|error| format!("starting the admin interface failed: {error}"))?;
-    Ok(address)
+    Ok(())
 }
 
 fn run(listener: std::net::TcpListener, state: State) -> io::Result<()> {

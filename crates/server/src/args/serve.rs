@@ -1,6 +1,9 @@
 //! `pelton serve`: every key of its configuration file, which is a flag as well.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{Ipv6Addr, SocketAddr},
+    path::PathBuf,
+};
 
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use serde::Serialize;
@@ -47,7 +50,7 @@ pub(crate) struct Serve {
     pub(crate) listen_tls: SocketAddr,
 
     /// Host that clients are told, if it is not the one of --listen
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = host)]
     pub(crate) advertised_host: Option<String>,
 
     /// Address of the admin interface over HTTP: page, metrics, statistics, policies
@@ -131,6 +134,17 @@ pub(crate) struct Serve {
     pub(crate) superuser_roles: Vec<String>,
 }
 
+/// As it stands in a URL, before the port.
+fn host(text: &str) -> Result<String, String> {
+    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    match bare.unwrap_or(text).parse::<Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if !text.is_empty() && text.bytes().all(is_of_name) => Ok(text.to_owned()),
+        Err(_) => Err("give a name or an IP address without a port: each shard has its own".into()),
+    }
+}
+
 fn partitions(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(partitions) if partitions <= crate::PARTITIONS_MAX => Ok(partitions),
@@ -153,5 +167,21 @@ fn message_bytes(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),
         _ => Err("give a whole number, 1024 to 50331648 (48 MiB)".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_a_name_or_an_address_and_nothing_more() {
+        for text in ["a-1.example", "10.0.0.1", "[::1]"] {
+            assert_eq!(host(text).as_deref(), Ok(text));
+        }
+        assert_eq!(host("::1").as_deref(), Ok("[::1]"));
+        for text in ["", "a:1", "[::1]:1", "pulsar://a", "a b"] {
+            assert!(host(text).is_err(), "{text}");
+        }
     }
 }

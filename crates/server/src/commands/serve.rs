@@ -3,14 +3,15 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 use pelton_shard::broker::Retention;
-use pelton_shard::broker::storage::Options as LogOptions;
-use pelton_shard::{EngineOptions, Rounds, Runtime, spawn_named};
+use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
+use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, spawn_named};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level::pipe};
 
@@ -19,7 +20,7 @@ use crate::args::Serve;
 use crate::config;
 use crate::outcome::{Failure, print};
 use crate::security::SecurityOptions;
-use crate::serve::{Limits, Server, Serving};
+use crate::serve::{Entrances, Limits, Server, Serving};
 
 /// Lines that may wait to be printed; more are dropped, for a shard does not wait.
 const LINES_MAX: usize = 1_000;
@@ -37,6 +38,10 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
             format!("watching for SIGTERM failed: {error}; run it where signals are handled");
         Failure::Error(text)
     })?;
+    // Before the engine: to open a directory with more shards cannot be undone.
+    let serving = serving(serve);
+    let entrances = Entrances::take(&serving, Clock::new()).map_err(Failure::Error)?;
+    let (admin, admin_port) = admin::bind(serve.admin).map_err(Failure::Error)?;
     let runtime = pelton_shard::open(EngineOptions {
         dir: Some(serve.data.clone()),
         shards: serve.shards,
@@ -46,12 +51,11 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
         unclaimed: UNCLAIMED,
         ..EngineOptions::default()
     })
-    .map_err(Failure::error)?;
+    .map_err(|error| Failure::Error(not_opened(&error, &serve.data)))?;
     let (log, lines) = bounded(LINES_MAX);
-    let started = Server::start(&runtime, &serving(serve), log);
+    let started = Server::start_at(entrances, &runtime, &serving, log);
     let server = started.map_err(Failure::Error)?;
-    let admin = admin::start(serve.admin, server.shared(), runtime.clock());
-    let admin = admin.map_err(Failure::Error)?;
+    admin::start(admin_port, server.shared(), runtime.clock()).map_err(Failure::Error)?;
     spawn_named("pelton-log", move || tell(&lines)).map_err(Failure::error)?;
     if runtime.shards() > 1 {
         let rounds = match serve.balance {
@@ -71,6 +75,27 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
         }
     }
     end(&server, &runtime)
+}
+
+/// With remedies of the command line, where the engine names those of its API.
+fn not_opened(error: &OpenError, dir: &Path) -> String {
+    let (text, dir) = (error.to_string(), dir.display());
+    match error {
+        OpenError::TooFewShards { found, asked } => format!(
+            "{dir} holds {found} shards: serve it with --shards {found} or more, not {asked}"
+        ),
+        OpenError::Recover {
+            source: RecoverError::Missing { .. } | RecoverError::Short { .. },
+            ..
+        } => {
+            let why = text.rsplit_once("; ").map_or(text.as_str(), |(why, _)| why);
+            format!(
+                "{why}; put them back from a copy, or see what is left with `pelton log dump {dir}`"
+            )
+        }
+        OpenError::Driver(_) => text.replace("DISK=auto", "--disk auto"),
+        _ => text,
+    }
 }
 
 /// Lines about addresses that others can reach, and that ask for nothing or say it to everybody.
@@ -220,5 +245,26 @@ fn tell(lines: &Receiver<String>) {
     for line in lines {
         // Nobody is left who could be told that it cannot be told.
         let _ = writeln!(err, "pelton: {line}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_segments_have_a_remedy_of_the_command_line() {
+        let missing = RecoverError::Missing { segments: vec![] };
+        let short = RecoverError::Short {
+            found: 1,
+            reached: 2,
+        };
+        for source in [missing, short] {
+            let dir = "d/shard-0".into();
+            let line = not_opened(&OpenError::Recover { dir, source }, Path::new("d"));
+            assert!(line.starts_with("recover d/shard-0: "), "{line}");
+            assert!(line.ends_with("`pelton log dump d`"), "{line}");
+            assert!(!line.contains("accept_loss"), "{line}");
+        }
     }
 }

@@ -38,7 +38,9 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_channel::Sender;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::net::TcpListener;
-use pelton_shard::{Control, Kv, MakeResident, PushError, Resident, Runtime, SERVER_FILE, reply};
+use pelton_shard::{
+    Clock, Control, Kv, MakeResident, PushError, Resident, Runtime, SERVER_FILE, reply,
+};
 
 pub(crate) use claims::Held;
 pub use context::Limits;
@@ -82,6 +84,32 @@ pub struct Server {
     shared: Arc<Shared>,
 }
 
+/// Ports and keys of a server that has no engine yet. Who connects waits.
+#[derive(Debug)]
+pub(crate) struct Entrances {
+    security: Security,
+    plain: (Vec<String>, Vec<TcpListener>),
+    tls: (Vec<String>, Vec<TcpListener>),
+}
+
+impl Entrances {
+    /// # Errors
+    /// One line: which address was taken, or which file cannot be used.
+    pub(crate) fn take(serving: &Serving, clock: Clock) -> Result<Entrances, String> {
+        let security = Security::start(serving.security.clone(), clock)?;
+        let plain = serving.listen("pulsar", &serving.addresses)?;
+        let tls = match security.tls() {
+            Some(_) => serving.listen("pulsar+ssl", &serving.tls_addresses)?,
+            None => Default::default(),
+        };
+        Ok(Entrances {
+            security,
+            plain,
+            tls,
+        })
+    }
+}
+
 impl Server {
     /// Listens, and lets clients in.
     ///
@@ -92,17 +120,23 @@ impl Server {
         serving: &Serving,
         log: Sender<String>,
     ) -> Result<Server, String> {
-        let security = Security::start(serving.security.clone(), runtime.clock())?;
-        let (urls, plain) = serving.listen("pulsar", &serving.addresses)?;
-        let (tls_urls, tls) = match security.tls() {
-            Some(_) => serving.listen("pulsar+ssl", &serving.tls_addresses)?,
-            None => Default::default(),
-        };
-        let records = records(runtime).map_err(|error| {
-            format!(
-                "opening schemas and policies failed: {error}; make the data directory readable"
-            )
-        })?;
+        let entrances = Entrances::take(serving, runtime.clock())?;
+        Server::start_at(entrances, runtime, serving, log)
+    }
+
+    /// The same with ports that were taken before.
+    pub(crate) fn start_at(
+        entrances: Entrances,
+        runtime: &Runtime,
+        serving: &Serving,
+        log: Sender<String>,
+    ) -> Result<Server, String> {
+        let Entrances {
+            security,
+            plain: (urls, plain),
+            tls: (tls_urls, tls),
+        } = entrances;
+        let records = records(runtime).map_err(|error| no_records(&error))?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
@@ -221,6 +255,18 @@ fn records(runtime: &Runtime) -> io::Result<Records> {
     let path = runtime.dir().map(|dir| dir.join(SERVER_FILE));
     let store = path.map(|path| Kv::open(&path)).transpose()?;
     Records::start(store, runtime)
+}
+
+fn no_records(error: &io::Error) -> String {
+    let remedy = match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+            "put it back from a copy, or move it away and set those again: it holds no messages"
+        }
+        _ => "make sure that the disk has space, and that the file can be read and written",
+    };
+    format!(
+        "opening {SERVER_FILE} (partitions, rights, policies, schemas) failed: {error}; {remedy}"
+    )
 }
 
 /// Puts listeners on their shard's thread.

@@ -1,0 +1,58 @@
+//! Starts that fail: what they say, and what they leave behind.
+
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+
+use crate::server::Server;
+
+fn serve_once(data: &Path, shards: &str) {
+    let data = data.to_str().expect("UTF-8");
+    let mut server = Server::start(&["--data", data, "--shards", shards]);
+    server.terminate();
+    assert!(server.child.wait().expect("it ends").success());
+}
+
+fn check_refused(data: &Path, flags: &[&str], expected: &str) {
+    // One that starts after all is not waited for without end.
+    let out = Command::new("timeout")
+        .args(["60", env!("CARGO_BIN_EXE_pelton")])
+        .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
+        .args(["--admin", "127.0.0.1:0", "--data"])
+        .arg(data)
+        .args(flags)
+        .output()
+        .expect("it runs");
+    let said = String::from_utf8_lossy(&out.stderr);
+    assert!(!out.status.success() && said.contains(expected), "{said}");
+}
+
+#[test]
+fn a_start_without_its_ports_or_keys_adds_no_shards() {
+    let data = tempfile::tempdir().expect("a directory");
+    serve_once(data.path(), "1");
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let busy = taken.local_addr().expect("bound").to_string();
+    for (flag, value) in [
+        ("--listen", busy.as_str()),
+        ("--admin", busy.as_str()),
+        ("--token-secret", "no-such.key"),
+        ("--advertised-host", "a:1"),
+    ] {
+        check_refused(data.path(), &["--shards", "4", flag, value], value);
+    }
+    serve_once(data.path(), "1");
+}
+
+#[test]
+fn too_few_shards_and_cut_records_have_remedies_that_work() {
+    let data = tempfile::tempdir().expect("a directory");
+    serve_once(data.path(), "2");
+    check_refused(data.path(), &[], "--shards 2 or more");
+    let path = data.path().join("server.redb");
+    let whole = std::fs::read(&path).expect("it was made");
+    std::fs::write(&path, &whole[..1_000]).expect("writable");
+    check_refused(data.path(), &["--shards", "2"], "a copy, or move it away");
+    std::fs::remove_file(&path).expect("it is there");
+    serve_once(data.path(), "2");
+}

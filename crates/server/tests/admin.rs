@@ -399,13 +399,61 @@ fn explain_names_what_waits_and_says_what_it_cannot_reach() {
         text.contains("no_consumer") && text.contains("no consumer is attached"),
         "{text}"
     );
+    for args in [&["orders", "nope"][..], &["orders", "nope", "--json"]] {
+        let (code, text) = server.explain(args);
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains("has no subscription \"nope\""), "{text}");
+    }
     let (code, text) = server.explain(&["persons"]);
     assert_eq!(code, Some(1));
     assert!(
-        text.contains("persistent://public/default/persons") && text.contains("--url"),
+        text.contains("persistent://public/default/persons") && !text.contains("--url"),
         "{text}"
     );
     assert_eq!(text.lines().count(), 1, "{text}");
+    server.stop();
+}
+
+#[test]
+fn what_is_asked_of_a_topic_with_partitions_covers_them_or_names_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let ask = |status, method, row: &str, body| {
+        server.expect(status, method, &format!("{TOPIC}{row}"), body)
+    };
+    ask(204, "PUT", "/partitions", "3");
+    assert_eq!(server.explain(&["orders"]).1, "nothing waits\n");
+    for (topic, name) in [("-partition-0", "a"), ("-partition-1", "b"), ("2", "c")] {
+        ask(204, "PUT", topic, "");
+        ask(204, "PUT", &format!("{topic}/subscription/{name}"), "");
+    }
+    assert_eq!(ask(200, "GET", "/subscriptions", ""), json!(["a", "b"]));
+    let waiting = |args| server.explain(args).1.matches("no_consumer").count();
+    assert_eq!(waiting(&["orders"]), 2);
+    assert_eq!(waiting(&["orders", "b"]), 1);
+    assert_eq!(server.explain(&["orders", "c"]).0, Some(1));
+
+    ask(
+        204,
+        "POST",
+        "/dispatchRate",
+        r#"{"dispatchThrottlingRateInMsg":7}"#,
+    );
+    server.expect(
+        204,
+        "POST",
+        "/admin/v2/namespaces/public/default/messageTTL",
+        "60",
+    );
+    for topic in ["", "-partition-0", "-partition-1"] {
+        let applied = |part| ask(200, "GET", &format!("{topic}/{part}?applied=true"), "");
+        assert_eq!(applied("dispatchRate")["dispatchThrottlingRateInMsg"], 7);
+        assert_eq!(applied("messageTTL"), 60);
+    }
+    for (status, method, row) in [(409, "PUT", ""), (404, "GET", "/stats")] {
+        let reason = ask(status, method, row, "").to_string();
+        assert!(reason.contains("orders-partition-2"), "{reason}");
+    }
     server.stop();
 }
 

@@ -8,6 +8,7 @@ mod access;
 mod answer;
 mod ask;
 mod collector;
+mod explain;
 mod metrics;
 mod partitions;
 mod policies;

@@ -1,5 +1,7 @@
 //! Topics with partitions, as operators make, see and delete them.
 
+use std::collections::BTreeSet;
+
 use pelton_wire::{TopicName, partition_name};
 use serde_json::json;
 
@@ -50,6 +52,25 @@ pub(super) async fn count(on: &On<'_>) -> Result<u32, Failure> {
         Record::Partitions(partitions) => Ok(partitions),
         _ => Ok(0),
     }
+}
+
+/// Of its partitions, if it has any. Those that no client has used yet are on no shard.
+pub(super) async fn names(on: &On<'_>) -> Result<BTreeSet<String>, Failure> {
+    let topic = TopicName::parse(&on.named.name).map_err(|_| none(&on.named.name))?;
+    let numbers = 0..count(on).await?;
+    Ok(numbers.map(|n| partition_name(topic, n)).collect())
+}
+
+/// What to do instead, if there are only partitions of that name.
+pub(super) async fn instead(on: &On<'_>) -> Result<Option<String>, Failure> {
+    let (name, has) = (&on.named.name, count(on).await?);
+    if has == 0 || on.topic().await.is_ok() {
+        return Ok(None);
+    }
+    let last = has - 1;
+    Ok(Some(format!(
+        "topic {name:?} has partitions: ask this of each, {name}-partition-0 to {name}-partition-{last}"
+    )))
 }
 
 /// The body is a number, or a number as text: clients send both.

@@ -1,11 +1,13 @@
 //! Policies of namespaces and topics, by the names operators know. Source: wire spec 10.
 
+use pelton_shard::broker::Policy;
 use pelton_wire::Namespace;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::route::Asked;
+use super::topics::On;
 use super::{State, rates};
 use crate::serve::{Ask, Part, Record};
 
@@ -56,6 +58,16 @@ pub(super) async fn answer(
     };
     record(state, Ask::SetPolicy { scope, part, value }).await?;
     Ok(Answer::done())
+}
+
+/// What those partitions of a topic go by for which nothing of their own is set.
+pub(super) async fn inherited(on: &On<'_>, part: &'static Part) -> Result<Value, Failure> {
+    for scope in [on.named.name.clone(), on.named.namespace().to_owned()] {
+        if let Record::Policy(Some(value)) = record(on.state, Ask::Policy { scope, part }).await? {
+            return Ok(value);
+        }
+    }
+    Ok((part.get)(&Policy::default()))
 }
 
 pub(super) fn shown(name: &str, value: &Value) -> Answer {

@@ -1,7 +1,5 @@
 //! Counts as JSON, with Pulsar's names, and the overview that the page shows. Source: wire spec 11.
 
-use std::borrow::Cow;
-
 use pelton_metrics::{Histogram, ShardMetrics};
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{ConsumerStats, Explanation, SubscriptionStats, TopicStats};
@@ -10,9 +8,8 @@ use serde_json::{Value, json};
 
 use super::State;
 use super::answer::{Answer, Answered, Failure};
-use super::ask;
 use super::collector::Collector;
-use crate::serve::{Counters, Named};
+use crate::serve::Counters;
 
 /// Topics that the overview lists: those with the largest backlog.
 const TOPICS_SHOWN: usize = 100;
@@ -126,15 +123,7 @@ fn of_consumer(consumer: &ConsumerStats) -> Value {
 }
 
 /// What waits, of one topic or of all, and why: each reason with the sentence that says it.
-pub(super) async fn explained(state: &State, topic: Option<Cow<'_, str>>) -> Answered {
-    let all = match topic {
-        Some(name) => {
-            let named = Named::parse(&name).map_err(|refusal| Failure::bad(refusal.text))?;
-            let topic = state.topic(&named.name).await?;
-            ask::explain(topic.shard, Some(topic.id())).await?
-        }
-        None => state.explanations().await?,
-    };
+pub(super) fn explained(state: &State, all: &[Explanation]) -> Answered {
     let waiting: Vec<Value> = all.iter().map(with_sentences).collect();
     let now_ms = state.clock.wall_ms();
     Ok(Answer::json(

@@ -1,5 +1,7 @@
 //! What can be asked of one topic.
 
+use std::collections::BTreeSet;
+
 use pelton_shard::Ports;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, Reply, Request, SeekTo, SkipTo};
@@ -22,13 +24,25 @@ pub(super) struct On<'a> {
 impl On<'_> {
     pub(super) async fn answer(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
         match (asked.method.as_str(), row) {
+            (_, ["partitions"]) => partitions::answer(self, asked).await,
+            ("GET", ["subscriptions"]) => Ok(Answer::json(&self.subscriptions().await?)),
+            (_, [policy]) if policies::part(policy).is_some() => self.policy(policy, asked).await,
+            (method, _) => match partitions::instead(self).await? {
+                Some(text) if method == "PUT" && row.is_empty() => Err(Failure::exists(text)),
+                Some(text) => Err(Failure::not_found(text)),
+                None => self.answer_of_one(asked, row).await,
+            },
+        }
+    }
+
+    /// What cannot be asked of all partitions at once.
+    async fn answer_of_one(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
+        match (asked.method.as_str(), row) {
             ("PUT", []) => self.create().await,
             ("DELETE", []) => self.delete(asked.is_forced()).await,
             ("GET", ["stats"]) => stats::of_topic(self.state, &self.named.name).await,
-            (_, ["partitions"]) => partitions::answer(self, asked).await,
             ("POST", ["terminate"]) => self.terminate().await,
             ("PUT", ["unload"]) => self.unload().await,
-            ("GET", ["subscriptions"]) => self.subscriptions().await,
             ("PUT", ["subscription", name]) => self.subscribe(name, asked.body).await,
             ("DELETE", ["subscription", name]) => self.unsubscribe(name, asked.is_forced()).await,
             ("POST", ["subscription", name, row @ ..]) => self.change(name, row, asked.body).await,
@@ -38,7 +52,6 @@ impl On<'_> {
             (_, [subscription, "dispatchRate"]) => {
                 rates::of_subscription(self, subscription, asked).await
             }
-            (_, [policy]) if policies::part(policy).is_some() => self.policy(policy, asked).await,
             (method, row) => Err(Failure::not_found(format!(
                 "{method} of {:?} is not offered for a topic",
                 row.join("/")
@@ -112,11 +125,17 @@ impl On<'_> {
         Ok(Answer::done())
     }
 
-    async fn subscriptions(&self) -> Answered {
+    /// Its own, or those of any of its partitions.
+    pub(super) async fn subscriptions(&self) -> Result<BTreeSet<String>, Failure> {
+        let mut names = partitions::names(self).await?;
         let all = self.state.stats().await?;
-        let topic = stats::find(&all, &self.named.name)?.1;
-        let names: Vec<&String> = topic.subscriptions.iter().map(|sub| &sub.name).collect();
-        Ok(Answer::json(&names))
+        if names.is_empty() {
+            names.insert(stats::find(&all, &self.named.name)?.1.name.clone());
+        }
+        let topics = all.iter().flat_map(|shard| &shard.broker.topics);
+        let topics = topics.filter(|topic| names.contains(&topic.name));
+        let subscriptions = topics.flat_map(|topic| &topic.subscriptions);
+        Ok(subscriptions.map(|sub| sub.name.clone()).collect())
     }
 
     /// Makes one that is kept, as a consumer would that leaves at once.
@@ -239,13 +258,18 @@ impl On<'_> {
     }
 
     async fn policy(&self, name: &str, asked: &Asked<'_>) -> Answered {
+        let applied = asked.method == "GET" && asked.of_query("applied").as_deref() == Some("true");
+        let applied = policies::part(name).filter(|_| applied);
         if partitions::count(self).await? == 0 {
             let in_force = self.topic().await?.found.policy;
-            let applied =
-                asked.method == "GET" && asked.of_query("applied").as_deref() == Some("true");
-            if let Some(part) = policies::part(name).filter(|_| applied) {
+            if let Some(part) = applied {
                 return Ok(policies::shown(name, &(part.get)(&in_force)));
             }
+        } else if let Some(part) = applied {
+            return Ok(policies::shown(
+                name,
+                &policies::inherited(self, part).await?,
+            ));
         }
         policies::answer(self.state, self.named.name.clone(), name, asked).await
     }

@@ -7,7 +7,7 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, HOST};
-use hyper::{Request, Uri};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -55,6 +55,12 @@ pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
     if let Some(topic) = &asked.topic {
         path += &format!("?topic={}", utf8_percent_encode(topic, NON_ALPHANUMERIC));
     }
+    if let Some(name) = &asked.subscription {
+        path += &format!(
+            "&subscription={}",
+            utf8_percent_encode(name, NON_ALPHANUMERIC)
+        );
+    }
     let token = asked
         .token
         .as_ref()
@@ -65,12 +71,15 @@ pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
             "reading the token failed: {error}; name its file with --token"
         ))
     })?;
-    let text = fetch(&asked.url, &path, token.as_deref()).map_err(|error| {
+    let (status, text) = fetch(&asked.url, &path, token.as_deref()).map_err(|error| {
         Failure::Error(format!(
             "asking {} failed: {error}; name the http:// address that `pelton serve` prints with --url",
             asked.url
         ))
     })?;
+    if !status.is_success() {
+        return Err(refused(&asked.url, status, &text));
+    }
     if asked.json {
         return print(&(text + "\n"));
     }
@@ -80,13 +89,28 @@ pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
             "{url} answers what no pelton does: {error}; name another with --url"
         ))
     })?;
-    print(&told(&answer, asked.subscription.as_deref()))
+    print(&told(&answer))
 }
 
-fn told(answer: &Answer, subscription: Option<&str>) -> String {
+fn refused(url: &str, status: StatusCode, body: &str) -> Failure {
+    let Ok(Refused { reason }) = serde_json::from_str(body) else {
+        return Failure::Error(format!(
+            "{url} answers what no pelton does: {status}; name another with --url"
+        ));
+    };
+    let remedy = match status {
+        StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => {
+            "check the name, or leave it out to see all that waits"
+        }
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "name the file of a token with --token",
+        _ => "ask again later",
+    };
+    Failure::Error(format!("asking {url} failed: {reason}; {remedy}"))
+}
+
+fn told(answer: &Answer) -> String {
     let mut text = String::new();
-    let wanted = |one: &&Explained| subscription.is_none_or(|name| name == one.subscription);
-    for one in answer.waiting.iter().filter(wanted) {
+    for one in &answer.waiting {
         text += &format!("{}  {}  {}\n", one.topic, one.subscription, one.kind);
         for Reason {
             kind,
@@ -104,14 +128,14 @@ fn told(answer: &Answer, subscription: Option<&str>) -> String {
     text
 }
 
-fn fetch(url: &str, path: &str, token: Option<&str>) -> io::Result<String> {
+fn fetch(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCode, String)> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_io().enable_time().build()?;
     let answer = runtime.block_on(async { time::timeout(ANSWER_MAX, get(url, path, token)).await });
     answer.map_err(|_| io::Error::other(format!("no answer in {} s", ANSWER_MAX.as_secs())))?
 }
 
-async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<String> {
+async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCode, String)> {
     let uri: Uri = url.parse().map_err(io::Error::other)?;
     let Some(authority) = uri.authority().filter(|_| uri.scheme_str() == Some("http")) else {
         return Err(io::Error::other("it is not of the form http://HOST:PORT"));
@@ -135,13 +159,7 @@ async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<String> {
     let status = response.status();
     let body = response.into_body().collect().await;
     let body = body.map_err(io::Error::other)?.to_bytes();
-    if status.is_success() {
-        return String::from_utf8(body.into()).map_err(io::Error::other);
-    }
-    let refused = serde_json::from_slice(&body).map(|refused: Refused| refused.reason);
-    Err(io::Error::other(
-        refused.unwrap_or_else(|_| status.to_string()),
-    ))
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
 #[cfg(test)]
@@ -156,8 +174,6 @@ mod tests {
             {"topic":"t","subscription":"b","type":"Exclusive","reasons":[]}]}"#;
         let answer: Answer = serde_json::from_str(answer).unwrap();
         let line = "t  a  Shared\n    no_permits           for 2.5 s: ask for more\n";
-        assert_eq!(told(&answer, Some("a")), line);
-        assert_eq!(told(&answer, None), format!("{line}t  b  Exclusive\n"));
-        assert_eq!(told(&answer, Some("c")), "nothing waits\n");
+        assert_eq!(told(&answer), format!("{line}t  b  Exclusive\n"));
     }
 }

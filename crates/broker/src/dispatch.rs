@@ -32,7 +32,7 @@ pub(crate) const LOOKED_AT_MAX: u64 = 4 * PASS_ENTRIES_MAX;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub(crate) ordinal: u64,
-    /// One past the last ordinal that may follow in the same run.
+    /// One past the last ordinal that may follow in the same run, or be read with it.
     pub(crate) end: u64,
     /// The state its entries are in.
     pub(crate) state: State,
@@ -443,7 +443,10 @@ impl Subscription {
         }
         let mut entries = 0u32;
         let mut ahead = 0;
-        for ordinal in candidate.ordinal..candidate.end {
+        let is_wanted = |&ordinal: &u64| {
+            candidate.state == State::Unread || self.window.get(ordinal) == State::Replay
+        };
+        for ordinal in (candidate.ordinal..candidate.end).take_while(is_wanted) {
             let (Some(messages), Some(bytes)) =
                 (log.messages(slot, ordinal), log.bytes(slot, ordinal))
             else {

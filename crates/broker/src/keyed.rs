@@ -133,7 +133,7 @@ impl Subscription {
         if let Some((ordinal, ..)) = order.next_ready() {
             return Some(Candidate {
                 ordinal,
-                end: ordinal + 1,
+                end: ready_end,
                 state: State::Replay,
             });
         }
@@ -142,7 +142,7 @@ impl Subscription {
         }
         self.next_unread(ready_end).map(|ordinal| Candidate {
             ordinal,
-            end: ordinal + 1,
+            end: ready_end,
             state: State::Unread,
         })
     }

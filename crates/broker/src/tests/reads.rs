@@ -221,3 +221,12 @@ fn key_join_order_map() {
     assert_eq!(seen.acked.len(), 600);
     assert_eq!(world.stats().backlog_messages, 0);
 }
+
+#[test]
+fn a_backlog_of_keys_is_read_in_ranges_and_not_entry_by_entry() {
+    let mut world = cold(SubscriptionKind::KeyShared, 200, |n| n + 1);
+    let c = world.attach(0);
+    assert_eq!(world.flow(c, 50), 50);
+    let read = world.broker.log().stats();
+    assert_eq!((read.reads, read.entries_read), (1, 50));
+}

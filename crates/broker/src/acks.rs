@@ -202,6 +202,7 @@ impl Broker {
                 self.look_at_followed(index);
             }
             self.mark_trim(topic);
+            self.arm_census();
             if ended {
                 self.look_for_end(index);
             }

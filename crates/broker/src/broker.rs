@@ -337,6 +337,7 @@ impl Broker {
         let (topic, durable, seeks) = (sub.topic, sub.durable, sub.seeks);
         let follows = !sub.followed.is_empty();
         self.note_busy(TopicId(topic));
+        self.arm_census();
         if !durable {
             self.mark_trim(topic);
         }

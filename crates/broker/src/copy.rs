@@ -72,7 +72,7 @@ pub enum ToCopy {
     Later,
     /// All that is stored is copied.
     Nothing,
-    /// An entry cannot be read.
+    /// An entry cannot be read, for good or for now.
     Damaged,
 }
 

@@ -240,6 +240,7 @@ impl Broker {
         cause: impl FnOnce(&mut Gone) -> &mut u64,
     ) {
         let before = self.sub(index).acked_messages;
+        self.sub_mut(index).unfollow(&ordinals);
         self.ack_ordinals(index, ordinals);
         let sub = self.sub_mut(index);
         let messages = std::mem::replace(&mut sub.acked_messages, before) - before;

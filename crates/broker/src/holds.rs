@@ -63,7 +63,8 @@ impl Broker {
         policy.managed_ledger_max_unacked_ranges_to_persist
     }
 
-    /// The shard is awake, so its unacked messages may change.
+    /// The unacked messages of the shard may change.
+    #[inline]
     pub(crate) fn arm_census(&mut self) {
         if self.options.max_unacked_messages > 0 && !self.census.armed {
             self.census.armed = true;

@@ -46,6 +46,7 @@ impl Broker {
             sub.redeliveries.remove(&ordinal);
         }
         sub.window.skip_to(to);
+        sub.unfollow(&(0..to));
         self.wake_freed(index);
         self.arm(index);
         self.look_for_end(index);

@@ -209,6 +209,7 @@ impl Broker {
         sub.new_partial.clear();
         sub.partial.clear();
         sub.damaged.clear();
+        sub.followed.clear();
         if let Some(set) = part {
             let messages = self.log.messages(sub.slot, ordinal).unwrap_or(0);
             backlog -= u64::from(messages.saturating_sub(set.left()));

@@ -4,6 +4,8 @@
 //! in exactly one [`Stage`] at any instant, and is looked at whenever its subscription has had a pass or
 //! acks: its stages add up to its whole time, to the nanosecond.
 
+use std::ops::Range;
+
 use pelton_metrics::{Stage, StageTimes};
 use pelton_storage::Durability;
 
@@ -62,7 +64,7 @@ impl Broker {
         sub.followed.retain_mut(|entry| {
             let state = sub.window.get(entry.ordinal);
             let stage = match state {
-                // Expired, skipped or dead: it has no time until an ack.
+                // It does not end by the ack of a consumer that has it.
                 State::Acked if entry.stage != Stage::Acked => return false,
                 State::DeadLettering | State::Damaged => return false,
                 State::Held(_) | State::Acked => Stage::Acked,
@@ -81,6 +83,12 @@ impl Broker {
 }
 
 impl Subscription {
+    /// The engine itself is done with these entries: they have no time until an ack.
+    pub(crate) fn unfollow(&mut self, ordinals: &Range<u64>) {
+        self.followed
+            .retain(|entry| !ordinals.contains(&entry.ordinal));
+    }
+
     /// What entries wait for that are durable and due, and were not handed over.
     fn held_up_by(&self) -> Stage {
         if self.waits_for_tokens() {

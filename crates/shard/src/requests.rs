@@ -37,7 +37,7 @@ pub(crate) enum Pending {
     Own,
 }
 
-/// What an answer means for the ports, or what the shard has to add to it.
+/// What an answer means for the ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
     Nothing,

@@ -161,3 +161,21 @@ fn permits_that_do_not_add_up_are_counted_once() {
         assert_eq!(world.broker.take_faults().permit_violations, stolen);
     }
 }
+
+#[test]
+fn what_a_shard_hands_over_just_before_it_sleeps_is_counted() {
+    let mut world = World::in_memory(Options {
+        shards: 2,
+        max_unacked_messages: 100,
+        ..Options::default()
+    });
+    let c = world.attach(0);
+    patrol(&mut world);
+    world.publish(7, 1);
+    world.flow(c, 7);
+    world.pass_ns(SECOND_NS);
+    assert!(matches!(
+        world.news[..],
+        [(1, crate::LimitNews::Unacked(7))]
+    ));
+}

@@ -76,3 +76,17 @@ fn a_stall_has_as_many_samples_as_any_other_time() {
     let mean_ms = sum_ns / count / MS;
     assert!((400..600).contains(&mean_ms), "{mean_ms} ms of truly 500");
 }
+
+#[test]
+fn an_entry_that_expires_in_the_hands_of_a_consumer_has_no_time_until_its_ack() {
+    let mut world = World::new();
+    world.policy(Policy {
+        message_ttl_seconds: 1,
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    publish_now(&mut world);
+    assert_eq!(world.flow(consumer, 1), 1);
+    world.pass_ns(3_000 * MS);
+    assert_eq!((world.stats().backlog_messages, world.stages.len()), (0, 0));
+}

@@ -169,6 +169,7 @@ fn latency(
     driven.remote.seen.end_to_end = all;
     driven.remote.publish_receipt = receipts;
     let mut part = driven.part("latency", options, busy_ns as f64 / 1e9)?;
+    part.offered_per_s = (!synced).then_some(LATENCY_PER_S as f64);
     part.title = match synced {
         true => format!("one message of {} B in flight", options.message_bytes()),
         false => format!(

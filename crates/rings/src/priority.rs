@@ -249,10 +249,13 @@ impl<C, D> PriorityReceiver<C, D> {
     /// rings keeps a credit of its own and pops lane by lane.
     #[inline]
     pub fn pop(&mut self) -> Option<Item<C, D>> {
-        match self
-            .credit
-            .choose(self.control_waits(), self.data_waits())?
-        {
+        if !self.control_waits() {
+            // The pop is the look at the data lane.
+            let data = self.pop_data()?;
+            self.credit.choose(false, true);
+            return Some(Item::Data(data));
+        }
+        match self.credit.choose(true, self.data_waits())? {
             Lane::Control => self.pop_control().map(Item::Control),
             Lane::Data => self.pop_data().map(Item::Data),
         }

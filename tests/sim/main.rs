@@ -96,6 +96,15 @@ mod tests {
     }
 
     #[test]
+    fn seeds_that_once_failed_hold() {
+        for seed in [3_568, 4_966, 4_991] {
+            if let Err(failure) = run_seed(seed, STEPS as usize) {
+                panic!("{}", failure.shrink());
+            }
+        }
+    }
+
+    #[test]
     fn replay_moves() {
         run_again(run_moves);
     }

@@ -154,6 +154,7 @@ impl Life {
 
     /// It is that of every subscription too.
     pub(crate) fn use_policy(&mut self, policy: Policy, now_ns: u64) {
+        self.pass_time(now_ns); // a subscription made since the last turn has had the old rate
         self.policy = policy.clone();
         for sub in &mut self.subs {
             sub.policy = policy.clone();

@@ -271,13 +271,14 @@ impl World {
                 continue;
             }
             let moves = completions && self.shards[at].disk.has_room();
-            if moves
-                || self.totals.delivered > delivered
-                || self.shards[at].core.waits_for_retry(self.now)
-            {
+            if moves || self.totals.delivered > delivered {
                 idle = 0;
             }
             idle += 1;
+            if self.shards[at].core.waits_for_retry(self.now) {
+                // It may be seconds away: time passes in long steps, and this is not the end.
+                idle = idle.min(IDLE_ROUNDS_MAX / 2);
+            }
             match due {
                 Some(due) if idle < IDLE_ROUNDS_MAX => {
                     // A buffer that nobody came for is free after a second.

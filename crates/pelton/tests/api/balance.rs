@@ -80,10 +80,10 @@ fn topics_leave_a_busy_shard_once_the_balancer_acts_and_a_pinned_one_stays() {
         assert_eq!(topics[0].shard(), 0, "pinned");
         sending.join().unwrap()
     });
-    for topic in &topics {
-        eventually(&engine, (topic.name(), "work"), |stats| {
-            stats.backlog_messages == 0
-        });
-    }
+    // Not by the backlog: what is still in the ring of a producer is none.
+    eventually(&engine, (topics[0].name(), "work"), |_| {
+        arrived.load(Ordering::Relaxed) >= sent
+    });
+    engine.shutdown(crate::common::LONG);
     assert_eq!(arrived.load(Ordering::Relaxed), sent);
 }

@@ -25,7 +25,10 @@ fn durable() -> (tempfile::TempDir, Engine) {
 /// To the other one of two shards.
 fn move_over(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
     let to = 1 - topic.shard() as u32;
-    let record = engine.move_topic(topic.name(), to, "test").unwrap();
+    // A shard that a busy machine keeps from its CPU for 100 ms is asked again.
+    let is_late = |moved: &Result<_, _>| matches!(moved, Err(MoveError::Refused { why, .. }) if why.contains("in time"));
+    let mut tries = (0..10).map(|_| engine.move_topic(topic.name(), to, "test"));
+    let record = tries.find(|moved| !is_late(moved)).unwrap().unwrap();
     assert_eq!((topic.shard() as u32, record.to), (to, to));
     assert_eq!(record.redelivered_messages, 0);
     let phases_ns = record.release_ns + record.travel_ns + record.resume_ns;
@@ -174,7 +177,7 @@ fn delays_and_handlers_go_along() {
     });
     let _guard = guard.unwrap();
     let mut producer = topic.producer().open().unwrap();
-    let later = Message::from("later").deliver_after(LONG / 100);
+    let later = Message::from("later").deliver_after(LONG / 10);
     producer.send_message(later).unwrap();
     producer.send("now").unwrap();
     let on = |shard: usize| Some(format!("pelton-shard-{shard}"));

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn seeds_that_once_failed_hold() {
-        for seed in [3_568, 4_966, 4_991] {
+        for seed in [3_568, 4_966, 4_991, 47_321] {
             if let Err(failure) = run_seed(seed, STEPS as usize) {
                 panic!("{}", failure.shrink());
             }

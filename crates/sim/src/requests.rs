@@ -113,9 +113,12 @@ impl World {
         while let Some(GoingOn { topic, last, .. }) = self.going_on {
             let life = self.oracle.topics[topic].life.as_ref();
             let mut subs = life.into_iter().flat_map(|life| &life.subs);
+            // A seek that is not stored is answered before the next request is looked at.
+            let has_begun =
+                |sub: &Sub| sub.to_reset.is_empty() && (sub.durable || !sub.is_seeking());
             match self.asked.get(&last) {
                 None => {}
-                Some((_, Asked::Seek { .. })) if subs.all(|sub| sub.to_reset.is_empty()) => {}
+                Some((_, Asked::Seek { .. })) if subs.all(has_begun) => {}
                 Some((_, Asked::Writes)) => {
                     let rest = self.going_on.take().map(|going_on| going_on.waiting);
                     self.oracle.topics[topic].waiting = rest;

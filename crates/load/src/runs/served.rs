@@ -88,6 +88,11 @@ impl Driven {
         self.cpu.as_ref()?.ns()
     }
 
+    /// What it has used since [`Driven::used_ns`] said so much.
+    fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
+        Some(self.used_ns()?.saturating_sub(before_ns?))
+    }
+
     /// What was measured, with the CPU time that the server took for it; its acks are applied then.
     fn part(
         mut self,
@@ -95,17 +100,16 @@ impl Driven {
         options: &Options,
         seconds: f64,
     ) -> Result<Part, LoadError> {
-        let used_ns = self.cpu_ns.zip(self.used_ns());
+        let used_ns = self.used_since_ns(self.cpu_ns);
         self.remote.finish()?;
         let remote = &mut self.remote;
         let messages = remote.seen.messages;
         let figures = (&mut remote.seen, &remote.publish_receipt, &remote.lag);
         let durability = durability_name(options.durability());
         let mut part = part_from(name, durability, figures, seconds);
-        if let Some((before_ns, after_ns)) = used_ns
+        if let Some(cpu_ns) = used_ns
             && messages > 0
         {
-            let cpu_ns = after_ns.saturating_sub(before_ns);
             part.cpu.server_ns_per_message = Some(cpu_ns as f64 / messages as f64);
         }
         part.verdict = self.remote.seen.verifier.verdict();
@@ -154,8 +158,7 @@ fn latency(
         if let Some(product) = judged.quantile(5_000) {
             // The server is another process, but no stranger.
             let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-            let used = driven.used_ns().zip(used_ns);
-            let used_ns = used.map_or(0, |(now, then)| now.saturating_sub(then));
+            let used_ns = driven.used_since_ns(used_ns).unwrap_or(0);
             let server = used_ns as f64 / (end_ns - since_ns) as f64 / cpus;
             rounds.push(Round {
                 product: product as f64,

@@ -25,31 +25,37 @@ const NAMES: [(i64, &str); 14] = [
 
 /// How often each system call was made between two marks.
 #[derive(Debug, Default)]
-pub(crate) struct Calls(BTreeMap<i64, u64>);
+pub(crate) struct Calls {
+    by_number: BTreeMap<i64, u64>,
+    /// Parks that did not sleep, because their thread was unparked on its way into the kernel. The
+    /// tracer holds the waker up too, so its call may come a message late and end the next sleep for
+    /// nothing: each of these can cost one call more.
+    pub(crate) overtaken: u64,
+}
 
 impl Calls {
     pub(crate) fn note(&mut self, number: i64) {
-        *self.0.entry(number).or_default() += 1;
+        *self.by_number.entry(number).or_default() += 1;
     }
 
     pub(crate) fn of(&self, number: i64) -> u64 {
-        self.0.get(&number).copied().unwrap_or(0)
+        self.by_number.get(&number).copied().unwrap_or(0)
     }
 
     pub(crate) fn total(&self) -> u64 {
-        self.0.values().sum()
+        self.by_number.values().sum()
     }
 }
 
 impl fmt::Display for Calls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} system calls", self.total())?;
-        for (number, count) in &self.0 {
+        for (number, count) in &self.by_number {
             match NAMES.iter().find(|(known, _)| known == number) {
                 Some((_, name)) => write!(f, ", {name} {count}")?,
                 None => write!(f, ", number {number} {count}")?,
             }
         }
-        Ok(())
+        write!(f, "; {} parks overtaken", self.overtaken)
     }
 }

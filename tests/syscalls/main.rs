@@ -159,8 +159,10 @@ mod tests {
         // For the message and for its ack: one ring, one sleep. The consumer parks, and is woken.
         assert!(best.of(libc::SYS_write) <= 2 * MESSAGES, "{best}");
         assert!(best.of(libc::SYS_epoll_wait) <= 2 * MESSAGES, "{best}");
-        assert!(best.of(libc::SYS_futex) <= 2 * MESSAGES, "{best}");
-        assert!(best.total() <= 6 * MESSAGES, "{best}");
+        // The last wake-up of the round before may fall into this one, and end a sleep.
+        let late = best.overtaken.min(MESSAGES) + 2;
+        assert!(best.of(libc::SYS_futex) <= 2 * MESSAGES + late, "{best}");
+        assert!(best.total() <= 6 * MESSAGES + late, "{best}");
     }
 
     /// An engine whose durable writes go through io_uring, with a producer to a handler, in a
@@ -226,8 +228,9 @@ mod tests {
             best.of(libc::SYS_epoll_wait) <= 2 * RECEIPTS + slack,
             "{best}"
         );
-        assert!(best.of(libc::SYS_futex) <= 2 * RECEIPTS + slack, "{best}");
-        assert!(best.total() - yields <= 7 * RECEIPTS, "{best}");
+        let late = best.overtaken.min(RECEIPTS) + slack;
+        assert!(best.of(libc::SYS_futex) <= 2 * RECEIPTS + late, "{best}");
+        assert!(best.total() - yields <= 7 * RECEIPTS + late, "{best}");
     }
 
     #[test]

@@ -46,6 +46,9 @@ fn count(test: &str) -> Result<Vec<Calls>, String> {
     let mut child = Command::new(std::env::current_exe().expect("a test binary"))
         .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .env(CHILD, test)
+        // Pools grow whenever a thread falls further behind than ever, in any round. With room in
+        // the heap that is no system call; `zero_alloc` holds that a message allocates nothing.
+        .env("MALLOC_TOP_PAD_", (4 << 20).to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()
@@ -99,13 +102,16 @@ fn follow(child: Pid) -> Vec<Calls> {
         let any = WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
         let (thread, signal) = match waitpid(None, Some(any)).expect("there is a child") {
             WaitStatus::PtraceSyscall(thread) => {
-                match entered(thread) {
-                    Some(libc::SYS_getppid) if counting => counting = false,
-                    Some(libc::SYS_getppid) => {
+                match stopped_at(thread) {
+                    Some((libc::SYS_getppid, BEFORE)) if counting => counting = false,
+                    Some((libc::SYS_getppid, BEFORE)) => {
                         counting = true;
                         rounds.push(Calls::default());
                     }
-                    Some(number) if counting => {
+                    Some((libc::SYS_futex, AGAIN)) if counting => {
+                        rounds.last_mut().expect("a round").overtaken += 1;
+                    }
+                    Some((number, BEFORE)) if counting => {
                         rounds.last_mut().expect("a round").note(number);
                     }
                     _ => {}
@@ -130,10 +136,15 @@ fn follow(child: Pid) -> Vec<Calls> {
     }
 }
 
-/// The number of the system call that the thread has stopped in front of; nothing if it stopped
-/// behind one. The kernel sets the result to ENOSYS before a call, and no call here gives that.
-fn entered(thread: Pid) -> Option<i64> {
+/// The result in front of a call: the kernel sets it so, and no call here gives it.
+const BEFORE: i64 = -(libc::ENOSYS as i64);
+const AGAIN: i64 = -(libc::EAGAIN as i64);
+
+/// Number and result of the system call that the thread has stopped at.
+fn stopped_at(thread: Pid) -> Option<(i64, i64)> {
     let registers = ptrace::getregs(thread).ok()?;
-    let before = registers.rax.cast_signed() == -i64::from(libc::ENOSYS);
-    before.then(|| registers.orig_rax.cast_signed())
+    Some((
+        registers.orig_rax.cast_signed(),
+        registers.rax.cast_signed(),
+    ))
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use pelton_metrics::Counter;
 use pelton_storage::{AckDelta, Log, Position, TopicSlot};
 
 use crate::ack_set::AckSet;
@@ -14,7 +15,7 @@ use crate::{Broker, ConsumerId, Reply, RequestError, RequestId};
 impl Broker {
     /// An ack acts on the position, whoever sends it (rule D94); again changes nothing (D99).
     pub(crate) fn ack(&mut self, id: ConsumerId, position: Position) {
-        if let Some((index, ordinal)) = self.resolve(id, position) {
+        if let Some((index, ordinal)) = self.resolve(id, position, true) {
             self.ack_ordinals(index, ordinal..ordinal + 1);
         }
     }
@@ -22,31 +23,30 @@ impl Broker {
     /// As [`Broker::ack`] for consecutive entries of one ledger; of those that are trimmed or were
     /// never there nothing is left to do.
     pub(crate) fn ack_run(&mut self, id: ConsumerId, first: Position, entries: u32) {
-        let index = self.acking(id);
-        let ordinals = index.map_or(0..0, |index| {
-            self.log.ordinals(self.sub(index).slot, first, entries)
-        });
-        match index {
-            Some(index) if !ordinals.is_empty() => self.ack_ordinals(index, ordinals),
-            _ => self.acks_ignored += 1,
+        let Some(index) = self.acking(id, true) else {
+            return;
+        };
+        let ordinals = self.log.ordinals(self.sub(index).slot, first, entries);
+        if ordinals.is_empty() {
+            return self.tally.count(Counter::AcksOfNoEntry);
         }
+        self.ack_ordinals(index, ordinals);
     }
 
     /// Some messages of an entry are done; what was done before stays done (rule D95).
     pub(crate) fn ack_batch(&mut self, id: ConsumerId, position: Position, still: &[u64]) {
-        if let Some((index, ordinal)) = self.resolve(id, position) {
+        if let Some((index, ordinal)) = self.resolve(id, position, true) {
             self.ack_part(index, ordinal, still);
         }
     }
 
     /// Everything before the entry, and the entry but for what `still` names (rule D97).
     pub(crate) fn ack_cumulative(&mut self, id: ConsumerId, position: Position, still: &[u64]) {
-        let Some((index, last)) = self.resolve(id, position) else {
+        let Some((index, last)) = self.resolve(id, position, true) else {
             return;
         };
         if !self.sub(index).kind.is_single() {
-            self.acks_ignored += 1;
-            return;
+            return self.tally.count(Counter::AcksCumulativeOnShared);
         }
         let whole = still.iter().all(|&word| word == 0);
         let floor = self.sub(index).window.floor();
@@ -56,26 +56,37 @@ impl Broker {
         }
     }
 
-    /// Which subscription and entry an ack names; counts what names nothing.
+    /// Which subscription and entry an ack or nack names; counts what names nothing.
     #[inline(always)]
     pub(crate) fn resolve(
         &mut self,
         id: ConsumerId,
         position: Position,
+        is_ack: bool,
     ) -> Option<(SubIndex, u64)> {
-        if let Some(index) = self.acking(id)
-            && let Some(ordinal) = self.log.ordinal(self.sub(index).slot, position)
-        {
-            return Some((index, ordinal));
-        }
-        self.acks_ignored += 1;
-        None
+        let index = self.acking(id, is_ack)?;
+        let Some(ordinal) = self.log.ordinal(self.sub(index).slot, position) else {
+            self.tally.count(Counter::AcksOfNoEntry);
+            return None;
+        };
+        Some((index, ordinal))
     }
 
     /// The subscription that a consumer's acks are for; none while it is sought.
-    fn acking(&self, id: ConsumerId) -> Option<SubIndex> {
-        let index = self.consumer(id)?.sub;
-        (self.sub(index).seeks == 0).then_some(index)
+    #[inline(always)]
+    fn acking(&mut self, id: ConsumerId, is_ack: bool) -> Option<SubIndex> {
+        if let Some(Some(consumer)) = self.consumers.get_mut(id.slot as usize)
+            && consumer.serial == id.serial
+            && let Some(sub) = &self.subs[consumer.sub.0 as usize]
+            && sub.seeks == 0
+        {
+            if is_ack {
+                consumer.activity.acked_ns = self.now.mono_ns;
+            }
+            return Some(consumer.sub);
+        }
+        self.tally.count(Counter::AcksOfNobody);
+        None
     }
 
     /// Acks a run. Held entries say how many messages they carry; others are looked up.
@@ -166,6 +177,7 @@ impl Broker {
         if !self.freed.any() {
             return;
         }
+        self.count_drained(index);
         if self.sub(index).holds.ranges_ns.is_some() {
             self.look_at_ranges(index);
         }
@@ -183,6 +195,7 @@ impl Broker {
                 continue;
             };
             sub.ack_queued = false;
+            sub.note_floor(self.now.mono_ns);
             let topic = sub.topic;
             let state = self.topics[topic as usize]
                 .as_ref()

@@ -16,7 +16,9 @@ use crate::meta::MetaWaits;
 use crate::producers::Producer;
 use crate::receipts::ReceiptBook;
 use crate::seek::SeekWait;
+use crate::stages::Laps;
 use crate::subscription::{Consumer, Subscription};
+use crate::tally::Tally;
 use crate::topic::Topic;
 use crate::unacked::Freed;
 use crate::watchdog::Watchdog;
@@ -121,8 +123,8 @@ pub struct Broker {
     pub(crate) next_serial: u32,
     pub(crate) next_key: u64,
     closing: bool,
-    /// Acks and nacks that named nothing that exists.
-    pub(crate) acks_ignored: u64,
+    pub(crate) laps: Laps,
+    pub(crate) tally: Tally,
 }
 
 /// A request that waits until what it appended, or the acks before it, are durable.
@@ -177,7 +179,8 @@ impl Broker {
             next_serial: 1,
             next_key: 1,
             closing: false,
-            acks_ignored: 0,
+            laps: Laps::default(),
+            tally: Tally::default(),
         };
         if let Some(rate) = options.dispatch_rate {
             broker.limit_engine(rate);
@@ -342,12 +345,19 @@ impl Broker {
             self.mark_trim(topic);
         }
         if seeks > 0 {
+            self.change_wait(index);
             return self.leave_limits(index);
         }
-        match self.topic_at(topic).durability {
+        let Topic {
+            durability,
+            messages,
+            ..
+        } = *self.topic_at(topic);
+        match durability {
             Durability::NonPersistent => self.hand_out(index),
             _ => self.pass(index),
         }
+        self.look_at_wait(index, messages);
         if follows {
             self.look_at_followed(index);
         }

@@ -13,6 +13,7 @@ use crate::broker::SubIndex;
 use crate::producers::Producer;
 use crate::subscription::{Consumer, Subscription};
 use crate::topic::{Topic, put};
+use crate::waits::Wait;
 use crate::{Broker, CopyEnd, CopyId, Explanation, Now, Reason, TopicId};
 
 /// A topic between two cores, with its subscriptions, consumers and producers.
@@ -227,13 +228,15 @@ impl Broker {
         self.left.push(index);
         let (mut subs, mut consumers) = (Vec::new(), Vec::new());
         for sub in std::mem::take(&mut topic.subs) {
-            let Some(sub) = self.unlist_sub(sub) else {
+            let Some(mut sub) = self.unlist_sub(sub) else {
                 continue;
             };
             for &slot in &sub.consumers {
                 let consumer = self.consumers[slot as usize].take();
                 consumers.extend(consumer.map(|consumer| (slot, consumer)));
             }
+            sub.history.read_epoch += 1;
+            sub.waits.enter(Wait::Moving, self.now.mono_ns);
             subs.push(sub);
         }
         let producers = leaves.producers.into_iter().filter_map(|slot| {

@@ -218,7 +218,8 @@ impl Broker {
                 Reply::Done
             }
             Change::Paused(index, paused) => {
-                self.use_paused(index, paused);
+                self.sub_mut(index).paused_by_operator = paused;
+                self.look_at_pause(index);
                 Reply::Done
             }
             Change::DispatchRate(rate) => {
@@ -254,7 +255,7 @@ impl Broker {
                 .filter(|sub| sub.durable)
                 .map(|sub| SubscriptionRecord {
                     dispatch_rate: sub.limits.as_ref().and_then(|limits| limits.own),
-                    paused: sub.paused_ns.is_some(),
+                    paused: sub.paused_by_operator,
                     ..SubscriptionRecord::new(&sub.name, sub.key)
                 })
                 .collect(),

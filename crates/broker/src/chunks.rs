@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
+use std::ops::Range;
 
 use pelton_storage::Block;
 
@@ -159,6 +160,22 @@ impl Subscription {
             self.chunks.own(chunk.message, port, ordinal);
         }
         self.owe_next_chunk(port);
+    }
+
+    /// A chunked message counts once its last chunk is handed over.
+    #[cold]
+    pub(crate) fn count_chunked(
+        &mut self,
+        consumer: &mut Consumer,
+        block: &Block,
+        slots: Range<u32>,
+    ) {
+        let chunks = slots.filter_map(|slot| Chunk::read(block.properties(slot)));
+        let messages = chunks
+            .filter(|chunk| chunk.id == chunk.count.get() - 1)
+            .count() as u64;
+        self.history.chunked_messages += messages;
+        consumer.activity.chunked_messages += messages;
     }
 
     /// The consumer may get entries again: so may the lowest one that waits for it.

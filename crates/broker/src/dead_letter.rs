@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use pelton_metrics::Counter;
 use pelton_storage::{Block, Durability, Place};
 
 use crate::broker::SubIndex;
@@ -54,6 +55,15 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
+    fn counter(self) -> Counter {
+        match self {
+            Reason::MaxRedeliveries => Counter::DeadOfRedeliveries,
+            Reason::MaxDeliveries => Counter::DeadOfDeliveries,
+            Reason::Rejected => Counter::DeadRejected,
+            Reason::Deadline => Counter::DeadOfDeadline,
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Reason::MaxRedeliveries => "max_redeliveries",
@@ -83,6 +93,8 @@ struct Job {
     ordinal: u64,
     reason: Reason,
     failures: u32,
+    /// What the last one was.
+    error: String,
     /// Of the first failure and of the next attempt, monotonic nanoseconds.
     failed_ns: u64,
     retry_ns: u64,
@@ -165,6 +177,7 @@ impl Broker {
                 ordinal,
                 reason,
                 failures: 0,
+                error: String::new(),
                 failed_ns: 0,
                 retry_ns: 0,
             },
@@ -300,6 +313,7 @@ impl Broker {
                     topic: name
                         .clone()
                         .unwrap_or_else(|| default_name(topic, &sub.name)),
+                    error: job.error.clone(),
                     attempt: job.failures,
                     retry_in_ms: self.ms_until(job.retry_ns),
                 };
@@ -308,13 +322,14 @@ impl Broker {
     }
 
     /// What became of a copy. Durable: the original is done; else it is tried again (rule D120).
-    pub(crate) fn dead_lettered(&mut self, token: u64, stored: bool) {
+    pub(crate) fn dead_lettered(&mut self, token: u64, stored: Result<(), String>) {
         let letters = &mut self.dead_letters;
         letters.sent.remove(&token);
         let Some(job) = letters.jobs.get_mut(&token) else {
             return;
         };
-        if !stored {
+        if let Err(error) = stored {
+            job.error = error;
             let doublings = job.failures.min(16);
             if job.failures == 0 {
                 job.failed_ns = self.now.mono_ns;
@@ -326,6 +341,7 @@ impl Broker {
             return;
         }
         let (index, ordinal) = (job.index, job.ordinal);
+        self.tally.count(job.reason.counter());
         letters.jobs.remove(&token);
         if self.sub(index).window.get(ordinal) == State::DeadLettering {
             self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.dead_lettered);

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Stop, Withheld};
+use pelton_metrics::Counter;
 use pelton_storage::{Block, EntryMeta, Fetch, Log, Place};
 
 use crate::ack_set::AckSet;
@@ -97,6 +98,8 @@ impl Broker {
                 _ => break passed,
             }
         };
+        self.tally
+            .plan(PASS_ENTRIES_MAX.wrapping_sub(pass.entries_left));
         if passed == Passed::Timed {
             self.arm_later(index);
         }
@@ -156,6 +159,9 @@ impl Broker {
                 Offered::ChunkOf(port) => {
                     let consumer = self.consumers[port as usize].as_mut();
                     owner = Some(port).filter(|_| sub.may_have_chunk(candidate, port, consumer));
+                    if owner.is_none() {
+                        self.tally.count(Counter::PlanReturned);
+                    }
                     pass.has_looked();
                 }
                 Offered::Awaited => break,
@@ -273,6 +279,10 @@ impl Pass {
         let messages = Messages(u64::from(taken.messages));
         let entries = u64::from(taken.count);
         debit(sub, consumer, messages, self.now_ns);
+        consumer.note_sent(taken.bytes, self.now_ns);
+        if taken.has_properties {
+            sub.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
+        }
         consumer
             .average
             .observe(Messages(taken.whole_messages), Entries(entries));
@@ -312,6 +322,8 @@ struct Taken {
     bytes: u64,
     redeliveries: u32,
     still: Option<Box<[u64]>>,
+    /// Some entry of it may have properties.
+    has_properties: bool,
 }
 
 impl Subscription {
@@ -370,9 +382,11 @@ impl Subscription {
         let messages_of = |meta: &EntryMeta| part_messages.unwrap_or(meta.messages);
         let metas = &block.metas()[first_slot as usize..][..same as usize];
         for (slot, meta) in (first_slot..).zip(metas) {
-            let has_properties = meta.properties_bytes > 0;
-            if has_properties && taken.count > 0 && self.chunk_at(block, slot).is_some() {
-                break; // a run of its own: it may be for somebody else
+            if meta.properties_bytes > 0 {
+                taken.has_properties = true;
+                if taken.count > 0 && self.chunk_at(block, slot).is_some() {
+                    break; // a run of its own: it may be for somebody else
+                }
             }
             let (messages, bytes) = (messages_of(meta), u64::from(meta.payload_bytes()));
             if budget

@@ -35,7 +35,7 @@ pub struct ProducerId {
 }
 
 /// A consumer attached to a subscription: one attachment, named as [`ProducerId`] is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Serialize)]
 pub struct ConsumerId {
     /// Dense index, as the shell chose it.
     pub slot: u32,
@@ -150,8 +150,8 @@ pub enum Event<'a> {
     DeadLettered {
         /// Of the [`Effect::DeadLetter`].
         token: u64,
-        /// It was [`Reply::Done`]: the copy is durable.
-        stored: bool,
+        /// The copy is durable, or why it is not.
+        stored: Result<(), String>,
     },
     /// Another shard answers, or asks, about the engine's rate limit: [`Effect::Limit`].
     Limit {

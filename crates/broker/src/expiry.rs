@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use pelton_metrics::{Counter, Span};
 use pelton_storage::{Durability, Hints, Log};
 
 use crate::alarms::{Sleeper, WallAlarms};
@@ -220,6 +221,9 @@ impl Broker {
     /// An entry that nobody holds is over.
     pub(crate) fn end_of_time(&mut self, index: SubIndex, ordinal: u64, over: Over) {
         let dies = self.topic_at(self.sub(index).topic).policy.deadline_action;
+        if over == Over::Late {
+            self.count_late(index, ordinal);
+        }
         match (over, dies) {
             (Over::Late, DeadlineAction::DeadLetter) => self.bury(index, ordinal, Reason::Deadline),
             (Over::Late, DeadlineAction::Drop) => {
@@ -232,6 +236,33 @@ impl Broker {
         }
     }
 
+    fn count_late(&mut self, index: SubIndex, ordinal: u64) {
+        let Topic { slot, policy, .. } = self.topic_at(self.sub(index).topic);
+        let hints = self.log.hints(*slot, ordinal).unwrap_or_default();
+        let at_ms = policy.late_at_ms(&hints);
+        if policy.deadline_action == DeadlineAction::Drop || policy.dead_letter.is_none() {
+            self.tally.count(match at_ms == hints.deadline_ms {
+                true => Counter::LateByMessage,
+                false => Counter::LateByPolicy,
+            });
+        }
+        let late_ms = self.now.wall_ms.saturating_sub(at_ms);
+        self.tally.span_ms(Span::DeadlineLate, late_ms);
+    }
+
+    /// Entries are about to go without an ack: none is counted or timed for them.
+    pub(crate) fn excuse(&mut self, index: SubIndex, ordinals: Range<u64>) {
+        let sub = self.subs[index.0 as usize].as_mut().expect("in use");
+        sub.unfollow(&ordinals);
+        for ordinal in ordinals.start.max(sub.window.floor())..ordinals.end.min(sub.window.end()) {
+            if let State::Held(slot) = sub.window.get(ordinal)
+                && let Some(holder) = self.consumers[slot as usize].as_mut()
+            {
+                holder.activity.excused_messages += u64::from(sub.window.messages(ordinal));
+            }
+        }
+    }
+
     /// The engine itself is done with entries; they do not count as acked.
     pub(crate) fn remove(
         &mut self,
@@ -240,7 +271,7 @@ impl Broker {
         cause: impl FnOnce(&mut Gone) -> &mut u64,
     ) {
         let before = self.sub(index).acked_messages;
-        self.sub_mut(index).unfollow(&ordinals);
+        self.excuse(index, ordinals.clone());
         self.ack_ordinals(index, ordinals);
         let sub = self.sub_mut(index);
         let messages = std::mem::replace(&mut sub.acked_messages, before) - before;

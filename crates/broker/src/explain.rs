@@ -10,8 +10,9 @@ use crate::load::HotTopic;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::times::Fate;
+use crate::waits::Wait;
 use crate::window::State;
-use crate::{Broker, Explanation, Now, Reason, TopicId, Why};
+use crate::{Broker, Explanation, Now, PausedBy, Reason, TopicId, Why};
 
 /// Keys that are listed one by one; there may be as many as hashes.
 const KEYS_LISTED_MAX: usize = 16;
@@ -46,8 +47,11 @@ impl Broker {
         } else {
             self.reasons_of_all(sub)
         };
-        for consumer in self.consumers_of(sub) {
-            reasons.extend(self.reason_of(sub, consumer));
+        for (&slot, consumer) in sub.consumers.iter().zip(self.consumers_of(sub)) {
+            reasons.extend(self.reason_of(sub, consumer).map(|reason| Reason {
+                consumer: Some(consumer.first_id(slot)),
+                ..reason
+            }));
         }
         reasons.extend(self.letter_blocked(index));
         if !sub.damaged.is_empty() {
@@ -71,7 +75,7 @@ impl Broker {
     /// lost wake-up, or a reason that is missing from the list.
     pub(crate) fn lacks_reason(&self, index: SubIndex) -> bool {
         let sub = self.sub(index);
-        let is_free = |consumer: &Consumer| blocked_by(consumer).is_none();
+        let is_free = |consumer: &Consumer| consumer.blocked_by().is_none();
         let has_entries = || {
             sub.replay.entries() > 0
                 || sub.first_unread() < self.log.ready_end(sub.slot)
@@ -92,12 +96,16 @@ impl Broker {
             reasons.push(self.since(self.poisoned_ns, Why::LogPoisoned { error }));
         }
         if sub.seeks > 0 {
-            reasons.push(self.since(sub.seek_ns, Why::Seeking));
+            let target = self.seek_target(sub);
+            reasons.push(self.since(sub.seek_ns, Why::Seeking { target }));
         }
-        reasons.extend(
-            sub.paused_ns
-                .map(|since_ns| self.since(since_ns, Why::Paused)),
-        );
+        if let Some(since_ns) = sub.paused_ns {
+            let by = match sub.paused_by_operator {
+                true => PausedBy::Operator,
+                false => PausedBy::Policy,
+            };
+            reasons.push(self.since(since_ns, Why::Paused { by }));
+        }
         if sub.consumers.is_empty() {
             reasons.push(self.since(sub.alone_ns, Why::NoConsumer));
         }
@@ -116,7 +124,7 @@ impl Broker {
     }
 
     /// What the next entry waits for, if it is not a consumer.
-    fn next_entry(&self, sub: &Subscription) -> Option<Reason> {
+    pub(crate) fn next_entry(&self, sub: &Subscription) -> Option<Reason> {
         let position = |ordinal| self.log.position(sub.slot, ordinal);
         let owed = match &sub.selector {
             Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
@@ -133,8 +141,10 @@ impl Broker {
                 .or_else(|| self.awaited(sub, next));
         }
         if next < end {
-            let position = position(next);
-            return Some(self.since(sub.moved_ns, Why::AwaitDurable { position }));
+            let appended_ns = self.log.appended_ns(sub.slot, next).unwrap_or(sub.moved_ns);
+            let (position, age_us) = (position(next), self.us_since(appended_ns));
+            let why = Why::AwaitDurable { position, age_us };
+            return Some(self.since(sub.moved_ns.max(appended_ns), why));
         }
         if let Some(due_ns) = sub.delays.next_due() {
             let why = Why::RedeliveryDelay {
@@ -165,11 +175,20 @@ impl Broker {
             return Some(failed);
         }
         if self.starved.iter().any(|&index| self.is(index, sub)) {
-            return Some(self.since(since_ns, Why::ReadMemoryFull));
+            let (in_flight_bytes, limit) = self.log.read_memory();
+            let why = Why::ReadMemoryFull {
+                in_flight_bytes,
+                limit,
+            };
+            return Some(self.since(since_ns, why));
         }
-        let position = self.log.position(sub.slot, ordinal);
-        let reason = || self.since(since_ns, Why::AwaitDisk { position });
-        self.log.is_reading(sub.slot).then(reason)
+        let (reads, _) = self.log.reads(sub.slot);
+        let why = Why::AwaitDisk {
+            position: self.log.position(sub.slot, ordinal),
+            age_us: self.us_since(since_ns),
+            reads,
+        };
+        (reads > 0).then(|| self.since(since_ns, why))
     }
 
     pub(crate) fn read_failed(&self, sub: &Subscription, ordinal: u64) -> Option<Reason> {
@@ -240,7 +259,7 @@ impl Broker {
             let (Some(ordinal), Some(consumer)) = (ready, self.consumer_at(sub, slot)) else {
                 continue;
             };
-            let Some(owner_reason) = blocked_by(consumer) else {
+            let Some(owner_reason) = consumer.blocked_by().map(Wait::name) else {
                 continue;
             };
             whys.push(Why::KeyBlocked {
@@ -256,29 +275,34 @@ impl Broker {
 
     /// What stops one consumer, whatever the others do.
     fn reason_of(&self, sub: &Subscription, consumer: &Consumer) -> Option<Reason> {
-        let why = match blocked_by(consumer)? {
-            UNWRITABLE => {
+        let why = match consumer.blocked_by()? {
+            Wait::Unwritable => {
                 let why = Why::Unwritable {
                     consumer: consumer.name.clone(),
+                    // The shell knows them.
+                    queued_bytes: None,
+                    high_water_mark: None,
                 };
                 return Some(self.since(consumer.unwritable_ns?, why));
             }
-            UNACKED_CAP => sub.caps.why_consumer(&consumer.name, consumer.unacked),
+            Wait::UnackedCap => sub.caps.why_consumer(&consumer.name, consumer.unacked),
             _ => {
                 let available = consumer.account.available();
+                let flow_ns = consumer.activity().flow_ns;
                 Why::NoPermits {
                     consumer: consumer.name.clone(),
                     available,
                     granted: consumer.account.granted(),
                     delivered: consumer.account.delivered(),
                     owed: 1 - available,
+                    last_flow_ago_ms: (flow_ns > 0).then(|| self.us_since(flow_ns) / 1_000),
                 }
             }
         };
         Some(self.since(consumer.moved_ns, why))
     }
 
-    fn consumers_of(&self, sub: &Subscription) -> impl Iterator<Item = &Consumer> {
+    pub(crate) fn consumers_of(&self, sub: &Subscription) -> impl Iterator<Item = &Consumer> {
         let slots = sub.consumers.iter();
         slots.filter_map(|&slot| self.consumers[slot as usize].as_ref())
     }
@@ -296,8 +320,13 @@ impl Broker {
     pub(crate) fn since(&self, mono_ns: u64, why: Why) -> Reason {
         Reason {
             since_unix_ms: self.wall_ms_at(mono_ns),
+            consumer: None,
             why,
         }
+    }
+
+    fn us_since(&self, mono_ns: u64) -> u64 {
+        self.now.mono_ns.saturating_sub(mono_ns) / 1_000
     }
 
     pub(crate) fn ms_until(&self, mono_ns: u64) -> u64 {
@@ -305,7 +334,7 @@ impl Broker {
     }
 
     /// The wall clock at a monotonic instant, as it stands now, to the nearest millisecond.
-    fn wall_ms_at(&self, mono_ns: u64) -> u64 {
+    pub(crate) fn wall_ms_at(&self, mono_ns: u64) -> u64 {
         let now = self.now;
         match mono_ns.checked_sub(now.mono_ns) {
             Some(ahead_ns) => now.wall_ms.saturating_add(ahead_ns.div_ceil(1_000_000)),
@@ -324,19 +353,5 @@ impl Subscription {
             next += 1;
         }
         next
-    }
-}
-
-const UNWRITABLE: &str = "unwritable";
-const NO_PERMITS: &str = "no_permits";
-const UNACKED_CAP: &str = "unacked_cap";
-
-fn blocked_by(consumer: &Consumer) -> Option<&'static str> {
-    if consumer.account.available() <= 0 {
-        Some(NO_PERMITS)
-    } else if consumer.blocked {
-        Some(UNACKED_CAP)
-    } else {
-        consumer.unwritable_ns.map(|_| UNWRITABLE)
     }
 }

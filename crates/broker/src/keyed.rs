@@ -1,5 +1,6 @@
 //! A pass of a KeyShared subscription: the entry's key decides who gets it (rules D86 to D93).
 
+use pelton_metrics::Counter;
 use pelton_storage::{Log, TopicSlot};
 
 use crate::broker::SubIndex;
@@ -74,6 +75,7 @@ impl Broker {
                 if next.state == State::Unread {
                     sub.read = next.ordinal + 1;
                     sub.owe(&self.log, next.ordinal);
+                    self.tally.count(Counter::PlanReturned);
                     if pass.has_looked() {
                         self.want(index);
                         return passed;

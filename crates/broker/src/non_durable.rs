@@ -14,6 +14,7 @@ const SEEK_GRACE_NS: u64 = 10_000_000_000;
 impl Broker {
     /// Entries below `to` are being removed: the cursor moves to the first one that stays.
     pub(crate) fn jump(&mut self, index: SubIndex, to: u64) {
+        self.excuse(index, 0..to);
         let sub = self.subs[index.0 as usize].as_mut().expect("a topic's own");
         for ordinal in sub.window.floor()..to {
             let state = sub.window.get(ordinal);
@@ -46,7 +47,6 @@ impl Broker {
             sub.redeliveries.remove(&ordinal);
         }
         sub.window.skip_to(to);
-        sub.unfollow(&(0..to));
         self.wake_freed(index);
         self.arm(index);
         self.look_for_end(index);

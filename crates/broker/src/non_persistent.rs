@@ -24,6 +24,7 @@ impl Broker {
             .as_ref()
             .expect("it has a topic");
         let (entries_per_turn, end) = (topic.entries_per_turn(), self.log.end(topic.slot));
+        let entries_before = sub.handed_over.entries;
         while sub.read < end {
             let next = Candidate {
                 ordinal: sub.read,
@@ -79,6 +80,9 @@ impl Broker {
                 allowance.spend(Entries(entries), spent, Bytes(bytes));
             }
             consumer.account.spend(spent);
+            consumer.note_sent(bytes, self.now.mono_ns);
+            consumer.activity.excused_messages += spent.0;
+            sub.moved_ns = self.now.mono_ns;
             consumer.average.observe(spent, Entries(entries));
             sub.delivered_messages += spent.0;
             sub.handed_over.entries += entries;
@@ -97,6 +101,7 @@ impl Broker {
             let consumer = ConsumerId { slot: port, serial };
             self.effects.push_back(Effect::HandOver { consumer, run });
         }
+        self.tally.plan(sub.handed_over.entries - entries_before);
         sub.window.skip_to(end);
         sub.selector.end_of_pass();
         let topic = sub.topic;

@@ -61,7 +61,9 @@ impl Broker {
     }
 
     /// No consumer of a paused subscription is eligible; acks, timers and elections go on.
-    pub(crate) fn use_paused(&mut self, index: SubIndex, paused: bool) {
+    pub(crate) fn look_at_pause(&mut self, index: SubIndex) {
+        let sub = self.sub(index);
+        let paused = sub.paused_by_operator || self.topic_at(sub.topic).policy.dispatch_paused;
         let now_ns = self.now.mono_ns;
         let sub = self.sub_mut(index);
         sub.paused_ns = paused.then(|| sub.paused_ns.unwrap_or(now_ns));

@@ -24,6 +24,8 @@ pub struct Policy {
     pub auto_skip_non_recoverable_data: bool,
     /// Whether a subscription that stands still for no reason is woken and counted (rule D145).
     pub unblock_stuck_subscription_enabled: bool,
+    /// No subscription is given anything, nor one that is made meanwhile; publishes and acks go on.
+    pub dispatch_paused: bool,
     /// How fast all subscriptions together are given entries.
     pub dispatch_rate: DispatchRate,
     /// How fast each subscription is that has no rate of its own.
@@ -194,6 +196,7 @@ impl Default for Policy {
             managed_ledger_max_unacked_ranges_to_persist: 10_000_000,
             auto_skip_non_recoverable_data: false,
             unblock_stuck_subscription_enabled: true,
+            dispatch_paused: false,
             dispatch_rate: DispatchRate::default(),
             subscription_dispatch_rate: DispatchRate::default(),
             dispatch_throttling_on_non_backlog_consumer_enabled: true,

@@ -1,5 +1,6 @@
 //! What comes back from consumers: nacked, released, or left behind, and when it is owed again.
 
+use pelton_metrics::Counter;
 use pelton_storage::{Log, Position};
 
 use crate::broker::SubIndex;
@@ -76,7 +77,7 @@ impl Broker {
         // One that holds nothing gives nothing back: a standby does not rewind the active one.
         let holder = self.consumer(id).filter(|consumer| consumer.unacked > 0);
         let Some(index) = holder.map(|consumer| consumer.sub) else {
-            self.acks_ignored += 1;
+            self.tally.count(Counter::NacksNotHeld);
             return;
         };
         if self.sub(index).kind.is_single() {
@@ -90,6 +91,7 @@ impl Broker {
     /// Position order is all that an Exclusive or Failover subscription has: it starts again at its
     /// first unacked entry, whatever was named (rule D66). Counts stay 0.
     pub(crate) fn rewind(&mut self, index: SubIndex) {
+        self.sub_mut(index).history.read_epoch += 1;
         self.give_back_all(index, None, Return::Rewound);
         self.wake_freed(index);
         self.want(index);
@@ -116,7 +118,13 @@ impl Broker {
         };
         let messages = sub.window.messages(ordinal);
         self.freed.note(sub, &mut self.consumers, slot, messages);
-        sub.released(&self.log, ordinal, messages);
+        if sub.released(&self.log, ordinal, messages) {
+            self.freed.note_key();
+        }
+        sub.history.returned_messages += u64::from(messages);
+        if let Some(holder) = self.consumers[slot as usize].as_mut() {
+            holder.activity.returned_messages += u64::from(messages);
+        }
         let policy = &self.topics[sub.topic as usize]
             .as_ref()
             .expect("it has a topic")
@@ -129,6 +137,12 @@ impl Broker {
             sub.owe(&self.log, ordinal);
             return self.bury(index, ordinal, reason);
         }
+        self.tally.count(match why {
+            Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
+            Return::Released => Counter::AgainReleased,
+            Return::Ended => Counter::AgainEnded,
+            Return::Rewound => Counter::AgainRewound,
+        });
         let mut delay_ns = 0;
         if let Return::Nacked { delay_ns: asked } = why {
             let redelivery = sub.redeliveries.entry(ordinal).or_default();
@@ -165,11 +179,11 @@ impl Broker {
 
     /// The entry a consumer names, if it holds it.
     fn held_by(&mut self, id: ConsumerId, position: Position) -> Option<(SubIndex, u64)> {
-        let (index, ordinal) = self.resolve(id, position)?;
+        let (index, ordinal) = self.resolve(id, position, false)?;
         if self.sub(index).window.get(ordinal) == State::Held(id.slot) {
             return Some((index, ordinal));
         }
-        self.acks_ignored += 1;
+        self.tally.count(Counter::NacksNotHeld);
         None
     }
 }
@@ -248,7 +262,11 @@ impl Subscription {
         match &mut self.selector {
             Selector::KeyShared(order) => {
                 let hash = hash_of(log, self.slot, ordinal);
-                order.release(hash, u64::from(messages)).is_some()
+                let is_drained = order.release(hash, u64::from(messages)).is_some();
+                if is_drained {
+                    self.history.drained.push(hash);
+                }
+                is_drained
             }
             _ => false,
         }

@@ -12,6 +12,7 @@ use crate::ack_set::AckSet;
 use crate::broker::SubIndex;
 use crate::chunks::Chunks;
 use crate::redelivery::Return;
+use crate::subscription::Subscription;
 use crate::window::{State, Window};
 use crate::{
     Broker, ConsumerId, Effect, InitialPosition, Reply, RequestError, RequestId, SeekTo, TopicId,
@@ -216,6 +217,8 @@ impl Broker {
             sub.partial.insert(ordinal, set);
         }
         sub.recorded_floor = ordinal;
+        sub.history.floor = ordinal;
+        sub.history.read_epoch += 1;
         let done = topic.messages.saturating_sub(backlog);
         sub.skipped_messages = done.cast_signed() - sub.acked_messages.cast_signed();
         let topic = sub.topic;
@@ -262,6 +265,12 @@ impl Broker {
             let reply = Err(RequestError::Poisoned { error });
             self.effects.push_back(Effect::Reply { id: wait.id, reply });
         }
+    }
+
+    /// The entry that the last seek on its way wants; none if that is the end.
+    pub(crate) fn seek_target(&self, sub: &Subscription) -> Option<Position> {
+        let last = self.seeks.iter().rfind(|wait| wait.key == sub.key)?;
+        self.log.position(sub.slot, last.start.ordinal)
     }
 
     /// False if the subscription is gone.

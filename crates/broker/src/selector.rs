@@ -1,5 +1,7 @@
 //! Who gets the next entry: what the subscription types differ in.
 
+use pelton_metrics::Span;
+
 use crate::broker::SubIndex;
 use crate::election::{Election, ElectionOptions, Step};
 use crate::keys::{AssignError, KeyOrder, Owners, Ring, Split, Sticky};
@@ -112,14 +114,6 @@ impl Selector {
         }
     }
 
-    /// Hashes that moved and whose former owner still holds some; looks at every busy one.
-    pub(crate) fn draining_keys(&self) -> u64 {
-        match self {
-            Selector::KeyShared(order) => order.draining().count() as u64,
-            _ => 0,
-        }
-    }
-
     /// Who is next whatever the entry is, and how many entries its turn has left. Of a KeyShared
     /// subscription the entry decides: see `keyed.rs`.
     #[inline(always)]
@@ -180,6 +174,7 @@ impl Broker {
         };
         self.offer(index, slot);
         self.elected(index, step);
+        self.look_at_drains(index);
     }
 
     /// A consumer has gone, and what it held is owed again.
@@ -190,6 +185,7 @@ impl Broker {
             _ => Step::Nothing,
         };
         self.elected(index, step);
+        self.look_at_drains(index);
     }
 
     /// The instant at which the subscription has something to do though nothing happens has come.
@@ -217,6 +213,12 @@ impl Broker {
         };
         let mut told: Vec<(u32, bool)> = election.notices(step).collect();
         told.sort_by_key(|&(_, active)| active); // never two at a time
+        if let Step::Changed { old, new } = step {
+            let now_ns = self.now.mono_ns;
+            let history = &mut self.sub_mut(index).history;
+            history.read_epoch += 1;
+            history.failover_ns = old.and(new).and(history.failover_ns.or(Some(now_ns)));
+        }
         if let Step::Changed { old: Some(old), .. } = step {
             let holds = self.consumers[old as usize]
                 .as_ref()
@@ -259,5 +261,9 @@ impl Broker {
             self.give_back_all(index, Some(slot), Return::Rewound);
         }
         while self.freed.pop().is_some() {}
+        if let Some(since_ns) = self.sub_mut(index).history.failover_ns.take() {
+            let gap_ns = self.now.mono_ns.saturating_sub(since_ns);
+            self.tally.span_ns(Span::FailoverGap, gap_ns);
+        }
     }
 }

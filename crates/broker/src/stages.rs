@@ -3,6 +3,9 @@
 //! A shard follows a sample of its entries, so that all others pay one comparison. A followed entry is
 //! in exactly one [`Stage`] at any instant, and is looked at whenever its subscription has had a pass or
 //! acks: its stages add up to its whole time, to the nanosecond.
+//!
+//! Two stages begin and end within a turn. In a turn that has such an entry the shell reads the clock
+//! for it: [`Broker::end_lap`].
 
 use std::ops::Range;
 
@@ -29,9 +32,48 @@ pub(crate) struct Followed {
     spent_ns: StageTimes,
     /// Itself, and neighbours that there was no room for.
     samples: u32,
+    /// The stage that it has gone through in this turn, while that has no time yet.
+    lap: Option<Stage>,
+}
+
+/// Subscriptions with a followed entry that went through a stage in the turn of `turn_ns`.
+#[derive(Debug, Default)]
+pub(crate) struct Laps {
+    turn_ns: u64,
+    subs: Vec<SubIndex>,
+}
+
+impl Laps {
+    fn note(&mut self, index: SubIndex, turn_ns: u64) {
+        if std::mem::replace(&mut self.turn_ns, turn_ns) != turn_ns {
+            self.subs.clear(); // a shell without a clock leaves them
+        }
+        self.subs.push(index);
+    }
 }
 
 impl Broker {
+    /// Whether [`Broker::end_lap`] has anything to time.
+    #[inline]
+    #[must_use]
+    pub fn is_in_lap(&self) -> bool {
+        !self.laps.subs.is_empty()
+    }
+
+    /// The appends of this turn, or its hand-overs, were done at that monotonic nanosecond.
+    #[cold]
+    pub fn end_lap(&mut self, at_ns: u64) {
+        for index in self.laps.subs.drain(..) {
+            let sub = self.subs[index.0 as usize].iter_mut();
+            for entry in sub.flat_map(|sub| &mut sub.followed) {
+                if let Some(lap) = entry.lap.take() {
+                    let next = std::mem::replace(&mut entry.stage, lap);
+                    entry.enter(next, at_ns);
+                }
+            }
+        }
+    }
+
     /// Every subscription of the topic follows an entry that was appended just now.
     #[cold]
     pub(crate) fn follow(&mut self, topic: u32, ordinal: u64, arrived_ns: u64) {
@@ -47,12 +89,15 @@ impl Broker {
             since_ns: arrived_ns,
             spent_ns: StageTimes::default(),
             samples: 1,
+            lap: None,
         };
         entry.enter(Stage::Durable, now_ns);
+        entry.lap = Some(Stage::Appended);
         for index in &topic.subs {
             let sub = self.subs[index.0 as usize].as_mut().expect("a topic's own");
             make_room(&mut sub.followed);
             sub.followed.push(entry);
+            self.laps.note(*index, now_ns);
         }
     }
 
@@ -72,7 +117,12 @@ impl Broker {
                 State::Unread if entry.ordinal >= ready_end => Stage::Durable,
                 State::Unread | State::Replay => held_up_by,
             };
+            let has_gone = stage == Stage::Acked && entry.stage != stage;
             entry.enter(stage, self.now.mono_ns);
+            if has_gone {
+                entry.lap = Some(Stage::HandedOver);
+                self.laps.note(index, self.now.mono_ns);
+            }
             if state == State::Acked {
                 let (spent_ns, samples) = (entry.spent_ns, entry.samples);
                 self.effects.push_back(Effect::Stages { spent_ns, samples });
@@ -106,7 +156,7 @@ impl Subscription {
 impl Followed {
     fn enter(&mut self, stage: Stage, now_ns: u64) {
         self.spent_ns[self.stage as usize] += now_ns.saturating_sub(self.since_ns);
-        (self.stage, self.since_ns) = (stage, now_ns);
+        (self.stage, self.since_ns) = (stage, now_ns.max(self.since_ns));
     }
 }
 

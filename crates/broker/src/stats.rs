@@ -5,16 +5,22 @@ use pelton_metrics::Throttled;
 use pelton_storage::Position;
 
 use crate::broker::SubIndex;
+use crate::keys::{Draining, KeyRange, Owners};
+use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::terminate::End;
 use crate::topic::Topic;
-use crate::{Broker, ConsumerId, Reply, RequestError, SubscriptionKind};
+use crate::{Broker, ConsumerId, Reply, RequestError, SubscriptionKind, Waited};
 
 /// Statistics of a shard's topics.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
 pub struct BrokerStats {
     /// What limits all subscriptions of the engine together.
     pub dispatch_rate: DispatchRate,
+    /// Bytes of the read buffers in use.
+    pub read_bytes: u64,
+    /// How many there may be.
+    pub read_bytes_max: u64,
     /// One per topic, in name order.
     pub topics: Vec<TopicStats>,
 }
@@ -34,6 +40,10 @@ pub struct TopicStats {
     pub entries: u64,
     /// Bytes of their properties and bodies.
     pub bytes: u64,
+    /// Reads from disk that are in flight.
+    pub reads: u32,
+    /// Entries read from disk since it came to its shard.
+    pub entries_read: u64,
     /// It takes nothing more.
     pub terminated: bool,
     /// One per subscription.
@@ -52,7 +62,7 @@ pub struct SubscriptionStats {
     pub active_consumer: Option<String>,
     /// At its cap of unacked messages.
     pub blocked: bool,
-    /// An operator has paused it.
+    /// An operator or the policy has paused it.
     pub paused: bool,
     /// Runs of acked entries behind the first one that is not.
     pub ack_ranges: u64,
@@ -112,13 +122,69 @@ pub struct SubscriptionStats {
     /// What rate limits did to it, since it was made or the engine was opened.
     #[serde(flatten, serialize_with = "crate::throttled::by_name")]
     pub throttled: Throttled,
+    /// Messages of the backlog that are to be delivered later, as far as a pass has come to them.
+    pub delayed_messages: u64,
+    /// What the index of their entries takes.
+    pub delayed_index_bytes: u64,
+    /// Messages that came back unacked, whatever the reason.
+    pub returned_messages: u64,
+    /// Chunked messages whose last chunk was handed over.
+    pub chunked_messages: u64,
+    /// Permits that attachments had left at their end; debt counts below zero (rule D14).
+    pub revoked_permits: i64,
+    /// Rises with each change of the active consumer, rewind, seek and move, and when the last consumer
+    /// leaves (rule D59).
+    pub read_epoch: u64,
+    /// A pass is queued.
+    pub wanted: bool,
+    /// Its next entry is being read.
+    pub awaits_read: bool,
+    /// The first entry that was never handed over nor put aside, if it exists yet.
+    #[serde(serialize_with = "ledger_and_entry")]
+    pub read_position: Option<Position>,
+    /// When acks last moved `mark_delete`; 0 if they have not.
+    pub mark_delete_unix_ms: u64,
+    /// Of all consumers that it has had.
+    pub last: Timestamps,
+    /// Where its time went.
+    pub waited: Waited,
+    /// Of a KeyShared subscription.
+    pub keys: Option<KeyStats>,
     /// One per consumer.
     pub consumers: Vec<ConsumerStats>,
+}
+
+/// When something last happened, Unix milliseconds; 0 if never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Timestamps {
+    /// A grant. That of a handle which nobody waited for is dated to the hand-over before it.
+    pub flow_unix_ms: u64,
+    /// A hand-over.
+    pub sent_unix_ms: u64,
+    /// An ack.
+    pub acked_unix_ms: u64,
+}
+
+/// Who has which keys. Consumers are named by the slot of their [`ConsumerStats::id`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct KeyStats {
+    /// The consumers named their ranges.
+    pub sticky: bool,
+    /// Entries of a key may overtake each other.
+    pub out_of_order: bool,
+    /// Hashes with their owner, ascending.
+    pub ranges: Vec<(KeyRange, u32)>,
+    /// Hashes that a former owner still holds entries of.
+    pub draining: Vec<Draining>,
+    /// Drains that have ended.
+    pub drained_keys: u64,
 }
 
 /// Statistics of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
 pub struct ConsumerStats {
+    /// The id that it attached with; names need not be unique.
+    pub id: ConsumerId,
     /// Its name.
     pub name: String,
     /// At its cap of unacked messages.
@@ -133,6 +199,24 @@ pub struct ConsumerStats {
     pub unacked_messages: u64,
     /// Moving average, 0 before the first delivery.
     pub avg_messages_per_entry: f64,
+    /// Bytes of the entries handed over to it.
+    pub delivered_bytes: u64,
+    /// Messages that were acked while it held them.
+    pub acked_messages: u64,
+    /// Messages that it gave back.
+    pub returned_messages: u64,
+    /// Chunked messages whose last chunk it got.
+    pub chunked_messages: u64,
+    /// Permits that seeks took from it; its other counts begin again with each.
+    pub revoked_permits: i64,
+    /// Drains of keys that it held and that have ended.
+    pub drained_keys: u64,
+    /// When it first asked for messages; 0 if it has not.
+    pub first_flow_unix_ms: u64,
+    /// When it first got some; 0 if it has not.
+    pub first_sent_unix_ms: u64,
+    /// When it last did.
+    pub last: Timestamps,
 }
 
 /// A position as the array `[ledger, entry]`.
@@ -150,7 +234,10 @@ impl Broker {
             .names
             .values()
             .map(|&index| self.topic_stats(self.topic_at(index)));
+        let (read_bytes, read_bytes_max) = self.log.read_memory();
         BrokerStats {
+            read_bytes,
+            read_bytes_max,
             dispatch_rate: self.engine.rate,
             topics: topics.collect(),
         }
@@ -169,8 +256,11 @@ impl Broker {
     }
 
     fn topic_stats(&self, topic: &Topic) -> TopicStats {
+        let (reads, entries_read) = self.log.reads(topic.slot);
         TopicStats {
             name: topic.name.to_string(),
+            reads,
+            entries_read,
             producers: topic.access.attached(),
             messages: topic.messages,
             published_bytes: topic.load.bytes_in,
@@ -189,6 +279,7 @@ impl Broker {
         let sub = self.sub(index);
         let floor = sub.window.floor();
         let holes = sub.window.acked_entries();
+        let keys = key_stats(sub);
         SubscriptionStats {
             name: sub.name.to_string(),
             kind: sub.kind,
@@ -202,7 +293,7 @@ impl Broker {
             backlog_bytes: self.log.bytes_from(topic.slot, floor),
             unacked_messages: sub.unacked,
             replay_entries: sub.replay.entries() + sub.chunks.aside(),
-            draining_keys: sub.selector.draining_keys(),
+            draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),
             delayed_entries: sub.later.len() + sub.delays.len(),
             delivered_messages: sub.delivered_messages,
             delivered_bytes: sub.handed_over.bytes_out,
@@ -222,6 +313,19 @@ impl Broker {
             evicted_messages: sub.gone.evicted,
             dispatch_rate: sub.limits.as_ref().and_then(|limits| limits.own),
             throttled: self.throttled(sub),
+            delayed_messages: sub.later_messages(&self.log),
+            delayed_index_bytes: sub.later.bytes(),
+            returned_messages: sub.history.returned_messages,
+            chunked_messages: sub.history.chunked_messages,
+            revoked_permits: sub.history.revoked_permits,
+            read_epoch: sub.history.read_epoch,
+            wanted: sub.wanted,
+            awaits_read: sub.awaits_ns.is_some() && self.log.is_reading(sub.slot),
+            read_position: self.log.position(sub.slot, sub.first_unread()),
+            mark_delete_unix_ms: self.unix_ms(sub.history.floor_ns),
+            last: self.last_of(sub),
+            waited: sub.waits.until(self.now.mono_ns),
+            keys,
             consumers: sub
                 .consumers
                 .iter()
@@ -235,17 +339,68 @@ impl Broker {
         self.consumers[slot as usize].as_ref()
     }
 
-    fn consumer_stats(&self, port: u32) -> ConsumerStats {
-        self.consumers[port as usize]
-            .as_ref()
-            .map_or_else(ConsumerStats::default, |consumer| ConsumerStats {
-                name: consumer.name.clone(),
-                blocked: consumer.blocked,
-                writable: consumer.unwritable_ns.is_none(),
-                available_permits: consumer.account.available(),
-                delivered_messages: consumer.account.delivered(),
-                unacked_messages: consumer.unacked,
-                avg_messages_per_entry: consumer.average.get().unwrap_or(0.0),
-            })
+    fn last_of(&self, sub: &Subscription) -> Timestamps {
+        let (mut flow_ns, mut acked_ns) = (sub.history.flow_ns, sub.history.acked_ns);
+        for activity in self.consumers_of(sub).map(Consumer::activity) {
+            flow_ns = flow_ns.max(activity.flow_ns);
+            acked_ns = acked_ns.max(activity.acked_ns);
+        }
+        let sent_ns = (sub.delivered_messages > 0).then_some(sub.moved_ns);
+        self.timestamps(flow_ns, sent_ns, acked_ns)
     }
+
+    fn consumer_stats(&self, port: u32) -> ConsumerStats {
+        let consumer = self.consumers[port as usize].as_ref().expect("attached");
+        let (activity, delivered) = (consumer.activity(), consumer.account.delivered());
+        let lost = activity.returned_messages + activity.excused_messages;
+        let sent_ns = (delivered > 0).then_some(consumer.moved_ns);
+        ConsumerStats {
+            id: consumer.first_id(port),
+            name: consumer.name.clone(),
+            blocked: consumer.blocked,
+            writable: consumer.unwritable_ns.is_none(),
+            available_permits: consumer.account.available(),
+            delivered_messages: delivered,
+            unacked_messages: consumer.unacked,
+            avg_messages_per_entry: consumer.average.get().unwrap_or(0.0),
+            delivered_bytes: activity.delivered_bytes,
+            acked_messages: delivered.saturating_sub(consumer.unacked + lost),
+            returned_messages: activity.returned_messages,
+            chunked_messages: activity.chunked_messages,
+            revoked_permits: consumer.revoked_permits,
+            drained_keys: activity.drained_keys,
+            first_flow_unix_ms: self.unix_ms(activity.first_flow_ns),
+            first_sent_unix_ms: self.unix_ms(activity.first_sent_ns),
+            last: self.timestamps(activity.flow_ns, sent_ns, activity.acked_ns),
+        }
+    }
+
+    fn timestamps(&self, flow_ns: u64, sent_ns: Option<u64>, acked_ns: u64) -> Timestamps {
+        Timestamps {
+            flow_unix_ms: self.unix_ms(flow_ns),
+            sent_unix_ms: sent_ns.map_or(0, |ns| self.wall_ms_at(ns)),
+            acked_unix_ms: self.unix_ms(acked_ns),
+        }
+    }
+
+    /// 0 is never, on both clocks.
+    fn unix_ms(&self, mono_ns: u64) -> u64 {
+        match mono_ns {
+            0 => 0,
+            _ => self.wall_ms_at(mono_ns),
+        }
+    }
+}
+
+fn key_stats(sub: &Subscription) -> Option<KeyStats> {
+    let Selector::KeyShared(order) = &sub.selector else {
+        return None;
+    };
+    Some(KeyStats {
+        sticky: matches!(order.owners(), Owners::Sticky(_)),
+        out_of_order: order.is_out_of_order(),
+        ranges: order.owners().ranges(),
+        draining: order.draining().collect(),
+        drained_keys: sub.history.drained_keys,
+    })
 }

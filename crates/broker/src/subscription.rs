@@ -6,6 +6,7 @@ use pelton_flow::{Account, Average};
 use pelton_storage::{CursorState, Durability, Log, Position, SubKey, Ticket, TopicSlot};
 
 use crate::ack_set::AckSet;
+use crate::activity::{Activity, History};
 use crate::alarms::{Armed, Sleeper};
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
@@ -24,6 +25,7 @@ use crate::stages::Followed;
 use crate::timers::Timers;
 use crate::topic::{Topic, put};
 use crate::unacked::Caps;
+use crate::waits::{Wait, Waits};
 use crate::window::{State, Window};
 use crate::{
     Broker, ConsumerId, InitialPosition, Reply, RequestError, RequestId, Subscribe,
@@ -62,6 +64,8 @@ pub(crate) struct Subscription {
     pub(crate) armed_ns: u64,
     /// Entries in [`State::Later`], by the Unix millisecond at which they are due.
     pub(crate) later: Timers,
+    /// Those of them that have more than one message.
+    pub(crate) later_batches: BTreeSet<u64>,
     /// When the last entry is due that `later` had no room for.
     pub(crate) later_full_ms: u64,
     /// When the broker will look at `later`.
@@ -79,8 +83,9 @@ pub(crate) struct Subscription {
     /// At its unacked cap, or held: nothing that was never sent is sent (rule D105).
     pub(crate) blocked: bool,
     pub(crate) holds: Holds,
-    /// Since when an operator has it paused, monotonic nanoseconds.
+    /// Since when an operator or the policy has it paused, monotonic nanoseconds.
     pub(crate) paused_ns: Option<u64>,
+    pub(crate) paused_by_operator: bool,
     /// Messages debited from attachments that have ended.
     pub(crate) debited_messages: u64,
     /// Once a rate limit concerned it.
@@ -118,6 +123,8 @@ pub(crate) struct Subscription {
     pub(crate) ack_ticket: Option<Ticket>,
     /// Entries whose stages are timed, in order.
     pub(crate) followed: Vec<Followed>,
+    pub(crate) history: History,
+    pub(crate) waits: Waits,
 }
 
 #[derive(Debug)]
@@ -143,6 +150,9 @@ pub(crate) struct Consumer {
     pub(crate) at_end: bool,
     pub(crate) unacked: u64,
     pub(crate) average: Average,
+    pub(crate) activity: Activity,
+    /// Permits that seeks took from it.
+    pub(crate) revoked_permits: i64,
     /// When it got the last entry, or attached; monotonic nanoseconds.
     pub(crate) moved_ns: u64,
 }
@@ -171,6 +181,8 @@ impl Consumer {
             at_end: false,
             unacked: 0,
             average: Average::default(),
+            activity: Activity::default(),
+            revoked_permits: 0,
             moved_ns: now_ns,
         }
     }
@@ -178,7 +190,8 @@ impl Consumer {
     /// A seek ends the attachment, which goes on in the same port as a new one. Returns the serial
     /// it had.
     pub(crate) fn begin_again(&mut self, serial: u32, account: Account, now_ns: u64) -> u32 {
-        let _revoked = self.account.revoke();
+        self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
+        self.activity = Activity::default();
         self.account = account;
         self.parked = false;
         self.blocked = false;
@@ -193,6 +206,12 @@ impl Consumer {
     /// The room on the way to it, or the pause of its subscription, may have changed.
     pub(crate) fn look_at_way(&mut self, paused: bool) {
         self.open = self.unwritable_ns.is_none() && !paused;
+    }
+
+    /// The id that it attached with, in that port slot.
+    pub(crate) fn first_id(&self, slot: u32) -> ConsumerId {
+        let serial = self.first_serial;
+        ConsumerId { slot, serial }
     }
 
     /// Whether a serial is one of its own, of now or before a seek.
@@ -247,6 +266,7 @@ impl Subscription {
             delayed_ns: 0,
             armed_ns: u64::MAX,
             later: Timers::default(),
+            later_batches: BTreeSet::new(),
             later_full_ms: 0,
             armed_later: Armed::default(),
             swept: floor,
@@ -258,6 +278,7 @@ impl Subscription {
             blocked: false,
             holds: Holds::default(),
             paused_ns: None,
+            paused_by_operator: false,
             debited_messages: 0,
             limits: None,
             unacked: 0,
@@ -280,6 +301,8 @@ impl Subscription {
             ack_queued: false,
             ack_ticket: None,
             followed: Vec::new(),
+            history: History::from_floor(floor),
+            waits: Waits::new(now_ns),
         }
     }
 
@@ -344,6 +367,7 @@ impl Subscription {
         }
         self.read = self.window.floor();
         self.recorded_floor = self.window.floor();
+        self.history.floor = self.window.floor();
     }
 }
 
@@ -429,6 +453,7 @@ impl Broker {
         }
         let index = self.insert_sub(sub);
         self.limit_sub(index);
+        self.look_at_pause(index);
         self.look_at_quota(topic.0);
         if self.topic_at(topic.0).times.is_some() {
             self.list_times(topic.0); // what is over for others is not for this one
@@ -489,6 +514,8 @@ impl Broker {
         sub.consumers.retain(|&slot| slot != id.slot);
         if sub.consumers.is_empty() {
             sub.alone_ns = self.now.mono_ns;
+            sub.history.read_epoch += 1;
+            sub.waits.enter(Wait::NoConsumer, self.now.mono_ns);
         }
         if let Some(consumer) = self.consumers[id.slot as usize].as_mut() {
             sub.selector.remove(id.slot, consumer);
@@ -518,6 +545,8 @@ impl Broker {
         let Some(consumer) = self.consumers[id.slot as usize].as_mut() else {
             return;
         };
+        let granted = consumer.account.granted();
+        consumer.activity.see_grants(granted, self.now.mono_ns);
         if std::mem::take(&mut consumer.parked) {
             let index = consumer.sub;
             self.offer(index, id.slot);

@@ -11,6 +11,7 @@ use crate::keyed::hash_of;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::times::{Fate, Times};
+use crate::waits::Wait;
 use crate::why::{Reason, Why};
 use crate::window::State;
 
@@ -131,6 +132,20 @@ impl Broker {
             Some(self.since(since_ns, why))
         });
         reasons.collect()
+    }
+
+    /// Whether it waits for time to pass, or for another shard.
+    pub(crate) fn wait_at_limits(&self, sub: &Subscription) -> Wait {
+        let at = sub.limits.as_ref().and_then(|it| it.throttle.waits_at());
+        let is_dry = |scope: &Scope| {
+            Unit::ALL
+                .iter()
+                .any(|&unit| scope.bucket(unit).ready_at_ns(1) == u64::MAX)
+        };
+        match at.and_then(|at| self.scope_of(sub, at)).is_some_and(is_dry) {
+            true => Wait::Lease,
+            false => Wait::RateLimited,
+        }
     }
 
     fn scope_of<'a>(&'a self, sub: &'a Subscription, kind: ScopeKind) -> Option<&'a Scope> {

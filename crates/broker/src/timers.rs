@@ -34,6 +34,11 @@ impl Timers {
         self.queue.len() as u64
     }
 
+    /// What they take, without what the tree leaves free.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.len() * size_of::<(u64, u64)>() as u64
+    }
+
     /// Keeps those of ordinals from `first` on.
     pub(crate) fn forget_below(&mut self, first: u64) {
         self.queue.retain(|&(_, ordinal)| ordinal >= first);

@@ -3,6 +3,7 @@
 //! Everything is decided by hints, before permits, reads and keys are spent. A topic whose entries
 //! have no times and whose policy asks for none has no [`TopicTimes`], and pays nothing.
 
+use pelton_metrics::Span;
 use pelton_storage::{Hints, Log, TopicSlot};
 
 use crate::alarms::{Armed, Sleeper};
@@ -177,12 +178,26 @@ impl Subscription {
         }
         self.window.set(ordinal, State::Later, 0);
         self.later.arm(at_ms, ordinal);
+        if log.messages(self.slot, ordinal) > Some(1) {
+            self.later_batches.insert(ordinal);
+        }
     }
 
     /// It is acked, or over, before its time has come.
     pub(crate) fn end_later(&mut self, log: &Log, ordinal: u64) {
         let hints = log.hints(self.slot, ordinal).unwrap_or_default();
         self.later.disarm(hints.deliver_at_ms, ordinal);
+        self.later_batches.remove(&ordinal);
+    }
+
+    /// Messages that are not acked of the entries whose time has not come.
+    pub(crate) fn later_messages(&self, log: &Log) -> u64 {
+        let left = |ordinal: &u64| match self.partial.get(ordinal) {
+            Some(set) => set.left(),
+            None => log.messages(self.slot, *ordinal).unwrap_or(1),
+        };
+        let more = self.later_batches.iter().map(|at| u64::from(left(at) - 1));
+        self.later.len() + more.sum::<u64>()
     }
 }
 
@@ -200,7 +215,13 @@ impl Broker {
 
     fn owe_later_until(&mut self, index: SubIndex, at_ms: u64) {
         let sub = self.subs[index.0 as usize].as_mut().expect("in use");
-        while let Some(ordinal) = sub.later.pop_due(at_ms) {
+        while let Some(due_ms) = sub.later.next_due()
+            && let Some(ordinal) = sub.later.pop_due(at_ms)
+        {
+            if let Some(late_ms) = self.now.wall_ms.checked_sub(due_ms) {
+                self.tally.span_ms(Span::DelayedLate, late_ms);
+            }
+            sub.later_batches.remove(&ordinal);
             sub.owe(&self.log, ordinal);
         }
         self.arm_later(index);

@@ -160,14 +160,15 @@ impl Broker {
                 self.now.mono_ns,
             );
             sub.skipped_messages = 0;
-            sub.paused_ns = stored.paused.then_some(self.now.mono_ns);
+            sub.paused_by_operator = stored.paused;
             if let Some(cursor) = cursor {
                 sub.restore(cursor, &self.log);
             }
             if let Some(rate) = stored.dispatch_rate {
                 sub.limits = Some(Box::new(SubLimits::of(rate)));
             }
-            self.insert_sub(sub);
+            let sub = self.insert_sub(sub);
+            self.look_at_pause(sub);
         }
         self.apply_limits(index);
         self.list_times(index);
@@ -279,9 +280,7 @@ impl Broker {
             let sub = self.subs[index.0 as usize].as_mut().expect("a topic's own");
             Caps::new(sub.kind, policy).apply(sub, &mut self.consumers);
             let delays = policy.delays(sub.kind);
-            for slot in sub.consumers.clone() {
-                self.offer(index, slot);
-            }
+            self.look_at_pause(index); // and offers to all who may go on now
             if !delays {
                 self.heed_no_later(index);
             }

@@ -15,7 +15,7 @@ pub(crate) fn debit(
     messages: Messages,
     now_ns: u64,
 ) {
-    (sub.moved_ns, consumer.moved_ns) = (now_ns, now_ns);
+    sub.moved_ns = now_ns;
     sub.awaits_ns = None;
     consumer.account.spend(messages);
     consumer.unacked += messages.0;

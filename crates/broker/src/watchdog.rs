@@ -21,8 +21,6 @@ const LOOKED_AT_MAX: usize = 1_024;
 /// What went wrong since [`Broker::take_faults`] was last called.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Acks and nacks that named nothing they could act on.
-    pub acks_ignored: u64,
     /// Ends of attachments at which permits did not add up; a defect.
     pub permit_violations: u64,
     /// Subscriptions that the watchdog had to wake; a defect.
@@ -84,10 +82,7 @@ impl Broker {
 
     /// What went wrong since the last call.
     pub fn take_faults(&mut self) -> Faults {
-        Faults {
-            acks_ignored: std::mem::take(&mut self.acks_ignored),
-            ..std::mem::take(&mut self.watchdog.faults)
-        }
+        std::mem::take(&mut self.watchdog.faults)
     }
 
     fn suspect(&self, index: SubIndex) -> Option<Suspect> {
@@ -122,10 +117,9 @@ impl Broker {
     /// together were debited what the subscription handed over.
     pub(crate) fn settle_account(&mut self, index: SubIndex, slot: u32) {
         let sub = self.subs[index.0 as usize].as_mut().expect("attached");
-        let account = &self.consumers[slot as usize]
-            .as_ref()
-            .expect("attached")
-            .account;
+        let consumer = self.consumers[slot as usize].as_ref().expect("attached");
+        sub.history.inherit(consumer);
+        let account = &consumer.account;
         sub.debited_messages += account.delivered();
         let mut adds_up = account.available() > -i64::from(MESSAGES_PER_ENTRY_MAX);
         if sub.consumers.is_empty() {

@@ -7,8 +7,8 @@ use pelton_flow::{ScopeKind, Unit};
 use pelton_storage::Position;
 use serde::{Serialize, Serializer};
 
-use crate::SubscriptionKind;
 use crate::throttled::name_of;
+use crate::{ConsumerId, SubscriptionKind};
 
 /// A subscription that is not moving, or of which a consumer is not, and why.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -31,6 +31,9 @@ pub struct Reason {
     /// Since when without a break, Unix milliseconds.
     #[serde(rename = "sinceUnixMs")]
     pub since_unix_ms: u64,
+    /// The consumer that it holds up, if not all: [`crate::ConsumerStats::id`].
+    #[serde(skip)]
+    pub consumer: Option<ConsumerId>,
     /// What it is.
     #[serde(flatten)]
     pub why: Why,
@@ -54,12 +57,19 @@ pub enum Why {
     },
     /// Nobody is attached.
     NoConsumer,
-    /// An operator has paused it. Ends when it is resumed.
-    Paused,
+    /// It is paused. Ends when it is resumed.
+    Paused {
+        /// The operator, if both have.
+        by: PausedBy,
+    },
     /// The consumer has not taken what it was given. Ends when its ring or socket has room.
     Unwritable {
         /// Its name.
         consumer: String,
+        /// Bytes that wait for its socket, if it has one; a handle's ring is full by its places.
+        queued_bytes: Option<u64>,
+        /// From so many on its connection takes no more.
+        high_water_mark: Option<u64>,
     },
     /// The consumer has asked for no more than it got. Ends with its next grant.
     NoPermits {
@@ -73,6 +83,8 @@ pub enum Why {
         delivered: u64,
         /// Messages it must ask for before it gets an entry.
         owed: i64,
+        /// Since its last grant, milliseconds; none if it never made one.
+        last_flow_ago_ms: Option<u64>,
     },
     /// Too much is not acked. Ends with acks, or with a change of the limit.
     UnackedCap {
@@ -163,12 +175,18 @@ pub enum Why {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
+        /// Since it was appended, microseconds.
+        age_us: u64,
     },
     /// The next entry is being read.
     AwaitDisk {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
+        /// Since it is waited for, microseconds.
+        age_us: u64,
+        /// Reads of the topic in flight.
+        reads: u32,
     },
     /// The disk refused to read an entry. Ends when a later attempt succeeds, or the entry is acked.
     ReadFailed {
@@ -186,13 +204,20 @@ pub enum Why {
     DeadLetterBlocked {
         /// That topic.
         topic: String,
+        /// Why not, the last time.
+        error: String,
         /// Failures in a row.
         attempt: u32,
         /// Until the next attempt, milliseconds.
         retry_in_ms: u64,
     },
     /// The next entry must be read, and no read buffer is free.
-    ReadMemoryFull,
+    ReadMemoryFull {
+        /// Bytes of the shard's read buffers in use.
+        in_flight_bytes: u64,
+        /// How many there may be.
+        limit: u64,
+    },
     /// Entries that cannot be read were passed over; they stay unacked. Ends with their acks, a skip
     /// or a seek.
     Damaged {
@@ -255,12 +280,26 @@ pub enum Why {
         gap: f64,
     },
     /// A seek is not durable yet.
-    Seeking,
+    Seeking {
+        /// The entry that it will go on with; none: the end.
+        #[serde(serialize_with = "as_text")]
+        target: Option<Position>,
+    },
     /// The log has failed. Ends when the engine is opened again.
     LogPoisoned {
         /// The first failure.
         error: String,
     },
+}
+
+/// Who has paused a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PausedBy {
+    /// [`crate::Policy::dispatch_paused`] of its topic.
+    Policy,
+    /// A request for this subscription.
+    Operator,
 }
 
 /// Whose cap on unacked messages it is.
@@ -394,7 +433,7 @@ impl fmt::Display for Why {
             }
             Why::AwaitDurable { .. } => f.write_str("the next entry is not durable yet"),
             Why::AwaitDisk { .. } => f.write_str("the next entry is being read"),
-            Why::ReadMemoryFull => f.write_str("no read buffer is free"),
+            Why::ReadMemoryFull { .. } => f.write_str("no read buffer is free"),
             Why::Damaged { entries, .. } => {
                 write!(f, "{entries} entries cannot be read and were passed over")
             }
@@ -411,8 +450,11 @@ impl fmt::Display for Why {
                      and no move helps: split it, or give it a shard of its own"
                 )
             }
-            Why::Paused => f.write_str("it is paused"),
-            Why::Unwritable { consumer } => {
+            Why::Paused { by } => f.write_str(match by {
+                PausedBy::Policy => "it is paused by the policy of its topic",
+                PausedBy::Operator => "it is paused",
+            }),
+            Why::Unwritable { consumer, .. } => {
                 write!(f, "consumer {consumer} has not taken what it was given")
             }
             Why::ReadFailed {
@@ -424,11 +466,14 @@ impl fmt::Display for Why {
                 )
             }
             Why::DeadLetterBlocked {
-                topic, retry_in_ms, ..
+                topic,
+                error,
+                retry_in_ms,
+                ..
             } => {
                 write!(
                     f,
-                    "{topic} refused a dead letter, which is sent again in {retry_in_ms} ms"
+                    "{topic} refused a dead letter, which is sent again in {retry_in_ms} ms: {error}"
                 )
             }
             Why::DelayedIndexFull { entries, limit } => {
@@ -453,7 +498,7 @@ impl fmt::Display for Why {
                     "the shard's last turn took {turn_us} us, and {lane_depth} items wait"
                 )
             }
-            Why::Seeking => f.write_str("a seek is not durable yet"),
+            Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {
                 write!(f, "the log has failed, open the engine again: {error}")
             }

@@ -56,7 +56,21 @@ counters! {
     // Dispatched.
     EntriesOut = "pelton_entries_out_total", Count, None, "Entries handed to consumers.";
     MessagesOut = "pelton_messages_out_total", Count, None, "Messages handed to consumers.";
-    AcksIgnored = "pelton_ack_ignored_total", Count, None, "Acks and nacks that named nothing they could act on.";
+    AcksOfNobody = "pelton_ack_ignored_total", Count, Some(("reason", "no_consumer")), "Acks and nacks that named nothing they could act on, by reason.";
+    AcksOfNoEntry = "pelton_ack_ignored_total", Count, Some(("reason", "no_entry")), "Acks and nacks that named nothing they could act on, by reason.";
+    AcksCumulativeOnShared = "pelton_ack_ignored_total", Count, Some(("reason", "cumulative_on_shared")), "Acks and nacks that named nothing they could act on, by reason.";
+    NacksNotHeld = "pelton_ack_ignored_total", Count, Some(("reason", "not_held")), "Acks and nacks that named nothing they could act on, by reason.";
+    AgainNacked = "pelton_redeliveries_total", Count, Some(("cause", "nack")), "Entries that came back and are owed again, by cause.";
+    AgainReleased = "pelton_redeliveries_total", Count, Some(("cause", "release")), "Entries that came back and are owed again, by cause.";
+    AgainEnded = "pelton_redeliveries_total", Count, Some(("cause", "consumer_ended")), "Entries that came back and are owed again, by cause.";
+    AgainRewound = "pelton_redeliveries_total", Count, Some(("cause", "rewind")), "Entries that came back and are owed again, by cause.";
+    DeadOfRedeliveries = "pelton_dead_letters_total", Count, Some(("cause", "max_redeliveries")), "Entries whose copy is durable in a dead-letter topic, by cause.";
+    DeadOfDeliveries = "pelton_dead_letters_total", Count, Some(("cause", "max_deliveries")), "Entries whose copy is durable in a dead-letter topic, by cause.";
+    DeadRejected = "pelton_dead_letters_total", Count, Some(("cause", "rejected")), "Entries whose copy is durable in a dead-letter topic, by cause.";
+    DeadOfDeadline = "pelton_dead_letters_total", Count, Some(("cause", "deadline")), "Entries whose copy is durable in a dead-letter topic, by cause.";
+    LateByMessage = "pelton_deadline_dropped_total", Count, Some(("cause", "message")), "Entries dropped at their deadline, by whose it was.";
+    LateByPolicy = "pelton_deadline_dropped_total", Count, Some(("cause", "policy")), "Entries dropped at their deadline, by whose it was.";
+    PlanReturned = "pelton_plan_returned_entries_total", Count, None, "Entries that a pass looked at and put aside for their key or the owner of their chunks.";
     PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Ends of consumers at which permits did not add up; must stay 0.";
     WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Subscriptions that stood still for no reason and were woken; must stay 0.";
 
@@ -97,6 +111,7 @@ counters! {
     BytesWritten = "pelton_disk_written_bytes_total", Count, None, "Bytes written to segments, headers and padding included.";
     BytesRead = "pelton_disk_read_bytes_total", Count, None, "Bytes read from segments.";
     EntriesRead = "pelton_entries_read_total", Count, Some(("source", "disk")), "Entries read, by source.";
+    EntriesFromMemory = "pelton_entries_read_total", Count, Some(("source", "memory")), "Entries read, by source.";
     MessagesRead = "pelton_messages_read_total", Count, Some(("source", "disk")), "Messages in the entries read, by source.";
     DiskWrites = "pelton_disk_operations_total", Count, Some(("kind", "write")), "Disk operations, by kind.";
     DiskSyncs = "pelton_disk_operations_total", Count, Some(("kind", "sync")), "Disk operations, by kind.";

@@ -6,7 +6,30 @@ use crate::{counter::Counters, histogram::Histogram, stage::Stages};
 
 /// Digits of a shard's histograms: 1 % error at 30 KiB each. Three digits take 216 KiB each, and four
 /// of those leave little of a core's L2.
-const SHARD_DIGITS: u8 = 2;
+pub const SHARD_DIGITS: u8 = 2;
+
+/// What dispatch times of rare events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Span {
+    /// From when a delayed entry was due until it was owed.
+    DelayedLate,
+    /// From an entry's deadline until it was done away with.
+    DeadlineLate,
+    /// From when a held key got another owner until that could have it.
+    KeyDrain,
+    /// From a change of the active consumer until the new one could start.
+    FailoverGap,
+}
+
+impl Span {
+    /// In the order of [`ShardMetrics::spans`].
+    pub const ALL: [Span; 4] = [
+        Span::DelayedLate,
+        Span::DeadlineLate,
+        Span::KeyDrain,
+        Span::FailoverGap,
+    ];
+}
 
 /// What one shard measures. Plain fields without atomics: the shard is the only writer.
 ///
@@ -33,6 +56,10 @@ pub struct ShardMetrics {
     pub stages: Stages,
     /// Time for which a topic that was to leave this shard stood still, in nanoseconds.
     pub move_pause: Histogram,
+    /// Entries that one pass handed over, of passes that handed over any.
+    pub plan_entries: Histogram,
+    /// By [`Span`], in nanoseconds.
+    pub spans: [Histogram; Span::ALL.len()],
     /// How often each topic was found too hot for any move to help, by name.
     pub hot_topics: BTreeMap<String, u64>,
     /// The counters.
@@ -40,7 +67,7 @@ pub struct ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// An empty set; allocates about 450 KiB, recording a time allocates nothing more.
+    /// An empty set; allocates about 700 KiB, recording a time allocates nothing more.
     #[must_use]
     pub fn new() -> ShardMetrics {
         let empty = || Histogram::new(SHARD_DIGITS);
@@ -52,6 +79,8 @@ impl ShardMetrics {
             data_wait: empty(),
             fenced_wait: empty(),
             move_pause: empty(),
+            plan_entries: empty(),
+            spans: Span::ALL.map(|_| empty()),
             hot_topics: BTreeMap::new(),
             stages: Stages::new(SHARD_DIGITS),
             counters: Counters::new(),
@@ -60,7 +89,7 @@ impl ShardMetrics {
 
     /// Adds everything `other` holds: of the same shard later, or of another shard.
     pub fn merge(&mut self, other: &ShardMetrics) {
-        for (mine, theirs) in self.plain_mut().into_iter().zip(other.plain()) {
+        for (mine, theirs) in self.plain_mut().zip(other.plain()) {
             mine.merge(theirs);
         }
         self.stages.merge(&other.stages);
@@ -72,13 +101,13 @@ impl ShardMetrics {
 
     /// Empties it and keeps its memory.
     pub fn clear(&mut self) {
-        self.plain_mut().into_iter().for_each(Histogram::clear);
+        self.plain_mut().for_each(Histogram::clear);
         self.stages.clear();
         self.hot_topics.clear();
         self.counters = Counters::new();
     }
 
-    fn plain(&self) -> [&Histogram; 7] {
+    fn plain(&self) -> impl Iterator<Item = &Histogram> {
         let ShardMetrics {
             turn,
             sync,
@@ -87,6 +116,8 @@ impl ShardMetrics {
             data_wait,
             fenced_wait,
             move_pause,
+            plan_entries,
+            spans,
             hot_topics: _,
             stages: _,
             counters: _,
@@ -99,10 +130,13 @@ impl ShardMetrics {
             data_wait,
             fenced_wait,
             move_pause,
+            plan_entries,
         ]
+        .into_iter()
+        .chain(spans)
     }
 
-    fn plain_mut(&mut self) -> [&mut Histogram; 7] {
+    fn plain_mut(&mut self) -> impl Iterator<Item = &mut Histogram> {
         let ShardMetrics {
             turn,
             sync,
@@ -111,6 +145,8 @@ impl ShardMetrics {
             data_wait,
             fenced_wait,
             move_pause,
+            plan_entries,
+            spans,
             hot_topics: _,
             stages: _,
             counters: _,
@@ -123,7 +159,10 @@ impl ShardMetrics {
             data_wait,
             fenced_wait,
             move_pause,
+            plan_entries,
         ]
+        .into_iter()
+        .chain(spans)
     }
 }
 
@@ -142,7 +181,6 @@ mod tests {
     fn filled(value: u64) -> ShardMetrics {
         let mut set = ShardMetrics::new();
         set.plain_mut()
-            .into_iter()
             .for_each(|histogram| histogram.record(value));
         Counter::ALL
             .iter()
@@ -154,12 +192,7 @@ mod tests {
     fn merging_two_shards_adds_every_part_of_both() {
         let mut merged = filled(10);
         merged.merge(&filled(30));
-        assert!(
-            merged
-                .plain()
-                .iter()
-                .all(|h| h.count() == 2 && h.sum_ns() == 40)
-        );
+        assert!(merged.plain().all(|h| h.count() == 2 && h.sum_ns() == 40));
         assert!(merged.counters.iter().all(|(_, value)| value == 40));
     }
 
@@ -175,20 +208,10 @@ mod tests {
             std::mem::swap(&mut active, &mut spare);
             total.merge(&spare);
             spare.clear();
-            assert!(
-                active
-                    .plain()
-                    .iter()
-                    .all(|h| h.count() == 0 && h.sum_ns() == 0)
-            );
+            assert!(active.plain().all(|h| h.count() == 0 && h.sum_ns() == 0));
             assert!(active.counters.iter().all(|(_, value)| value == 0));
         }
-        assert!(
-            total
-                .plain()
-                .iter()
-                .all(|h| h.count() == 3 && h.sum_ns() == 6)
-        );
+        assert!(total.plain().all(|h| h.count() == 3 && h.sum_ns() == 6));
         assert!(total.counters.iter().all(|(_, value)| value == 6));
     }
 }

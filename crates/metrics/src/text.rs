@@ -5,7 +5,7 @@ use std::fmt::Write;
 use crate::{
     counter::{Counter, Unit},
     histogram::Histogram,
-    snapshot::ShardMetrics,
+    snapshot::{ShardMetrics, Span},
 };
 
 /// Upper bounds of the buckets in nanoseconds with their text in seconds: 1, 2, 5 x 10^k from 1 us to
@@ -33,6 +33,20 @@ const BOUNDS: [(u64, &str); 22] = [
     (2_000_000_000, "2"),
     (5_000_000_000, "5"),
     (10_000_000_000, "10"),
+];
+
+/// The same for numbers of things.
+const COUNT_BOUNDS: [(u64, &str); 10] = [
+    (1, "1"),
+    (2, "2"),
+    (5, "5"),
+    (10, "10"),
+    (20, "20"),
+    (50, "50"),
+    (100, "100"),
+    (200, "200"),
+    (500, "500"),
+    (1_000, "1000"),
 ];
 
 /// The type of a family of series.
@@ -104,9 +118,26 @@ impl Page {
     /// A value counts under a bound if it shares an HDR bucket with it, so up to 1 % above a bound
     /// still counts as within it; `_sum` and `_count` are exact.
     pub fn histogram(&mut self, labels: &[(&str, &str)], histogram: &Histogram) {
+        self.buckets(labels, histogram, &BOUNDS, Page::seconds_end);
+    }
+
+    /// The same of numbers of things, from 1 to 1,000.
+    fn histogram_of_counts(&mut self, labels: &[(&str, &str)], histogram: &Histogram) {
+        self.buckets(labels, histogram, &COUNT_BOUNDS, |page, sum| {
+            page.line_end(format_args!("{sum}"));
+        });
+    }
+
+    fn buckets(
+        &mut self,
+        labels: &[(&str, &str)],
+        histogram: &Histogram,
+        bounds: &[(u64, &str)],
+        sum_end: fn(&mut Page, u128),
+    ) {
         let mut buckets = histogram.buckets().peekable();
         let mut cumulative = 0_u64;
-        for (bound_ns, bound) in BOUNDS {
+        for &(bound_ns, bound) in bounds {
             while let Some(bucket) = buckets.next_if(|bucket| bucket.low_ns <= bound_ns) {
                 cumulative = cumulative.saturating_add(bucket.count);
             }
@@ -116,7 +147,7 @@ impl Page {
         self.sample("_bucket", labels, Some("+Inf"));
         self.line_end(format_args!("{}", histogram.count()));
         self.sample("_sum", labels, None);
-        self.seconds_end(histogram.sum_ns());
+        sum_end(self, histogram.sum_ns());
         self.sample("_count", labels, None);
         self.line_end(format_args!("{}", histogram.count()));
     }
@@ -191,6 +222,7 @@ pub fn shard_page(shards: &[(u32, &ShardMetrics)]) -> String {
     let mut page = Page::new();
     counters(&mut page, &shards);
     histograms(&mut page, &shards);
+    plans(&mut page, &shards);
     hot_topics(&mut page, &shards);
     page.finish()
 }
@@ -221,6 +253,14 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     }
 }
 
+fn plans(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
+    let help = "Entries that one pass handed over, if any.";
+    page.family("pelton_plan_entries", Kind::Histogram, help);
+    for (shard, metrics) in shards {
+        page.histogram_of_counts(&[("shard", shard)], &metrics.plan_entries);
+    }
+}
+
 fn hot_topics(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     let help = "Times this topic was found too hot for any move to help.";
     page.family("pelton_balance_hot_topic_total", Kind::Counter, help);
@@ -233,7 +273,32 @@ fn hot_topics(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
 
 fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     type Get = fn(&ShardMetrics) -> &Histogram;
-    const FAMILIES: [(&str, &str, Get); 6] = [
+    const FAMILIES: [(&str, &str, Get); 11] = [
+        (
+            "pelton_dispatch_seconds",
+            "From when an entry is durable until it is handed over; sampled.",
+            |m| m.stages.dispatch(),
+        ),
+        (
+            "pelton_delayed_late_seconds",
+            "From when a delayed entry was due until it was owed; whole milliseconds.",
+            |m| &m.spans[Span::DelayedLate as usize],
+        ),
+        (
+            "pelton_deadline_late_seconds",
+            "From a deadline until its entry was done away with; whole milliseconds.",
+            |m| &m.spans[Span::DeadlineLate as usize],
+        ),
+        (
+            "pelton_key_drain_seconds",
+            "From when a held key got another owner until that could have it.",
+            |m| &m.spans[Span::KeyDrain as usize],
+        ),
+        (
+            "pelton_failover_gap_seconds",
+            "From a change of the active consumer until the new one could start.",
+            |m| &m.spans[Span::FailoverGap as usize],
+        ),
         (
             "pelton_move_pause_seconds",
             "Time for which a moving topic stood still.",

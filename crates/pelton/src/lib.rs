@@ -195,8 +195,9 @@ pub use pelton_shard::broker::keys::KeyRange;
 pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
-    DeadlineAction, Explanation, InitialPosition, MESSAGES_PER_ENTRY_MAX, Policy, ProducerAccess,
-    Properties, Reason, Retention, SeekTo, SubscriptionKind, SubscriptionStats, TopicStats, Why,
+    DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, PausedBy,
+    Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, SubscriptionKind,
+    SubscriptionStats, Timestamps, TopicStats, Waited, Why,
 };
 pub use pelton_shard::metrics::{self, ShardMetrics};
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};

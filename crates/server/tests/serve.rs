@@ -35,6 +35,8 @@ mod sequences;
 mod server;
 #[path = "serve/starts.rs"]
 mod starts;
+#[path = "serve/stats.rs"]
+mod stats;
 #[path = "serve/topics.rs"]
 mod topics;
 #[path = "serve/turns.rs"]

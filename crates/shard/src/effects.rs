@@ -123,6 +123,9 @@ impl Shard {
         let counters = &mut self.watch.metrics.counters;
         counters.add(Counter::EntriesOut, u64::from(run.count));
         counters.add(Counter::MessagesOut, u64::from(run.messages));
+        if !run.block.was_read() {
+            counters.add(Counter::EntriesFromMemory, u64::from(run.count));
+        }
         let count = run.count;
         let mut verdicts = std::mem::take(&mut self.verdicts);
         let handled = (&self.clock, &mut verdicts);
@@ -324,7 +327,8 @@ impl Shard {
                 }
             }
             Some(Pending::Letter { from, token }) => {
-                self.outbox.answer_letter(from, token, answer.is_ok());
+                let stored = answer.map(drop).map_err(|error| error.to_string());
+                self.outbox.answer_letter(from, token, stored);
             }
             Some(Pending::Copy { from, ticket }) => self.copy_answered((from, ticket), answer),
             Some(Pending::Own) | None => {}
@@ -355,6 +359,7 @@ impl Shard {
         broker: BrokerStats,
         now: Now,
     ) {
+        self.broker.take_tally(&mut self.watch.metrics);
         self.watch.count_log(self.broker.log().stats());
         let driver = self.disk.driver_counts();
         let counters = &mut self.watch.metrics.counters;
@@ -364,7 +369,6 @@ impl Shard {
         counters.add(Counter::ForcedData, self.inbox.take_forced());
         self.shared.refusals.take(counters);
         let faults = self.broker.take_faults();
-        counters.add(Counter::AcksIgnored, faults.acks_ignored);
         counters.add(Counter::PermitViolations, faults.permit_violations);
         counters.add(Counter::WatchdogRescues, faults.rescues);
         if let Some(name) = faults.last_rescued {

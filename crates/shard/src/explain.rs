@@ -30,6 +30,7 @@ impl Shard {
         let (turn_us, lane_depth) = (turn.took_ns / 1_000, lanes.data as u64 + lanes.entries);
         (lane_depth > 0).then(|| Reason {
             since_unix_ms: now.wall_ms.saturating_sub(turn_us / 1_000),
+            consumer: None,
             why: Why::ShardBehind {
                 turn_us,
                 lane_depth,

@@ -51,7 +51,7 @@ pub(crate) enum PeerData {
     /// What became of one.
     LetterAnswer {
         token: u64,
-        stored: bool,
+        stored: Result<(), String>,
     },
     /// About the engine's rate limit.
     Limit(LimitNews),
@@ -320,7 +320,7 @@ impl Outbox {
     }
 
     /// Answers a dead letter that came from shard `to`.
-    pub(crate) fn answer_letter(&mut self, to: u32, token: u64, stored: bool) {
+    pub(crate) fn answer_letter(&mut self, to: u32, token: u64, stored: Result<(), String>) {
         let data = &mut self.peers[to as usize].data;
         data.push_back(PeerData::LetterAnswer { token, stored });
     }

@@ -210,6 +210,7 @@ impl Moves {
         let age_us = now.mono_ns.saturating_sub(leaving.asked.asked_ns) / 1_000;
         let to = leaving.record.to;
         let reason = Reason {
+            consumer: None,
             since_unix_ms: now.wall_ms.saturating_sub(age_us / 1_000),
             why: Why::Moving { to, phase, age_us },
         };

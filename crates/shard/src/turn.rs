@@ -93,15 +93,17 @@ pub struct Work {
 impl Shard {
     /// One turn. Never sleeps.
     pub(crate) fn turn(&mut self) -> Work {
-        let now = self.read_clocks(); // the only clock read of the turn
+        let now = self.read_clocks(); // what the whole turn goes by
         let credit = self.inbox.credit();
         let mut work = TurnWork::default();
         self.look_at_kernel(now, &mut work);
         self.let_resident(now, &mut work, true);
         self.take_items(now, &mut work);
+        self.end_lap();
         let _ = self.broker.handle(Event::Tick, now); // deadlines, dispatch, commit, trim
         self.carry_out_effects(now, &mut work);
         self.tell_handles();
+        self.end_lap();
         self.step_moves(now);
         self.let_resident(now, &mut work, false);
         self.step_stop(now);
@@ -350,6 +352,14 @@ impl Shard {
         match self.wall.reckoned(mono_ns) {
             Some(wall_ms) => Now { mono_ns, wall_ms },
             None => self.now_and_then(mono_ns),
+        }
+    }
+
+    /// About once a millisecond an entry is timed through its stages, two of which end within a turn.
+    #[inline]
+    fn end_lap(&mut self) {
+        if self.broker.is_in_lap() {
+            self.broker.end_lap(self.clock.now_ns());
         }
     }
 

@@ -272,6 +272,7 @@ impl Core {
     }
 
     pub(crate) fn dead_lettered(&mut self, token: u64, stored: bool, now: Now) {
+        let stored = stored.then_some(()).ok_or_else(|| "lost".to_owned());
         self.event(Event::DeadLettered { token, stored }, now);
     }
 

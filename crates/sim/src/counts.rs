@@ -250,14 +250,10 @@ fn check_sub(
     });
     let expected = SubscriptionStats {
         name: sub.name.clone(),
-        kind: told.kind,
-        active_consumer: told.active_consumer.clone(),
-        blocked: told.blocked,
         paused: false,
         ack_ranges: (1..entries.len())
             .filter(|&at| sub.cursor.is_acked(at) && !sub.cursor.is_acked(at - 1))
             .count() as u64,
-        mark_delete: told.mark_delete,
         backlog_entries,
         backlog_messages,
         backlog_bytes: match sub.passed {
@@ -265,11 +261,9 @@ fn check_sub(
             Some(_) => told.backlog_bytes,
         },
         unacked_messages: sub.unacked(None, entries),
-        draining_keys: told.draining_keys,
         replay_entries: sub.replay_entries() + sub.aside,
         delayed_entries: sub.delayed_entries(),
         delivered_messages: sub.delivered_messages,
-        delivered_bytes: told.delivered_bytes,
         acked_messages: sub.acked_messages,
         durable: sub.durable,
         seeking: sub.is_seeking(),
@@ -284,9 +278,8 @@ fn check_sub(
         dead_lettering_entries: 0,
         rejected_messages: 0,
         evicted_messages: sub.evicted_messages,
-        dispatch_rate: told.dispatch_rate,
-        throttled: told.throttled,
         consumers: Vec::new(),
+        ..told.clone()
     };
     let expected = match passed {
         Some(passed) => SubscriptionStats {
@@ -315,12 +308,11 @@ fn check_sub(
         let consumer = &consumers[at];
         let expected = ConsumerStats {
             name: consumer.name.clone(),
-            blocked: told.blocked,
             writable: true,
             available_permits: consumer.granted as i64 - consumer.delivered as i64,
             delivered_messages: consumer.delivered,
             unacked_messages: sub.unacked(Some(at), entries),
-            avg_messages_per_entry: told.avg_messages_per_entry,
+            ..told.clone()
         };
         hold("T1 conservation", *told == expected, || {
             format!("{told:?} should be {expected:?}")

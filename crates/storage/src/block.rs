@@ -33,6 +33,12 @@ impl Block {
         self.metas.len() as u32
     }
 
+    /// Whether it came from the disk.
+    #[must_use]
+    pub fn was_read(&self) -> bool {
+        self.pages.is_some()
+    }
+
     /// True if it holds nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -365,6 +371,11 @@ impl BlockPool {
     /// Read buffers in flight or cached.
     pub(crate) fn read_out(&self) -> u32 {
         self.read_out
+    }
+
+    pub(crate) fn read_memory(&self) -> (u64, u64) {
+        let bytes = |buffers| u64::from(buffers) * u64::from(self.read_buffer_bytes);
+        (bytes(self.read_out), bytes(self.read_buffers))
     }
 
     /// Charge of memory topics' blocks that came home since the last call, in bytes.

@@ -65,6 +65,18 @@ impl Log {
         fetch
     }
 
+    /// Bytes of the read buffers in use, and how many there may be.
+    #[must_use]
+    pub fn read_memory(&self) -> (u64, u64) {
+        self.pool.read_memory()
+    }
+
+    /// When the log took an entry that it has not had to read since, monotonic nanoseconds.
+    #[must_use]
+    pub fn appended_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
+        Some(self.live(slot)?.meta(ordinal)?.appended_ns).filter(|&ns| ns > 0)
+    }
+
     fn plan_reads(
         &mut self,
         store: &mut Store,
@@ -109,6 +121,7 @@ impl Log {
             next = plan.first + u64::from(plan.count);
             if let Some(live) = self.topics[slot.0 as usize].live.as_deref_mut() {
                 live.reading.push((plan.first, plan.count));
+                live.entries_read += u64::from(plan.count);
             }
             store.segments.get_mut(plan.segment).reads += 1;
             store.emit_read(plan, buffer);

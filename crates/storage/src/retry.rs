@@ -56,6 +56,14 @@ impl Log {
         self.live(slot).is_some_and(|live| !live.reading.is_empty())
     }
 
+    /// Reads of a topic that are in flight, and the entries of all that this log ever began for it.
+    #[must_use]
+    pub fn reads(&self, slot: TopicSlot) -> (u32, u64) {
+        self.live(slot).map_or((0, 0), |live| {
+            (live.reading.len() as u32, live.entries_read)
+        })
+    }
+
     fn read_failure_mut(&mut self, slot: TopicSlot, ordinal: u64) -> Option<&mut ReadFailure> {
         let live = self.topics[slot.0 as usize].live.as_deref_mut()?;
         live.read_failures.get_mut(&ordinal)

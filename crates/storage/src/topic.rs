@@ -92,6 +92,8 @@ pub(crate) struct Live {
     pub(crate) fetch_entries_max: Option<u32>,
     /// Stretches being read: first ordinal and count.
     pub(crate) reading: Vec<(u64, u32)>,
+    /// Entries in all stretches so far.
+    pub(crate) entries_read: u64,
     /// Trimming that waits for the commit of the entries it concerns.
     pub(crate) trim_wanted: u64,
     /// A `Ready` event waits to be polled.

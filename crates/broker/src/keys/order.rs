@@ -82,7 +82,7 @@ pub enum Blocked {
 }
 
 /// A hash that moved and whose former owner still holds some of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Draining {
     /// The hash.
     pub hash: u16,

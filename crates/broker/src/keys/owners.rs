@@ -16,7 +16,7 @@ pub enum Owners {
 }
 
 /// Hashes `first` to `last`, both included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct KeyRange {
     /// The lowest hash.
     pub first: u16,
@@ -130,17 +130,16 @@ impl Owners {
         }
     }
 
-    /// The ranges of one consumer, ascending, none touching the next (`keyHashRangeArrays`).
+    /// Every range with its owner, ascending; those of one owner do not touch (`keyHashRangeArrays`).
     #[must_use]
-    pub fn ranges_of(&self, consumer: u32) -> Vec<KeyRange> {
+    pub fn ranges(&self) -> Vec<(KeyRange, u32)> {
         let mut ranges = match self {
-            Self::Ring(ring) => ring.ranges_of(consumer),
-            Self::Split(split) => split.ranges_of(consumer),
-            Self::Sticky(sticky) => sticky.ranges_of(consumer),
+            Self::Ring(ring) => ring.ranges(),
+            Self::Split(split) => split.ranges(),
+            Self::Sticky(sticky) => sticky.ranges(),
         };
-        ranges.sort_unstable();
-        ranges.dedup_by(|next, kept| {
-            let touch = kept.last.checked_add(1) == Some(next.first);
+        ranges.dedup_by(|(next, owner), (kept, keeper)| {
+            let touch = owner == keeper && kept.last.checked_add(1) == Some(next.first);
             if touch {
                 kept.last = next.last;
             }
@@ -184,7 +183,8 @@ mod tests {
 
     fn check_ranges(after: &[Option<u32>], owners: &Owners, consumers: &[u32]) {
         for &consumer in consumers {
-            let ranges = owners.ranges_of(consumer);
+            let own = owners.ranges().into_iter().filter(|it| it.1 == consumer);
+            let ranges: Vec<_> = own.map(|(range, _)| range).collect();
             assert!(ranges.is_sorted_by(|a, b| u32::from(a.last) + 1 < u32::from(b.first)));
             let listed: usize = ranges
                 .iter()

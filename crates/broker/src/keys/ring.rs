@@ -138,12 +138,14 @@ impl Ring {
         Some(point.owner)
     }
 
-    pub(super) fn ranges_of(&self, consumer: u32) -> Vec<KeyRange> {
-        let mut found = Changes::new();
-        for point in self.points.iter().filter(|point| point.owner == consumer) {
-            self.tell(&mut found, point.place, (None, None));
-        }
-        found.into_iter().map(|change| change.range).collect()
+    pub(super) fn ranges(&self) -> Vec<(KeyRange, u32)> {
+        let ends = self.points.iter().map(|point| (point.place, point.owner));
+        let wrapped = self.points.first().map(|lowest| (u16::MAX, lowest.owner));
+        let ranges = ends.chain(wrapped).scan(Some(0), |next, (last, owner)| {
+            let first = std::mem::replace(next, last.checked_add(1))?;
+            Some((KeyRange { first, last }, owner))
+        });
+        ranges.collect()
     }
 
     /// Adds the hashes that belong to the point at `place`; those of the lowest wrap around.
@@ -271,8 +273,9 @@ mod tests {
         }
         for consumer in 0..4 {
             let owned: u32 = ring
-                .ranges_of(consumer)
-                .iter()
+                .ranges()
+                .into_iter()
+                .filter_map(|(range, owner)| (owner == consumer).then_some(range))
                 .map(|range| u32::from(range.last - range.first) + 1)
                 .sum();
             assert!((9_000..26_000).contains(&owned), "{consumer}: {owned}");

@@ -60,9 +60,10 @@ impl Split {
         self.ranges.get(at).map(|&(_, owner)| owner)
     }
 
-    pub(super) fn ranges_of(&self, consumer: u32) -> Vec<KeyRange> {
-        let at = self.ranges.iter().position(|&(_, owner)| owner == consumer);
-        at.map(|at| self.range(at)).into_iter().collect()
+    pub(super) fn ranges(&self) -> Vec<(KeyRange, u32)> {
+        let all = self.ranges.iter().enumerate();
+        all.map(|(at, &(_, owner))| (self.range(at), owner))
+            .collect()
     }
 
     fn range(&self, at: usize) -> KeyRange {

@@ -48,7 +48,8 @@ impl Sticky {
             old: Some(consumer),
             new: None,
         };
-        let left = self.ranges_of(consumer).into_iter().map(change).collect();
+        let own = self.ranges.iter().filter(|&&(_, owner)| owner == consumer);
+        let left = own.map(|&(range, _)| change(range)).collect();
         self.ranges.retain(|&(_, owner)| owner != consumer);
         left
     }
@@ -59,9 +60,8 @@ impl Sticky {
         range.contains(hash).then_some(owner)
     }
 
-    pub(super) fn ranges_of(&self, consumer: u32) -> Vec<KeyRange> {
-        let own = self.ranges.iter().filter(|&&(_, owner)| owner == consumer);
-        own.map(|&(range, _)| range).collect()
+    pub(super) fn ranges(&self) -> Vec<(KeyRange, u32)> {
+        self.ranges.clone()
     }
 
     fn overlapping(&self, range: KeyRange) -> Option<KeyRange> {
@@ -96,7 +96,7 @@ mod tests {
                 other,
             };
             assert_eq!(sticky.join(2, &[range(500, 600), asked]), Err(refused));
-            assert_eq!(sticky.ranges_of(2), []);
+            assert!(sticky.ranges().iter().all(|&(_, owner)| owner != 2));
         }
         let twice = [range(500, 600), range(600, 700)];
         assert!(matches!(

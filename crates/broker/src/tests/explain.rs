@@ -63,6 +63,7 @@ fn no_permits_shows_what_is_owed() {
     let mut world = world(SubscriptionKind::Shared);
     let (c, other) = (world.attach(0), world.attach(1));
     world.publish(3, 100);
+    world.settle();
     world.at_ms(4);
     world.flow(c, 20);
     world.at_ms(6);
@@ -72,6 +73,7 @@ fn no_permits_shows_what_is_owed() {
         granted: 20,
         delivered: 100,
         owed: 81,
+        last_flow_ago_ms: Some(2),
     };
     assert_eq!(world.why()[0], (4, of_c.clone()));
     world.flow(other, 1_000);
@@ -156,10 +158,15 @@ fn what_is_not_durable_is_awaited() {
         ..world.got[0].1
     };
     world.disk.holds_syncs = true;
+    world.at_ms(5_000);
     world.publish(2, 1);
     world.settle();
-    let position = Some(next);
-    assert_eq!(whys(&mut world), [Why::AwaitDurable { position }]);
+    world.at_ms(5_003);
+    let (position, age_us) = (Some(next), 3_000);
+    assert_eq!(
+        world.why(),
+        [(5_000, Why::AwaitDurable { position, age_us })]
+    );
     world.disk.let_go(true);
     world.settle();
     assert_eq!(kinds(&mut world), ["caught_up"]);
@@ -183,9 +190,10 @@ fn cold(holds_reads: bool) -> World {
 #[test]
 fn an_entry_that_is_being_read_is_awaited() {
     let mut world = cold(true);
+    world.at_ms(32);
     let why = world.why();
     assert!(
-        matches!(why[..], [(30, Why::AwaitDisk { position: Some(at) })] if at.entry == 0),
+        matches!(why[..], [(30, Why::AwaitDisk { position: Some(at), age_us: 1_999, reads: 1 })] if at.entry == 0),
         "{why:?}"
     );
     world.disk.let_go(true);
@@ -277,6 +285,7 @@ fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
     world.pass_ns(150_500_000);
     let blocked = Why::DeadLetterBlocked {
         topic: "t-s-DLQ".to_owned(),
+        error: "no room".to_owned(),
         attempt: 2,
         retry_in_ms: 150,
     };
@@ -336,7 +345,7 @@ fn a_seek_that_is_not_durable_and_a_log_that_failed() {
     };
     world.begin(seek);
     world.settle();
-    assert_eq!(world.why()[0], (40, Why::Seeking));
+    assert!(matches!(world.why()[0], (40, Why::Seeking { target: Some(at) }) if at.entry == 0));
     world.at_ms(50);
     world.disk.let_go(false);
     world.settle();
@@ -346,7 +355,7 @@ fn a_seek_that_is_not_durable_and_a_log_that_failed() {
         matches!(&why[0], (50, Why::LogPoisoned { error }) if error.contains("sync")),
         "{why:?}"
     );
-    assert!(!why.iter().any(|why| why.1 == Why::Seeking));
+    assert!(!why.iter().any(|why| matches!(why.1, Why::Seeking { .. })));
 }
 
 // KeyShared.
@@ -463,15 +472,17 @@ fn reasons_read_as_the_specification_has_them() {
         granted: 20,
         delivered: 100,
         owed: 81,
+        last_flow_ago_ms: Some(2),
     };
     let reason = crate::Reason {
         since_unix_ms: 5,
+        consumer: None,
         why,
     };
     let json = serde_json::to_value(reason).unwrap();
     let expected = serde_json::json!({
         "sinceUnixMs": 5, "kind": "no_permits", "consumer": "c", "available": -80,
-        "granted": 20, "delivered": 100, "owed": 81,
+        "granted": 20, "delivered": 100, "owed": 81, "lastFlowAgoMs": 2,
     });
     assert_eq!(json, expected);
     let position = Some(pelton_storage::Position {

@@ -26,6 +26,7 @@ mod positions;
 mod producers;
 mod reads;
 mod stages;
+mod stats;
 mod times;
 mod unreadable;
 mod world;

@@ -48,12 +48,32 @@ fn each_wait_is_in_its_stage_and_they_add_up_to_the_nanosecond() {
     let (spent_ns, samples) = world.stages[1];
     assert_eq!(
         spent_ns.map(|ns| (ns + MS / 2) / MS),
-        [2, 8, 0, 0, 90, 900, 50]
+        [2, 0, 8, 0, 0, 90, 900, 0, 50]
     );
     assert_eq!(
         (spent_ns.iter().sum::<u64>(), samples),
         (acked_ns - arrived_ns, 1)
     );
+}
+
+#[test]
+fn what_a_turn_takes_to_append_and_to_hand_over_is_taken_off_the_stages_that_follow() {
+    let mut world = World::new();
+    let consumer = world.attach(0);
+    world.flow(consumer, 1);
+    world.at_ms(2);
+    world.publish_with(|entry| entry.arrived_ns = MS);
+    world.broker.end_lap(4 * MS);
+    world.settle();
+    assert!(world.broker.is_in_lap());
+    world.broker.end_lap(7 * MS);
+    world.now.mono_ns = 11 * MS - 1;
+    world.ack_all();
+    assert_eq!(
+        world.stages[0].0,
+        [1, 2, 0, 0, 0, 0, 0, 3, 4].map(|ms| ms * MS)
+    );
+    assert!(!world.broker.is_in_lap());
 }
 
 #[test]

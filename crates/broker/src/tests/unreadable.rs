@@ -97,8 +97,17 @@ fn replay_awaits_the_disk_too_and_others_wait_for_that_read_or_its_buffer() {
     let all = world.broker.explain(None, world.now, |_| Vec::new());
     let firsts: Vec<_> = all.iter().map(|one| &one.reasons[0].why).collect();
     let position = Some(world.got[0].1);
-    let awaits = Why::AwaitDisk { position };
-    assert_eq!(firsts, [&awaits, &awaits, &Why::ReadMemoryFull]);
+    let awaits = Why::AwaitDisk {
+        position,
+        age_us: 0,
+        reads: 1,
+    };
+    let (_, limit) = world.broker.log().read_memory();
+    let full = Why::ReadMemoryFull {
+        in_flight_bytes: limit,
+        limit,
+    };
+    assert_eq!(firsts, [&awaits, &awaits, &full]);
     world.disk.let_go(true);
     assert_eq!(world.settle(), 3);
 }

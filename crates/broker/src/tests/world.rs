@@ -228,7 +228,7 @@ impl World {
         let any = !letters.is_empty();
         for (token, letter) in letters {
             if self.mail == Mail::Fails {
-                let stored = false;
+                let stored = Err("no room".to_owned());
                 self.send(Event::DeadLettered { token, stored });
                 continue;
             }
@@ -262,7 +262,7 @@ impl World {
                 if self.mail == Mail::Works {
                     self.send(Event::DeadLettered {
                         token: id.0 - LETTER,
-                        stored: reply.is_ok(),
+                        stored: reply.map(drop).map_err(|error| error.to_string()),
                     });
                 }
             }
@@ -422,10 +422,29 @@ impl World {
             panic!("no explanation")
         };
         let reasons = all.drain(..).next().map_or(Vec::new(), |one| one.reasons);
+        self.check_wait(&reasons);
         reasons
             .into_iter()
             .map(|reason| (reason.since_unix_ms, reason.why))
             .collect()
+    }
+
+    /// The wait that time is counted under is one of the reasons.
+    fn check_wait(&self, reasons: &[crate::Reason]) {
+        let sub = self.broker.subs[0].as_ref().expect("the first one");
+        let (counted, _) = sub
+            .waits
+            .until(1 << 62)
+            .iter()
+            .max_by_key(|it| it.1)
+            .unwrap();
+        let is_it = |reason| serde_json::to_value(reason).unwrap()["kind"] == counted;
+        // What is not durable yet, or a log that fails, starts no pass.
+        let is_older = sub.wanted || counted == "caught_up";
+        assert!(
+            is_older || reasons.iter().any(is_it),
+            "{counted}: {reasons:?}"
+        );
     }
 
     /// Both clocks go on, to this Unix millisecond, and nothing is due meanwhile.

@@ -256,7 +256,11 @@ fn a_pause_outlasts_seeks_consumers_and_power_cuts() {
         let mut scene = scene.after_power_cut();
         let mut consumer = scene.join(kind, |it| it);
         assert_eq!(scene.read(&mut consumer), "");
-        assert_eq!((scene.why(), scene.stats().paused), (Why::Paused, true));
+        let by = pelton::PausedBy::Operator;
+        assert_eq!(
+            (scene.why(), scene.stats().paused),
+            (Why::Paused { by }, true)
+        );
         set_paused(&mut scene, false).unwrap();
         assert_eq!(scene.read(&mut consumer), "abc");
     }

@@ -21,7 +21,7 @@ fn a_seek_by_id_drops_what_is_in_the_ring_and_acks_of_before_are_counted_as_igno
             b.ack();
             assert_eq!(scene.read(&mut consumer), "bcdefgh", "{kind:?}");
             let stats = scene.driver.run_until(scene.engine.begin_stats()).unwrap();
-            assert_eq!(stats.merged().counters.get(Counter::AcksIgnored), 1);
+            assert_eq!(stats.merged().counters.get(Counter::AcksOfNobody), 1);
             assert_eq!((consumer.resets(), scene.stats().backlog_messages), (1, 7));
         }
     }

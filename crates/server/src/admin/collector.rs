@@ -4,13 +4,13 @@
 
 use pelton_metrics::ShardMetrics;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{SubscriptionStats, TopicStats};
+use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 
 /// A sample older than this makes room for a newer one; rates are since the last but one.
 const SAMPLE_NS: u64 = 10_000_000_000;
 
 /// Rates over less than this say nothing.
-const RATE_NS_MIN: u64 = 500_000_000;
+pub(super) const RATE_NS_MIN: u64 = 500_000_000;
 
 /// Sums of all shards, and the samples rates are told from.
 #[derive(Debug)]
@@ -35,6 +35,7 @@ pub(super) struct Measured {
 /// Counts at one instant.
 #[derive(Debug, Default)]
 struct Sample {
+    /// 0: none was taken.
     at_ns: u64,
     /// In name order.
     topics: Vec<TopicStats>,
@@ -64,7 +65,7 @@ impl Collector {
                 .into_iter()
                 .for_each(|set| set.merge(&shard.metrics));
         }
-        if self.now_ns < self.newer.at_ns + SAMPLE_NS {
+        if self.newer.at_ns > 0 && self.now_ns < self.newer.at_ns + SAMPLE_NS {
             return;
         }
         for measured in &mut self.shards {
@@ -73,9 +74,22 @@ impl Collector {
         let shards = all.iter().flat_map(|shard| &shard.broker.topics);
         let mut topics: Vec<TopicStats> = shards.cloned().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        for sub in topics.iter_mut().flat_map(|topic| &mut topic.subscriptions) {
+            sub.consumers.sort_unstable_by_key(|consumer| consumer.id);
+        }
         let at_ns = self.now_ns;
         let newer = Sample { at_ns, topics };
         self.older = std::mem::replace(&mut self.newer, newer);
+    }
+
+    /// Forgets samples by which a rate would not be of lately; true if none is left.
+    pub(super) fn forget_old(&mut self, now_ns: u64) -> bool {
+        for sample in [&mut self.older, &mut self.newer] {
+            if now_ns > sample.at_ns + 2 * SAMPLE_NS {
+                *sample = Sample::default();
+            }
+        }
+        self.newer.at_ns == 0
     }
 
     /// By shard, since the start.
@@ -90,26 +104,22 @@ impl Collector {
 
     /// Messages a second that came into a topic lately; 0 while there is nothing to compare with.
     pub(super) fn rate_in(&self, topic: &TopicStats) -> f64 {
-        self.rate(
-            |sample| Some(sample.topic(&topic.name)?.messages),
-            topic.messages,
-        )
+        self.rate_of_topic(topic, |topic| topic.messages)
     }
 
     /// The same in bytes.
     pub(super) fn bytes_in(&self, topic: &TopicStats) -> f64 {
-        let then = |sample: &Sample| Some(sample.topic(&topic.name)?.published_bytes);
-        self.rate(then, topic.published_bytes)
+        self.rate_of_topic(topic, |topic| topic.published_bytes)
+    }
+
+    /// How fast a count of a topic rose lately.
+    pub(super) fn rate_of_topic(&self, topic: &TopicStats, count: fn(&TopicStats) -> u64) -> f64 {
+        self.rate(|sample| sample.topic(&topic.name).map(count), count(topic))
     }
 
     /// Messages a second that a subscription handed over lately.
     pub(super) fn rate_out(&self, topic: &str, subscription: &SubscriptionStats) -> f64 {
         self.rate_of(topic, subscription, |sub| sub.delivered_messages)
-    }
-
-    /// Messages a second that a subscription's consumers acked lately.
-    pub(super) fn rate_acked(&self, topic: &str, subscription: &SubscriptionStats) -> f64 {
-        self.rate_of(topic, subscription, |sub| sub.acked_messages)
     }
 
     /// Bytes a second that all subscriptions of a topic handed over lately.
@@ -125,21 +135,34 @@ impl Collector {
         subscription: &SubscriptionStats,
         count: fn(&SubscriptionStats) -> u64,
     ) -> f64 {
-        let then = |sample: &Sample| {
-            let mut all = sample.topic(topic)?.subscriptions.iter();
-            all.find(|then| then.name == subscription.name).map(count)
-        };
+        let then = |sample: &Sample| sample.subscription(topic, &subscription.name).map(count);
         self.rate(then, count(subscription))
     }
 
+    /// The same of one of its consumers.
+    pub(super) fn rate_of_consumer(
+        &self,
+        (topic, subscription): (&str, &str),
+        consumer: &ConsumerStats,
+        count: fn(&ConsumerStats) -> u64,
+    ) -> f64 {
+        let then = |sample: &Sample| {
+            let all = &sample.subscription(topic, subscription)?.consumers;
+            let at = all.binary_search_by_key(&consumer.id, |then| then.id);
+            Some(count(&all[at.ok()?]))
+        };
+        self.rate(then, count(consumer))
+    }
+
+    /// What is not in a sample was made since.
     fn rate(&self, then: impl Fn(&Sample) -> Option<u64>, now: u64) -> f64 {
         [&self.older, &self.newer]
             .into_iter()
-            .filter(|sample| self.now_ns >= sample.at_ns + RATE_NS_MIN)
+            .filter(|sample| sample.at_ns > 0 && self.now_ns >= sample.at_ns + RATE_NS_MIN)
             .find_map(|sample| {
                 let ns = self.now_ns - sample.at_ns;
                 // A topic that was deleted and made again counts from 0.
-                let more = now.checked_sub(then(sample)?)?;
+                let more = now.checked_sub(then(sample).unwrap_or(0))?;
                 Some(more as f64 * 1e9 / ns as f64)
             })
             .unwrap_or(0.0)
@@ -147,6 +170,11 @@ impl Collector {
 }
 
 impl Sample {
+    fn subscription(&self, topic: &str, name: &str) -> Option<&SubscriptionStats> {
+        let mut all = self.topic(topic)?.subscriptions.iter();
+        all.find(|sub| sub.name == name)
+    }
+
     fn topic(&self, name: &str) -> Option<&TopicStats> {
         let at = self
             .topics

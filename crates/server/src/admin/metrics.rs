@@ -11,12 +11,13 @@ use pelton_shard::{LaneLevels, ShardStats};
 use super::State;
 use super::answer::{Answer, Answered};
 use super::collector::Collector;
-use super::stats::{namespace_of, rate_out, sum};
+use super::route::Asked;
+use super::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, namespace_of, rate_out, sum};
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const CLUSTER: (&str, &str) = ("cluster", "pelton");
 
-pub(super) async fn page(state: &State) -> Answered {
+pub(super) async fn page(state: &State, asked: &Asked<'_>) -> Answered {
     let all = state.stats().await?;
     let collector = state.collector.borrow();
     let shards: Vec<_> = collector.totals().collect();
@@ -25,10 +26,16 @@ pub(super) async fn page(state: &State) -> Answered {
     lanes(&mut page, &all);
     let topics = Topics::of(&all);
     topics.count(&mut page);
-    topics.levels(&mut page, &collector);
-    topics.subscriptions(&mut page, &collector);
-    topics.throttled(&mut page);
-    topics.consumers(&mut page);
+    shard_levels(&mut page, &all);
+    let is_wanted = |level| asked.of_query(level).as_deref() != Some("false");
+    if is_wanted("exposeTopicLevelMetricsInPrometheus") {
+        topics.levels(&mut page, &collector);
+        topics.subscriptions(&mut page, &collector);
+        topics.waits(&mut page);
+        if is_wanted("exposeConsumerLevelMetricsInPrometheus") {
+            topics.consumers(&mut page, &collector);
+        }
+    }
     Ok(Answer::text(
         CONTENT_TYPE,
         shard_page(&shards) + &page.finish(),
@@ -134,6 +141,32 @@ fn lanes(page: &mut Page, all: &[ShardStats]) {
     }
 }
 
+/// What the cores have now, of all their topics.
+fn shard_levels(page: &mut Page, all: &[ShardStats]) {
+    let cores = || all.iter().map(|shard| &shard.broker);
+    let help = "Bytes of the read buffers in use.";
+    page.family("pulsar_ml_reads_inflight_bytes", Kind::Gauge, help);
+    page.number(&[CLUSTER], cores().map(|core| core.read_bytes).sum());
+    let help = "Bytes of read buffers that are free.";
+    page.family(
+        "pulsar_ml_reads_available_inflight_bytes",
+        Kind::Gauge,
+        help,
+    );
+    let free = cores().map(|core| core.read_bytes_max.saturating_sub(core.read_bytes));
+    page.number(&[CLUSTER], free.sum());
+    let help = "Entries that subscriptions passed over as damaged and nobody has acked.";
+    page.family("pelton_damaged_entries", Kind::Gauge, help);
+    for shard in all {
+        let damaged = shard
+            .broker
+            .topics
+            .iter()
+            .map(|topic| sum(topic, |sub| sub.damaged_entries));
+        page.number(&[("shard", &shard.shard.to_string())], damaged.sum());
+    }
+}
+
 /// Topics that clients can reach, with their namespace.
 struct Topics<'a>(Vec<(String, &'a TopicStats)>);
 
@@ -225,7 +258,12 @@ impl<'a> Topics<'a> {
             }
         }
         type Rate = fn(&Collector, &TopicStats) -> f64;
-        const RATES: [(&str, &str, Rate); 4] = [
+        const RATES: [(&str, &str, Rate); 5] = [
+            (
+                "pulsar_storage_read_rate",
+                "Entries read from disk a second, lately.",
+                |collector, topic| collector.rate_of_topic(topic, |topic| topic.entries_read),
+            ),
             (
                 "pulsar_rate_in",
                 "Messages published a second, lately.",
@@ -257,7 +295,7 @@ impl<'a> Topics<'a> {
 
     fn subscriptions(&self, page: &mut Page, collector: &Collector) {
         type Get = fn(&SubscriptionStats) -> u64;
-        const LEVELS: [(&str, &str, Get); 6] = [
+        const LEVELS: [(&str, &str, Get); 11] = [
             (
                 "pulsar_subscription_back_log",
                 "Messages not acked.",
@@ -265,8 +303,33 @@ impl<'a> Topics<'a> {
             ),
             (
                 "pulsar_subscription_delayed",
-                "Entries that wait for their time.",
-                |sub| sub.delayed_entries,
+                "Messages that wait for their time.",
+                |sub| sub.delayed_messages,
+            ),
+            (
+                "pulsar_subscription_back_log_no_delayed",
+                "Messages not acked that do not wait for their time.",
+                |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
+            ),
+            (
+                "pulsar_subscription_last_acked_timestamp",
+                "The last ack, Unix milliseconds.",
+                |sub| sub.last.acked_unix_ms,
+            ),
+            (
+                "pulsar_subscription_last_consumed_timestamp",
+                "The last hand-over, Unix milliseconds.",
+                |sub| sub.last.sent_unix_ms,
+            ),
+            (
+                "pulsar_subscription_last_consumed_flow_timestamp",
+                "The last grant, Unix milliseconds.",
+                |sub| sub.last.flow_unix_ms,
+            ),
+            (
+                "pulsar_subscription_last_mark_delete_advanced_timestamp",
+                "When mark-delete last moved, Unix milliseconds.",
+                |sub| sub.mark_delete_unix_ms,
             ),
             (
                 "pulsar_subscription_in_replay",
@@ -293,25 +356,27 @@ impl<'a> Topics<'a> {
             page.family(name, Kind::Gauge, help);
             self.each(|labels, _, sub| page.number(labels, get(sub)));
         }
-        page.family(
-            "pulsar_subscription_msg_rate_out",
-            Kind::Gauge,
-            "Messages handed over a second, lately.",
-        );
-        self.each(|labels, topic, sub| {
-            page.decimal(labels, collector.rate_out(&topic.name, sub));
-        });
-        page.family(
-            "pulsar_subscription_msg_ack_rate",
-            Kind::Gauge,
-            "Messages acked a second, lately.",
-        );
-        self.each(|labels, topic, sub| {
-            page.decimal(labels, collector.rate_acked(&topic.name, sub));
-        });
+        for (_, family, count) in SUBSCRIPTION_RATES {
+            let Some((name, what)) = family else { continue };
+            page.family(name, Kind::Gauge, &format!("{what}, a second, lately."));
+            self.each(|labels, topic, sub| {
+                page.decimal(labels, collector.rate_of(&topic.name, sub, count));
+            });
+        }
     }
 
-    fn throttled(&self, page: &mut Page) {
+    fn waits(&self, page: &mut Page) {
+        let help = "Time between passes, by the reason at which they stopped.";
+        page.family(
+            "pelton_subscription_wait_seconds_total",
+            Kind::Counter,
+            help,
+        );
+        self.each(|labels, _, sub| {
+            for (kind, ns) in sub.waited.iter() {
+                page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
+            }
+        });
         let mut rows = Vec::new();
         self.each(|labels, _, sub| rows.push((labels.to_vec(), sub.throttled)));
         let rows: Vec<_> = rows
@@ -321,19 +386,32 @@ impl<'a> Topics<'a> {
         throttled_page(page, &rows);
     }
 
-    fn consumers(&self, page: &mut Page) {
+    fn consumers(&self, page: &mut Page, collector: &Collector) {
+        for (_, family, count) in CONSUMER_RATES {
+            let Some((name, what)) = family else { continue };
+            page.family(name, Kind::Gauge, &format!("{what}, a second, lately."));
+            self.each_consumer(|labels, of, consumer| {
+                page.decimal(labels, collector.rate_of_consumer(of, consumer, count));
+            });
+        }
+        page.family(
+            "pulsar_consumer_blocked_on_unacked_messages",
+            Kind::Gauge,
+            "1: at its cap.",
+        );
+        self.each_consumer(|labels, _, consumer| page.number(labels, consumer.blocked.into()));
         page.family(
             "pulsar_consumer_unacked_messages",
             Kind::Gauge,
             "Messages it holds.",
         );
-        self.each_consumer(|labels, consumer| page.number(labels, consumer.unacked_messages));
+        self.each_consumer(|labels, _, consumer| page.number(labels, consumer.unacked_messages));
         page.family(
             "pulsar_consumer_available_permits",
             Kind::Gauge,
             "Permits in messages; below zero is debt.",
         );
-        self.each_consumer(|labels, consumer| {
+        self.each_consumer(|labels, _, consumer| {
             page.decimal(labels, consumer.available_permits as f64);
         });
         page.family(
@@ -341,7 +419,7 @@ impl<'a> Topics<'a> {
             Kind::Gauge,
             "Moving average.",
         );
-        self.each_consumer(|labels, consumer| {
+        self.each_consumer(|labels, _, consumer| {
             page.number(
                 labels,
                 (consumer.avg_messages_per_entry + 0.5).floor() as u64,
@@ -365,15 +443,15 @@ impl<'a> Topics<'a> {
         }
     }
 
-    fn each_consumer(&self, mut with: impl FnMut(&[(&str, &str)], &ConsumerStats)) {
-        self.each(|labels, _, sub| {
-            for (number, consumer) in sub.consumers.iter().enumerate() {
-                let number = number.to_string();
+    fn each_consumer(&self, mut with: impl FnMut(&[(&str, &str)], (&str, &str), &ConsumerStats)) {
+        self.each(|labels, topic, sub| {
+            for consumer in &sub.consumers {
+                let number = consumer.id.slot.to_string();
                 let own = [
                     ("consumer_name", &*consumer.name),
                     ("consumer_id", &*number),
                 ];
-                with(&[labels, &own].concat(), consumer);
+                with(&[labels, &own].concat(), (&topic.name, &sub.name), consumer);
             }
         });
     }

@@ -10,6 +10,7 @@ mod ask;
 mod collector;
 mod explain;
 mod metrics;
+mod overview;
 mod partitions;
 mod policies;
 mod rates;

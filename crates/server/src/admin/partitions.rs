@@ -42,6 +42,15 @@ pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
     }
 }
 
+/// `{T}/partitioned-stats`.
+pub(super) async fn stats(on: &On<'_>) -> Answered {
+    let names = names(on).await?;
+    if names.is_empty() {
+        return Err(none(&on.named.name));
+    }
+    super::stats::of_partitions(on.state, &names).await
+}
+
 fn none(name: &str) -> Failure {
     Failure::not_found(format!("topic {name:?} has no partitions"))
 }

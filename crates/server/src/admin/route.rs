@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::answer::{Answer, Answered, Failure};
 use super::topics::{self, On};
-use super::{State, access, explain, metrics, policies, rates, stats};
+use super::{State, access, explain, metrics, overview, policies, rates};
 use crate::serve::Named;
 
 /// The one cluster there is.
@@ -29,8 +29,8 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
     };
     match *path {
         [] => asked.get(|| Answer::text("text/html; charset=utf-8", PAGE)),
-        ["metrics"] => metrics::page(state).await,
-        ["pelton", "overview"] => stats::overview(state).await,
+        ["metrics"] => metrics::page(state, &asked).await,
+        ["pelton", "overview"] => overview::answer(state).await,
         ["pelton", "explain"] => explain::answer(state, &asked).await,
         ["admin", "v2", "brokers", "health" | "ready"] => health(state),
         ["admin", "v2", "brokers", "dispatchRate"] => rates::of_server(state, &asked).await,

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
-use super::{State, partitions, policies, rates, stats};
+use super::{State, explain, partitions, policies, rates, stats};
 use crate::serve::{Ask, Demanded, Named, Record, Stored, made_subscription};
 
 /// One topic, whether it exists or not.
@@ -25,6 +25,7 @@ impl On<'_> {
     pub(super) async fn answer(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
         match (asked.method.as_str(), row) {
             (_, ["partitions"]) => partitions::answer(self, asked).await,
+            ("GET", ["partitioned-stats"]) => partitions::stats(self).await,
             ("GET", ["subscriptions"]) => Ok(Answer::json(&self.subscriptions().await?)),
             (_, [policy]) if policies::part(policy).is_some() => self.policy(policy, asked).await,
             (method, _) => match partitions::instead(self).await? {
@@ -41,6 +42,10 @@ impl On<'_> {
             ("PUT", []) => self.create().await,
             ("DELETE", []) => self.delete(asked.is_forced()).await,
             ("GET", ["stats"]) => stats::of_topic(self.state, &self.named.name).await,
+            ("GET", ["internalStats"]) => stats::internal(self.state, &self.named.name).await,
+            ("GET", ["subscription", name, "explain"]) => {
+                explain::of_subscription(self, name).await
+            }
             ("POST", ["terminate"]) => self.terminate().await,
             ("PUT", ["unload"]) => self.unload().await,
             ("PUT", ["subscription", name]) => self.subscribe(name, asked.body).await,

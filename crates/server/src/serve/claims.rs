@@ -3,12 +3,14 @@
 //! The clients of one topic may be connected to several shards, so this is known to all of them. It is
 //! written when a producer or consumer comes or goes, never for a message, and nobody waits for it.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use pelton_shard::broker::producer_number;
 
+use super::connection::Connection;
 use super::context::ConnectionId;
 use super::opening::Opened;
 
@@ -28,7 +30,18 @@ pub(crate) struct Held {
     pub(crate) name: String,
     /// `None`: the server itself.
     pub(crate) by: Option<Holder>,
+    /// Once it is attached.
+    pub(crate) client: OnceLock<Attached>,
     freed: AtomicBool,
+}
+
+/// Who holds a name, as operators know him.
+#[derive(Debug)]
+pub(crate) struct Attached {
+    /// Of its port, which it keeps through moves.
+    pub(crate) slot: u32,
+    pub(crate) peer: SocketAddr,
+    pub(crate) version: String,
 }
 
 /// A producer or consumer of a connection.
@@ -63,6 +76,7 @@ impl Claims {
             topic: topic.to_owned(),
             name: name.to_owned(),
             by,
+            client: OnceLock::new(),
             freed: AtomicBool::new(false),
         });
         let list = Arc::clone(self.list(topic, name));
@@ -110,6 +124,15 @@ impl Held {
 }
 
 impl Claim {
+    pub(crate) fn attached(&self, slot: u32, by: &Connection) {
+        let version = by.client.as_ref().map(|client| client.version.clone());
+        self.held.client.get_or_init(|| Attached {
+            slot,
+            peer: by.peer,
+            version: version.unwrap_or_default(),
+        });
+    }
+
     pub(crate) fn is(&self, held: &Arc<Held>) -> bool {
         Arc::ptr_eq(&self.held, held)
     }

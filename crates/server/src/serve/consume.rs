@@ -231,6 +231,7 @@ impl Connection {
         let Some(mut topic) = opening.topic.take() else {
             return;
         };
+        opening.claim.attached(id.slot, self);
         self.attached_to(Opened::Consumer(consumer_id), &mut topic, cx);
         let consumer = Consumer::new(topic, opening, id, ends, cx.now.mono_ns);
         self.consumers.insert(consumer_id, consumer);

@@ -125,7 +125,8 @@ impl Consumer {
     /// Permits its client gave; false if they do not count.
     pub(crate) fn grant(&mut self, messages: u32) -> bool {
         let grant = self.granter.grant(messages);
-        if grant == Grant::Ring {
+        // Whether its shard waits for it or not: that dates the grant.
+        if grant != Grant::Ignored {
             self.topic.handle.granted(self.id.slot);
         }
         grant != Grant::Ignored

@@ -215,6 +215,7 @@ impl Connection {
         opened: OpenedProducer,
         cx: &Context,
     ) {
+        opening.claim.attached(opened.id.slot, self);
         let ProducerEnds { ring, signal } = ends;
         let OpeningProducer {
             request_id,

@@ -175,7 +175,7 @@ fn t23_control_of_one_peer_passes_the_full_ring_of_another() {
         unreachable!()
     };
     let mut counters = Counters::new();
-    (0..SENT).for_each(|token| full.answer_letter(0, token, true));
+    (0..SENT).for_each(|token| full.answer_letter(0, token, Ok(())));
     full.flush(&mut counters);
     assert_eq!(counters.get(Counter::MeshFullData), SENT - 1_024);
     other.send_control(0, control());
@@ -194,7 +194,7 @@ fn t24_two_shards_with_full_rings_towards_each_other_both_get_on() {
     let mut shards = shards(2);
     let mut counters = Counters::new();
     for (own, (_, outbox)) in (0..).zip(&mut shards) {
-        (0..SENT).for_each(|token| outbox.answer_letter(1 - own, token, true));
+        (0..SENT).for_each(|token| outbox.answer_letter(1 - own, token, Ok(())));
     }
     let mut taken = [0; 2];
     // A turn each: 64 items, then what fits of what waits. Nobody waits for room.

@@ -211,7 +211,7 @@ fn t22_data_that_comes_now_and_then_waits_for_at_most_32_control() {
                     "lane" => assert!(world.data(0)),
                     "producer" => assert!(world.publish(producer, 0)),
                     _ => {
-                        world.peer.answer_letter(0, 0, true);
+                        world.peer.answer_letter(0, 0, Ok(()));
                         world.peer.flush(&mut pelton_metrics::Counters::new());
                     }
                 }

@@ -1,0 +1,280 @@
+//! What is counted and dated for operators (rules D147 to D152).
+
+use pelton_metrics::{Counter, ShardMetrics, Span};
+use pelton_storage::{Durability, Position};
+
+use super::limits::PER_S;
+use super::world::World;
+use crate::keys::KeyRange;
+use crate::{DeadLetter, Event, PausedBy, Policy, SubscriptionKind, Timestamps, Why};
+
+const MS: u64 = 1_000_000;
+
+fn world(kind: SubscriptionKind, policy: Policy) -> World {
+    let mut world = World::new();
+    (world.wish.kind, world.wish.capped) = (kind, true);
+    world.policy(policy);
+    world
+}
+
+fn tally(world: &mut World) -> ShardMetrics {
+    let mut metrics = ShardMetrics::new();
+    world.broker.take_tally(&mut metrics);
+    metrics
+}
+
+/// How many, and their milliseconds together.
+fn spans(metrics: &ShardMetrics, span: Span) -> (u64, u64) {
+    let histogram = &metrics.spans[span as usize];
+    (histogram.count(), (histogram.sum_ns() as u64 + MS / 2) / MS)
+}
+
+#[test]
+fn a_consumer_has_acked_neither_what_it_gave_back_nor_what_expired() {
+    let policy = Policy {
+        message_ttl_seconds: 1,
+        ..Policy::default()
+    };
+    let mut world = world(SubscriptionKind::Shared, policy);
+    let c = world.attach(0);
+    world.publish(3, 10);
+    world.flow(c, 21);
+    world.ack(c, world.got[0].1);
+    world.nack(c, world.got[1].1);
+    world.pass_ns(3_000 * MS);
+    let of = world.stats().consumers.remove(0);
+    assert_eq!((of.delivered_messages, of.delivered_bytes), (30, 24));
+    assert_eq!(
+        (of.acked_messages, of.returned_messages, of.unacked_messages),
+        (10, 10, 0)
+    );
+    world.close(c);
+    let sub = world.stats();
+    assert_eq!(
+        (sub.revoked_permits, sub.returned_messages, sub.read_epoch),
+        (-9, 10, 1)
+    );
+}
+
+#[test]
+fn times_are_of_their_events_and_outlive_the_consumer() {
+    let mut world = World::new();
+    let c = world.attach(0);
+    world.publish(3, 1);
+    world.settle();
+    assert_eq!(world.stats().last, Timestamps::default());
+    for (ms, permits) in [(10, 1), (20, 3)] {
+        world.at_ms(ms);
+        world.flow(c, permits);
+    }
+    world.at_ms(30);
+    world.publish(1, 1);
+    world.settle();
+    for (ms, entry) in [(40, 0), (50, 2)] {
+        world.at_ms(ms);
+        world.ack(c, world.got[entry].1);
+        world.settle();
+    }
+    world.at_ms(60);
+    world.nack(c, world.got[1].1);
+    let last = Timestamps {
+        flow_unix_ms: 20,
+        sent_unix_ms: 30,
+        acked_unix_ms: 50,
+    };
+    let of = world.stats().consumers.remove(0);
+    assert_eq!(
+        (of.first_flow_unix_ms, of.first_sent_unix_ms, of.last),
+        (10, 10, last)
+    );
+    world.close(c);
+    let sub = world.stats();
+    assert_eq!((sub.last, sub.mark_delete_unix_ms), (last, 40));
+}
+
+#[test]
+fn waits_tell_a_slow_consumer_from_a_limit_and_add_up_to_the_age() {
+    let policy = Policy {
+        dispatch_rate: PER_S(1),
+        ..Policy::default()
+    };
+    let mut world = world(SubscriptionKind::Shared, policy);
+    let born_ns = world.now.mono_ns;
+    let c = world.attach(0);
+    world.publish(3, 1);
+    world.settle();
+    world.pass_ns(700 * MS);
+    world.flow(c, 10);
+    world.pass_ns(5_000 * MS);
+    world.close(c);
+    world.pass_ns(40 * MS);
+    let waited = world.stats().waited;
+    let in_ms = waited.iter().map(|(kind, ns)| (kind, (ns + MS / 2) / MS));
+    assert_eq!(
+        in_ms.filter(|&(_, ms)| ms > 0).collect::<Vec<_>>(),
+        [
+            ("caught_up", 3_000),
+            ("no_consumer", 40),
+            ("no_permits", 700),
+            ("rate_limited", 2_000)
+        ]
+    );
+    let sum_ns: u64 = waited.iter().map(|(_, ns)| ns).sum();
+    assert_eq!(sum_ns, world.now.mono_ns - born_ns);
+}
+
+#[test]
+fn a_drain_is_listed_and_timed_whether_acks_end_it_or_the_key_comes_back() {
+    let policy = Policy {
+        subscription_key_shared_use_consistent_hashing: false,
+        ..Policy::default()
+    };
+    let mut world = world(SubscriptionKind::KeyShared, policy);
+    let old = world.attach(0);
+    world.publish_keyed(5, 3);
+    world.publish_keyed(6, 1);
+    world.flow(old, 10);
+    world.at_ms(100);
+    let new = world.attach(1);
+    world.publish_keyed(5, 1);
+    world.flow(new, 10);
+    let keys = world.stats().keys.unwrap();
+    let range = |first, last| KeyRange { first, last };
+    assert_eq!(
+        keys.ranges,
+        [(range(0, 32_767), 1), (range(32_768, 65_535), 0)]
+    );
+    let drains = keys
+        .draining
+        .iter()
+        .map(|it| (it.hash, it.holder, it.left, it.refused));
+    assert_eq!(drains.collect::<Vec<_>>(), [(5, 0, 3, 1), (6, 0, 1, 0)]);
+    world.at_ms(130);
+    world.ack(old, world.got[0].1);
+    assert_eq!(world.settle(), 1);
+    world.at_ms(600);
+    world.close(new);
+    let (sub, metrics) = (world.stats(), tally(&mut world));
+    assert_eq!(
+        (
+            sub.keys.unwrap().drained_keys,
+            sub.consumers[0].drained_keys
+        ),
+        (2, 2)
+    );
+    assert_eq!(spans(&metrics, Span::KeyDrain), (2, 30 + 500));
+    assert_eq!(metrics.counters.get(Counter::PlanReturned), 1);
+}
+
+#[test]
+fn a_failover_gap_lasts_until_the_old_one_has_acked() {
+    let mut world = world(SubscriptionKind::Failover, Policy::default());
+    world.wish.priority_level = 1;
+    let old = world.attach(0);
+    world.publish(1, 1);
+    world.flow(old, 1);
+    world.wish.priority_level = 0;
+    world.attach(1);
+    world.pass_ns(250 * MS);
+    world.ack_all();
+    assert_eq!(spans(&tally(&mut world), Span::FailoverGap), (1, 250));
+}
+
+#[test]
+fn what_is_delayed_counts_in_messages_and_a_late_turn_shows() {
+    let mut world = world(SubscriptionKind::Shared, Policy::default());
+    world.attach(0);
+    for messages in [1, 7] {
+        world.publish_with(|entry| (entry.messages, entry.deliver_at_ms) = (messages, 100));
+    }
+    world.publish_with(|entry| entry.deadline_ms = 90);
+    world.settle();
+    let sub = world.stats();
+    assert_eq!((sub.delayed_messages, sub.delayed_index_bytes), (8, 32));
+    assert_eq!(sub.read_position.map(|at| at.entry), Some(2));
+    world.at_ms(103);
+    world.settle();
+    assert_eq!(world.stats().delayed_messages, 0);
+    let metrics = tally(&mut world);
+    assert_eq!(spans(&metrics, Span::DelayedLate), (2, 6));
+    assert_eq!(spans(&metrics, Span::DeadlineLate), (1, 13));
+    assert_eq!(metrics.counters.get(Counter::LateByMessage), 1);
+}
+
+#[test]
+fn what_comes_back_or_is_ignored_is_counted_once_by_its_cause() {
+    let policy = Policy {
+        dead_letter: Some(DeadLetter::default()),
+        ..Policy::default()
+    };
+    let mut world = world(SubscriptionKind::Shared, policy);
+    let consumer = world.attach(0);
+    world.publish(130, 1);
+    world.flow(consumer, 130);
+    let [position, released, rejected] = [0, 1, 2].map(|at| world.got[at].1);
+    world.nack(consumer, position);
+    world.nack(consumer, position);
+    world.send(Event::Release {
+        consumer,
+        position: released,
+    });
+    world.send(Event::Reject {
+        consumer,
+        position: rejected,
+    });
+    world.send(Event::AckCumulative {
+        consumer,
+        position,
+        still: &[],
+    });
+    world.ack(
+        consumer,
+        Position {
+            entry: 999,
+            ..position
+        },
+    );
+    world.close(consumer);
+    world.nack(consumer, position);
+    let metrics = tally(&mut world);
+    let counted: Vec<_> = metrics.counters.iter().filter(|it| it.1 > 0).collect();
+    assert_eq!(
+        counted,
+        [
+            (Counter::AcksOfNobody, 1),
+            (Counter::AcksOfNoEntry, 1),
+            (Counter::AcksCumulativeOnShared, 1),
+            (Counter::NacksNotHeld, 1),
+            (Counter::AgainNacked, 1),
+            (Counter::AgainReleased, 1),
+            (Counter::AgainEnded, 127),
+            (Counter::DeadRejected, 1),
+        ]
+    );
+    let plans: Vec<_> = metrics.plan_entries.recorded().collect();
+    assert_eq!(plans, [(30, 1), (100, 1)]);
+    assert_eq!(tally(&mut world).plan_entries.count(), 0);
+}
+
+#[test]
+fn a_pause_by_policy_holds_for_newcomers_and_through_a_restart() {
+    let mut world = World::with(Durability::Synced);
+    world.policy(Policy {
+        dispatch_paused: true,
+        ..Policy::default()
+    });
+    world.publish(1, 1);
+    for is_reopened in [false, true] {
+        if is_reopened {
+            world = World::reopen(world.disk, Durability::Synced);
+        }
+        world.wish.capped = true;
+        let c = world.attach(0);
+        world.publish(1, 1);
+        assert_eq!(world.flow(c, 1) + world.pass_ns(200 * MS), 0);
+        let by = PausedBy::Policy;
+        assert_eq!(world.why()[0].1, Why::Paused { by });
+    }
+    world.policy(Policy::default());
+    assert_eq!(world.got.len(), 1);
+}

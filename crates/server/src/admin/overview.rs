@@ -1,0 +1,110 @@
+//! `/pelton/overview`: what the page in a browser shows.
+
+use pelton_metrics::{Histogram, ShardMetrics};
+use pelton_shard::ShardStats;
+use pelton_shard::broker::{Explanation, TopicStats};
+use serde_json::{Value, json};
+
+use super::State;
+use super::answer::{Answer, Answered};
+use super::collector::Collector;
+use super::stats::{reasons_of, sum};
+use crate::serve::Counters;
+
+/// Topics that the overview lists: those with the largest backlog.
+const TOPICS_SHOWN: usize = 100;
+
+/// Everything the page shows, taken at one time.
+pub(super) async fn answer(state: &State) -> Answered {
+    let all = state.stats().await?;
+    let explanations = state.explanations().await?;
+    let collector = state.collector.borrow();
+    let shards: Vec<Value> = all
+        .iter()
+        .map(|shard| of_shard(shard, collector.recent(shard.shard)))
+        .collect();
+    let mut topics: Vec<(u32, &TopicStats)> = all
+        .iter()
+        .flat_map(|shard| shard.broker.topics.iter().map(|topic| (shard.shard, topic)))
+        .collect();
+    let topics_total = topics.len();
+    topics.sort_by_key(|&(_, topic)| {
+        let backlog = sum(topic, |subscription| subscription.backlog_messages);
+        (std::cmp::Reverse(backlog), &topic.name)
+    });
+    topics.truncate(TOPICS_SHOWN);
+    let topics: Vec<Value> = topics
+        .into_iter()
+        .map(|(shard, topic)| shown(&collector, &explanations, shard, topic))
+        .collect();
+    Ok(Answer::json(&json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "startedUnixMs": state.shared.started_ms,
+        "connections": of_connections(&state.shared.counters),
+        "shards": shards,
+        "topicsTotal": topics_total,
+        "topics": topics,
+    })))
+}
+
+fn of_shard(shard: &ShardStats, recent: &ShardMetrics) -> Value {
+    let latencies = |histogram: &Histogram| {
+        let summary = histogram.summary();
+        json!({
+            "count": summary.count, "p50Ns": summary.p50, "p99Ns": summary.p99,
+            "p999Ns": summary.p999, "maxNs": summary.max,
+        })
+    };
+    json!({
+        "shard": shard.shard,
+        "topics": shard.broker.topics.len(),
+        "controlDepth": shard.lanes.control,
+        "dataDepth": shard.lanes.data as u64 + shard.lanes.entries,
+        "turn": latencies(&recent.turn),
+        "sync": latencies(&recent.sync),
+        "read": latencies(&recent.read),
+        "controlWait": latencies(&recent.control_wait),
+        "dataWait": latencies(&recent.data_wait),
+        "longestTurnNs": shard.long_turns.iter().map(|turn| turn.took_ns).max(),
+        "notes": shard.notes,
+    })
+}
+
+fn shown(
+    collector: &Collector,
+    explanations: &[Explanation],
+    shard: u32,
+    topic: &TopicStats,
+) -> Value {
+    let subscriptions = topic.subscriptions.iter().map(|sub| {
+        let reasons = reasons_of(explanations, &topic.name, &sub.name);
+        let waits = reasons.iter().map(
+            |reason| json!({ "why": reason.why.to_string(), "sinceUnixMs": reason.since_unix_ms }),
+        );
+        json!({
+            "name": sub.name,
+            "type": sub.kind,
+            "consumers": sub.consumers.len(),
+            "backlogMessages": sub.backlog_messages,
+            "unackedMessages": sub.unacked_messages,
+            "rateOut": collector.rate_out(&topic.name, sub),
+            "waits": waits.collect::<Vec<_>>(),
+        })
+    });
+    json!({
+        "name": topic.name,
+        "shard": shard,
+        "producers": topic.producers,
+        "messages": topic.messages,
+        "bytes": topic.bytes,
+        "rateIn": collector.rate_in(topic),
+        "subscriptions": subscriptions.collect::<Vec<_>>(),
+    })
+}
+
+fn of_connections(counters: &Counters) -> Value {
+    let counts = counters
+        .all()
+        .map(|(name, value)| (name.to_owned(), value.into()));
+    Value::Object(counts.into_iter().collect())
+}

@@ -9,6 +9,7 @@ use pelton_storage::TopicSlot;
 
 use crate::Now;
 use crate::broker::SubIndex;
+use crate::leases::SpanId;
 use crate::watchdog::Suspect;
 
 /// A sleeping shard looks at the wall clock so often while it waits for one of its instants: nobody
@@ -22,6 +23,8 @@ pub(crate) enum Alarm {
     Sub(SubIndex),
     /// The entry of this ordinal, whose read failed, may be read again (rule D38).
     Read(TopicSlot, u64),
+    /// A lease is to be granted or goes back (rule D51), or its limit is over.
+    Span(SpanId),
     /// Unacked messages are added up (rule D106).
     Census,
     /// The watchdog looks a second time (rule D145).

@@ -11,7 +11,7 @@ use crate::change::Answer;
 use crate::copy::Ending;
 use crate::dead_letter::DeadLetters;
 use crate::holds::Census;
-use crate::leases::EngineLimits;
+use crate::leases::Spans;
 use crate::meta::MetaWaits;
 use crate::producers::Producer;
 use crate::receipts::ReceiptBook;
@@ -98,8 +98,8 @@ pub struct Broker {
     pub(crate) busy: Vec<u32>,
     /// Subscriptions that found no free read buffer.
     pub(crate) starved: Vec<SubIndex>,
-    /// The engine's own rate limit.
-    pub(crate) engine: EngineLimits,
+    /// Rate limits of the engine, and of all partitions of a topic.
+    pub(crate) spans: Spans,
     /// Who may get more since something was acked or came back.
     pub(crate) freed: Freed,
     /// When there is something to do though nothing happens, monotonic nanoseconds.
@@ -161,7 +161,7 @@ impl Broker {
             to_evict: Vec::new(),
             busy: Vec::new(),
             starved: Vec::new(),
-            engine: EngineLimits::default(),
+            spans: Spans::default(),
             freed: Freed::default(),
             alarms: BTreeSet::new(),
             wall_alarms: WallAlarms::default(),
@@ -250,7 +250,7 @@ impl Broker {
         let alarm = self.alarms.first().map(|&(at_ns, _)| at_ns);
         let by_wall = self.wall_alarms.next_ns(self.now);
         let retry = self.dead_letters.next_due_ns();
-        let lease = self.engine.next_due_ns();
+        let lease = self.spans.any_stirred().then_some(self.now.mono_ns);
         [self.log.next_deadline(), alarm, by_wall, retry, lease]
             .into_iter()
             .flatten()
@@ -545,6 +545,13 @@ impl Broker {
         self.alarms.insert((self.now.mono_ns + wait_ns, alarm));
     }
 
+    pub(crate) fn move_alarm(&mut self, alarm: Alarm, from_ns: Option<u64>, to_ns: Option<u64>) {
+        if let Some(from_ns) = from_ns {
+            self.alarms.remove(&(from_ns, alarm));
+        }
+        self.alarms.extend(to_ns.map(|to_ns| (to_ns, alarm)));
+    }
+
     fn ring_alarms(&mut self) {
         while let Some(&(at_ns, alarm)) = self.alarms.first()
             && at_ns <= self.now.mono_ns
@@ -564,6 +571,7 @@ impl Broker {
                 self.sub_mut(index).armed_ns = u64::MAX;
                 self.on_alarm(index);
             }
+            Alarm::Span(id) => self.spans.ring(id),
             Alarm::Census => self.take_census(),
             Alarm::Suspect(suspect) => self.rescue(suspect),
             Alarm::Read(slot, ordinal) => {

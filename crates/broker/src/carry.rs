@@ -10,6 +10,7 @@ use pelton_storage::Carried;
 
 use crate::alarms::Sleeper;
 use crate::broker::SubIndex;
+use crate::leases::SpanId;
 use crate::producers::Producer;
 use crate::subscription::{Consumer, Subscription};
 use crate::topic::{Topic, put};
@@ -336,6 +337,10 @@ impl Broker {
     /// Takes a topic out of every list; its subscriptions and entries stay.
     pub(crate) fn unlist_topic(&mut self, index: u32) -> Option<Topic> {
         let mut topic = self.topics[index as usize].take()?;
+        if let Some(limits) = &mut topic.limits {
+            self.leave_span(index, limits.part.span.take());
+            self.leave_span(index, Some(SpanId::ENGINE));
+        }
         let alarms = &mut self.wall_alarms;
         if let Some(times) = &mut topic.times {
             alarms.disarm(Sleeper::Topic(index), &mut times.armed);

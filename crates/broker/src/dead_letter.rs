@@ -351,9 +351,8 @@ impl Broker {
 
 /// Rule D118.
 fn default_name(topic: &Topic, subscription: &str) -> String {
-    let name = match topic.partition() {
-        Some(_) => topic.name.rsplit_once("-partition-").map(|(base, _)| base),
-        None => None,
-    };
-    format!("{}-{subscription}-DLQ", name.unwrap_or(&topic.name))
+    format!(
+        "{}-{subscription}-DLQ",
+        topic.parent().unwrap_or(&topic.name)
+    )
 }

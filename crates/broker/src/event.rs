@@ -153,7 +153,7 @@ pub enum Event<'a> {
         /// The copy is durable, or why it is not.
         stored: Result<(), String>,
     },
-    /// Another shard answers, or asks, about the engine's rate limit: [`Effect::Limit`].
+    /// Another shard answers, or asks, about a limit that spans shards: [`Effect::Limit`].
     Limit {
         /// Which.
         from: u32,

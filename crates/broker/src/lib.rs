@@ -61,6 +61,7 @@ mod topic;
 mod unacked;
 mod waits;
 mod watchdog;
+mod whole;
 mod why;
 mod window;
 
@@ -90,4 +91,5 @@ pub use request::*;
 pub use stats::{BrokerStats, ConsumerStats, KeyStats, SubscriptionStats, Timestamps, TopicStats};
 pub use waits::Waited;
 pub use watchdog::Faults;
+pub use whole::Whole;
 pub use why::{CapScope, Explanation, PausedBy, Reason, Why};

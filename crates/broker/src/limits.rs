@@ -3,19 +3,21 @@
 //! A subscription that some limit concerns, its own, its topic's or the engine's, has [`SubLimits`];
 //! all others have none and pay one look at that. A pass opens an [`Allowance`], charges what it
 //! hands over, and closes it: everything it took is debited in the turn that sends it, so a read on
-//! its way holds no tokens and banks none. The arithmetic is `pelton_flow`'s; the engine's limit on
-//! several shards is in `leases.rs`.
+//! its way holds no tokens and banks none. The arithmetic is `pelton_flow`'s; limits on several
+//! shards are in `leases.rs`, those of several partitions in `whole.rs`.
 
 use pelton_flow::{
-    Allowance, Budget, Bytes, DispatchRate, Entries, Limiter, Limits, Messages, PublishRate, Scope,
-    Terms, Throttle, Wake, Withheld, is_exempt,
+    Allowance, Budget, Bytes, DispatchRate, Entries, Limiter, Limits, Messages, PublishRate, Terms,
+    Throttle, Wake, Withheld, is_exempt,
 };
 use pelton_storage::{Durability, Log};
 
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
+use crate::leases::SpanId;
 use crate::subscription::Subscription;
 use crate::topic::Topic;
+use crate::whole::Part;
 use crate::window::State;
 use crate::{Broker, RequestError, RequestId, TopicId};
 
@@ -28,7 +30,7 @@ const SAMPLE_NS: u64 = 1_000_000_000;
 pub(crate) struct SubLimits {
     /// Its own rate; none: what the topic's policy has for each subscription.
     pub(crate) own: Option<DispatchRate>,
-    pub(crate) scope: Scope,
+    pub(crate) part: Part,
     pub(crate) throttle: Throttle,
     /// Its throttle timer, monotonic nanoseconds.
     pub(crate) wake_ns: Option<u64>,
@@ -47,7 +49,7 @@ impl SubLimits {
 /// What limits all subscriptions of a topic together.
 #[derive(Debug, Default)]
 pub(crate) struct TopicLimits {
-    pub(crate) scope: Scope,
+    pub(crate) part: Part,
     /// A rate of the topic or of a subscription is relative to how fast it is published to.
     follows: bool,
     /// Messages and bytes published to it each second, as last sampled.
@@ -61,16 +63,13 @@ impl Broker {
     /// The limits of a topic and its subscriptions are from now on what its policy and their own
     /// rates say. That neither forgives debt nor grants a burst (rule D48).
     pub(crate) fn apply_limits(&mut self, index: u32) {
-        let now_ns = self.now.mono_ns;
         let topic = self.topic_mut(index);
         let rate = topic.policy.dispatch_rate;
         let limits = rate.limits(topic.published());
         if topic.limits.is_some() || limits != Limits::default() {
             let place = topic.limits.get_or_insert_default();
             place.follows = rate.relative_to_publish_rate;
-            place.scope.set(now_ns, limits);
-            let wake = place.scope.wake();
-            self.heed(wake);
+            self.limit_part(index, None, rate);
         }
         for sub in self.topic_at(index).subs.clone() {
             self.limit_sub(sub);
@@ -85,7 +84,6 @@ impl Broker {
 
     /// The same of one subscription, which may be new.
     pub(crate) fn limit_sub(&mut self, index: SubIndex) {
-        let now_ns = self.now.mono_ns;
         let sub = self.subs[index.0 as usize].as_mut().expect("in use");
         let topic = self.topics[sub.topic as usize]
             .as_mut()
@@ -96,16 +94,43 @@ impl Broker {
         let of_topic = topic.limits.as_ref();
         let is_concerned = sub.limits.is_some()
             || limits != Limits::default()
-            || of_topic.is_some_and(|of_topic| of_topic.scope.is_on())
-            || self.engine.scope.is_on();
+            || of_topic.is_some_and(|of_topic| of_topic.part.scope.is_on())
+            || self.spans[SpanId::ENGINE].scope.is_on();
         if !is_concerned {
             return;
         }
         topic.limits.get_or_insert_default().follows |= rate.relative_to_publish_rate;
-        let place = sub.limits.get_or_insert_default();
-        place.scope.set(now_ns, limits);
-        let wake = place.scope.wake();
-        self.heed(wake);
+        let (at_once, topic) = (topic.durability == Durability::NonPersistent, sub.topic);
+        self.limit_part(topic, Some(index), rate);
+        if at_once {
+            for id in self.spans_of(self.sub(index)).into_iter().flatten() {
+                self.spans[id].at_once.insert(topic);
+            }
+            self.stir_leases(index);
+        }
+    }
+
+    /// Those of the limits around a dispatcher that may span shards, by [`pelton_flow::ScopeKind`].
+    pub(crate) fn spans_of(&self, sub: &Subscription) -> [Option<SpanId>; 3] {
+        let of_topic = self.topic_at(sub.topic).limits.as_ref();
+        [
+            Some(SpanId::ENGINE),
+            of_topic.and_then(|limits| limits.part.span),
+            sub.limits.as_ref().and_then(|limits| limits.part.span),
+        ]
+    }
+
+    /// What the dispatcher took or wants may call for a lease.
+    #[inline]
+    fn stir_leases(&mut self, index: SubIndex) {
+        if self.options.shards == 1 {
+            return;
+        }
+        for id in self.spans_of(self.sub(index)).into_iter().flatten() {
+            if self.spans[id].scope.is_on() {
+                self.spans.stir(id);
+            }
+        }
     }
 
     /// Changes the rate of one subscription, or gives it back to the topic's policy.
@@ -122,6 +147,10 @@ impl Broker {
                 name: name.to_owned(),
             });
         };
+        if let Err(why) = rate.unwrap_or_default().check() {
+            let topic = self.topic_at(topic.0).name.to_string();
+            return Err(RequestError::InvalidPolicy { topic, why });
+        }
         let (key, durable) = (self.sub(index).key, self.sub(index).durable);
         let is_stored = self.topic_at(topic.0).durability.is_stored() && durable;
         let change = Change::SubscriptionRate(index, rate);
@@ -184,10 +213,25 @@ impl Broker {
         if wanted {
             limiter.claim(); // the pass had enough and goes on in the next turn
         }
+        self.charge_parts(index, allowance);
         self.wait_again(index);
         if closed.again {
             self.want(index);
         }
+    }
+
+    /// Buckets of a partition keep count while it goes by those of the whole topic.
+    fn charge_parts(&mut self, index: SubIndex, allowance: &Allowance) {
+        let now_ns = self.now.mono_ns;
+        let charge = |part: Option<&mut Part>| {
+            if let Some(part) = part.filter(|part| part.span.is_some()) {
+                allowance.charge(now_ns, &mut part.scope);
+            }
+        };
+        let sub = self.sub_mut(index);
+        let topic = sub.topic;
+        charge(sub.limits.as_mut().map(|it| &mut it.part));
+        charge(self.topic_mut(topic).limits.as_mut().map(|it| &mut it.part));
     }
 
     /// The dispatcher has no use for tokens now: it stands in nobody's way.
@@ -210,6 +254,7 @@ impl Broker {
             self.arm(index);
         }
         wakes.into_iter().for_each(|wake| self.heed(wake));
+        self.stir_leases(index);
     }
 
     /// Wakes a dispatcher when its bucket has a token, at the computed instant (rule D44).
@@ -287,18 +332,14 @@ impl Broker {
         let of_topic = topic.limits.as_deref_mut()?;
         Some(Limiter {
             dispatcher: index.0,
-            scopes: [
-                &mut self.engine.scope,
-                &mut of_topic.scope,
-                &mut of_sub.scope,
-            ],
+            scopes: self.spans.around(&mut of_topic.part, &mut of_sub.part),
             throttle: &mut of_sub.throttle,
         })
     }
 }
 
 impl Topic {
-    fn published(&self) -> (u64, u64) {
+    pub(crate) fn published(&self) -> (u64, u64) {
         self.limits
             .as_ref()
             .map_or((0, 0), |limits| limits.published)

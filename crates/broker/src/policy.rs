@@ -254,7 +254,8 @@ impl Policy {
         if quota.limit_size < -1 || quota.limit_time < -1 {
             return Err("backlogQuota: a limit is 0 or more, or -1 (none)");
         }
-        Ok(())
+        self.dispatch_rate.check()?;
+        self.subscription_dispatch_rate.check()
     }
 }
 

@@ -238,7 +238,7 @@ impl Broker {
         BrokerStats {
             read_bytes,
             read_bytes_max,
-            dispatch_rate: self.engine.rate,
+            dispatch_rate: self.spans.engine_rate,
             topics: topics.collect(),
         }
     }

@@ -662,6 +662,9 @@ impl Broker {
     /// Takes a subscription out of every list; its consumers stay.
     pub(crate) fn unlist_sub(&mut self, index: SubIndex) -> Option<Subscription> {
         let mut sub = self.subs[index.0 as usize].take()?;
+        if let Some(limits) = &mut sub.limits {
+            self.leave_span(sub.topic, limits.part.span.take());
+        }
         self.disarm(index, sub.armed_ns);
         let who = Sleeper::Sub(index);
         self.wall_alarms.disarm(who, &mut sub.armed_later);

@@ -8,6 +8,7 @@ use serde::Serializer;
 use crate::Broker;
 use crate::dispatch::{LOOKED_AT_MAX, Pass};
 use crate::keyed::hash_of;
+use crate::leases::Span;
 use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::times::{Fate, Times};
@@ -115,10 +116,10 @@ impl Broker {
             let why = match bucket.ready_at_ns(1) {
                 u64::MAX => Why::LeaseWait {
                     unit,
-                    asked: self.engine.scope.claimants(),
+                    asked: self.scope_of(sub, scope)?.claimants(),
                     waited_us: self
-                        .engine
-                        .asked_ns(unit)
+                        .span_of(sub, scope)
+                        .and_then(|span| span.asked_ns(unit))
                         .map_or(0, |asked_ns| now_ns.saturating_sub(asked_ns) / 1_000),
                 },
                 at_ns => Why::RateLimited {
@@ -149,11 +150,15 @@ impl Broker {
     }
 
     fn scope_of<'a>(&'a self, sub: &'a Subscription, kind: ScopeKind) -> Option<&'a Scope> {
-        Some(match kind {
-            ScopeKind::Broker => &self.engine.scope,
-            ScopeKind::Topic => &self.topic_at(sub.topic).limits.as_ref()?.scope,
-            ScopeKind::Subscription => &sub.limits.as_ref()?.scope,
+        Some(match (self.span_of(sub, kind), kind) {
+            (Some(span), _) => &span.scope,
+            (None, ScopeKind::Topic) => &self.topic_at(sub.topic).limits.as_ref()?.part.scope,
+            (None, _) => &sub.limits.as_ref()?.part.scope,
         })
+    }
+
+    fn span_of(&self, sub: &Subscription, kind: ScopeKind) -> Option<&Span> {
+        self.spans_of(sub)[kind as usize].map(|id| &self.spans[id])
     }
 }
 

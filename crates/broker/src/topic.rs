@@ -67,6 +67,12 @@ impl Topic {
         let (_, number) = self.name.rsplit_once("-partition-")?;
         number.parse().ok()
     }
+
+    /// The name of that partitioned topic.
+    pub(crate) fn parent(&self) -> Option<&str> {
+        self.partition()?;
+        Some(self.name.rsplit_once("-partition-")?.0)
+    }
 }
 
 impl Broker {

@@ -111,7 +111,7 @@ pub enum Why {
         /// When the entry may go, if nobody else wants tokens; microseconds from now.
         next_token_in_us: u64,
     },
-    /// The engine's limit spans shards, and this one waits for its next tokens.
+    /// A limit spans shards, and this one waits for its next tokens.
     LeaseWait {
         /// What the limit counts.
         unit: Unit,
@@ -388,7 +388,7 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "shard 0 was asked {waited_us} us ago for its part of the engine's rate limit on {}",
+                    "shard 0 was asked {waited_us} us ago for its part of a rate limit on {}",
                     name_of(*unit)
                 )
             }

@@ -1,7 +1,7 @@
 //! Limits that span shards: one bucket keeps the time, shards lease tokens from it off the hot path.
 //!
 //! A [`Coordinator`] has the bucket of one unit. On each shard a [`Lessee`] looks after a bucket of
-//! the engine's [`crate::Scope`] that only leases fill ([`crate::Rate::leased`]). Messages are values;
+//! a [`crate::Scope`] that only leases fill ([`crate::Rate::leased`]). Messages are values;
 //! whoever owns the two carries them, in order. Once a turn, outside of passes:
 //!
 //! ```
@@ -85,6 +85,17 @@ impl Coordinator {
     /// Changes the limit, as [`TokenBucket::set`] does. The shards' buckets get `rate.leased()`.
     pub fn set(&mut self, now_ns: u64, rate: Option<Rate>) {
         self.bucket.set(now_ns, rate);
+    }
+
+    /// As [`TokenBucket::lower_to`].
+    pub fn lower_to(&mut self, now_ns: u64, tokens: i64) {
+        self.bucket.lower_to(now_ns, tokens);
+    }
+
+    /// As [`TokenBucket::full_at_ns`].
+    #[must_use]
+    pub fn full_at_ns(&self) -> u64 {
+        self.bucket.full_at_ns()
     }
 
     /// Takes in what a shard said.

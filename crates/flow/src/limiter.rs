@@ -208,6 +208,19 @@ impl Allowance {
         self.spent_bytes += bytes.0;
     }
 
+    /// Debits what it took from a scope that had no say in it.
+    pub fn charge(&self, now_ns: u64, scope: &mut Scope) {
+        for (unit, spent) in Unit::ALL
+            .into_iter()
+            .zip([self.spent_messages, self.spent_bytes])
+        {
+            // An exempt pass has no buckets.
+            if scope.bucket(unit).is_on() && !self.buckets.is_empty() {
+                scope.bucket_mut(unit).settle(now_ns, 0, spent);
+            }
+        }
+    }
+
     /// Whether a refusal now would be counted. If not, what is withheld need not be found out.
     #[must_use]
     pub fn counts(&self) -> bool {

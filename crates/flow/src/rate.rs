@@ -52,6 +52,32 @@ pub struct Limits {
     pub bytes: Option<Rate>,
 }
 
+impl Limits {
+    /// Both as [`Rate::leased`].
+    #[must_use]
+    pub fn leased(self) -> Self {
+        Self {
+            messages: self.messages.map(Rate::leased),
+            bytes: self.bytes.map(Rate::leased),
+        }
+    }
+
+    /// Of each unit the slower rate; of equal ones that with the smaller burst.
+    #[must_use]
+    pub fn strictest(self, other: Self) -> Self {
+        let beside =
+            |a: &Rate, b: &Rate| (u128::from(a.tokens) * u128::from(b.period_ns), a.capacity);
+        let least = |both: [Option<Rate>; 2]| {
+            let on = both.into_iter().flatten();
+            on.min_by(|a, b| beside(a, b).cmp(&beside(b, a)))
+        };
+        Self {
+            messages: least([self.messages, other.messages]),
+            bytes: least([self.bytes, other.bytes]),
+        }
+    }
+}
+
 /// A policy as an operator writes it; the default is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -74,6 +100,10 @@ pub struct DispatchRate {
     /// Adds what is published to both rates (rule D46). One that is no limit stays none.
     #[serde(rename = "relativeToPublishRate")]
     pub relative_to_publish_rate: bool,
+    /// On partitions of a topic: one limit for all that have this set, not one for each (rule D143).
+    /// Elsewhere it changes nothing.
+    #[serde(rename = "wholeTopic", skip_serializing_if = "std::ops::Not::not")]
+    pub whole_topic: bool,
 }
 
 impl DispatchRate {
@@ -93,6 +123,17 @@ impl DispatchRate {
             bytes,
             ..Self::default()
         }
+    }
+
+    /// Whether it can be gone by.
+    ///
+    /// # Errors
+    /// Why not: no shard knows how fast all partitions are published to.
+    pub fn check(&self) -> Result<(), &'static str> {
+        if self.whole_topic && self.relative_to_publish_rate {
+            return Err("a dispatch rate has wholeTopic or relativeToPublishRate, not both");
+        }
+        Ok(())
     }
 
     /// The limits of a scope, `published` being the messages and bytes per second that

@@ -130,6 +130,18 @@ impl TokenBucket {
         self.refilled_ns.saturating_add(wait_ns)
     }
 
+    /// [`Self::ready_at_ns`] of its capacity.
+    #[must_use]
+    pub fn full_at_ns(&self) -> u64 {
+        self.ready_at_ns(self.capacity())
+    }
+
+    /// It has no more than `tokens` now; below zero is debt.
+    pub fn lower_to(&mut self, now_ns: u64, tokens: i64) {
+        self.advance(now_ns);
+        self.level = self.level.min(self.level_of(1) * i128::from(tokens));
+    }
+
     /// Tokens the bucket holds when full; `u64::MAX` if nothing limits.
     #[must_use]
     pub fn capacity(&self) -> u64 {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::port::murmur3_32;
 use crate::wait::{self, Waiter};
 use crate::{
-    Consumer, Delivery, Message, Producer, ProducerBuilder, ProducerError, Receipt, ReceiptError,
-    RecvError, SendError, SubscribeBuilder, SubscribeError, Topic,
+    Consumer, Delivery, Message, Policy, PolicyError, Producer, ProducerBuilder, ProducerError,
+    Receipt, ReceiptError, RecvError, SendError, SubscribeBuilder, SubscribeError, Topic,
 };
 
 /// The partitions of a topic: [`crate::TopicBuilder::open_partitioned`].
@@ -19,10 +19,20 @@ pub struct PartitionedTopic {
 }
 
 impl PartitionedTopic {
-    /// By number: for policies, seeks, handlers and all else that a topic has.
+    /// By number: for seeks, handlers and all else that a topic has.
     #[must_use]
     pub fn partitions(&self) -> &[Topic] {
         &self.partitions
+    }
+
+    /// As [`Topic::set_policy`], of every partition. Its limits hold for each of them, but a rate with
+    /// [`crate::DispatchRate::whole_topic`] for all together. Set it again when there are more partitions.
+    ///
+    /// # Errors
+    /// That of the first partition that refuses; those before it have the new policy.
+    pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
+        let set = |topic: &Topic| topic.set_policy(policy);
+        self.partitions.iter().try_for_each(set)
     }
 
     /// The partition that messages of a key go to, as with `Murmur3_32Hash` of Pulsar's clients.

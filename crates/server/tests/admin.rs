@@ -326,6 +326,28 @@ fn rate(messages: i64) -> Value {
 }
 
 #[test]
+fn a_rate_of_the_whole_topic_reaches_partitions_made_before_and_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
+    server.expect(204, "PUT", &format!("{TOPIC}-partition-0"), "");
+    let (path, mut whole) = (format!("{TOPIC}/dispatchRate"), rate(100));
+    whole["wholeTopic"] = json!(true);
+    server.expect(204, "POST", &path, &whole.to_string());
+    let relative = r#"{"wholeTopic":true,"relativeToPublishRate":true}"#;
+    server.expect(412, "POST", &path, relative);
+    server.stop();
+
+    let server = Server::start(dir.path());
+    server.expect(204, "PUT", &format!("{TOPIC}-partition-1"), "");
+    for number in 0..2 {
+        let applied = format!("{TOPIC}-partition-{number}/dispatchRate?applied=true");
+        assert_eq!(server.expect(200, "GET", &applied, ""), whole);
+    }
+    server.stop();
+}
+
+#[test]
 fn a_subscription_and_the_server_have_rates_of_their_own() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());

@@ -53,7 +53,7 @@ pub(crate) enum PeerData {
         token: u64,
         stored: Result<(), String>,
     },
-    /// About the engine's rate limit.
+    /// About a limit that spans shards.
     Limit(LimitNews),
     /// About a topic that moves.
     Move(Step),

@@ -39,14 +39,14 @@ fn rate_shared_limiter_race_twenty_subscriptions_on_two_shards_hold_one_limit() 
     let got = |shards: &[World; 2]| shards[0].got.len() + shards[1].got.len();
     let burst = got(&shards);
     assert!((1000..=1000 + 40).contains(&burst), "one burst: {burst}");
-    run_both(&mut shards, SECOND);
+    run_all(&mut shards, SECOND);
     let first = got(&shards);
     assert!(
         (1980..=2000 + 40).contains(&first),
         "and one second: {first}"
     );
     shards.iter_mut().for_each(|world| world.got.clear());
-    run_both(&mut shards, 10 * SECOND);
+    run_all(&mut shards, 10 * SECOND);
     let in_ten = got(&shards);
     assert!(in_ten.abs_diff(10_000) <= 100, "{in_ten}");
     for (world, consumers) in shards.iter().zip(consumers) {
@@ -69,16 +69,13 @@ fn two_shards(rate: DispatchRate) -> [World; 2] {
 }
 
 /// Hands on what shards say to each other, until they are silent.
-fn carry_news(shards: &mut [World; 2]) {
+pub(super) fn carry_news(shards: &mut [World]) {
     loop {
-        let take = |from: usize, world: &mut World| {
+        let take = |(from, world): (usize, &mut World)| {
             let news = std::mem::take(&mut world.news);
             news.into_iter().map(move |(to, news)| (from, to, news))
         };
-        let (first, second) = shards.split_at_mut(1);
-        let news: Vec<_> = take(0, &mut first[0])
-            .chain(take(1, &mut second[0]))
-            .collect();
+        let news: Vec<_> = shards.iter_mut().enumerate().flat_map(take).collect();
         if news.is_empty() {
             return;
         }
@@ -91,8 +88,8 @@ fn carry_news(shards: &mut [World; 2]) {
     }
 }
 
-fn run_both(shards: &mut [World; 2], ns: u64) {
-    let end_ns = shards[0].now.mono_ns.max(shards[1].now.mono_ns) + ns;
+pub(super) fn run_all(shards: &mut [World], ns: u64) {
+    let end_ns = shards.iter().map(|world| world.now.mono_ns).max().unwrap() + ns;
     loop {
         let due = shards
             .iter()
@@ -171,12 +168,12 @@ proptest! {
                     let rate = PER_S(per_s);
                     shards[0].ask(Request::SetDispatchRate { rate }).unwrap();
                 }
-                Step::Pass { ms } => run_both(&mut shards, ms * 1_000_000),
+                Step::Pass { ms } => run_all(&mut shards, ms * 1_000_000),
             }
             carry_news(&mut shards);
         }
         // At a message a second, all there can be is through after this.
-        run_both(&mut shards, 200_000 * SECOND);
+        run_all(&mut shards, 200_000 * SECOND);
         for world in &shards {
             for sub in &world.broker.stats().topics[0].subscriptions {
                 prop_assert_eq!(sub.unacked_messages, sub.backlog_messages, "{:?}", sub);

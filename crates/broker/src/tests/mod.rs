@@ -29,6 +29,7 @@ mod stages;
 mod stats;
 mod times;
 mod unreadable;
+mod whole;
 mod world;
 
 use world::World;

@@ -84,7 +84,7 @@ pub(super) struct World {
     pub(super) ended: Vec<ConsumerId>,
     /// Producers that were told that another one has taken the topic for itself.
     pub(super) fenced: Vec<ProducerId>,
-    /// What is on its way to other shards about the engine's limit.
+    /// What is on its way to other shards about limits.
     pub(super) news: Vec<(u32, LimitNews)>,
     /// Of followed entries that were acked, with the samples that each stands for.
     pub(super) stages: Vec<(StageTimes, u32)>,

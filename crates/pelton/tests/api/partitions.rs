@@ -1,6 +1,8 @@
 //! Topics with partitions: where messages go, and one consumer for all of them.
 
-use pelton::{Engine, Message, RecvError, TopicError};
+use std::time::Duration;
+
+use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError, TopicError};
 
 use crate::common::{LONG, memory};
 
@@ -50,5 +52,77 @@ fn partitions_may_become_more_and_never_fewer() {
     for (partitions, refused) in [(0, true), (3, false), (2, true), (3, false), (5, false)] {
         let opened = engine.topic("t").open_partitioned(partitions);
         assert_eq!(matches!(opened, Err(TopicError::Refused { .. })), refused);
+    }
+}
+
+fn for_all(rate: DispatchRate) -> Policy {
+    Policy {
+        dispatch_rate: DispatchRate {
+            whole_topic: true,
+            ..rate
+        },
+        ..Policy::default()
+    }
+}
+
+#[test]
+fn partitions_on_two_threads_are_no_faster_than_their_one_limit() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let topic = engine.topic("t").open_partitioned(8).unwrap();
+    let start_ns = engine.clock().now_ns();
+    let policy = for_all(DispatchRate::messages_per_second(200));
+    topic.set_policy(&policy).unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut producer = topic.producer(|it| it).unwrap();
+    for _ in 0..300 {
+        producer.send_message(Message::new(b"m")).unwrap();
+    }
+    for _ in 0..300 {
+        consumer.recv_timeout(LONG).unwrap().unwrap().1.ack();
+    }
+    assert!(engine.clock().now_ns() - start_ns >= 490_000_000);
+}
+
+#[test]
+fn one_limit_of_all_partitions_holds_through_moves_and_a_power_cut() {
+    let world = Engine::simulated(1);
+    for is_new in [true, false] {
+        let (engine, mut driver) = world.open_with_shards(3).unwrap();
+        let (mut topics, mut consumers) = (Vec::new(), Vec::new());
+        for number in 0..4 {
+            let topic = engine.topic(format!("t-partition-{number}"));
+            let topic = topic.durability(Durability::Synced).begin();
+            let topic = driver.run_until(topic).unwrap();
+            consumers.push(driver.run_until(topic.subscribe("s").begin()).unwrap());
+            if is_new {
+                let policy = for_all(DispatchRate::messages_per_second(100));
+                driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+                let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+                (0..500).for_each(|_| drop(producer.send([0])));
+                driver.run_until(producer.send([0]).unwrap()).unwrap();
+            }
+            topics.push(topic);
+        }
+        let mut receive = || {
+            let mut got = 0u64;
+            for consumer in &mut consumers {
+                while let Some(delivery) = consumer.try_recv().unwrap() {
+                    delivery.ack();
+                    got += 1;
+                }
+            }
+            got
+        };
+        driver.run_for(Duration::from_secs(1));
+        receive();
+        for topic in &topics {
+            let to = (topic.shard() + 1) % 3;
+            let _moving = engine.begin_move_topic(topic.name(), to as u32, "test");
+            driver.run_for(Duration::from_secs(1));
+            assert_eq!(topic.shard(), to);
+            let got = receive();
+            assert!(got.abs_diff(100) <= 3 * (2 + 1), "{got}");
+        }
+        world.cut_power(driver);
     }
 }

@@ -5,6 +5,7 @@
 //! waiting entry goes next.
 
 mod hash;
+mod lookup;
 mod order;
 mod owners;
 mod ring;

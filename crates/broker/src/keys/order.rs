@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::{AssignError, Change, KeyRange, Owners};
 
 /// Owners, holders and waiting entries of one Key_Shared subscription.
@@ -19,6 +20,7 @@ use crate::keys::{AssignError, Change, KeyRange, Owners};
 #[derive(Debug)]
 pub struct KeyOrder {
     owners: Owners,
+    known: KnownOwners,
     /// `allowOutOfOrderDelivery` (rule D93): who holds and what is lower does not matter.
     out_of_order: bool,
     /// By hash: where its state is, plus one.
@@ -32,7 +34,7 @@ pub struct KeyOrder {
     ready: BTreeSet<(u32, u64, u16)>,
     /// The lowest ready ordinal of each eligible owner.
     fronts: BTreeSet<(u64, u32)>,
-    eligible: BTreeSet<u32>,
+    eligible: Slots,
     in_replay: u64,
     in_delay: u64,
 }
@@ -134,6 +136,7 @@ impl KeyOrder {
     pub fn new(owners: Owners, out_of_order: bool) -> Self {
         Self {
             owners,
+            known: KnownOwners::default(),
             out_of_order,
             index: vec![0; 1 << 16].into_boxed_slice(),
             states: Vec::new(),
@@ -141,7 +144,7 @@ impl KeyOrder {
             waiting: BTreeMap::new(),
             ready: BTreeSet::new(),
             fronts: BTreeSet::new(),
-            eligible: BTreeSet::new(),
+            eligible: Slots::default(),
             in_replay: 0,
             in_delay: 0,
         }
@@ -173,6 +176,7 @@ impl KeyOrder {
         ranges: &[KeyRange],
     ) -> Result<(), AssignError> {
         let changes = self.owners.join(consumer, name, ranges)?;
+        self.known.joined(&changes);
         self.apply(&changes);
         Ok(())
     }
@@ -181,16 +185,13 @@ impl KeyOrder {
     pub fn leave(&mut self, consumer: u32) {
         self.set_eligible(consumer, false);
         let changes = self.owners.leave(consumer);
+        self.known.left(&changes);
         self.apply(&changes);
     }
 
     /// Whether a consumer may get entries now (permits, headroom, writable).
     pub fn set_eligible(&mut self, consumer: u32, eligible: bool) {
-        let changed = if eligible {
-            self.eligible.insert(consumer)
-        } else {
-            self.eligible.remove(&consumer)
-        };
+        let changed = self.eligible.set(consumer, eligible);
         let Some(front) = self.first_ready(consumer).filter(|_| changed) else {
             return;
         };
@@ -224,7 +225,8 @@ impl KeyOrder {
     /// Why not; the entry joins replay.
     pub fn may_go(&mut self, ordinal: u64, hash: u16) -> Result<u32, Blocked> {
         let Some(at) = self.find(hash) else {
-            return self.eligible_owner(self.owners.owner(hash));
+            let owner = self.known.owner(&self.owners, hash);
+            return self.eligible_owner(owner);
         };
         if !self.out_of_order {
             let state = &mut self.states[at];
@@ -242,7 +244,7 @@ impl KeyOrder {
 
     fn eligible_owner(&self, owner: Option<u32>) -> Result<u32, Blocked> {
         let owner = owner.ok_or(Blocked::NoOwner)?;
-        let eligible = self.eligible.contains(&owner);
+        let eligible = self.eligible.contains(owner);
         eligible.then_some(owner).ok_or(Blocked::Owner(owner))
     }
 
@@ -422,7 +424,7 @@ impl KeyOrder {
         }
         let state = HashState {
             hash,
-            owner: self.owners.owner(hash),
+            owner: self.known.owner(&self.owners, hash),
             ..HashState::default()
         };
         let number = self.free.pop().unwrap_or_else(|| {
@@ -524,7 +526,7 @@ impl KeyOrder {
 
     fn move_front(&mut self, owner: u32, before: Option<u64>) {
         let now = self.first_ready(owner);
-        if now == before || !self.eligible.contains(&owner) {
+        if now == before || !self.eligible.contains(owner) {
             return;
         }
         if let Some(ordinal) = before {

@@ -1,0 +1,110 @@
+//! Who owns a hash and whether it is eligible, at one look each: that is asked for every entry, and
+//! must not cost more with more consumers (rule D77).
+
+use crate::keys::{Change, Owners};
+
+/// Among so many consumers a search is short, and not worth a table of 256 KiB.
+const SEARCHED_MAX: u32 = 8;
+
+/// What [`Owners::owner`] has answered, until the hash moves.
+#[derive(Debug, Default)]
+pub(super) struct KnownOwners {
+    consumers: u32,
+    /// By hash: the owner plus one, 0 if none is known. Empty while there were few consumers.
+    table: Vec<u32>,
+}
+
+impl KnownOwners {
+    pub(super) fn joined(&mut self, changes: &[Change]) {
+        self.consumers += 1;
+        self.forget(changes);
+        if self.consumers > SEARCHED_MAX && self.table.is_empty() {
+            self.table = vec![0; 1 << 16];
+        }
+    }
+
+    pub(super) fn left(&mut self, changes: &[Change]) {
+        self.consumers = self.consumers.saturating_sub(1);
+        self.forget(changes);
+    }
+
+    fn forget(&mut self, changes: &[Change]) {
+        for Change { range, .. } in changes {
+            let hashes = usize::from(range.first)..=usize::from(range.last);
+            self.table.get_mut(hashes).unwrap_or_default().fill(0);
+        }
+    }
+
+    #[inline]
+    pub(super) fn owner(&mut self, owners: &Owners, hash: u16) -> Option<u32> {
+        let Some(known) = self.table.get_mut(usize::from(hash)) else {
+            return owners.owner(hash);
+        };
+        if *known == 0 {
+            *known = owners.owner(hash)? + 1;
+        }
+        Some(*known - 1)
+    }
+}
+
+/// A set of port slots, which are dense: a bit each.
+#[derive(Debug, Default)]
+pub(super) struct Slots(Vec<u64>);
+
+impl Slots {
+    #[inline]
+    pub(super) fn contains(&self, slot: u32) -> bool {
+        let word = self.0.get(slot as usize / 64);
+        word.is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    /// True if that is a change.
+    pub(super) fn set(&mut self, slot: u32, is_in: bool) -> bool {
+        let changes = self.contains(slot) != is_in;
+        if changes {
+            let at = slot as usize / 64;
+            self.0.resize(self.0.len().max(at + 1), 0);
+            self.0[at] ^= 1 << (slot % 64);
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SEARCHED_MAX;
+    use crate::keys::{Blocked, KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
+
+    #[test]
+    fn entries_follow_their_hashes_while_a_crowd_comes_and_goes() {
+        let is_eligible = |slot: u32| !slot.is_multiple_of(3);
+        let check = |order: &mut KeyOrder| {
+            for hash in 1..=u16::MAX {
+                let expected = match order.owners().owner(hash) {
+                    Some(owner) if is_eligible(owner) => Ok(owner),
+                    Some(owner) => Err(Blocked::Owner(owner)),
+                    None => Err(Blocked::NoOwner),
+                };
+                assert_eq!(order.may_go(0, hash), expected, "{hash}");
+            }
+        };
+        for owners in [
+            Owners::Ring(Ring::new(3)),
+            Owners::Split(Split::default()),
+            Owners::Sticky(Sticky::default()),
+        ] {
+            let mut order = KeyOrder::new(owners, false);
+            let slots = (0..SEARCHED_MAX + 3).map(|number| number * 32);
+            for slot in slots.clone() {
+                let range = KeyRange::new(slot.into(), (slot + 20).into()).unwrap();
+                order.join(slot, "c", &[range]).unwrap();
+                order.set_eligible(slot, is_eligible(slot));
+                check(&mut order);
+            }
+            for slot in slots {
+                order.leave(slot);
+                check(&mut order);
+            }
+        }
+    }
+}

@@ -219,6 +219,7 @@ impl Broker {
             return Err(Stays::Busy(why));
         }
         self.record_acks();
+        self.count_leaving(index);
         let is_stored = self.topic_at(index).durability.is_stored();
         let record = is_stored.then(|| self.record(index));
         self.names.remove(name);
@@ -305,7 +306,7 @@ impl Broker {
         }
         self.note_busy(TopicId(index)); // what it did elsewhere is of no window here
         self.arm_next_sweep(index);
-        self.arm_census();
+        self.count_arrived(index);
         self.mark_trim(index);
         self.look_at_quota(index);
         TopicId(index)

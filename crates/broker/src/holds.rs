@@ -34,10 +34,20 @@ impl Holds {
 /// Unacked messages of the engine, as each shard last counted its own.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
-    by_shard: BTreeMap<u32, u64>,
+    by_shard: BTreeMap<u32, i64>,
+    /// Unacked messages that left with their topics, less those that came. They count where they were,
+    /// so a move changes no term of the sum: shards count at different times, and would miss them or
+    /// have them twice.
+    moved: i64,
     /// The limit was reached, and no less than half of it is left.
     full: bool,
     armed: bool,
+}
+
+impl Census {
+    fn all(&self) -> u64 {
+        self.by_shard.values().sum::<i64>().max(0).cast_unsigned()
+    }
 }
 
 impl Broker {
@@ -47,9 +57,10 @@ impl Broker {
         let sub = self.sub(index);
         let limit = self.ranges_max(sub);
         // Holes that were never sent, as after a restart, go first: nothing else would fill them.
+        let parts_end = sub.partial.last_key_value().map_or(0, |(last, _)| last + 1);
         let full = limit > 0
-            && sub.window.acked_ranges() >= limit
-            && sub.first_unread() >= sub.window.end();
+            && ranges(sub) >= limit
+            && sub.first_unread() >= sub.window.end().max(parts_end);
         if full != sub.holds.ranges_ns.is_some() {
             let since_ns = full.then_some(self.now.mono_ns);
             self.sub_mut(index)
@@ -75,8 +86,33 @@ impl Broker {
     /// Counts, and tells the other shards what has changed. If nothing has, the shard may sleep.
     pub(crate) fn take_census(&mut self) {
         self.census.armed = false;
+        self.count_unacked();
+    }
+
+    /// A topic is about to leave. What it holds is told now, before its next shard tells of the acks.
+    pub(crate) fn count_leaving(&mut self, topic: u32) {
+        if self.options.max_unacked_messages > 0 {
+            self.count_unacked();
+            self.census.moved += self.capped_unacked_of(topic);
+        }
+    }
+
+    pub(crate) fn count_arrived(&mut self, topic: u32) {
+        if self.options.max_unacked_messages > 0 {
+            self.census.moved -= self.capped_unacked_of(topic);
+            self.arm_census();
+        }
+    }
+
+    fn capped_unacked_of(&self, topic: u32) -> i64 {
+        let subs = self.topic_at(topic).subs.iter().map(|&sub| self.sub(sub));
+        subs.map(capped_unacked).sum::<u64>().cast_signed()
+    }
+
+    fn count_unacked(&mut self) {
         let own = self.options.shard;
-        let unacked = self.subs.iter().flatten().map(capped_unacked).sum();
+        let here: u64 = self.subs.iter().flatten().map(capped_unacked).sum();
+        let unacked = here.cast_signed() + self.census.moved;
         if self.census.by_shard.get(&own).copied().unwrap_or(0) != unacked {
             for to in (0..self.options.shards).filter(|&to| to != own) {
                 let news = LimitNews::Unacked(unacked);
@@ -88,10 +124,10 @@ impl Broker {
     }
 
     /// A hold ends when the engine is below half of its limit, or the subscription of its part.
-    pub(crate) fn hear_of_unacked(&mut self, shard: u32, unacked: u64) {
+    pub(crate) fn hear_of_unacked(&mut self, shard: u32, unacked: i64) {
         self.census.by_shard.insert(shard, unacked);
         let limit = self.options.max_unacked_messages;
-        let all: u64 = self.census.by_shard.values().sum();
+        let all = self.census.all();
         self.census.full = all >= limit || self.census.full && all >= limit.div_ceil(2);
         let part = (limit as f64 * HELD_ABOVE) as u64;
         for index in 0..self.subs.len() {
@@ -115,18 +151,23 @@ impl Broker {
             let limit = self.options.max_unacked_messages;
             let why = Why::UnackedCap {
                 scope: CapScope::Broker,
-                unacked: self.census.by_shard.values().sum(),
+                unacked: self.census.all(),
                 limit,
                 resume_at: limit.saturating_sub(1) / 2,
             };
             self.since(since_ns, why)
         });
         let ranges = sub.holds.ranges_ns.map(|since_ns| {
-            let (ranges, limit) = (sub.window.acked_ranges(), self.ranges_max(sub));
+            let (ranges, limit) = (ranges(sub), self.ranges_max(sub));
             self.since(since_ns, Why::AckRangesFull { ranges, limit })
         });
         engine.into_iter().chain(ranges)
     }
+}
+
+/// Runs of acked entries, and batches that are acked in part: each is a record to be kept.
+fn ranges(sub: &Subscription) -> u64 {
+    sub.window.acked_ranges() + sub.partial.len() as u64
 }
 
 /// Exclusive and Failover have no caps.

@@ -35,8 +35,8 @@ pub enum LimitNews {
     Ask(Option<Arc<Whole>>, Unit, Ask),
     /// From shard 0, the answer.
     Lease(Option<Arc<Whole>>, Unit, Lease),
-    /// From any shard to all others: messages that its consumers hold (rule D106).
-    Unacked(u64),
+    /// From any shard to all others: its term of the sum of unacked messages (rule D106).
+    Unacked(i64),
 }
 
 /// Index of a [`Span`] on its shard; reused.

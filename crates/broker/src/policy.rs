@@ -18,7 +18,8 @@ pub struct Policy {
     /// Consumers that one subscription may have; 0: any number. Those who are attached stay.
     pub max_consumers_per_subscription: u32,
     /// With so many holes between its acks a subscription is given nothing new until one is filled;
-    /// 0: any number. Compared about once a second; no ack is ever lost (rule D101).
+    /// 0: any number. A batch that is acked in part is one. Compared about once a second; no ack is ever
+    /// lost (rule D101).
     pub managed_ledger_max_unacked_ranges_to_persist: u64,
     /// Whether the engine acks a damaged entry; else it stays in the backlog (rule D6).
     pub auto_skip_non_recoverable_data: bool,

@@ -4,6 +4,7 @@ use pelton_flow::{Grant, Messages};
 use pelton_storage::Durability;
 
 use super::explain::{settle_all, whys};
+use super::leases::carry_news;
 use super::world::World;
 use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, SubscriptionKind, Why};
 
@@ -63,6 +64,87 @@ fn after_a_restart_the_cap_of_ack_ranges_does_not_keep_the_holes_back() {
     let c = world.attach(0);
     patrol(&mut world);
     assert_eq!((world.stats().ack_ranges, world.flow(c, 100)), (3, 3));
+}
+
+#[test]
+fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restart() {
+    let mut world = World::with(Durability::Synced);
+    world.wish.capped = true;
+    world.policy(Policy {
+        managed_ledger_max_unacked_ranges_to_persist: 3,
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    world.publish(4, 2);
+    settle_all(&mut world);
+    world.flow(consumer, 100);
+    for (at, still) in [(1, 0b00), (2, 0b10), (3, 0b10)] {
+        let (position, still) = (world.got[at].1, &[still]);
+        world.send(Event::AckBatch {
+            consumer,
+            position,
+            still,
+        });
+    }
+    world.ask(Request::FlushAcks { consumer }).unwrap();
+    patrol(&mut world);
+    world.publish(1, 1);
+    settle_all(&mut world);
+    let (ranges, limit) = (3, 3);
+    assert_eq!(whys(&mut world), [Why::AckRangesFull { ranges, limit }]);
+
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    world.wish.capped = true;
+    let consumer = world.attach(0);
+    for (permits, entries) in [(2, 1), (2, 2), (100, 0)] {
+        patrol(&mut world);
+        assert_eq!(world.flow(consumer, permits), entries);
+    }
+    world.ack(consumer, world.got[1].1);
+    assert_eq!(world.settle(), 1);
+}
+
+#[test]
+fn a_move_neither_lifts_the_hold_of_the_engine_nor_brings_it_about() {
+    // Whichever shard counts first after the move.
+    for (unacked, first) in [(100, 0), (100, 1), (60, 0), (60, 1)] {
+        let mut worlds = [0, 1].map(|shard| {
+            let mut world = World::in_memory(Options {
+                shard,
+                shards: 2,
+                max_unacked_messages: 100,
+                ..Options::default()
+            });
+            world.wish.capped = true;
+            world
+        });
+        let count = |worlds: &mut [World; 2]| {
+            for shard in [first, 1 - first] {
+                patrol(&mut worlds[shard]);
+                carry_news(worlds);
+            }
+        };
+        let c = worlds[0].attach(0);
+        worlds[0].publish(unacked, 1);
+        worlds[0].flow(c, 1_000);
+        count(&mut worlds);
+        let [from, to] = &mut worlds;
+        from.ack(c, from.got[0].1);
+        from.settle();
+        to.broker.release_topic("t").unwrap();
+        let carried = from.broker.release_topic("t").unwrap();
+        to.topic = to.broker.adopt(*carried, to.now);
+        to.got = std::mem::take(&mut from.got);
+        count(&mut worlds);
+        worlds[1].publish(1, 1);
+        assert_eq!(worlds[1].settle() == 0, unacked == 100, "{unacked} {first}");
+        // Acks on the new shard count against what was handed over on the old one.
+        for at in 0..55 {
+            worlds[1].ack(c, worlds[1].got[at].1);
+        }
+        count(&mut worlds);
+        assert_eq!(worlds[1].got.len(), unacked + 1);
+    }
 }
 
 #[test]

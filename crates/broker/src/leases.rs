@@ -132,6 +132,10 @@ impl Spans {
         id
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Span> {
+        self.all.iter()
+    }
+
     fn forget(&mut self, id: SpanId) {
         if let Some(name) = std::mem::take(&mut self[id]).name {
             self.by_name.remove(&name);

@@ -88,7 +88,9 @@ pub use policy::{
 pub use producers::producer_number;
 pub use properties::{Properties, push_property};
 pub use request::*;
-pub use stats::{BrokerStats, ConsumerStats, KeyStats, SubscriptionStats, Timestamps, TopicStats};
+pub use stats::{
+    BrokerStats, ConsumerStats, KeyStats, SubscriptionStats, Timestamps, Tokens, TopicStats,
+};
 pub use waits::Waited;
 pub use watchdog::Faults;
 pub use whole::Whole;

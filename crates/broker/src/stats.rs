@@ -21,8 +21,19 @@ pub struct BrokerStats {
     pub read_bytes: u64,
     /// How many there may be.
     pub read_bytes_max: u64,
+    /// Of its rate limits, by [`pelton_flow::ScopeKind`] and [`pelton_flow::Unit`].
+    pub tokens: [[Tokens; 2]; 3],
     /// One per topic, in name order.
     pub topics: Vec<TopicStats>,
+}
+
+/// The sum over some token buckets, in messages or bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Tokens {
+    /// Handed over ahead of the rate, because entries go whole.
+    pub debt: u64,
+    /// In hand of limits that span shards.
+    pub leased: u64,
 }
 
 /// Statistics of a topic.
@@ -239,6 +250,7 @@ impl Broker {
             read_bytes,
             read_bytes_max,
             dispatch_rate: self.spans.engine_rate,
+            tokens: self.tokens(),
             topics: topics.collect(),
         }
     }

@@ -5,7 +5,6 @@ use pelton_metrics::Throttled;
 use pelton_storage::Log;
 use serde::Serializer;
 
-use crate::Broker;
 use crate::dispatch::{LOOKED_AT_MAX, Pass};
 use crate::keyed::hash_of;
 use crate::leases::Span;
@@ -15,6 +14,7 @@ use crate::times::{Fate, Times};
 use crate::waits::Wait;
 use crate::why::{Reason, Why};
 use crate::window::State;
+use crate::{Broker, Tokens};
 
 impl Subscription {
     /// Whether it stands in line at some rate limit.
@@ -133,6 +133,34 @@ impl Broker {
             Some(self.since(since_ns, why))
         });
         reasons.collect()
+    }
+
+    /// Of all buckets of the shard, as of now.
+    pub(crate) fn tokens(&self) -> [[Tokens; 2]; 3] {
+        let spans = self.spans.iter().map(|span| {
+            let kind = span
+                .name
+                .as_ref()
+                .map_or(ScopeKind::Broker, |name| name.kind());
+            (kind, &span.scope, span.leases.is_some())
+        });
+        let topics = self.topics.iter().flatten().flat_map(|topic| &topic.limits);
+        let topics = topics.map(|limits| (ScopeKind::Topic, &limits.part.scope, false));
+        let subs = self.subs.iter().flatten().flat_map(|sub| &sub.limits);
+        let subs = subs.map(|limits| (ScopeKind::Subscription, &limits.part.scope, false));
+        let mut all = <[[Tokens; 2]; 3]>::default();
+        for (kind, scope, is_leased) in spans.chain(topics).chain(subs) {
+            for (unit, sum) in Unit::ALL.into_iter().zip(&mut all[kind as usize]) {
+                let mut bucket = scope.bucket(unit).clone();
+                bucket.refill(self.now.mono_ns);
+                let tokens = bucket.tokens();
+                sum.debt = sum.debt.saturating_add(tokens.min(0).unsigned_abs());
+                if is_leased && bucket.is_on() {
+                    sum.leased = sum.leased.saturating_add(tokens.max(0).unsigned_abs());
+                }
+            }
+        }
+        all
     }
 
     /// Whether it waits for time to pass, or for another shard.

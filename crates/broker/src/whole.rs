@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use pelton_flow::{DispatchRate, Limits, Scope, Unit};
+use pelton_flow::{DispatchRate, Limits, Scope, ScopeKind, Unit};
 
 use crate::broker::SubIndex;
 use crate::leases::{Span, SpanId, Spans};
@@ -23,6 +23,15 @@ pub struct Whole {
     topic: Box<str>,
     /// None: all subscriptions together.
     subscription: Option<Box<str>>,
+}
+
+impl Whole {
+    pub(crate) fn kind(&self) -> ScopeKind {
+        match self.subscription {
+            Some(_) => ScopeKind::Subscription,
+            None => ScopeKind::Topic,
+        }
+    }
 }
 
 /// The limit of one topic or subscription.

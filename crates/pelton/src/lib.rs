@@ -197,7 +197,7 @@ pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
     DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, PausedBy,
     Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, SubscriptionKind,
-    SubscriptionStats, Timestamps, TopicStats, Waited, Why,
+    SubscriptionStats, Timestamps, Tokens, TopicStats, Waited, Why,
 };
 pub use pelton_shard::metrics::{self, ShardMetrics};
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::limits::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
 use super::world::World;
-use crate::{Event, Request, Why};
+use crate::{Event, Policy, Request, Why};
 
 /// T31: one limit on two shards, by leases, and what is said while one waits for its part.
 #[test]
@@ -55,6 +55,27 @@ fn rate_shared_limiter_race_twenty_subscriptions_on_two_shards_hold_one_limit() 
             assert!(share.abs_diff(500) <= 25, "{id:?} of {in_ten}: {share}");
         }
     }
+}
+
+#[test]
+fn tokens_in_hand_and_debt_are_shown_as_of_now() {
+    let mut shards = two_shards(PER_S(1000));
+    shards[1].policy(Policy {
+        dispatch_rate: PER_S(2),
+        ..Policy::default()
+    });
+    let c = shards[1].attach(0);
+    shards[1].publish(1, 7);
+    shards[1].flow(c, AMPLE);
+    carry_news(&mut shards);
+    let [engine, topic, _] = shards[1].broker.tokens().map(|[messages, _]| messages);
+    assert_eq!(
+        (engine.leased, engine.debt, topic.leased, topic.debt),
+        (13, 0, 0, 5)
+    );
+    shards[1].now.mono_ns += SECOND;
+    shards[1].settle();
+    assert_eq!(shards[1].broker.tokens()[1][0].debt, 3);
 }
 
 /// Two shards that know of the engine's limit.

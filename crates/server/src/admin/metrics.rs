@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use pelton_metrics::{Kind, Page, shard_page, throttled_page};
-use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
+use pelton_shard::broker::{ConsumerStats, SubscriptionStats, Tokens, TopicStats};
 use pelton_shard::{LaneLevels, ShardStats};
 
 use super::State;
@@ -27,6 +27,7 @@ pub(super) async fn page(state: &State, asked: &Asked<'_>) -> Answered {
     let topics = Topics::of(&all);
     topics.count(&mut page);
     shard_levels(&mut page, &all);
+    tokens(&mut page, &all);
     let is_wanted = |level| asked.of_query(level).as_deref() != Some("false");
     if is_wanted("exposeTopicLevelMetricsInPrometheus") {
         topics.levels(&mut page, &collector);
@@ -164,6 +165,36 @@ fn shard_levels(page: &mut Page, all: &[ShardStats]) {
             .iter()
             .map(|topic| sum(topic, |sub| sub.damaged_entries));
         page.number(&[("shard", &shard.shard.to_string())], damaged.sum());
+    }
+}
+
+fn tokens(page: &mut Page, all: &[ShardStats]) {
+    type Get = fn(&Tokens) -> u64;
+    const LEVELS: [(&str, &str, Get); 2] = [
+        (
+            "pelton_limiter_debt_tokens",
+            "Handed over ahead of a rate, because entries go whole.",
+            |tokens| tokens.debt,
+        ),
+        (
+            "pelton_limiter_leased_tokens",
+            "Tokens that shards have in hand of limits that span them.",
+            |tokens| tokens.leased,
+        ),
+    ];
+    for (name, help, get) in LEVELS {
+        page.family(name, Kind::Gauge, help);
+        for (row, scope) in ["broker", "topic", "subscription"].into_iter().enumerate() {
+            for (column, unit) in ["msg", "bytes"].into_iter().enumerate() {
+                let each = all
+                    .iter()
+                    .map(|shard| get(&shard.broker.tokens[row][column]));
+                page.number(
+                    &[("scope", scope), ("unit", unit)],
+                    each.fold(0, u64::saturating_add),
+                );
+            }
+        }
     }
 }
 

@@ -53,7 +53,8 @@ const FAMILIES: [(&str, &str); 4] = [
         key_drain_seconds_sum failover_gap_seconds_sum plan_entries_sum plan_returned_entries_total
         entries_read_total stale_completions_total flow_ignored_total ack_ignored_total
         redeliveries_total dead_letters_total deadline_dropped_total damaged_entries
-        permit_conservation_violations_total dispatch_watchdog_rescue_total",
+        permit_conservation_violations_total dispatch_watchdog_rescue_total
+        limiter_debt_tokens limiter_leased_tokens",
     ),
 ];
 

@@ -33,9 +33,8 @@ use crate::places::{Place, Ports, Topics};
 use crate::port::{Control, Mark, MoveError, MoveRecord, MoveTopic, Stamped};
 use crate::turn::Shard;
 
-/// A new owner answers within this, or the topic stays.
-const ANSWER_NS: u64 = 100_000_000;
-/// What is under way and keeps a topic ends within this, or it stays.
+/// A new owner answers, and what is under way and keeps a topic ends, within this; or it stays. Nothing is
+/// held while the new owner is asked, so one that has lost its CPU for a moment is waited for.
 const BUSY_NS: u64 = 2_000_000_000;
 /// It is looked at so often.
 const LOOK_AGAIN_NS: u64 = 100_000;
@@ -401,8 +400,7 @@ impl Shard {
         let ticket = self.moves.last_ticket;
         let head = self.broker.begin_copy(topic);
         let copy = head.as_deref().map(CopyOut::new);
-        let patience_ns = if copy.is_some() { BUSY_NS } else { ANSWER_NS };
-        let until_ns = now.mono_ns + patience_ns;
+        let until_ns = now.mono_ns + BUSY_NS;
         let record = MoveRecord::new((topic, from, *to), reason, asked.asked_ns);
         let ask = Step::Ask {
             ticket,

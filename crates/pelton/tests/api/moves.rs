@@ -1,14 +1,17 @@
 //! Topics that move to another shard while they are in use (`priority_and_balance.md`, part C).
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, spawn};
 
 use pelton::{
-    Durability, Engine, InitialPosition, Message, MoveError, RecvError, SubscriptionKind, Topic,
-    Verdict,
+    Clock, Durability, Engine, InitialPosition, Message, MoveError, RecvError, SubscriptionKind,
+    Topic, Verdict,
 };
 
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
+
+/// How long a move waits for its new owner.
+const PATIENCE_NS: u64 = 2_000_000_000;
 
 fn engine() -> Engine {
     let builder = Engine::in_memory().shards(2);
@@ -25,10 +28,17 @@ fn durable() -> (tempfile::TempDir, Engine) {
 /// To the other one of two shards.
 fn move_over(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
     let to = 1 - topic.shard() as u32;
-    // A shard that a busy machine keeps from its CPU for 100 ms is asked again.
-    let is_late = |moved: &Result<_, _>| matches!(moved, Err(MoveError::Refused { why, .. }) if why.contains("in time"));
-    let mut tries = (0..10).map(|_| engine.move_topic(topic.name(), to, "test"));
-    let record = tries.find(|moved| !is_late(moved)).unwrap().unwrap();
+    let record = (0..10).find_map(|_| {
+        let asked_ns = engine.clock().now_ns();
+        match engine.move_topic(topic.name(), to, "test") {
+            // A disk that stood still for all of a move's patience.
+            Err(MoveError::Refused { .. }) if engine.clock().now_ns() - asked_ns >= PATIENCE_NS => {
+                None
+            }
+            moved => Some(moved.unwrap()),
+        }
+    });
+    let record = record.expect("one in time");
     assert_eq!((topic.shard() as u32, record.to), (to, to));
     assert_eq!(record.redelivered_messages, 0);
     let phases_ns = record.release_ns + record.travel_ns + record.resume_ns;
@@ -48,8 +58,21 @@ fn a_durable_topic_goes_to_and_fro_under_load_and_each_message_comes_once_in_its
     goes_to_and_fro(&engine, 20);
 }
 
+/// Ends the threads of a scope when its test fails, which would otherwise wait for them for ever.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 fn goes_to_and_fro(engine: &Engine, moves: usize) {
     const PRODUCERS: usize = 3;
+    /// Deliveries that producers may be ahead. Each move copies the backlog: without a bound, slow
+    /// consumers make each one longer than the last.
+    const OWED_MAX: u64 = 8_000;
+    let owed = &AtomicU64::new(0);
     let (topic, mut all) = subscribed(engine, "t", "all");
     let keyed = || {
         let subscribe = topic.subscribe("keyed").kind(SubscriptionKind::KeyShared);
@@ -58,6 +81,7 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
     let consumers = [keyed(), keyed()];
     let (stop, done) = (AtomicBool::new(false), AtomicBool::new(false));
     scope(|threads| {
+        let _ends = [&stop, &done].map(SetOnDrop);
         let producers = [(); PRODUCERS].map(|()| topic.producer().queue(64).open().unwrap());
         let sending = producers
             .into_iter()
@@ -66,6 +90,11 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
                 let stop = &stop;
                 threads.spawn(move || {
                     while !stop.load(Ordering::Relaxed) {
+                        if owed.load(Ordering::Relaxed) > OWED_MAX {
+                            std::thread::park_timeout(LONG / 10_000);
+                            continue;
+                        }
+                        owed.fetch_add(2, Ordering::Relaxed);
                         let payload = producer.sent().to_le_bytes();
                         let message = Message::new(&payload).key(std::slice::from_ref(&number));
                         producer.send_message(message).unwrap();
@@ -90,6 +119,7 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
                     assert_eq!(delivery.redelivery_count(), 0);
                     next[key] = Some(number + 1);
                     count += 1;
+                    owed.fetch_sub(1, Ordering::Relaxed);
                     delivery.ack();
                 }
                 count
@@ -108,6 +138,7 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
                     "producer {key}"
                 );
                 next[key] += 1;
+                owed.fetch_sub(1, Ordering::Relaxed);
                 delivery.ack();
             }
             next
@@ -232,6 +263,40 @@ fn two_moves_at_a_time_and_moves_to_nowhere_are_refused_and_change_nothing() {
     ));
     let mut producer = topic.producer().open().unwrap();
     producer.send("still there").unwrap().wait().unwrap();
+}
+
+#[test]
+fn a_new_owner_that_stands_still_is_waited_for_but_not_for_ever() {
+    for (late_ns, moves) in [(PATIENCE_NS - 1, true), (PATIENCE_NS, false)] {
+        let (clock, hands) = Clock::manual();
+        let engine = Engine::in_memory().clock(clock).shards(2).open().unwrap();
+        let (topic, _consumer) = subscribed(&engine, "t", "s");
+        let mut others = (0..).map(|n| engine.topic(format!("other-{n}")).open().unwrap());
+        let other = others.find(|other| other.shard() != topic.shard()).unwrap();
+        let (entered, is_in) = std::sync::mpsc::channel();
+        let (go, wait) = std::sync::mpsc::channel::<()>();
+        let stands = other.subscribe("s").handler(move |_| {
+            entered.send(()).unwrap();
+            let _ = wait.recv_timeout(LONG);
+            Verdict::Ack
+        });
+        let (_stands, mut producer) = (stands.unwrap(), other.producer().open().unwrap());
+        producer.send("x").unwrap();
+        is_in.recv_timeout(LONG).unwrap();
+
+        let mut moved = engine.begin_move_topic("t", other.shard() as u32, "test");
+        assert!(moved.try_take().is_none());
+        for now_ns in [0, late_ns] {
+            hands.set_ns(now_ns);
+            // More requests than one turn takes: the old owner has read its clock since.
+            for _ in 0..200 {
+                topic.last_position("s").unwrap();
+            }
+        }
+        drop(go);
+        let moved = moved.wait_timeout(LONG).unwrap();
+        assert_eq!(moved.is_ok(), moves, "{moved:?}");
+    }
 }
 
 /// What is there after the next open is what was there, wherever the topic was.

@@ -28,7 +28,17 @@ fn two_shards(durability: &str) -> (Server, String, String) {
 }
 
 fn unload(server: &Server) {
-    server.ask("PUT", &format!("{TOPIC}/unload"), "");
+    let is_done = |_| {
+        let asked = Instant::now();
+        let (status, why) = server.http("PUT", &format!("{TOPIC}/unload"), "");
+        // A move gives up on a disk that stands still for two seconds.
+        assert!(
+            status == 204 || (status == 412 && asked.elapsed().as_secs() >= 2),
+            "{status}: {why}"
+        );
+        status == 204
+    };
+    assert!((0..10).any(is_done), "it never moves in time");
 }
 
 fn at(address: &str) -> Client {

@@ -95,7 +95,7 @@ where
     loop {
         let before = sent + received;
         let now_ns = clock.now_ns();
-        let over = now_ns - start_ns >= for_ns;
+        let over = sent > 0 && now_ns - start_ns >= for_ns;
         if over && received == sent {
             break;
         }

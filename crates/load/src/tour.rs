@@ -255,8 +255,8 @@ mod tests {
     fn a_stopped_run_ends_in_order_with_what_it_has() {
         let parent = temporary("tour-stop");
         for scenario in [Scenario::Throughput, Scenario::Synced, Scenario::Control] {
-            let options = Options {
-                seconds: Some(4.0),
+            let options = |seconds| Options {
+                seconds: Some(seconds),
                 dir: Some(parent.clone()),
                 ..Options::new(scenario)
             };
@@ -270,7 +270,12 @@ mod tests {
                     }
                 },
             };
-            let report = run(&options, &watch).unwrap();
+            // On a slow machine the first round may take all the time, and nobody stops the run.
+            let report = [4.0, 16.0, 64.0]
+                .into_iter()
+                .map(|seconds| run(&options(seconds), &watch).unwrap())
+                .find(|_| stop.load(std::sync::atomic::Ordering::Relaxed))
+                .expect("a second round");
             assert!(report.interrupted);
             assert_eq!(report.violations(), Vec::<String>::new());
             assert_eq!(report.parts.len(), 1, "{}", scenario.name());

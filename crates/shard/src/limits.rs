@@ -121,7 +121,7 @@ pub fn ring_pipeline_per_s(for_ns: u64) -> io::Result<u64> {
     let mut wait = Wait::new(LOOKS_PIPELINE);
     loop {
         let before = pushed + popped;
-        let over = clock.now_ns() - start_ns >= for_ns;
+        let over = pushed > 0 && clock.now_ns() - start_ns >= for_ns;
         if !over {
             let mut numbers = (pushed..).map(|number| [number; 4]).take(CHUNK);
             pushed += there.push_chunk(&mut numbers) as u64;

@@ -10,7 +10,7 @@ use pelton_metrics::Histogram;
 
 use crate::{
     DIGITS, LoadError,
-    bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards},
+    bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards, warm_up_ns},
     compare::{Comparison, Figure, Round},
     embedded::Client,
     neighbours::Neighbours,
@@ -23,6 +23,8 @@ use crate::{
 
 /// Before measuring, in messages: the shard's spin budget learns the pace.
 const WARM_UP: u64 = 20_000;
+/// They end after this: where the two threads share a CPU, each takes a time slice.
+const WARM_UP_NS: u64 = 500_000_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
@@ -31,8 +33,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let topics = topics_on_all_shards(engine, "rtt-handler", shape.durability)?;
     let mut handled = Handled::attach(&topics[0], shape.message_bytes)?;
     bench.say("rtt: warming up");
-    for _ in 0..WARM_UP {
-        if bench.stopped() {
+    let warm_ns = client.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
+    for n in 0..WARM_UP {
+        if bench.stopped() || (n > 0 && client.now_ns() >= warm_ns) {
             break;
         }
         there_and_back(&mut client)?;

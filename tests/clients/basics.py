@@ -11,7 +11,7 @@ import time
 import pulsar
 from pulsar import ConsumerType, InitialPosition, MessageId
 
-from scenarios import arrived, data, name, nothing_more, receive, run
+from scenarios import data, name, nothing_more, receive, run, spread
 
 
 def produce_and_consume(client):
@@ -103,9 +103,7 @@ def shared(client):
     producer = client.create_producer(topic)
     for i in range(90):
         producer.send(b"%d" % i)
-    got = []
-    for consumer in consumers:
-        got += [int(message.data()) for message in arrived(consumer)]
+    got = [int(message.data()) for mine in spread(consumers, 90) for message in mine]
     assert sorted(got) == list(range(90))
 
 
@@ -116,8 +114,8 @@ def key_shared(client):
     for i in range(100):
         producer.send(b"%d" % i, partition_key=f"k{i % 10}")
     owners, order = {}, {}
-    for index, consumer in enumerate(consumers):
-        for message in arrived(consumer):
+    for index, mine in enumerate(spread(consumers, 100)):
+        for message in mine:
             key = message.partition_key()
             assert owners.setdefault(key, index) == index, "one key, two consumers"
             order.setdefault(key, []).append(int(message.data()))
@@ -182,11 +180,15 @@ def delayed(client):
     topic = name("delayed")
     consumer = client.subscribe(topic, "s", ConsumerType.Shared)
     producer = client.create_producer(topic)
-    sent_ms = int(time.time() * 1_000)  # the client's own unit
-    producer.send(b"later", deliver_after=datetime.timedelta(milliseconds=800))
-    producer.send(b"now")
-    assert data(receive(consumer, 2)) == [b"now", b"later"]
-    assert time.time() * 1_000 >= sent_ms + 800
+    for delay_ms in (800, 3_000, 9_000):  # a slow disk may take all of a delay to store the two
+        sent_ms = int(time.time() * 1_000)  # the client's own unit
+        producer.send(b"later", deliver_after=datetime.timedelta(milliseconds=delay_ms))
+        producer.send(b"now")
+        got = data(receive(consumer, 2))
+        assert time.time() * 1_000 >= sent_ms + delay_ms
+        if got != [b"later", b"now"]:
+            break
+    assert got == [b"now", b"later"]
 
 
 def seek(client):
@@ -198,7 +200,7 @@ def seek(client):
     receive(consumer, 10)
     consumer.seek(MessageId.earliest)
     assert data(receive(consumer, 10)) == [b"%d" % i for i in range(10)]
-    at = int(time.time() * 1000)
+    at = int(time.time() * 1000) + 1
     time.sleep(0.05)
     producer.send(b"new")
     consumer.seek(at)

@@ -37,13 +37,17 @@ ended() { # it drained, and says that all it took is as durable as promised
 # server is killed and started again. The client then reads all, and fails if any is lost, doubled or out of
 # order: the topic knows what is sent again by its sequence.
 survive() { # COMMAND...: gets a URL, a topic and the number of messages
-  local topic=killed client said=$work/said listen=127.0.0.1:0 lines
+  local topic=killed client said=$work/said port=$((20000 + RANDOM % 10000)) lines
+  # Below the ports that the kernel hands out: nobody is given it while the server is dead.
+  while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
+  local listen=127.0.0.1:$port
   start 2 "$work/killed-data"
-  listen=${url#pulsar://}
   local path=$admin/admin/v2/persistent/public/default/$topic
   curl -sSf -X PUT "$path"
   curl -sSf -X POST "$path/deduplicationEnabled" -d true
-  "$@" "$url" "$topic" 50000 >"$said" &
+  # It reads once its input has ended: a kill while it reads would have messages come again.
+  touch "$said" "$work/killing"
+  while [[ -e $work/killing ]]; do sleep 0.1; done | "$@" "$url" "$topic" 50000 >"$said" &
   client=$!
   for lines in 5 15 25 35; do
     until (($(wc -l <"$said") >= lines)); do
@@ -54,6 +58,7 @@ survive() { # COMMAND...: gets a URL, a topic and the number of messages
     wait "$server" 2>/dev/null || true
     start 2 "$work/killed-data"
   done
+  rm "$work/killing"
   wait "$client" || { tail -3 "$said"; exit 1; }
   tail -1 "$said"
   ended

@@ -14,7 +14,7 @@ import urllib.request
 import pulsar
 from pulsar import ConsumerType, InitialPosition
 
-from scenarios import arrived, data, name, receive, run
+from scenarios import data, name, nothing_more, receive, run, spread
 
 URL, ADMIN, WHEN = sys.argv[1:4]
 
@@ -80,16 +80,23 @@ def failover(client):
     consumers = [client.subscribe(topic, "s", ConsumerType.Failover, consumer_name=n) for n in "abc"]
     producer = client.create_producer(topic)
     got, sent = [[], [], []], 0
-    for _ in range(30):
+    while not all(got):
+        assert sent < 90, got
         for _ in range(3):
             producer.send(b"%d" % sent)
             sent += 1
-        for mine, consumer in zip(got, consumers):
-            mine += [int(m.data()) for m in arrived(consumer)]
-        if all(got):
-            break
-    assert sorted(sum(got, [])) == list(range(sent)), got
-    assert all(got), got
+        while missing := set(range(sent)).difference(*got):
+            for mine, more in zip(got, spread(consumers, len(missing))):
+                mine += map(int, data(more))
+    # Until here a late ack has a message come twice, as its partition changes hands; from here on none does.
+    for number in range(sent, sent + 9):
+        producer.send(b"%d" % number)
+    for consumer, mine in zip(consumers, got):
+        mine.clear()
+        while len(mine) < 3:
+            mine += [number for number in map(int, data(receive(consumer, 1))) if number >= sent]
+        nothing_more(consumer)
+    assert sorted(sum(got, [])) == list(range(sent, sent + 9)), got
 
 
 def one_partition(client):

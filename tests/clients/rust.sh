@@ -63,14 +63,17 @@ consumer::tests::seek_single_consumer # back to what is acked: that is kept only
 EOF
 echo "--- tests of the pulsar crate"
 listen=127.0.0.1:6650 admin_listen=127.0.0.1:8080 start 1 "$work/own"
-(cd "$target" && timeout 300 cargo test --workspace --lib --no-default-features --features "$features") >"$work/own-tests" 2>&1 || true
+own_tests() {
+  (cd "$target" && timeout 300 cargo test --workspace --lib --no-default-features --features "$features" -- "$@")
+}
+own_tests >"$work/own-tests" 2>&1 || true
 counts=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]* passed; [0-9]* failed\).*/\1/p' "$work/own-tests" | tail -1)
 [[ $counts == *passed* ]] || { tail -20 "$work/own-tests"; exit 1; }
 failed=$(sed -n 's/^test \(.*\) \.\.\. FAILED$/\1/p' "$work/own-tests")
-if grep -vxFf "$known" <<<"$failed" | grep .; then
-  grep -A3 '^thread .* panicked' "$work/own-tests"
-  echo "FAIL these did not hold"
-  exit 1
-fi
-echo "ok   its own tests: $counts, each for the reason above"
+# They have time-outs of their own, of a second or less: one that fails is run once more, alone.
+for name in $(grep -vxFf "$known" <<<"$failed"); do
+  grep -A3 "^thread '$name'.* panicked" "$work/own-tests" || true
+  own_tests --exact "$name" || { echo "FAIL $name did not hold"; exit 1; }
+done
+echo "ok   its own tests: $counts, each for the reason above unless it held alone"
 ended

@@ -4,6 +4,7 @@ The client's own wheel may abort at the end of the interpreter, so the process l
 """
 import os
 import sys
+import time
 import uuid
 
 import pulsar
@@ -32,6 +33,16 @@ def arrived(consumer):
             return
         consumer.acknowledge(message)
         yield message
+
+
+def spread(consumers, count):
+    """What each of them gets, once they have `count` messages together; with whatever comes on top."""
+    got, until = [[] for _ in consumers], time.monotonic() + 30
+    while sum(map(len, got)) < count:
+        assert time.monotonic() < until, f"{sum(map(len, got))} of {count} have come"
+        for mine, consumer in zip(got, consumers):
+            mine += arrived(consumer)
+    return got
 
 
 def nothing_more(consumer, ms=300):

@@ -31,6 +31,7 @@ def receipted(result, _id):
 for i in range(MESSAGES):
     producer.send_async(b"%d" % i, receipted)
 assert all_there.wait(60), f"{receipts} receipts of {MESSAGES}"
+sys.stdin.read()  # until the last kill is over
 consumer = client.subscribe(TOPIC, "s", initial_position=InitialPosition.Earliest)
 for i in range(MESSAGES):
     got = int(consumer.receive(20_000).data())

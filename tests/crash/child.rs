@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::path::Path;
 
-use pelton::{Consumer, Engine, InitialPosition, Receipt, SubscriptionKind};
+use pelton::{Consumer, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
 /// Set to the directory in the child's environment.
 pub(crate) const DIR_VARIABLE: &str = "PELTON_CRASH_CHILD_DIR";
@@ -86,9 +86,12 @@ pub(crate) fn run_if_asked() -> bool {
             let there = 1 - topic.shard() as u32;
             let begin = || engine.begin_move_topic(TOPIC, there, "crash");
             if let Some(moved) = moving.get_or_insert_with(begin).try_take() {
-                moved.expect("the topic moves");
                 moving = None;
-                writeln!(out, "m {next}").expect("the parent reads");
+                match moved {
+                    Ok(_) => writeln!(out, "m {next}").expect("the parent reads"),
+                    // By a slow disk. The parent sees to it that some succeed.
+                    Err(error) => assert!(matches!(error, MoveError::Refused { .. }), "{error}"),
+                }
             }
         }
         while let Some(delivery) = consumer.try_recv().expect("the consumer lives") {

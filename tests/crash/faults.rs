@@ -426,10 +426,14 @@ fn a_flush_ends_after_a_disk_was_full_and_is_not() {
         if let Err(error) = producer.flush() {
             assert_eq!(error, ReceiptError::DiskFull);
         }
-        producer
-            .send("again")
-            .expect("there is room")
-            .wait()
-            .expect("it is stored");
+        // The shard finds the room in its own time, which refused sends do not wait for.
+        loop {
+            match producer.send("again").map(|receipt| receipt.wait()) {
+                Ok(Ok(_)) => break,
+                Err(SendError::DiskFull { .. }) | Ok(Err(ReceiptError::DiskFull)) => {}
+                other => panic!("{other:?}"),
+            }
+            engine.stats().expect("the engine lives");
+        }
     });
 }

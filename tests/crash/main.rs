@@ -1,5 +1,5 @@
 //! kill -9 at random points of a synced load: nothing receipted is lost, nothing acked comes back,
-//! nothing is delivered that was not published, and every reopen is quick.
+//! nothing is delivered that was not published, and reopens are quick.
 //!
 //! The parent (this test) starts itself again as a child that publishes, consumes and acks, and
 //! prints what it was promised: `r N` once message N is receipted, `a N` once its ack is durable.

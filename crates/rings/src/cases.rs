@@ -182,12 +182,7 @@ fn queue_stalled_producer_yielding_between_claim_and_publish() {
             let ring = ring.clone();
             scope.spawn(move || {
                 for number in 0..EACH {
-                    let mut claim = loop {
-                        match ring.claim_data(1) {
-                            Some(claim) => break claim,
-                            None => std::thread::yield_now(),
-                        }
-                    };
+                    let mut claim = wait_for(|| ring.claim_data(1));
                     std::thread::yield_now();
                     claim.publish(Some((source, number)));
                 }
@@ -195,12 +190,9 @@ fn queue_stalled_producer_yielding_between_claim_and_publish() {
         }
         let mut next = [0; 4];
         while next != [EACH; 4] {
-            if let Some((source, number)) = receiver.pop_data() {
-                assert_eq!(number, next[source as usize], "source {source}");
-                next[source as usize] += 1;
-            } else {
-                std::thread::yield_now();
-            }
+            let (source, number) = wait_for(|| receiver.pop_data());
+            assert_eq!(number, next[source as usize], "source {source}");
+            next[source as usize] += 1;
         }
     });
 }
@@ -283,6 +275,17 @@ fn prio_low_starved() {
     assert!(data.count() >= (100_000 - 32) / 9);
 }
 
+/// Tries until another thread has done its part. It naps and does not yield: where other programs want the
+/// CPUs, each yield gives a whole time slice away.
+pub(crate) fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+    loop {
+        if let Some(value) = (0..200).find_map(|_| attempt()) {
+            return value;
+        }
+        std::thread::park_timeout(Duration::from_micros(1));
+    }
+}
+
 /// Stands for the eventfd: a written mark stays until the sleeper takes it.
 fn write_eventfd(eventfd: &SyncSender<()>, wake: Wake) -> u64 {
     let _already_written = wake == Wake::Needed && eventfd.try_send(()).is_err();
@@ -310,13 +313,7 @@ fn wake_stolen() {
                             0 => ring.push_control(1).ok(),
                             _ => ring.push_data(1).ok(),
                         };
-                        let wake = loop {
-                            match push() {
-                                Some(wake) => break wake,
-                                None => std::thread::yield_now(),
-                            }
-                        };
-                        written += write_eventfd(&eventfd, wake);
+                        written += write_eventfd(&eventfd, wait_for(push));
                     }
                     written
                 })

@@ -219,6 +219,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::cases::wait_for;
 
     fn set<T>(value: T) -> impl FnOnce(&mut T) {
         move |slot| *slot = value
@@ -305,25 +306,19 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 for value in 0..COUNT {
-                    while sender
-                        .push_with(|slot| slot.resize(value % 7 + 1, value))
-                        .is_err()
-                    {
-                        std::thread::yield_now();
-                    }
+                    wait_for(|| {
+                        sender
+                            .push_with(|slot| slot.resize(value % 7 + 1, value))
+                            .ok()
+                    });
                 }
             });
-            let mut expected = 0;
-            while expected < COUNT {
-                let seen = receiver.pop_with(|slot| {
+            for expected in 0..COUNT {
+                let check = |slot: &mut Vec<usize>| {
                     assert_eq!(*slot, vec![expected; expected % 7 + 1]);
                     slot.clear();
-                });
-                if seen.is_some() {
-                    expected += 1;
-                } else {
-                    std::thread::yield_now();
-                }
+                };
+                wait_for(|| receiver.pop_with(check));
             }
         });
     }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 
+use crate::cases::wait_for;
 use crate::spsc::starting_at;
 use crate::{Full, spsc};
 
@@ -112,27 +113,26 @@ fn two_threads_see_every_value_once_and_in_order() {
         scope.spawn(move || {
             let mut values = (0..COUNT).peekable();
             while values.peek().is_some() {
+                wait_for(|| (sender.free() > 0).then_some(()));
                 if values.peek().is_some_and(|value| value % 3 == 0) {
                     let count = sender.free().min(5);
                     sender.push_chunk(&mut values.by_ref().take(count));
-                } else if let Some(value) = values.next_if(|_| sender.free() > 0) {
+                } else if let Some(value) = values.next() {
                     sender.push(value).unwrap();
                 }
-                std::thread::yield_now();
             }
         });
         let mut expected = 0;
         while expected < COUNT {
-            let closed = receiver.is_closed();
-            let before = expected;
-            receiver.pop_chunk(3, |value| {
-                assert_eq!(value, expected);
-                expected += 1;
+            wait_for(|| {
+                let closed = receiver.is_closed();
+                let popped = receiver.pop_chunk(3, |value| {
+                    assert_eq!(value, expected);
+                    expected += 1;
+                });
+                assert!(popped > 0 || !closed, "the sender is gone, {expected} came");
+                (popped > 0).then_some(())
             });
-            assert!(
-                expected > before || !closed,
-                "the sender is gone, {expected} came"
-            );
         }
     });
 }

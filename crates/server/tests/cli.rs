@@ -108,6 +108,11 @@ fn an_interrupt_while_replay_waits_for_its_next_line_is_not_heard() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .expect("the binary is built with its tests");
+    // It hears signals by the time it has made its directory.
+    while std::fs::read_dir(&dir).expect("ours").count() < 2 {
+        assert_eq!(run.try_wait().expect("it is our child"), None);
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
     std::thread::sleep(std::time::Duration::from_secs(3));
     let pid = run.id().to_string();
     let told = Command::new("kill").args(["-INT", &pid]).status();

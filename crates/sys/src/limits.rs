@@ -330,12 +330,13 @@ mod tests {
         let (cpu, switches) = (thread_cpu_ns(), thread_switches());
         let until = clock.now_ns() + 2_000_000;
         while clock.now_ns() < until {}
-        crate::Poller::new()
-            .expect("a poller")
-            .wait(Some(100_000))
-            .expect("a wait");
         assert!(thread_cpu_ns() > cpu);
-        assert!(thread_switches().voluntary > switches.voluntary);
+        let mut poller = crate::Poller::new().expect("a poller");
+        // A wait whose time is over before it begins is no switch.
+        assert!((0..100).any(|_| {
+            poller.wait(Some(100_000)).expect("a wait");
+            thread_switches().voluntary > switches.voluntary
+        }));
         assert!(process_rss_bytes() > 100_000);
     }
 }

@@ -97,9 +97,7 @@ fn futures_are_driven_to_their_end_with_disk_and_handlers() {
             std::future::poll_fn(|context: &mut Context<'_>| producer.poll_flush(context));
         driver.run_until(flushed).unwrap();
         drop((producer, consumer, topic));
-        let report = driver
-            .shutdown(std::time::Duration::from_secs(5))
-            .expect("it ended");
+        let report = driver.shutdown(crate::common::LONG).expect("it ended");
         assert!(report.clean, "{report:?}");
     }
 }

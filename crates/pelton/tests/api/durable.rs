@@ -259,6 +259,7 @@ fn a_damaged_entry_is_skipped_and_nobody_says_so() {
     for i in 0..200 {
         producer.send(payload(i)).unwrap();
     }
+    producer.flush().unwrap();
     drop(engine);
     // The first file holds more than that entry and is sealed.
     let first = directory.path().join("shard-0/seg-0000000000000001.log");

@@ -78,6 +78,7 @@ fn a_producer_waits_or_hears_so_while_the_backlog_is_as_large_as_it_may_be() {
     assert_eq!(receive(&mut consumer, 1), [[1; 10]]);
     held.wait().unwrap();
     receive(&mut consumer, 1 + sent);
+    consumer.flush_acks().unwrap();
     topic
         .set_policy(&limits(10, BacklogPolicy::ProducerException))
         .unwrap();

@@ -41,8 +41,10 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     topic
         .set_subscription_dispatch_rate("few", Some(an_hour(5)))
         .unwrap();
-    send(&mut producer, 30);
+    // In two parts: who gets the topic's last tokens depends on what comes in one turn.
+    send(&mut producer, 5);
     receive(&mut few, 5);
+    send(&mut producer, 25);
     receive(&mut all, 15);
     some_turns(&engine);
     let (all_stats, few_stats) = (stats_of(&engine, "t", "all"), stats_of(&engine, "t", "few"));

@@ -2,9 +2,22 @@
 
 use std::time::Duration;
 
-use pelton::{Clock, Message, Policy, Receipt, ReceiptError, SubscriptionKind};
+use pelton::{Clock, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind};
 
-use crate::common::{LONG, eventually, memory, shared, small, stats_of, subscribed};
+use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};
+
+const START_MS: u64 = 1_700_000_000_000;
+
+/// An engine whose clock stands still, and what sets it to so long after [`START_MS`].
+fn with_hands() -> (Engine, impl Fn(u64)) {
+    let (clock, hands) = Clock::manual();
+    let set_ms = move |ms| {
+        hands.set_wall_ms(START_MS + ms);
+        hands.set_ns(ms * 1_000_000);
+    };
+    set_ms(0);
+    (Engine::in_memory().clock(clock).open().unwrap(), set_ms)
+}
 
 fn stored(receipt: Receipt) -> Result<(), ReceiptError> {
     receipt.wait().map(drop)
@@ -12,11 +25,10 @@ fn stored(receipt: Receipt) -> Result<(), ReceiptError> {
 
 #[test]
 fn a_message_comes_at_its_time_and_others_before_it() {
-    let engine = memory();
+    let (engine, set_ms) = with_hands();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
-    let clock = Clock::new();
-    let deliver_at_ms = clock.wall_ms() + 150;
+    let deliver_at_ms = START_MS + 150;
     let later = Message::from("later").deliver_at_ms(deliver_at_ms);
     producer.send_message(later).unwrap();
     let after = Message::from("after").deliver_after(Duration::from_secs(3_600));
@@ -28,8 +40,11 @@ fn a_message_comes_at_its_time_and_others_before_it() {
         (&b"now"[..], 0)
     );
     first.ack();
+    set_ms(149);
+    some_turns(&engine);
+    assert!(consumer.try_recv().unwrap().is_none(), "it came early");
+    set_ms(150);
     let second = consumer.recv_timeout(LONG).unwrap().unwrap();
-    assert!(clock.wall_ms() >= deliver_at_ms, "it came early");
     assert_eq!(second.payload(), b"later");
     assert_eq!(second.entry().deliver_at_ms(), deliver_at_ms);
     second.ack();
@@ -114,7 +129,7 @@ fn what_nobody_asked_for_in_time_is_dropped_and_counted() {
 
 #[test]
 fn a_time_to_live_ends_what_is_held_as_well() {
-    let engine = memory();
+    let (engine, set_ms) = with_hands();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let policy = Policy {
         message_ttl_seconds: 1,
@@ -124,6 +139,7 @@ fn a_time_to_live_ends_what_is_held_as_well() {
     let mut producer = topic.producer().open().unwrap();
     producer.send("one").unwrap();
     let held = consumer.recv_timeout(LONG).unwrap().unwrap();
+    set_ms(3_000);
     let stats = eventually(&engine, ("t", "s"), |s| s.expired_messages == 1);
     assert_eq!((stats.unacked_messages, stats.backlog_messages), (0, 0));
     held.nack(); // too late for either

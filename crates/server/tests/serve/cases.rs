@@ -204,6 +204,7 @@ fn conn_half_open_is_ended_after_two_intervals_whatever_is_sent_to_it() {
     for sequence in 0..UNACKED {
         publish(&mut producer);
         assert_eq!(gone.receive(), sequence.to_be_bytes());
+        gone.send(Pong {}); // however long these take
     }
     // From here on nothing comes of it. Two others: one sends PING and answers none, one answers only.
     let since = Instant::now();

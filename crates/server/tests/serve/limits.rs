@@ -186,16 +186,19 @@ fn a_consumer_that_reads_nothing_holds_up_nobody_and_costs_no_more_than_its_boun
     let mut producer = Client::connected(&server);
     assert_eq!(producer.produce("slow", 1, "p"), Ok(()));
     let payload = vec![7; 64 << 10];
-    for sequence in 0..MESSAGES {
-        producer.publish(1, sequence, &payload);
-        producer.receipt(sequence);
-    }
-    // The slow one's share is what sockets and its bound hold; the fast one gets all others.
+    // The slow one's share is what sockets and its bound hold; the fast one gets all others. It reads
+    // meanwhile: who takes nothing for a minute is closed.
     let mut got = 0;
-    while got < MESSAGES * 2 / 3 {
-        assert_eq!(fast.receive().len(), payload.len());
-        got += 1;
-    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            (0..MESSAGES).for_each(|sequence| producer.publish(1, sequence, &payload));
+            (0..MESSAGES).for_each(|sequence| producer.receipt(sequence));
+        });
+        while got < MESSAGES * 2 / 3 {
+            assert_eq!(fast.receive().len(), payload.len());
+            got += 1;
+        }
+    });
     // Gone without an ack, it has had nothing.
     drop(slow);
     while got < MESSAGES {

@@ -37,6 +37,8 @@ impl Server {
             .args(&command[1..])
             .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
             .args(["--admin", "127.0.0.1:0"])
+            // These clients answer no PING by themselves, however long a test takes.
+            .args(["--keep-alive-s", "3600"])
             .args(["--durability", "memory", "--data"])
             .arg(data.path())
             .args(flags)

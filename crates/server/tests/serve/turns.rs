@@ -81,6 +81,8 @@ fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
             let last = last.expect("room for control");
             assert!(matches!(last.try_take(), Ok(None)), "control still waits");
             rounds += 1;
+        } else {
+            rest(&mut driver);
         }
         client.expect("PONG", |command| {
             matches!(command, Command::Pong(_)).then_some(())

@@ -127,15 +127,21 @@ fn a10_1_a_shard_that_sleeps_is_alive_and_one_that_stands_still_is_not() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "alive");
     let (go, is_in) = open_stalled_handler(handle, topic, 10);
-    while !handle.shared.doorbell().is_announced() {
+    let clock = runtime.clock();
+    let began_ns = clock.now_ns();
+    let later_ns = began_ns + 3_600_000_000_000;
+    // Not at its first sleep: a late ring for the request before may end that.
+    while !(handle.is_alive() && handle.is_alive_at(later_ns)) {
+        assert!(u128::from(clock.now_ns() - began_ns) < PATIENCE.as_nanos());
         std::thread::yield_now();
     }
-    let later_ns = runtime.clock().now_ns() + 3_600_000_000_000;
-    assert!(handle.is_alive() && handle.is_alive_at(later_ns));
     let mut producer = TestProducer::open(handle, topic, 16);
     let receipt = producer.send(b"x").unwrap();
     is_in.recv_timeout(PATIENCE).unwrap();
-    assert!(handle.is_alive(), "not for long enough to say");
+    assert!(
+        handle.is_alive_at(began_ns + 100_000_000),
+        "not for long enough to say"
+    );
     assert!(!handle.is_alive_at(later_ns));
     drop(go);
     receipt.wait();

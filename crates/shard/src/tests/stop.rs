@@ -313,7 +313,7 @@ fn a_durable_topic_keeps_every_stored_entry_and_the_stop_marks_it_clean() {
         let receipts: Vec<_> = (0..500_u32)
             .map(|i| producer.send(&i.to_be_bytes()).unwrap())
             .collect();
-        let report = runtime.shutdown(FIVE_S, false);
+        let report = runtime.shutdown(PATIENCE, false);
         assert!(report.clean, "{report:?}");
         assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
         assert_eq!(subscribed.signal.closed(), Some(CloseReason::EngineStopped));

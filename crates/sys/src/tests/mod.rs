@@ -105,11 +105,11 @@ impl World {
                 let wait_ns = if self.disk.faults.is_some() {
                     100_000
                 } else {
-                    5_000_000_000
+                    PATIENCE.as_nanos() as u64
                 };
                 let woken = self.poller.wait(Some(wait_ns)).expect("a wait");
                 let lost = woken.timed_out && wait_ns > 1_000_000;
-                assert!(!lost, "{}: no wake in 5 s, {:?}", self.name, self.disk);
+                assert!(!lost, "{}: no wake, {:?}", self.name, self.disk);
             }
             self.disk.disarm();
             assert!(

@@ -100,9 +100,11 @@ fn at_every_step_of_the_ladder_a_ring_timeout_ends_the_sleep() {
             ring.submit().expect("submitted");
             // A wake may come for the timer and for the work it leaves: the second finds nothing.
             let done = loop {
-                let woken = poller.wait(Some(300_000_000)).expect("a wait");
+                let woken = poller
+                    .wait(Some(super::PATIENCE.as_nanos() as u64))
+                    .expect("a wait");
                 // At step 3 it is a signal that interrupts the sleep (runtime 1.2).
-                assert!(!woken.timed_out, "step {step}: no wake within 300 ms");
+                assert!(!woken.timed_out, "step {step}: no wake");
                 ring.submit().expect("work run");
                 if let Some(done) = ring.completion().next() {
                     break done;
@@ -267,7 +269,7 @@ fn a_shutdown_at_any_point_ends_everything() {
                 }
             }
             world.disk.close_file(FileId(1));
-            let end = world.disk.shutdown(Duration::from_secs(5), drop);
+            let end = world.disk.shutdown(super::PATIENCE, drop);
             assert_eq!(end.leaked, 0, "{}, seed {seed}", world.name);
             assert_eq!(ended + end.completed, count, "{}, seed {seed}", world.name);
             assert_eq!(world.disk.in_flight(), 0);

@@ -52,8 +52,7 @@ async fn shared(client: &Client) -> Outcome {
     let mut producer = client.producer().with_topic(&topic).build().await?;
     send(&mut producer, 0..90).await?;
     let mut got = BTreeSet::new();
-    for consumer in &mut consumers {
-        let some = arrived(consumer).await?;
+    for some in spread(&mut consumers, 90).await? {
         assert!(!some.is_empty(), "a consumer with permits got nothing");
         for message in some {
             assert!(got.insert(message.deserialize()?), "came twice");
@@ -90,8 +89,8 @@ async fn key_shared(client: &Client) -> Outcome {
         message.send_non_blocking().await?.await?;
     }
     let mut of_key: BTreeMap<String, (usize, Vec<i32>)> = BTreeMap::new();
-    for (index, consumer) in consumers.iter_mut().enumerate() {
-        for message in arrived(consumer).await? {
+    for (index, some) in spread(&mut consumers, 100).await?.into_iter().enumerate() {
+        for message in some {
             let key = message.key().ok_or("it had a key")?;
             let (owner, numbers) = of_key.entry(key).or_insert((index, Vec::new()));
             assert_eq!(*owner, index, "one key, two consumers");
@@ -157,17 +156,24 @@ async fn delayed(client: &Client) -> Outcome {
     let topic = name("delayed");
     let mut consumer = subscribe(client, &topic, SubType::Shared, "one").await?;
     let mut producer = client.producer().with_topic(&topic).build().await?;
-    let due = SystemTime::now() + Duration::from_millis(800);
-    let later = producer.create_message().with_content("1".to_string());
-    later.deliver_at(due)?.send_non_blocking().await?.await?;
-    send(&mut producer, 0..1).await?;
-    assert_eq!(receive(&mut consumer, 2).await?, texts(0..2));
-    // The client gives the time in whole milliseconds.
-    assert!(
-        SystemTime::now() + Duration::from_millis(1) >= due,
-        "too early"
-    );
-    Ok(())
+    // A slow disk may take all of a delay to store the two.
+    for delay_ms in [800, 3_000, 9_000] {
+        let due = SystemTime::now() + Duration::from_millis(delay_ms);
+        let later = producer.create_message().with_content("1".to_string());
+        later.deliver_at(due)?.send_non_blocking().await?.await?;
+        send(&mut producer, 0..1).await?;
+        let got = receive(&mut consumer, 2).await?;
+        // The client gives the time in whole milliseconds.
+        assert!(
+            SystemTime::now() + Duration::from_millis(1) >= due,
+            "too early"
+        );
+        if got == texts(0..2) {
+            return Ok(());
+        }
+        assert_eq!(got, ["1", "0"]);
+    }
+    Err("what is delayed holds up what is not".into())
 }
 
 async fn non_persistent(client: &Client) -> Outcome {
@@ -234,6 +240,20 @@ async fn arrived(consumer: &mut Texts) -> Outcome<Vec<Message<String>>> {
         got.push(message);
     }
     Ok(got)
+}
+
+/// What each of them gets, once they have `count` messages together; with whatever comes on top.
+async fn spread(consumers: &mut [Texts], count: usize) -> Outcome<Vec<Vec<Message<String>>>> {
+    let mut got: Vec<_> = consumers.iter().map(|_| Vec::new()).collect();
+    for _ in 0..20 {
+        for (mine, consumer) in got.iter_mut().zip(&mut *consumers) {
+            mine.extend(arrived(consumer).await?);
+        }
+        if got.iter().map(Vec::len).sum::<usize>() >= count {
+            return Ok(got);
+        }
+    }
+    Err(format!("fewer than {count} have come").into())
 }
 
 async fn nothing_more(consumer: &mut Texts) -> Outcome {

@@ -41,6 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     }
+    std::io::read_to_string(std::io::stdin())?; // until the last kill is over
     let start = ConsumerOptions::default().with_initial_position(InitialPosition::Earliest);
     let consumer = client
         .consumer()

@@ -126,6 +126,23 @@ for number in range(10):
 until("the cap stops the consumer", lambda: sub()["consumers"][0]["blockedConsumerOnUnackedMsgs"])
 assert sub()["unackedMessages"] == 3, sub()
 print("metrics, skips and policies of a topic in use")
+# At the quota the producer is closed, and comes again until there is room: nothing is lost or out of order.
+consumer = client.subscribe(f"{NAME}-quota", "s")
+producer = client.create_producer(f"{NAME}-quota", send_timeout_millis=0)
+ask("POST", f"{TOPIC}-quota/backlogQuota", {"limitSize": 500})
+for number in range(30):
+    producer.send_async(b"%d" % number, lambda *_: None)
+for number in range(30):
+    message = consumer.receive(60_000)
+    assert message.data() == b"%d" % number, (number, message.data())
+    consumer.acknowledge(message)
+# A dead letter of the engine says why it is one.
+ask("POST", f"{TOPIC}-quota/deadLetter", {})
+ask("POST", f"{TOPIC}-quota/deadlineAction", "deadLetter")
+producer.send(b"late", properties={"PELTON_DEADLINE_MS": "5"})
+letter = client.subscribe(f"{NAME}-quota-s-DLQ", "dlq", initial_position=pulsar.InitialPosition.Earliest).receive(60_000)
+assert (letter.data(), letter.properties()["PELTON_REASON"]) == (b"late", "deadline"), letter.properties()
+print("a backlog quota, and a dead letter")
 client.close()
 print("admin: all as it should be", flush=True)
 os._exit(0)

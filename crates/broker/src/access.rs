@@ -185,6 +185,7 @@ impl Broker {
             topic: asked.topic.0,
             name_hash,
             fenced: false,
+            ends_at_quota: asked.ends_at_quota,
         };
         put(&mut self.producers, asked.slot, producer);
         let state = self.topics[asked.topic.0 as usize].as_mut().expect("found");

@@ -3,14 +3,15 @@
 use std::ops::Range;
 
 use pelton_metrics::Counter;
-use pelton_storage::{AckDelta, Log, Position, TopicSlot};
+use pelton_storage::{AckDelta, Durability, Log, Position, TopicSlot};
 
 use crate::ack_set::AckSet;
 use crate::broker::{Flush, SubIndex};
+use crate::change::Answer;
 use crate::subscription::Subscription;
 use crate::terminate::End;
 use crate::window::State;
-use crate::{Broker, ConsumerId, Reply, RequestError, RequestId};
+use crate::{Acks, Broker, ConsumerId, Reply, RequestError, RequestId};
 
 impl Broker {
     /// An ack acts on the position, whoever sends it (rule D94); again changes nothing (D99).
@@ -42,9 +43,12 @@ impl Broker {
 
     /// Everything before the entry, and the entry but for what `still` names (rule D97).
     pub(crate) fn ack_cumulative(&mut self, id: ConsumerId, position: Position, still: &[u64]) {
-        let Some((index, last)) = self.resolve(id, position, true) else {
-            return;
-        };
+        if let Some((index, last)) = self.resolve(id, position, true) {
+            self.ack_through(index, last, still);
+        }
+    }
+
+    fn ack_through(&mut self, index: SubIndex, last: u64, still: &[u64]) {
         if !self.sub(index).kind.is_single() {
             return self.tally.count(Counter::AcksCumulativeOnShared);
         }
@@ -225,16 +229,56 @@ impl Broker {
         }
     }
 
-    pub(crate) fn flush_acks(
-        &mut self,
-        id: RequestId,
-        consumer: ConsumerId,
-    ) -> Result<Option<Reply>, RequestError> {
-        let missing = || RequestError::NotFound {
-            what: "consumer",
-            name: format!("{consumer:?}"),
-        };
-        let index = self.attachment(consumer).ok_or_else(missing)?.sub;
+    /// Each acts on its position, whatever becomes of the others.
+    pub(crate) fn take_acks(&mut self, id: RequestId, acks: &Acks) -> Answer {
+        let found = self.find_sub(acks.topic, &acks.subscription).ok().flatten();
+        let index = found.filter(|&index| self.heeds(index, acks.consumer));
+        let index = index.ok_or_else(|| no_consumer(acks.consumer))?;
+        if self.topic_at(acks.topic.0).durability == Durability::NonPersistent {
+            return Ok(Some(Reply::Done));
+        }
+        let mut any_unknown = false;
+        for (position, still) in &acks.entries {
+            match self.log.ordinal(self.sub(index).slot, *position) {
+                Some(last) if acks.cumulative => self.ack_through(index, last, still),
+                Some(ordinal) => self.ack_part(index, ordinal, still),
+                None => any_unknown |= !self.is_passed(index, *position),
+            }
+        }
+        if any_unknown {
+            return Err(RequestError::NotPossible {
+                what: "subscription",
+                name: acks.subscription.clone(),
+                why: "has no such entry to ack: it is beyond the end, or of an unknown ledger",
+            });
+        }
+        self.flush_acks_of(id, index)
+    }
+
+    /// Whether the acks of an attachment count, be it ended: not after a seek (rule D99).
+    fn heeds(&self, index: SubIndex, consumer: ConsumerId) -> bool {
+        let sub = self.sub(index);
+        let age = |serial: u32| serial.wrapping_sub(sub.first_serial);
+        sub.seeks == 0 && age(consumer.serial) < age(self.next_serial)
+    }
+
+    /// Whether a position without an entry may have had one that is done. What was deleted before a
+    /// restart has left no trace.
+    fn is_passed(&self, index: SubIndex, position: Position) -> bool {
+        let (slot, floor) = (self.sub(index).slot, self.sub(index).window.floor());
+        match self.log.position_before(slot, floor) {
+            Some(mark_delete) => position <= mark_delete,
+            None => (self.log.position(slot, floor)).is_none_or(|first| position < first),
+        }
+    }
+
+    pub(crate) fn flush_acks(&mut self, id: RequestId, consumer: ConsumerId) -> Answer {
+        let attached = self.attachment(consumer);
+        let index = attached.ok_or_else(|| no_consumer(consumer))?.sub;
+        self.flush_acks_of(id, index)
+    }
+
+    fn flush_acks_of(&mut self, id: RequestId, index: SubIndex) -> Answer {
         self.record_acks();
         let durability = self.topic_at(self.sub(index).topic).durability;
         let Some(ticket) = self.sub(index).ack_ticket else {
@@ -264,6 +308,13 @@ impl Subscription {
             Some((first, count)) if *first + *count == ordinal => *count += 1,
             _ => self.new_acks.push((ordinal, 1)),
         }
+    }
+}
+
+fn no_consumer(consumer: ConsumerId) -> RequestError {
+    RequestError::NotFound {
+        what: "consumer",
+        name: format!("{consumer:?}"),
     }
 }
 

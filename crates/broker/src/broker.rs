@@ -464,6 +464,7 @@ impl Broker {
                 self.stats_of(consumer).map(Some)
             }
             Request::FlushAcks { consumer } => self.flush_acks(id, consumer),
+            Request::Ack(acks) => self.take_acks(id, &acks),
             Request::Unsubscribe {
                 topic,
                 subscription,
@@ -496,6 +497,10 @@ impl Broker {
                 paused,
             } => self.set_paused(id, topic, &subscription, paused),
             Request::SetDispatchRate { rate } => self.set_dispatch_rate(id, rate),
+            Request::SetUnackedLimit { messages } => {
+                self.set_unacked_limit(messages);
+                Ok(Some(Reply::Done))
+            }
             Request::BeginCopy(head) => self.take_copy(id, head),
             Request::EndCopy(copy, end) => self.end_copy(id, copy, end),
             Request::DeadLetter(letter) => self.take_letter(id, letter),

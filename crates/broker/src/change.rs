@@ -85,7 +85,7 @@ impl Broker {
             | Request::DeleteTopic { name } => {
                 return self.meta.is_busy(name).then(|| name.clone());
             }
-            Request::Explain { .. } => return None,
+            Request::Explain { .. } | Request::Ack(_) => return None,
             Request::DeadLetter(letter) => {
                 let name = &letter.topic;
                 return self.meta.is_busy(name).then(|| name.clone());

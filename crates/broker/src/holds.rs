@@ -83,7 +83,13 @@ impl Broker {
         }
     }
 
-    /// Counts, and tells the other shards what has changed. If nothing has, the shard may sleep.
+    /// What the old limit decided holds no longer.
+    pub(crate) fn set_unacked_limit(&mut self, messages: u64) {
+        self.options.max_unacked_messages = messages;
+        self.census.full = false;
+        self.count_unacked();
+    }
+
     pub(crate) fn take_census(&mut self) {
         self.census.armed = false;
         self.count_unacked();
@@ -93,15 +99,14 @@ impl Broker {
     pub(crate) fn count_leaving(&mut self, topic: u32) {
         if self.options.max_unacked_messages > 0 {
             self.count_unacked();
-            self.census.moved += self.capped_unacked_of(topic);
         }
+        // Without a limit too: one may be set while it is on its way.
+        self.census.moved += self.capped_unacked_of(topic);
     }
 
     pub(crate) fn count_arrived(&mut self, topic: u32) {
-        if self.options.max_unacked_messages > 0 {
-            self.census.moved -= self.capped_unacked_of(topic);
-            self.arm_census();
-        }
+        self.census.moved -= self.capped_unacked_of(topic);
+        self.arm_census();
     }
 
     fn capped_unacked_of(&self, topic: u32) -> i64 {
@@ -109,10 +114,14 @@ impl Broker {
         subs.map(capped_unacked).sum::<u64>().cast_signed()
     }
 
+    /// Counts, and tells the other shards what has changed. If nothing has, the shard may sleep.
     fn count_unacked(&mut self) {
         let own = self.options.shard;
         let here: u64 = self.subs.iter().flatten().map(capped_unacked).sum();
-        let unacked = here.cast_signed() + self.census.moved;
+        let unacked = match self.options.max_unacked_messages {
+            0 => 0, // nobody would correct it
+            _ => here.cast_signed() + self.census.moved,
+        };
         if self.census.by_shard.get(&own).copied().unwrap_or(0) != unacked {
             for to in (0..self.options.shards).filter(|&to| to != own) {
                 let news = LimitNews::Unacked(unacked);
@@ -129,6 +138,7 @@ impl Broker {
         let limit = self.options.max_unacked_messages;
         let all = self.census.all();
         self.census.full = all >= limit || self.census.full && all >= limit.div_ceil(2);
+        self.census.full &= limit > 0;
         let part = (limit as f64 * HELD_ABOVE) as u64;
         for index in 0..self.subs.len() {
             let Some(sub) = &mut self.subs[index] else {

@@ -3,6 +3,9 @@
 use pelton_flow::DispatchRate;
 use serde::{Deserialize, Serialize};
 
+/// No wait is longer than a year: nanoseconds do not overflow.
+const WAIT_MS_MAX: u64 = 365 * 86_400_000;
+
 /// Policy of a topic. It can change at any time and takes effect with the next event.
 ///
 /// Defaults are those of section 22 of the dispatch specification.
@@ -88,10 +91,12 @@ pub struct Policy {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Backoff {
     /// After the first nack; 0: none at all.
+    #[serde(rename = "initialMillis", alias = "initialMs")]
     pub initial_ms: u64,
     /// Each nack waits so many times longer.
     pub multiplier: f64,
     /// The longest wait.
+    #[serde(rename = "maxMillis", alias = "maxMs")]
     pub max_ms: u64,
 }
 
@@ -254,6 +259,20 @@ impl Policy {
         let quota = &self.backlog_quota;
         if quota.limit_size < -1 || quota.limit_time < -1 {
             return Err("backlogQuota: a limit is 0 or more, or -1 (none)");
+        }
+        if !(0.0..=1.0).contains(&self.max_unacked_messages_unblock_ratio) {
+            return Err("maxUnackedMessagesUnblockRatio: it is from 0 to 1");
+        }
+        if self.subscription_key_shared_consistent_hashing_replica_points > 10_000 {
+            return Err("subscriptionKeySharedConsistentHashingReplicaPoints: at most 10000");
+        }
+        let backoff = &self.redelivery_backoff;
+        if !(1.0..f64::INFINITY).contains(&backoff.multiplier) || backoff.max_ms > WAIT_MS_MAX {
+            return Err("redeliveryBackoff: multiplier is 1 or more, maxMillis a year at most");
+        }
+        let takeover_ms = self.active_consumer_failover_delay_time_millis;
+        if takeover_ms.max(self.failover_rebalance_quiet_millis) > WAIT_MS_MAX {
+            return Err("the waits of Failover are a year at most");
         }
         self.dispatch_rate.check()?;
         self.subscription_dispatch_rate.check()

@@ -19,6 +19,7 @@ pub(crate) struct Producer {
     pub(crate) name_hash: u64,
     /// Another one has taken the topic for itself.
     pub(crate) fenced: bool,
+    pub(crate) ends_at_quota: bool,
 }
 
 impl Topic {
@@ -29,6 +30,13 @@ impl Topic {
             || self.copying.is_some_and(|copying| copying.held)
             || self.policy.deduplication_enabled
             || self.policy.backlog_quota.is_limited();
+    }
+
+    /// Whether a chunk of a message that is not whole yet is stored (rule D141). The first one begins the
+    /// message anew: a producer that has crashed gives its sequence to another message.
+    fn has_chunk(&self, producer: u64, (sequence, id): (u64, u32)) -> bool {
+        let last = self.last_chunks.get(&producer);
+        last.is_some_and(|last| last.0 == sequence && (1..=last.1).contains(&id))
     }
 }
 
@@ -93,13 +101,21 @@ impl Broker {
             && let Some(highest) = self.log.last_sequence(topic.slot, name_hash)
             && numbered.first <= highest
         {
-            let durability = topic.durability;
-            let (receipts, effects) = (&mut self.receipts, &mut self.effects);
-            receipts.owe_duplicate(durability, id, entry.sequence, effects);
-            return Handled::Taken;
+            return self.duplicate(id, index, entry);
         }
+        // The chunks of a message have one sequence, which is stored with the last of them.
+        let early = entry.chunk.filter(|chunk| chunk.id < chunk.count.get() - 1);
+        let early = numbered.zip(early).map(|(of, chunk)| (of.first, chunk.id));
+        if early.is_some_and(|chunk| topic.has_chunk(name_hash, chunk)) {
+            return self.duplicate(id, index, entry);
+        }
+        let messages_before = topic.messages;
         match self.may_take(index) {
             Ok(()) => {}
+            Err(_) if self.producer(id).is_some_and(|it| it.ends_at_quota) => {
+                self.close_producer(id); // or a later entry could find room, and overtake this one
+                return self.refuse(id, entry.sequence, Refusal::BacklogQuota);
+            }
             Err(Excess::Holds) => return Handled::Held,
             Err(Excess::Refused(why)) => return self.refuse(id, entry.sequence, why),
         }
@@ -110,13 +126,27 @@ impl Broker {
             deadline_ms: entry.deadline_ms,
             ..self.new_entry(entry, name_hash)
         };
-        if let Some(numbered) = numbered {
+        if let Some(numbered) = numbered.filter(|_| early.is_none()) {
             new.sequence = numbered.last.max(numbered.first);
             new.is_numbered = true;
         }
         let handled = self.append(id, index, entry, &new);
         self.note_backlog(index, new.payload_bytes());
+        let topic = self.topic_mut(index);
+        if topic.messages > messages_before {
+            match early {
+                Some(chunk) => topic.last_chunks.insert(name_hash, chunk),
+                None => topic.last_chunks.remove(&name_hash),
+            };
+        }
         handled
+    }
+
+    fn duplicate(&mut self, id: ProducerId, index: u32, entry: &Publish<'_>) -> Handled {
+        let durability = self.topic_at(index).durability;
+        let (receipts, effects) = (&mut self.receipts, &mut self.effects);
+        receipts.owe_duplicate(durability, id, entry.sequence, effects);
+        Handled::Taken
     }
 
     #[inline(always)]

@@ -55,6 +55,9 @@ pub enum Request {
         /// The attachment.
         consumer: ConsumerId,
     },
+    /// Acks of an attachment that may have ended; answered as [`Request::FlushAcks`] is, or with why one of
+    /// them does not count (rules D98 and D99).
+    Ack(Box<Acks>),
     /// Counts of one consumer, with every ack that it gave before.
     ConsumerStats {
         /// The attachment.
@@ -139,6 +142,11 @@ pub enum Request {
         /// All subscriptions of all shards together.
         rate: DispatchRate,
     },
+    /// Changes [`crate::Options::max_unacked_messages`] for this run; asked of every shard.
+    SetUnackedLimit {
+        /// 0: any number.
+        messages: u64,
+    },
     /// Appends a dead letter to a topic of this shard, made if it does not exist; answered when that
     /// is as durable as the topic.
     DeadLetter(Box<Letter>),
@@ -158,6 +166,7 @@ impl Request {
         match self {
             Request::OpenProducer(asked) => Some(asked.topic),
             Request::Subscribe(asked) => Some(asked.topic),
+            Request::Ack(asked) => Some(asked.topic),
             Request::CancelProducer { topic, .. }
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
@@ -180,6 +189,7 @@ impl Request {
             | Request::BeginCopy(_)
             | Request::EndCopy(..)
             | Request::SetDispatchRate { .. }
+            | Request::SetUnackedLimit { .. }
             | Request::Stats => None,
         }
     }
@@ -189,6 +199,7 @@ impl Request {
         match self {
             Request::OpenProducer(asked) => asked.topic = id,
             Request::Subscribe(asked) => asked.topic = id,
+            Request::Ack(asked) => asked.topic = id,
             Request::CancelProducer { topic, .. }
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
@@ -204,6 +215,21 @@ impl Request {
     }
 }
 
+/// Acks that name their subscription.
+#[derive(Debug)]
+pub struct Acks {
+    /// From [`Reply::Topic`].
+    pub topic: TopicId,
+    /// Subscription name.
+    pub subscription: String,
+    /// The attachment that gives them.
+    pub consumer: ConsumerId,
+    /// Whether all before an entry is acked with it.
+    pub cumulative: bool,
+    /// Each with what is left of it, as in [`crate::Event::AckBatch`].
+    pub entries: Vec<(Position, Box<[u64]>)>,
+}
+
 /// A producer to attach.
 #[derive(Debug)]
 pub struct OpenProducer {
@@ -216,6 +242,9 @@ pub struct OpenProducer {
     /// The topic's epoch when it was attached before: it is refused if others had the topic for
     /// themselves since. `None`: it never was.
     pub topic_epoch: Option<u64>,
+    /// The first entry that the backlog quota has no room for is refused and detaches it, whatever the
+    /// policy: its client comes again with what has no receipt (rule D128).
+    pub ends_at_quota: bool,
     /// The port the shell keeps for it.
     pub slot: u32,
 }
@@ -229,6 +258,7 @@ impl OpenProducer {
             name: name.into(),
             access: ProducerAccess::Shared,
             topic_epoch: None,
+            ends_at_quota: false,
             slot: 0,
         }
     }

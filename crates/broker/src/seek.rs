@@ -152,6 +152,7 @@ impl Broker {
     /// that was granted nothing (rule D14).
     fn begin_attachments_again(&mut self, index: SubIndex) {
         let now_ns = self.now.mono_ns;
+        self.sub_mut(index).first_serial = self.next_serial;
         for slot in self.sub(index).consumers.clone() {
             let serial = self.serial();
             let (granter, account) = Granter::pair();

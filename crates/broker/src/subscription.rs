@@ -45,6 +45,8 @@ pub(crate) struct Subscription {
     pub(crate) seeks: u32,
     /// The lowest entry that one of them wants.
     pub(crate) sought: u64,
+    /// Attachments with a lower serial are of before its last seek, or of an earlier one of its name.
+    pub(crate) first_serial: u32,
     /// Not durable, after a seek: when it ends if no consumer has come back, monotonic nanoseconds.
     pub(crate) waits_until_ns: Option<u64>,
     pub(crate) window: Window,
@@ -255,6 +257,7 @@ impl Subscription {
             durable: true,
             seeks: 0,
             sought: u64::MAX,
+            first_serial: 0,
             waits_until_ns: None,
             window: Window::new(floor),
             read: floor,
@@ -443,6 +446,7 @@ impl Broker {
         let backlog = self.log.backlog_messages(slot, floor);
         sub.skipped_messages = messages.saturating_sub(backlog).cast_signed();
         sub.durable = durable;
+        sub.first_serial = self.next_serial;
         if durable {
             // The starting point is durable too, or a crash would move it back: what lies before it
             // may be trimmed now and found again by the next recovery.

@@ -48,6 +48,8 @@ pub(crate) struct Topic {
     pub(crate) trim: bool,
     pub(crate) kept: Kept,
     pub(crate) quota: Quota,
+    /// While sequences count: sequence and id of the last chunk of each producer that is within a message.
+    pub(crate) last_chunks: BTreeMap<u64, (u64, u32)>,
     /// Once a rate limit concerned one of its subscriptions.
     pub(crate) limits: Option<Box<TopicLimits>>,
     pub(crate) load: Load,
@@ -368,6 +370,7 @@ impl Broker {
                 trim: false,
                 kept: Kept::default(),
                 quota: Quota::default(),
+                last_chunks: BTreeMap::new(),
                 limits: None,
                 load: Load::default(),
             },

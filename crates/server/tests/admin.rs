@@ -285,6 +285,11 @@ fn policies_take_effect_and_survive_a_restart() {
         ),
         ("dispatchRate", rate(100)),
         ("subscriptionDispatchRate", rate(10)),
+        ("autoSkipNonRecoverableData", json!(true)),
+        (
+            "deadLetter",
+            json!({ "maxRedeliverCount": 3, "maxDeliveries": 0, "initialSubscription": "d" }),
+        ),
     ];
     for (name, value) in &set {
         assert_eq!(
@@ -299,12 +304,35 @@ fn policies_take_effect_and_survive_a_restart() {
     server.expect(412, "POST", &of("messageTTL"), "");
     server.expect(405, "PATCH", &of("messageTTL"), "1");
     server.expect(404, "POST", &of("colour"), "1");
+    let unknown = server.expect(404, "POST", &of("deadLeter"), "{}");
+    assert!(unknown.to_string().contains("deadLetter"), "{unknown}");
+    for (name, bad) in [
+        ("deadLetter", "null"),
+        ("deadLetter", r#"{"topic":"another/namespace/t"}"#),
+        ("deadLetter", r#"{"initialSubscription":""}"#),
+        ("delayedDelivery", r#"{"activ":true}"#),
+        ("redeliveryBackoff", r#"{"multiplier":0.5}"#),
+        ("maxUnackedMessagesUnblockRatio", "1.5"),
+        ("failoverRebalanceQuietMillis", "18446744073709551615"),
+        (
+            "subscriptionKeySharedConsistentHashingReplicaPoints",
+            "10001",
+        ),
+    ] {
+        let why = server.expect(412, "POST", &of(name), bad);
+        assert!(why.to_string().contains(name), "{why}");
+    }
     server.stop();
 
     let server = Server::start(dir.path());
     for (name, value) in &set {
         assert_eq!(&server.expect(200, "GET", &of(name), ""), value, "{name}");
     }
+    let all = server.expect(200, "GET", &of("policies"), "");
+    assert_eq!(all, Value::from_iter(set.clone()));
+    let in_force = server.expect(200, "GET", &of("policies?applied=true"), "");
+    assert!(set.iter().all(|(name, value)| in_force[name] == *value));
+    assert_eq!(in_force["deadlineAction"], "drop");
     let map = server.expect(200, "GET", &of("backlogQuotaMap"), "");
     assert_eq!(map["destination_storage"], set[6].1);
     server.expect(204, "POST", &of("messageTTL?messageTTL=90"), "");

@@ -5,6 +5,10 @@
     reason = "tests talk to a process of their own, and wait for it"
 )]
 
+#[path = "serve/acks.rs"]
+mod acks;
+#[path = "serve/attachments.rs"]
+mod attachments;
 #[path = "serve/cases.rs"]
 mod cases;
 #[path = "serve/chunks.rs"]
@@ -25,6 +29,8 @@ mod moves;
 mod names;
 #[path = "serve/order.rs"]
 mod order;
+#[path = "serve/policies.rs"]
+mod policies;
 #[path = "serve/rates.rs"]
 mod rates;
 #[path = "serve/security.rs"]

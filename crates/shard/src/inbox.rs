@@ -599,8 +599,8 @@ impl Inbox {
         }
     }
 
-    /// Rule A5: what closes or flushes waits for the data its source pushed before it. The item if
-    /// nothing is before it.
+    /// Rule A5: what closes, flushes or seeks waits for the data its source pushed before it. The item
+    /// if nothing is before it.
     pub(crate) fn pass_fence(&mut self, item: Stamped) -> Option<Stamped> {
         let request = match &item.control {
             Control::Request { request, .. } => request,
@@ -618,6 +618,9 @@ impl Inbox {
             | Request::FlushAcks { .. }
             | Request::ConsumerStats { .. }
             | Request::NackAll { .. }
+            | Request::Ack(_)
+            | Request::Seek { .. }
+            | Request::LastPosition { .. }
             | Request::Unsubscribe { .. }
             | Request::DeleteTopic { .. } => self.pass_data(item),
             // Whoever closed a consumer and subscribes again finds its place free.

@@ -1,8 +1,6 @@
-//! What can be wrong with received bytes, and what the peer is told.
+//! What can be wrong with received bytes.
 
-use crate::types::ServerError;
-
-/// Bytes that are not this protocol. [`answer`](Self::answer) says what follows from it.
+/// Bytes that are not this protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The frame claims to be larger than the limit that holds now.
@@ -81,25 +79,4 @@ pub enum Malformed {
     /// Messages within messages, more than 8 with the command.
     #[error("messages nested too deep")]
     Depth,
-}
-
-/// What a server does about a [`ProtocolError`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Log the reason, close the connection without a word.
-    Close,
-    /// Answer the SEND with a SEND_ERROR of that code and go on.
-    SendError(ServerError),
-}
-
-impl ProtocolError {
-    /// Everything closes the connection but a checksum: after that code, and no other, clients keep
-    /// theirs. Source: wire spec 2 and 9.
-    #[must_use]
-    pub fn answer(&self) -> Answer {
-        match self {
-            Self::Checksum { .. } => Answer::SendError(ServerError::Checksum),
-            _ => Answer::Close,
-        }
-    }
 }

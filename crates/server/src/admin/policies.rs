@@ -2,24 +2,51 @@
 
 use pelton_shard::broker::Policy;
 use pelton_wire::Namespace;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::route::Asked;
-use super::topics::On;
+use super::topics::number;
 use super::{State, rates};
-use crate::serve::{Ask, Part, Record};
+use crate::serve::{Ask, PARTS, Part, Record};
 
 /// The backlog quota under the name of its kind.
 const QUOTA_MAP: &str = "backlogQuotaMap";
 const QUOTA_KIND: &str = "destination_storage";
 
+/// In place of the name of a part: all of them.
+const ALL: &str = "policies";
+
+/// What there is of Pulsar's dynamic configuration.
+const UNACKED_LIMIT: &str = "maxUnackedMessagesPerBroker";
+
+/// A namespace or a topic, as far as its policy goes.
+pub(super) struct Scope<'a> {
+    pub(super) state: &'a State,
+    /// A namespace, or a topic in full.
+    pub(super) name: &'a str,
+    pub(super) namespace: &'a str,
+    /// As its shard has it, if it is one topic.
+    pub(super) in_force: Option<Policy>,
+}
+
+pub(super) fn is_known(name: &str) -> bool {
+    name == ALL || part(name).is_some()
+}
+
+/// For who has given a name that no part has.
+pub(super) fn hint(name: &str) -> String {
+    let alike = |part: &&Part| (strsim::jaro_winkler(part.name, name) * 1e6) as u64;
+    let nearest = PARTS.iter().max_by_key(alike).map_or("", |part| part.name);
+    format!("the nearest policy is {nearest}, and {ALL}?applied=true lists all")
+}
+
 /// Some have another name where it is of a namespace.
-pub(super) fn part(name: &str) -> Option<&'static Part> {
+fn part(name: &str) -> Option<&'static Part> {
     Part::named(match name {
         QUOTA_MAP => "backlogQuota",
-        "deduplication" => "deduplicationEnabled",
+        "deduplication" | "brokerDeduplicationEnabled" => "deduplicationEnabled",
         "maxUnackedMessagesPerConsumer" => "maxUnackedMessagesOnConsumer",
         "maxUnackedMessagesPerSubscription" => "maxUnackedMessagesOnSubscription",
         name => name,
@@ -33,47 +60,96 @@ pub(super) async fn of_namespace(
     asked: &Asked<'_>,
 ) -> Answered {
     Namespace::parse(&namespace).map_err(|error| Failure::bad(error.to_string()))?;
-    answer(state, namespace, name, asked).await
+    let scope = Scope {
+        state,
+        name: &namespace,
+        namespace: &namespace,
+        in_force: None,
+    };
+    scope.answer(name, asked).await
 }
 
-/// `scope` is a namespace, or a topic in full.
-pub(super) async fn answer(
-    state: &State,
-    scope: String,
-    name: &str,
-    asked: &Asked<'_>,
-) -> Answered {
-    let part =
-        part(name).ok_or_else(|| Failure::not_found(format!("there is no policy {name:?}")))?;
-    let value = match asked.method.as_str() {
-        "GET" => {
-            return Ok(match record(state, Ask::Policy { scope, part }).await? {
-                Record::Policy(Some(value)) => shown(name, &value),
-                _ => Answer::done(),
-            });
+/// What is behind `brokers/configuration`; values are text there.
+pub(super) async fn of_server(state: &State, asked: &Asked<'_>, row: &[&str]) -> Answered {
+    let limit = match (asked.method.as_str(), row) {
+        ("GET", []) => return Ok(Answer::json(&[UNACKED_LIMIT])),
+        ("GET", ["values"]) => {
+            return Ok(Answer::json(
+                &match record(state, Ask::UnackedLimit).await? {
+                    Record::Policy(Some(limit)) => json!({ UNACKED_LIMIT: limit.to_string() }),
+                    _ => json!({}),
+                },
+            ));
         }
-        "POST" | "PUT" => Some(value_of(name, asked)?),
-        "DELETE" => None,
-        method => return Err(rates::not_offered(method)),
+        ("POST", [UNACKED_LIMIT, messages]) => Some(number(messages)?),
+        ("DELETE", [UNACKED_LIMIT]) => None,
+        _ => {
+            return Err(Failure::bad(format!(
+                "GET values, POST {UNACKED_LIMIT}/NUMBER and DELETE {UNACKED_LIMIT} are offered here; the rest is set for namespaces and topics"
+            )));
+        }
     };
-    record(state, Ask::SetPolicy { scope, part, value }).await?;
+    record(state, Ask::SetUnackedLimit(limit)).await?;
     Ok(Answer::done())
 }
 
-/// What those partitions of a topic go by for which nothing of their own is set.
-pub(super) async fn inherited(on: &On<'_>, part: &'static Part) -> Result<Value, Failure> {
-    for scope in [on.named.name.clone(), on.named.namespace().to_owned()] {
-        if let Record::Policy(Some(value)) = record(on.state, Ask::Policy { scope, part }).await? {
-            return Ok(value);
+impl Scope<'_> {
+    pub(super) async fn answer(&self, name: &str, asked: &Asked<'_>) -> Answered {
+        if name == ALL {
+            return self.all(asked).await;
         }
+        let unknown = || Failure::not_found(format!("there is no policy {name:?}; {}", hint(name)));
+        let part = part(name).ok_or_else(unknown)?;
+        let value = match asked.method.as_str() {
+            "GET" => {
+                return Ok(match self.get(part, asked).await? {
+                    Some(value) if name == QUOTA_MAP => Answer::json(&json!({ QUOTA_KIND: value })),
+                    Some(value) => Answer::json(&value),
+                    None => Answer::done(),
+                });
+            }
+            "POST" | "PUT" => Some(value_of(name, asked)?),
+            "DELETE" => None,
+            method => return Err(rates::not_offered(method)),
+        };
+        let scope = self.name.to_owned();
+        record(self.state, Ask::SetPolicy { scope, part, value }).await?;
+        Ok(Answer::done())
     }
-    Ok((part.get)(&Policy::default()))
-}
 
-pub(super) fn shown(name: &str, value: &Value) -> Answer {
-    match name {
-        QUOTA_MAP => Answer::json(&json!({ QUOTA_KIND: value })),
-        _ => Answer::json(value),
+    async fn all(&self, asked: &Asked<'_>) -> Answered {
+        if asked.method != "GET" {
+            return Err(Failure::not_allowed(
+                "each policy is set under its own name",
+            ));
+        }
+        let mut all = Map::new();
+        for part in PARTS {
+            let value = self.get(part, asked).await?;
+            all.extend(value.map(|value| (part.name.to_owned(), value)));
+        }
+        Ok(Answer::json(&all))
+    }
+
+    /// What is set here, or what is in force where nothing nearer is set.
+    async fn get(&self, part: &'static Part, asked: &Asked<'_>) -> Result<Option<Value>, Failure> {
+        if asked.of_query("applied").as_deref() != Some("true") {
+            return self.set_for(self.name, part).await;
+        }
+        if let Some(policy) = &self.in_force {
+            return Ok(Some((part.get)(policy)));
+        }
+        let own = self.set_for(self.name, part).await?;
+        let set = own.or(self.set_for(self.namespace, part).await?);
+        Ok(set.or_else(|| Some((part.get)(&Policy::default()))))
+    }
+
+    async fn set_for(&self, scope: &str, part: &'static Part) -> Result<Option<Value>, Failure> {
+        let scope = scope.to_owned();
+        match record(self.state, Ask::Policy { scope, part }).await? {
+            Record::Policy(value) => Ok(value),
+            _ => Ok(None),
+        }
     }
 }
 

@@ -34,6 +34,9 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
         ["pelton", "explain"] => explain::answer(state, &asked).await,
         ["admin", "v2", "brokers", "health" | "ready"] => health(state),
         ["admin", "v2", "brokers", "dispatchRate"] => rates::of_server(state, &asked).await,
+        ["admin", "v2", "brokers", "configuration", ref row @ ..] => {
+            policies::of_server(state, &asked, row).await
+        }
         ["admin", "v2", "brokers", CLUSTER] => asked.get(|| Answer::json(&[host(state)])),
         ["admin", "v2", "clusters"] => asked.get(|| Answer::json(&[CLUSTER])),
         ["admin", "v2", "clusters", CLUSTER] => {

@@ -27,7 +27,7 @@ impl On<'_> {
             (_, ["partitions"]) => partitions::answer(self, asked).await,
             ("GET", ["partitioned-stats"]) => partitions::stats(self).await,
             ("GET", ["subscriptions"]) => Ok(Answer::json(&self.subscriptions().await?)),
-            (_, [policy]) if policies::part(policy).is_some() => self.policy(policy, asked).await,
+            (_, [policy]) if policies::is_known(policy) => self.policy(policy, asked).await,
             (method, _) => match partitions::instead(self).await? {
                 Some(text) if method == "PUT" && row.is_empty() => Err(Failure::exists(text)),
                 Some(text) => Err(Failure::not_found(text)),
@@ -57,6 +57,10 @@ impl On<'_> {
             (_, [subscription, "dispatchRate"]) => {
                 rates::of_subscription(self, subscription, asked).await
             }
+            (method, [name]) => Err(Failure::not_found(format!(
+                "{method} of {name:?} is not offered for a topic; {}",
+                policies::hint(name)
+            ))),
             (method, row) => Err(Failure::not_found(format!(
                 "{method} of {:?} is not offered for a topic",
                 row.join("/")
@@ -272,20 +276,17 @@ impl On<'_> {
     }
 
     async fn policy(&self, name: &str, asked: &Asked<'_>) -> Answered {
-        let applied = asked.method == "GET" && asked.of_query("applied").as_deref() == Some("true");
-        let applied = policies::part(name).filter(|_| applied);
-        if partitions::count(self).await? == 0 {
-            let in_force = self.topic().await?.found.policy;
-            if let Some(part) = applied {
-                return Ok(policies::shown(name, &(part.get)(&in_force)));
-            }
-        } else if let Some(part) = applied {
-            return Ok(policies::shown(
-                name,
-                &policies::inherited(self, part).await?,
-            ));
-        }
-        policies::answer(self.state, self.named.name.clone(), name, asked).await
+        let in_force = match partitions::count(self).await? {
+            0 => Some(self.topic().await?.found.policy),
+            _ => None,
+        };
+        let scope = policies::Scope {
+            state: self.state,
+            name: &self.named.name,
+            namespace: self.named.namespace(),
+            in_force,
+        };
+        scope.answer(name, asked).await
     }
 }
 
@@ -382,7 +383,7 @@ fn start_of(body: &[u8]) -> Result<Start, Failure> {
     }
 }
 
-fn number(text: &str) -> Result<u64, Failure> {
+pub(super) fn number(text: &str) -> Result<u64, Failure> {
     text.parse()
         .map_err(|_| Failure::bad(format!("{text:?} is not a whole number of 0 or more")))
 }

@@ -14,6 +14,7 @@ use pelton_shard::nanos;
 use pelton_wire::commands::{CloseConsumer, Command, Error, Ping, Pong, Refused};
 use pelton_wire::{NO_ID, ProtocolError, Split, frame_bytes_max, split};
 
+use super::acks::Acker;
 use super::consumer::{Consumer, Told};
 use super::context::{ConnectionId, Context, count};
 use super::leave::Closing;
@@ -117,6 +118,10 @@ pub(crate) struct Connection {
     pub(crate) client: Option<Client>,
     pub(crate) producers: BTreeMap<u64, Producer>,
     pub(crate) consumers: BTreeMap<u64, Consumer>,
+    /// Consumers that have ended, and whose acks still count.
+    pub(crate) ended: BTreeMap<u64, Acker>,
+    /// A FLOW for nobody is worth a line from then on.
+    pub(crate) says_flow_ns: u64,
     /// Producers the server closed: what their client sent before it heard so is dropped.
     pub(crate) closed_producers: BTreeSet<u64>,
     /// One of its topics may live on another shard.
@@ -169,6 +174,8 @@ impl Connection {
             client: None,
             producers: BTreeMap::new(),
             consumers: BTreeMap::new(),
+            ended: BTreeMap::new(),
+            says_flow_ns: 0,
             closed_producers: BTreeSet::new(),
             is_astray: false,
             sent_away: BTreeMap::new(),

@@ -1,4 +1,4 @@
-//! Commands of consumers: SUBSCRIBE, FLOW, ACK, redelivery, SEEK and the rest. Source: wire spec 6.
+//! Commands of consumers: SUBSCRIBE, FLOW, redelivery, SEEK and the rest. Source: wire spec 6.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use pelton_shard::broker::{
 use pelton_shard::rings::spsc;
 use pelton_shard::{ConsumerSignal, Ports};
 use pelton_wire::commands::{
-    Ack, AckResponse, CloseConsumer, ConsumerStats, ConsumerStatsResponse, Flow, GetLastMessageId,
+    CloseConsumer, ConsumerStats, ConsumerStatsResponse, Flow, GetLastMessageId,
     GetLastMessageIdResponse, InitialPosition as Initial, KeySharedMode,
     RedeliverUnacknowledgedMessages, Seek, SubType, Subscribe as Asked, Unsubscribe,
 };
@@ -20,10 +20,11 @@ use pelton_wire::{MessageId, NO_ID, ServerError};
 
 use super::claims::{Claim, Held};
 use super::connection::Connection;
-use super::consumer::{Consumer, Ends, RING_RUNS, Told, position_of};
+use super::consumer::{Consumer, Ends, RING_RUNS, Told, position_of, still_of};
 use super::context::{Context, count};
 use super::demand::Demanded;
 use super::leave::Closing;
+use super::login::Client;
 use super::opening::Opened;
 use super::produce::{check_length, registers};
 use super::records::Ask;
@@ -34,10 +35,13 @@ use super::waiting::{Then, Waiting};
 use crate::security::Right;
 
 /// Consumers of one connection. Source: wire spec 9.
-const CONSUMERS_MAX: usize = 10_000;
+pub(super) const CONSUMERS_MAX: usize = 10_000;
 
 /// How long a consumer that a seek has closed waits for its client. Source: wire spec 6.4.
 const PARKED_NS: u64 = 60_000_000_000;
+
+/// A connection's FLOWs for nobody are worth a line so often (rule D19).
+const SAY_FLOW_NS: u64 = 60_000_000_000;
 
 /// A consumer on its way: schema, topic, attachment.
 #[derive(Debug)]
@@ -71,13 +75,13 @@ pub(crate) struct Unsubscribing {
 impl Connection {
     pub(crate) fn subscribe(&mut self, asked: &Asked<'_>, cx: &mut Context) {
         let opened = Opened::Consumer(asked.consumer_id);
+        if self.opening.defer(opened, *asked) {
+            return;
+        }
         if let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) {
             // It comes back after a seek, or asks twice.
             consumer.unpark(asked.consumer_epoch);
             self.succeed(asked.request_id);
-            return;
-        }
-        if self.opening.defer(opened, *asked) {
             return;
         }
         let (opening, other) = match self.may_subscribe(asked, cx) {
@@ -235,6 +239,7 @@ impl Connection {
         self.attached_to(Opened::Consumer(consumer_id), &mut topic, cx);
         let consumer = Consumer::new(topic, opening, id, ends, cx.now.mono_ns);
         self.consumers.insert(consumer_id, consumer);
+        self.ended.remove(&consumer_id);
         self.opening.end(Opened::Consumer(consumer_id));
         self.succeed(request_id);
     }
@@ -245,54 +250,32 @@ impl Connection {
     }
 
     pub(crate) fn flow(&mut self, asked: Flow, cx: &Context) {
-        // A client may send it behind our close of its consumer.
-        let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) else {
-            return count(&cx.shared.counters.flow_for_nobody);
-        };
-        if consumer.parked_ns.is_some() {
-            count(&cx.shared.counters.flow_for_nobody);
-        } else if !consumer.grant(asked.message_permits) {
-            count(&cx.shared.counters.flow_out_of_range);
-        }
-    }
-
-    pub(crate) fn ack(&mut self, asked: &Ack<'_>) {
         let consumer_id = asked.consumer_id;
-        let refusal = match self.consumers.get_mut(&consumer_id) {
-            Some(_) if asked.txnid_most_bits.is_some() => {
-                Refusal::not_allowed("Transactions are not enabled.")
+        if let Some(consumer) = self.consumers.get_mut(&consumer_id)
+            && consumer.parked_ns.is_none()
+            && !consumer.is_seeking
+        {
+            if !consumer.grant(asked.message_permits) {
+                count(&cx.shared.counters.flow_out_of_range);
             }
-            Some(consumer) => {
-                consumer.ack(asked);
-                let Some(request_id) = asked.request_id else {
-                    return self.look_at_overflow(consumer_id);
-                };
-                let request = Request::FlushAcks {
-                    consumer: consumer.id,
-                };
-                let shard = consumer.topic.handle.clone();
-                let then = Then::Acked {
-                    request_id,
-                    consumer_id,
-                };
-                self.ask(&shard, request, Ports::None, then);
-                return self.look_at_overflow(consumer_id);
-            }
-            None => no_consumer(),
-        };
-        if let Some(request_id) = asked.request_id {
-            self.out.push(AckResponse {
-                consumer_id,
-                request_id: Some(request_id),
-                error: Some(refusal.code),
-                message: Some(&refusal.text),
-                ..AckResponse::default()
-            });
+            return;
+        }
+        if self.opening.defer(Opened::Consumer(consumer_id), asked) {
+            return;
+        }
+        // A client may send it behind our close of its consumer.
+        count(&cx.shared.counters.flow_for_nobody);
+        if cx.now.mono_ns >= self.says_flow_ns {
+            self.says_flow_ns = cx.now.mono_ns + SAY_FLOW_NS;
+            cx.shared.say(format!(
+                "connection of {}: FLOW for consumer {consumer_id}, which is not attached, is ignored",
+                self.peer
+            ));
         }
     }
 
     /// Acks are read faster than a shard takes them, and would pile up without end.
-    fn look_at_overflow(&mut self, consumer_id: u64) {
+    pub(super) fn look_at_overflow(&mut self, consumer_id: u64) {
         if let Some(consumer) = self.consumers.get_mut(&consumer_id)
             && std::mem::take(&mut consumer.has_overflowed)
         {
@@ -357,6 +340,7 @@ impl Connection {
         }
         let bar = has_others.then(|| cx.shared.bar(&topic.name, Some(&subscription)));
         self.end_consumer(asked.consumer_id, Closing::Quiet);
+        self.ended.remove(&asked.consumer_id);
         let going = Unsubscribing {
             request_id,
             topic,
@@ -387,8 +371,11 @@ impl Connection {
     }
 
     pub(crate) fn seek(&mut self, asked: &Seek<'_>) {
-        let request_id = asked.request_id;
-        let Some(consumer) = self.consumers.get(&asked.consumer_id) else {
+        let (request_id, consumer_id) = (asked.request_id, asked.consumer_id);
+        if self.opening.defer(Opened::Consumer(consumer_id), *asked) {
+            return;
+        }
+        let Some(consumer) = self.consumers.get_mut(&consumer_id) else {
             self.refuse(request_id, &no_consumer());
             return;
         };
@@ -406,18 +393,40 @@ impl Connection {
             to,
         };
         let shard = consumer.topic.handle.clone();
-        self.ask(&shard, request, Ports::None, Then::Sought { request_id });
+        // What its client sends behind it is meant for the attachment that follows (rule D134).
+        consumer.is_seeking = true;
+        self.opening.begin(Opened::Consumer(consumer_id));
+        let then = Then::Sought {
+            request_id,
+            consumer_id,
+        };
+        self.ask(&shard, request, Ports::None, then);
+    }
+
+    /// The seek of a consumer is over. Its close goes before the answer: a client waits for both, in that
+    /// order.
+    pub(crate) fn sought(&mut self, consumer_id: u64, cx: &Context) {
+        self.give_closes(cx);
+        if let Some(consumer) = self.consumers.get_mut(&consumer_id)
+            && std::mem::take(&mut consumer.is_seeking)
+        {
+            self.opening.end(Opened::Consumer(consumer_id));
+        }
     }
 
     /// Tells clients which of their consumers a seek has closed.
-    pub(crate) fn give_closes(&mut self, cx: &Context) {
+    fn give_closes(&mut self, cx: &Context) {
+        let knows_active = self
+            .client
+            .as_ref()
+            .is_some_and(Client::knows_active_consumer);
         for (&consumer_id, consumer) in &mut self.consumers {
             let told = Told {
                 consumer_id,
                 waker: &self.waker,
                 out_bytes_max: usize::MAX,
                 knows_end: false,
-                knows_active: false,
+                knows_active,
                 now_ns: cx.now.mono_ns,
             };
             consumer.give_arrivals(told, &mut self.out);
@@ -566,7 +575,7 @@ fn kind_name(kind: SubscriptionKind) -> &'static str {
     }
 }
 
-fn no_consumer() -> Refusal {
+pub(super) fn no_consumer() -> Refusal {
     Refusal::new(ServerError::ConsumerNotFound, "Consumer not found")
 }
 
@@ -596,9 +605,11 @@ fn position(id: &MessageId<'_>) -> InitialPosition {
 }
 
 fn seek_to(id: &MessageId<'_>) -> SeekTo {
-    let still: Box<[u64]> = id.ack_set.into_iter().map(i64::cast_unsigned).collect();
+    let still = still_of(id);
+    let index = id.batch_index.unwrap_or(0).max(0).cast_unsigned();
     match position(id) {
         InitialPosition::At(position) if !still.is_empty() => SeekTo::Part { position, still },
+        InitialPosition::At(position) if index > 0 => SeekTo::Message { position, index },
         start => start.into(),
     }
 }

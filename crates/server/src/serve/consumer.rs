@@ -54,8 +54,11 @@ pub(crate) struct Consumer {
     pub(crate) stays_until_ns: u64,
     /// Something that it pushed found no room in the lane.
     pub(crate) has_overflowed: bool,
-    /// What it was last told of being active.
-    active: bool,
+    /// Its own SEEK is not answered yet.
+    pub(crate) is_seeking: bool,
+    /// What it was last told of being active, and after how many elections.
+    active: Option<bool>,
+    elections: u32,
     told_end: bool,
     /// Since when it waits for its client to subscribe again, after a seek has closed it there.
     pub(crate) parked_ns: Option<u64>,
@@ -116,7 +119,9 @@ impl Consumer {
             stayed: 0,
             stays_until_ns: 0,
             has_overflowed: false,
-            active: false,
+            is_seeking: false,
+            active: None,
+            elections: 0,
             told_end: false,
             parked_ns: None,
         }
@@ -132,12 +137,12 @@ impl Consumer {
         grant != Grant::Ignored
     }
 
-    /// Its client has subscribed again after a seek.
+    /// Its client has subscribed again: after a seek, or it asks twice.
     pub(crate) fn unpark(&mut self, epoch: Option<u64>) {
         self.epoch = self.epoch.max(epoch);
-        self.parked_ns = None;
-        self.told_end = false;
-        self.active = false;
+        if self.parked_ns.take().is_some() {
+            (self.told_end, self.active) = (false, None);
+        }
     }
 
     /// Gives what has arrived; how many messages and notices. Stops early if too many bytes wait.
@@ -162,7 +167,12 @@ impl Consumer {
                 }
                 // In front of a seek's mark: it was taken back.
                 Arrival::Run(_) if self.signal.resets() != self.resets => {}
-                Arrival::Run(run) => self.give_run(told.consumer_id, &run, out),
+                Arrival::Run(run) => {
+                    if self.active != Some(true) {
+                        self.tell_active(true, told, out);
+                    }
+                    self.give_run(told.consumer_id, &run, out);
+                }
             }
         }
         if self.signal.is_held_back() && self.signal.take_held_back(self.ring.len()) {
@@ -181,21 +191,19 @@ impl Consumer {
     pub(crate) fn rewound(&mut self, after_messages: u64, epoch: u64) {
         if self.rewinds > 0 {
             self.rewinds -= 1;
+            let epoch = self.next_epoch.map_or(epoch, |next| next.1.max(epoch));
             self.next_epoch = Some((after_messages, epoch));
         }
     }
 
-    /// Applies an ACK, unless it is one that cannot be applied.
+    /// Applies an ACK.
     pub(crate) fn ack(&mut self, ack: &Ack<'_>) {
         let consumer = self.id;
         let cumulative = ack.ack_type == AckType::Cumulative;
-        if self.parked_ns.is_some() || (cumulative && !self.kind.is_single()) {
-            return;
-        }
         let mut burst: Option<(Position, u32)> = None;
         for id in ack.message_id {
             let position = position_of(&id);
-            let still: Box<[u64]> = id.ack_set.into_iter().map(i64::cast_unsigned).collect();
+            let still = still_of(&id);
             if still.is_empty() && !cumulative {
                 match &mut burst {
                     Some((first, entries)) if position.is_behind(*first, u64::from(*entries)) => {
@@ -222,23 +230,17 @@ impl Consumer {
         self.push_burst(burst);
     }
 
-    /// Asks for entries again: those, or all it holds if there are none.
+    /// Asks for entries again: those, or all it holds if there are none or it gets them in order
+    /// (rule D66).
     pub(crate) fn redeliver(&mut self, ids: Values<'_, MessageId<'_>>, epoch: Option<u64>) {
         let consumer = self.id;
-        self.epoch = epoch.or(self.epoch);
-        let mut any = false;
-        for id in ids {
-            any = true;
-            let position = position_of(&id);
-            // Clients have waited already: no delay is added to theirs.
-            self.push(Data::NackLater {
-                consumer,
-                position,
-                delay_ms: 0,
-            });
+        self.epoch = self.epoch.max(epoch);
+        if self.kind.is_single() || ids.into_iter().next().is_none() {
+            return self.push(Data::NackAll { consumer });
         }
-        if !any {
-            self.push(Data::NackAll { consumer });
+        for id in ids {
+            let position = position_of(&id);
+            self.push(Data::Nack { consumer, position });
         }
     }
 
@@ -296,15 +298,14 @@ impl Consumer {
         if self.parked_ns.is_some() {
             return 0;
         }
-        let active = self.signal.is_active();
-        let tells = told.knows_active && self.kind == SubscriptionKind::Failover;
-        if tells && active != self.active {
-            self.active = active;
-            count += 1;
-            out.push(ActiveConsumerChange {
-                consumer_id,
-                is_active: Some(active),
-            });
+        // Behind all that it was given before (rule D74). Who stays out hears of each election (D75).
+        let (elections, active) = self.signal.elected();
+        if elections > 0 && self.ring.is_empty() {
+            let is_news = std::mem::replace(&mut self.elections, elections) != elections;
+            if self.active != Some(active) || (is_news && !active) {
+                count += 1;
+                self.tell_active(active, told, out);
+            }
         }
         if told.knows_end && self.signal.at_end() && !self.told_end {
             self.told_end = true;
@@ -312,6 +313,16 @@ impl Consumer {
             out.push(ReachedEndOfTopic { consumer_id });
         }
         count
+    }
+
+    fn tell_active(&mut self, active: bool, told: Told<'_>, out: &mut Outbox) {
+        self.active = Some(active);
+        if told.knows_active && self.kind == SubscriptionKind::Failover {
+            out.push(ActiveConsumerChange {
+                consumer_id: told.consumer_id,
+                is_active: Some(active),
+            });
+        }
     }
 
     fn push_burst(&mut self, burst: Option<(Position, u32)>) {
@@ -345,4 +356,9 @@ pub(crate) fn position_of(id: &MessageId<'_>) -> Position {
         ledger: id.ledger_id,
         entry: id.entry_id,
     }
+}
+
+/// The messages of its entry that an id leaves out; none if it means the whole.
+pub(crate) fn still_of(id: &MessageId<'_>) -> Box<[u64]> {
+    id.ack_set.into_iter().map(i64::cast_unsigned).collect()
 }

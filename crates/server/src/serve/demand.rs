@@ -40,6 +40,15 @@ pub(crate) struct Demand {
     pub(crate) reply: ReplyTo<bool>,
 }
 
+impl Demand {
+    /// Whether both wait for a sign of life of the same consumer: only one may (rule D65).
+    pub(crate) fn rivals(&self, other: &Demand) -> bool {
+        matches!(self.holder.opened, Opened::Consumer(_))
+            && (self.what, other.what) == (Demanded::Sign, Demanded::Sign)
+            && Arc::ptr_eq(&self.held, &other.held)
+    }
+}
+
 impl Shared {
     /// The answer says whether the name is free.
     pub(crate) fn demand(&self, held: Arc<Held>, what: Demanded) -> ReplyFrom<bool> {

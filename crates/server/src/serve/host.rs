@@ -423,7 +423,10 @@ impl Resident for Host {
             settle_orphans(&mut self.cx, &self.orphan_waker);
             for demand in self.new_demands.try_iter() {
                 let since_ns = now.mono_ns;
-                self.demands.push(Demand { since_ns, ..demand });
+                match self.demands.iter().any(|earlier| earlier.rivals(&demand)) {
+                    true => demand.reply.send(false),
+                    false => self.demands.push(Demand { since_ns, ..demand }),
+                }
             }
         }
         let moves = self.cx.shared.router.moves();

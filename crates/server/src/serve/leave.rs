@@ -100,6 +100,7 @@ impl Connection {
     pub(crate) fn end_consumer(&mut self, consumer_id: u64, closing: Closing) {
         if let Some(consumer) = self.consumers.remove(&consumer_id) {
             self.opening.begin(Opened::Consumer(consumer_id));
+            self.expect_late_acks(consumer_id, &consumer);
             self.wait_for(Waiting::consumer_closed(consumer_id, consumer, closing));
         }
     }

@@ -23,6 +23,9 @@ use crate::security::Right;
 /// Clients ask for topics in it to see whether there are transactions.
 const OWN_NAMESPACE: &str = "://pulsar/system/";
 
+/// How long a list of topics waits for those between two shards.
+pub(super) const STILL_NS: u64 = 5_000_000_000;
+
 /// Somebody asks how many partitions a topic has.
 #[derive(Debug)]
 pub(crate) struct AskedPartitions {
@@ -41,6 +44,7 @@ pub(crate) struct Listing {
     left: Vec<ShardHandle>,
     /// Moves of topics when it began.
     moves: u64,
+    asked_ns: u64,
     found: BTreeSet<String>,
 }
 
@@ -164,6 +168,7 @@ impl Connection {
             mode: asked.mode.unwrap_or_default(),
             left: cx.shared.handles.clone(),
             moves: cx.shared.router.moves(),
+            asked_ns: cx.now.mono_ns,
             found: BTreeSet::new(),
         };
         self.list_next(listing, cx);
@@ -177,9 +182,10 @@ impl Connection {
             }
             // A topic between two shards is in neither, and clients unsubscribe from what is not listed.
             None if !cx.shared.router.is_still_since(listing.moves) => {
-                listing.moves = cx.shared.router.moves();
-                listing.left.clone_from(&cx.shared.handles);
-                self.list_next(listing, cx);
+                match listing.again(cx.shared.router.moves(), &cx.shared.handles, cx.now.mono_ns) {
+                    Ok(()) => self.list_next(listing, cx),
+                    Err(refusal) => self.refuse(listing.request_id, &refusal),
+                }
             }
             // Each of them is one, whether somebody has used it or not.
             None if cx.shared.records.any_partitioned() => {
@@ -306,6 +312,15 @@ impl Connection {
 }
 
 impl Listing {
+    /// Begins the walk once more, unless its time is up: a client keeps its old list then.
+    fn again(&mut self, moves: u64, shards: &[ShardHandle], now_ns: u64) -> Result<(), Refusal> {
+        if now_ns >= self.asked_ns + STILL_NS {
+            return Err(Refusal::not_ready("topics are moving; ask again"));
+        }
+        (self.moves, self.left) = (moves, shards.to_vec());
+        Ok(())
+    }
+
     fn take(&mut self, names: impl IntoIterator<Item = String>) {
         let names = names.into_iter();
         let wanted: Vec<String> = names.filter(|name| self.wants(name)).collect();
@@ -322,5 +337,29 @@ impl Listing {
             TopicMode::All => true,
         };
         domain && Namespace::parse(&self.namespace) == Ok(name.namespace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_that_moves_keep_disturbing_ends_with_an_error_that_clients_retry() {
+        let mut listing = Listing {
+            request_id: 1,
+            namespace: String::new(),
+            mode: TopicMode::All,
+            left: Vec::new(),
+            moves: 0,
+            asked_ns: 7,
+            found: BTreeSet::new(),
+        };
+        assert_eq!(listing.again(1, &[], STILL_NS + 6), Ok(()));
+        let late = listing.again(2, &[], STILL_NS + 7);
+        assert_eq!(
+            late.map_err(|it| it.code),
+            Err(ServerError::ServiceNotReady)
+        );
     }
 }

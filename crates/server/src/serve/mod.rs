@@ -5,6 +5,7 @@
 //! LOOKUP names the port of a topic's owner. Read `connection.rs` first, then `produce.rs` and
 //! `consume.rs`.
 
+mod acks;
 mod claims;
 mod connection;
 mod consume;
@@ -19,6 +20,7 @@ mod meter;
 mod opening;
 mod outbox;
 mod partitions;
+mod parts;
 mod policies;
 mod produce;
 mod producer;
@@ -47,7 +49,7 @@ pub use context::Limits;
 pub(crate) use context::{Counters, Shared};
 pub(crate) use demand::Demanded;
 pub use partitions::PARTITIONS_MAX;
-pub(crate) use policies::Part;
+pub(crate) use parts::{PARTS, Part};
 pub(crate) use records::{Ask, Record};
 pub(crate) use refusal::Refusal;
 pub(crate) use schemas::Stored;

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
+use pelton_shard::broker::Properties;
 use pelton_shard::broker::storage::Block;
-use pelton_wire::Command;
+use pelton_wire::{Command, Entry, KeyValue, MessageMetadata, Values, encode_entry_before};
 
 /// Bodies from this size on are written from where they are stored; smaller ones are copied, which
 /// costs less than a slice of their own in the gathered write.
@@ -76,6 +77,14 @@ impl Outbox {
         slot: u32,
     ) {
         let body = block.body(slot);
+        if block.meta(slot).properties_bytes > 0
+            && let Some(content) = dead_letter(body, block.properties(slot))
+        {
+            return self.append(|out| {
+                pelton_wire::encode_before(command, content.len(), out);
+                out.extend_from_slice(&content);
+            });
+        }
         let lent = body.len() >= LENT_BYTES_MIN;
         self.append(|out| {
             pelton_wire::encode_before(command, body.len(), out);
@@ -145,6 +154,28 @@ impl Outbox {
             }
         }
     }
+}
+
+/// An entry with what the engine has noted beside it among its own properties, if it is a dead letter
+/// (rule D121). Of two of one name the later one holds.
+#[cold]
+fn dead_letter(body: &[u8], noted: &[u8]) -> Option<Vec<u8>> {
+    Properties::of(noted).get("PELTON_REASON")?;
+    let entry = Entry::trusted(body).ok()?;
+    let mut properties: Vec<KeyValue<'_>> = entry.metadata.properties.into_iter().collect();
+    for (key, value) in Properties::of(noted) {
+        let (key, value) = (key.as_bytes(), value.as_bytes());
+        properties.retain(|earlier| earlier.key != key);
+        properties.push(KeyValue { key, value });
+    }
+    let metadata = MessageMetadata {
+        properties: Values::new(&properties),
+        ..entry.metadata
+    };
+    let mut content = Vec::new();
+    encode_entry_before(&metadata, entry.payload, &mut content);
+    content.extend_from_slice(entry.payload);
+    Some(content)
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use std::io;
 
 use pelton_shard::broker::{Policy, Reply, Request, RequestError};
 use pelton_shard::{Answer, Clock, Kv, KvWrite, Ports, ReplyFrom, Router, Runtime, ShardHandle};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::lookup::STILL_NS;
+use super::parts::{PARTS, Part};
 use super::records::not_kept;
 use super::refusal::Refusal;
 use super::topic::Named;
@@ -20,95 +21,8 @@ use super::waiting::send;
 /// Of keys in the server's store; behind it the scope.
 const KEY_PREFIX: &str = "policies/";
 
-/// How long a list of topics waits for those between two shards: clients that open wait behind it.
-const STILL_NS: u64 = 5_000_000_000;
-
-/// One part: how it is read and set.
-#[derive(Debug)]
-pub(crate) struct Part {
-    pub(crate) name: &'static str,
-    pub(crate) get: fn(&Policy) -> Value,
-    set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
-}
-
-const PARTS: [Part; 9] = [
-    Part {
-        name: "retention",
-        get: |policy| json!(policy.retention),
-        set: |policy, value| put(&mut policy.retention, value),
-    },
-    Part {
-        name: "messageTTL",
-        get: |policy| json!(policy.message_ttl_seconds),
-        set: |policy, value| put(&mut policy.message_ttl_seconds, value),
-    },
-    Part {
-        name: "backlogQuota",
-        get: |policy| json!(policy.backlog_quota),
-        set: |policy, value| put(&mut policy.backlog_quota, value),
-    },
-    Part {
-        name: "maxUnackedMessagesOnConsumer",
-        get: |policy| json!(policy.max_unacked_messages_per_consumer),
-        set: |policy, value| put(&mut policy.max_unacked_messages_per_consumer, value),
-    },
-    Part {
-        name: "maxUnackedMessagesOnSubscription",
-        get: |policy| json!(policy.max_unacked_messages_per_subscription),
-        set: |policy, value| put(&mut policy.max_unacked_messages_per_subscription, value),
-    },
-    Part {
-        name: "deduplicationEnabled",
-        get: |policy| json!(policy.deduplication_enabled),
-        set: |policy, value| put(&mut policy.deduplication_enabled, value),
-    },
-    Part {
-        name: "dispatchRate",
-        get: |policy| json!(policy.dispatch_rate),
-        set: |policy, value| put(&mut policy.dispatch_rate, value),
-    },
-    Part {
-        name: "subscriptionDispatchRate",
-        get: |policy| json!(policy.subscription_dispatch_rate),
-        set: |policy, value| put(&mut policy.subscription_dispatch_rate, value),
-    },
-    Part {
-        name: "delayedDelivery",
-        get: |policy| {
-            json!({
-                "active": policy.delayed_delivery_enabled,
-                "maxDeliveryDelayInMillis": policy.delayed_delivery_max_delay_in_millis,
-            })
-        },
-        set: |policy, value| {
-            let of = |key: &str| value.get(key).cloned();
-            if let Some(active) = of("active") {
-                put(&mut policy.delayed_delivery_enabled, active)?;
-            }
-            let most_ms = of("maxDeliveryDelayInMillis").unwrap_or(json!(0));
-            put(&mut policy.delayed_delivery_max_delay_in_millis, most_ms)
-        },
-    },
-];
-
-fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
-    *place = serde_json::from_value(value)?;
-    Ok(())
-}
-
-impl Part {
-    pub(crate) fn named(name: &str) -> Option<&'static Part> {
-        PARTS.iter().find(|part| part.name == name)
-    }
-
-    fn put(&self, policy: &mut Policy, value: Value) -> Result<(), Refusal> {
-        let set = (self.set)(policy, value).map_err(|error| error.to_string());
-        let checked = set.and_then(|()| Ok(policy.check()?));
-        checked.map_err(|why| {
-            Refusal::not_allowed(format!("the value of {} is not valid: {why}", self.name))
-        })
-    }
-}
+/// Of `maxUnackedMessagesPerBroker`.
+const UNACKED_KEY: &str = "configuration/maxUnackedMessagesPerBroker";
 
 /// Values by the name of their part. `None` was set once: topics may still have it.
 type Values = BTreeMap<String, Option<Value>>;
@@ -116,6 +30,8 @@ type Values = BTreeMap<String, Option<Value>>;
 /// What is set, by scope: a namespace, `tenant/name`, or a topic in full.
 pub(crate) struct Policies {
     scopes: BTreeMap<String, Values>,
+    /// Of the server as a whole, in messages (rule D106).
+    pub(crate) unacked_limit: Option<u64>,
     shards: Vec<ShardHandle>,
     router: Router,
     clock: Clock,
@@ -129,8 +45,12 @@ impl Policies {
                 scopes.insert(scope.to_owned(), serde_json::from_slice(value)?);
             }
         }
+        let limit = kept.iter().find(|(key, _)| key == UNACKED_KEY);
         Ok(Policies {
             scopes,
+            unacked_limit: limit
+                .map(|(_, value)| serde_json::from_slice(value))
+                .transpose()?,
             shards: runtime.handles().to_vec(),
             router: runtime.router(),
             clock: runtime.clock(),
@@ -153,8 +73,12 @@ impl Policies {
         part: &Part,
         value: Option<Value>,
     ) -> Result<(), Refusal> {
-        let mut tried = Policy::default();
-        let whole = value.map(|value| part.put(&mut tried, value).map(|()| (part.get)(&tried)));
+        let topic = scope
+            .contains("://")
+            .then(|| Named::parse(scope))
+            .transpose()?;
+        let namespace = topic.as_ref().map_or(scope, Named::namespace);
+        let whole = value.map(|value| part.whole(value, namespace));
         let mut values = self.scopes.get(scope).cloned().unwrap_or_default();
         values.insert(part.name.to_owned(), whole.transpose()?);
         keep(store, scope, Some(&values))?;
@@ -162,6 +86,37 @@ impl Policies {
         let mut topics = self.topics()?;
         topics.retain(|named| scopes_of(named).contains(&scope));
         self.govern(&topics)
+    }
+
+    /// The same of the server's limit.
+    pub(crate) fn set_unacked_limit(
+        &mut self,
+        store: Option<&Kv>,
+        limit: Option<u64>,
+    ) -> Result<(), Refusal> {
+        keep_at(store, UNACKED_KEY.to_owned(), limit.map(Value::from))?;
+        self.unacked_limit = limit;
+        self.limit_shards(limit.unwrap_or(0))
+    }
+
+    /// Has shards and topics go by what an earlier run has set.
+    pub(crate) fn restore(&self) -> Result<(), Refusal> {
+        if self.any() {
+            self.govern(&self.topics()?)?;
+        }
+        self.unacked_limit
+            .map_or(Ok(()), |messages| self.limit_shards(messages))
+    }
+
+    fn limit_shards(&self, messages: u64) -> Result<(), Refusal> {
+        for shard in &self.shards {
+            answer(send(
+                shard,
+                Request::SetUnackedLimit { messages },
+                Ports::None,
+            ))?;
+        }
+        Ok(())
     }
 
     /// A topic was deleted: the next one of its name has nothing of it.
@@ -198,7 +153,7 @@ impl Policies {
 
     /// Parts that nobody has ever set here stay as they are.
     fn policy_of(&self, named: &Named, mut policy: Policy) -> Result<Policy, Refusal> {
-        for part in &PARTS {
+        for part in PARTS {
             let said = scopes_of(named).map(|scope| self.scopes.get(scope)?.get(part.name));
             if said.iter().any(Option::is_some) {
                 let nearest = said.into_iter().flatten().find_map(Clone::clone);
@@ -252,7 +207,11 @@ fn answer(from: ReplyFrom<Answer>) -> Result<Option<Reply>, Refusal> {
 
 fn keep(store: Option<&Kv>, scope: &str, values: Option<&Values>) -> Result<(), Refusal> {
     let key = format!("{KEY_PREFIX}{scope}");
-    let value = values.map(|values| json!(values).to_string().into_bytes());
+    keep_at(store, key, values.map(|values| json!(values)))
+}
+
+fn keep_at(store: Option<&Kv>, key: String, value: Option<Value>) -> Result<(), Refusal> {
+    let value = value.map(|value| value.to_string().into_bytes());
     let kept = store.map_or(Ok(()), |store| store.apply(&[KvWrite { key, value }]));
     kept.map_err(|error| not_kept("policy", &error))
 }

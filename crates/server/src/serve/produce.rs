@@ -187,6 +187,7 @@ impl Connection {
         let request = OpenProducer {
             access: opening.access,
             topic_epoch: opening.topic_epoch,
+            ends_at_quota: true,
             ..OpenProducer::shared(id, opening.name.clone())
         };
         if opening.access == ProducerAccess::WaitForExclusive {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::keys::{key_hash, unkeyed_hash};
-use pelton_shard::broker::{Chunk, Numbered, ProducerId, producer_number};
+use pelton_shard::broker::{Chunk, Numbered, ProducerId, Refusal, producer_number};
 use pelton_shard::rings::SlotSender;
 use pelton_shard::{
     ProducerSignal, ProducerState, Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage,
@@ -14,7 +14,8 @@ use pelton_shard::{
 };
 use pelton_wire::commands::{Command, Send, SendError, SendReceipt};
 use pelton_wire::{
-    Entry, MessageId, ProtocolError, ServerError, Split, checksum_of, encode_before, split,
+    Entry, MessageId, MessageMetadata, ProtocolError, ServerError, Split, checksum_of,
+    encode_before, split,
 };
 
 use super::claims::Claim;
@@ -51,6 +52,8 @@ pub(crate) struct Producer {
     pub(crate) answered_open: Answered,
     /// It ends when nothing is owed to it.
     pub(crate) closing: Option<Closing>,
+    /// The backlog quota has ended it: its client sends again what has no answer (rule D128).
+    is_over_quota: bool,
 }
 
 /// What PRODUCER was answered with.
@@ -77,10 +80,10 @@ struct Owed {
 /// Why a SEND is not published.
 pub(crate) type Unfit = &'static (ServerError, &'static str);
 
-/// The entry of a SEND, or why it is refused.
+/// The entry of a SEND, or why it is refused (rule D2).
 ///
 /// # Errors
-/// It is not of this protocol.
+/// Its lengths or marks are not of this protocol.
 pub(crate) fn entry_of<'a>(
     send: &Send<'_>,
     content: &'a [u8],
@@ -90,9 +93,16 @@ pub(crate) fn entry_of<'a>(
         ServerError::Checksum,
         "the checksum does not fit what arrived",
     );
+    const METADATA: Unfit = &(
+        ServerError::NotAllowed,
+        "its metadata cannot be read, or count no message",
+    );
     match Entry::received(content) {
         Ok(_) if send.txnid_most_bits.is_some() => Ok(Err(TRANSACTION)),
         Err(ProtocolError::Checksum { .. }) => Ok(Err(CHECKSUM)),
+        Err(
+            ProtocolError::Protobuf(_) | ProtocolError::Missing(_) | ProtocolError::MessageCount(_),
+        ) => Ok(Err(METADATA)),
         entry => entry.map(Ok),
     }
 }
@@ -124,6 +134,7 @@ impl Producer {
             aside_taken: 0,
             answered_open,
             closing: None,
+            is_over_quota: false,
         }
     }
 
@@ -204,13 +215,7 @@ impl Producer {
             false => unkeyed_hash(metadata.producer_name, metadata.sequence_id),
         };
         let last_sequence = metadata.last_sequence_id().max(send.highest_sequence_id());
-        let is_counted = metadata.chunk().is_none_or(|chunk| {
-            // The chunks of a message have one sequence: it is there with the last of them. What was there
-            // when the producer was opened is sent again as a whole, and nothing of it is stored.
-            let last = self.answered_open.last_sequence;
-            chunk.id + 1 == chunk.count || last.is_some_and(|last| send.sequence_id <= last)
-        });
-        let numbered = is_counted.then_some(Numbered {
+        let numbered = Some(Numbered {
             first: send.sequence_id,
             last: last_sequence.max(send.sequence_id),
         });
@@ -218,7 +223,7 @@ impl Producer {
             deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned(),
             chunk: metadata.chunk().and_then(chunk_of),
             numbered,
-            ..PublishExtras::default()
+            deadline_ms: deadline_ms_of(metadata).unwrap_or(0),
         };
         let page = self
             .next
@@ -266,12 +271,14 @@ impl Producer {
         self.signal.wait_for_progress(waker);
         while let Some(&owed) = self.owed.front() {
             if let Some(&(error, message)) = owed.refused {
-                out.push(SendError {
-                    producer_id,
-                    sequence_id: owed.sequence_id,
-                    error,
-                    message,
-                });
+                if !self.is_over_quota {
+                    out.push(SendError {
+                        producer_id,
+                        sequence_id: owed.sequence_id,
+                        error,
+                        message,
+                    });
+                }
                 self.owed.pop_front();
                 (count, bytes) = (count + 1, bytes + owed.bytes);
                 continue;
@@ -291,6 +298,11 @@ impl Producer {
                     }),
                     highest_sequence_id: Some(owed.highest_sequence_id),
                 }),
+                ReceiptState::Refused(Refusal::BacklogQuota) => {
+                    self.is_over_quota = true;
+                    self.closing.get_or_insert(Closing::Server);
+                }
+                _ if self.is_over_quota => {}
                 state => {
                     if let Some(refusal) = refusal::of_receipt(state) {
                         out.push(SendError {
@@ -323,6 +335,13 @@ impl Producer {
         self.pages.push_back(Arc::clone(&page));
         page
     }
+}
+
+/// The deadline that a message names; a batch has none of its own (rule D130).
+fn deadline_ms_of(metadata: &MessageMetadata<'_>) -> Option<u64> {
+    let mut properties = metadata.properties.into_iter();
+    let named = properties.find(|it| it.key == b"PELTON_DEADLINE_MS" && !metadata.is_batch())?;
+    str::from_utf8(named.value).ok()?.parse().ok()
 }
 
 /// A chunk as the core knows it: clients name a message by its producer and sequence.

@@ -15,7 +15,8 @@ use pelton_wire::ServerError;
 use serde_json::Value;
 
 use super::partitions::Partitions;
-use super::policies::{Part, Policies};
+use super::parts::Part;
+use super::policies::Policies;
 use super::refusal::Refusal;
 use super::schemas::{Found, Schemas, Stored};
 use super::topic::Named;
@@ -66,6 +67,10 @@ pub(crate) enum Ask {
         part: &'static Part,
         value: Option<Value>,
     },
+    /// What is set as the limit of unacked messages of the server.
+    UnackedLimit,
+    /// Sets it, or unsets it.
+    SetUnackedLimit(Option<u64>),
     /// Has a topic that may be new go by what is set for it.
     Govern { named: Named },
     /// A topic was deleted.
@@ -104,10 +109,9 @@ impl Records {
         let any_partitioned = Arc::new(AtomicBool::new(partitions.any()));
         let rights = Arc::new(ArcSwap::from_pointee(Rights::load(&kept)?));
         let policies = Policies::load(&kept, runtime)?;
-        if policies.any() {
-            let governed = policies.topics().and_then(|all| policies.govern(&all));
-            governed.map_err(|refusal| io::Error::other(refusal.text))?;
-        }
+        policies
+            .restore()
+            .map_err(|refusal| io::Error::other(refusal.text))?;
         let any_policies = Arc::new(AtomicBool::new(policies.any()));
         let mut keeper = Keeper {
             policies,
@@ -205,6 +209,11 @@ impl Keeper {
                 // Before topics are listed: one that is made later asks for itself.
                 self.any_policies.store(true, Ordering::Release);
                 self.policies.set(store, &scope, part, value)?;
+                Ok(Record::Done)
+            }
+            Ask::UnackedLimit => Ok(Record::Policy(self.policies.unacked_limit.map(Value::from))),
+            Ask::SetUnackedLimit(limit) => {
+                self.policies.set_unacked_limit(store, limit)?;
                 Ok(Record::Done)
             }
             Ask::Govern { named } => self.policies.govern(&[named]).map(|()| Record::Done),

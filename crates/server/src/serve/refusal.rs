@@ -83,9 +83,9 @@ pub(crate) fn of_receipt(state: ReceiptState) -> Option<Refusal> {
             Unstored::Terminated => {
                 Refusal::new(ServerError::TopicTerminated, "the topic was terminated")
             }
-            Unstored::Invalid => {
-                Refusal::not_allowed("the message is larger than the server takes")
-            }
+            Unstored::Invalid => Refusal::not_allowed(
+                "the message is larger than the server takes, or a batch of over 100,000",
+            ),
             Unstored::DelayTooLong => {
                 Refusal::not_allowed("it is to be delivered later than the topic's policy allows")
             }

@@ -8,7 +8,7 @@ use pelton_shard::broker::{
 };
 use pelton_shard::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, ShardHandle, reply};
 use pelton_wire::ServerError;
-use pelton_wire::commands::{AckResponse, Success};
+use pelton_wire::commands::Success;
 
 use super::claims::Claim;
 use super::connection::{Connection, End};
@@ -89,11 +89,12 @@ pub(crate) enum Then {
     Unsubscribing(Box<Unsubscribing>),
     Unsubscribed(Box<Unsubscribing>),
     Acked {
-        request_id: u64,
+        request_id: Option<u64>,
         consumer_id: u64,
     },
     Sought {
         request_id: u64,
+        consumer_id: u64,
     },
     LastMessageId {
         request_id: u64,
@@ -376,17 +377,16 @@ impl Connection {
                 answer,
             ) => {
                 let refused = shard_answer(answer).err();
-                self.out.push(AckResponse {
-                    consumer_id,
-                    request_id: Some(request_id),
-                    error: refused.as_ref().map(|refusal| refusal.code),
-                    message: refused.as_ref().map(|refusal| refusal.text.as_str()),
-                    ..AckResponse::default()
-                });
+                self.answer_ack(consumer_id, request_id, refused.as_ref());
             }
-            (Then::Sought { request_id }, answer) => {
-                // Its own close goes first: a client waits for both, in that order.
-                self.give_closes(cx);
+            (
+                Then::Sought {
+                    request_id,
+                    consumer_id,
+                },
+                answer,
+            ) => {
+                self.sought(consumer_id, cx);
                 match shard_answer(answer) {
                     Ok(_) => self.succeed(request_id),
                     Err(refusal) => self.refuse(request_id, &refusal),

@@ -42,3 +42,17 @@ fn chunks_go_to_the_consumer_of_the_first_one_and_other_messages_pass() {
     consumers[0].flow(1, 100);
     assert_eq!([consumers[0].receive(), consumers[0].receive()], [[1], [2]]);
 }
+
+#[test]
+fn d141_chunks_that_are_sent_again_are_told_apart_by_sequence_and_id() {
+    let server = Server::start(&[]);
+    server.post("/admin/v2/namespaces/public/default/deduplication", "true");
+    let mut client = server.backlog(SubType::Exclusive, 0);
+    for id in [0, 1, 1, 0, 1, 2, 0, 1, 2] {
+        publish_chunk(&mut client, id);
+    }
+    client.publish(1, 8, &[9]);
+    client.flow(2, 100);
+    // A message that is not whole may begin anew.
+    assert_eq!([(); 6].map(|()| client.receive()[0]), [0, 1, 0, 1, 2, 9]);
+}

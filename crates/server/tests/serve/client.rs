@@ -4,11 +4,12 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
 use pelton_wire::commands::{
-    Ack, Command, Connect, Flow, Message, Producer, ProducerSuccess, Send, SubType, Subscribe,
+    Ack, AckType, CloseConsumer, Command, Connect, Flow, Message, Producer, ProducerSuccess, Send,
+    SubType, Subscribe,
 };
 use pelton_wire::{
-    MessageId, MessageMetadata, Split, Values, encode, encode_before, encode_entry_before,
-    frame_bytes_max, split,
+    MessageId, MessageMetadata, ServerError, Split, Values, encode, encode_before,
+    encode_entry_before, frame_bytes_max, split,
 };
 
 use rustls::ClientConnection;
@@ -69,6 +70,23 @@ impl Client {
         let mut frame = Vec::new();
         encode(command, &mut frame);
         self.write(&frame);
+    }
+
+    /// In one write: they are read in one turn.
+    pub(crate) fn send_all<const N: usize>(&mut self, commands: [Command<'_>; N]) {
+        let mut frames = Vec::new();
+        for command in commands {
+            encode(command, &mut frames);
+        }
+        self.write(&frames);
+    }
+
+    pub(crate) fn close_consumer(&mut self, consumer_id: u64) {
+        self.send(CloseConsumer {
+            consumer_id,
+            ..CloseConsumer::default()
+        });
+        assert_eq!(self.answer(0), Ok(()));
     }
 
     /// The other end may have closed already: what it says is what counts.
@@ -229,18 +247,29 @@ impl Client {
     }
 
     /// Acks, and waits until that counts.
-    pub(crate) fn ack(&mut self, consumer_id: u64, (ledger, entry): (u64, u64)) {
+    pub(crate) fn ack(&mut self, consumer_id: u64, id: (u64, u64)) {
+        assert_eq!(self.try_ack(consumer_id, AckType::Individual, &[id]), None);
+    }
+
+    /// Why an ACK is refused, if it is.
+    pub(crate) fn try_ack(
+        &mut self,
+        consumer_id: u64,
+        ack_type: AckType,
+        ids: &[(u64, u64)],
+    ) -> Option<ServerError> {
+        let ids: Vec<_> = ids.iter().map(|id| MessageId::new(id.0, id.1)).collect();
         self.send(Ack {
             consumer_id,
-            message_id: Values::new(&[MessageId::new(ledger, entry)]),
+            ack_type,
+            message_id: Values::new(&ids),
             request_id: Some(0),
             ..Ack::default()
         });
-        let error = self.expect("ACK_RESPONSE", |command| match command {
+        self.expect("ACK_RESPONSE", |command| match command {
             Command::AckResponse(response) => Some(response.error),
             _ => None,
-        });
-        assert_eq!(error, None);
+        })
     }
 
     /// The payload of the next message.

@@ -71,7 +71,6 @@ fn cases() -> Vec<Case> {
         request_id: 1,
         schema: None,
     };
-    let bare = b"\x00\x00\x00\x01".to_vec(); // metadata of one byte, without a checksum
     vec![
         case("huge", false, length(u32::MAX), "4294967295 bytes"),
         case("over 64 KiB", false, length(65_537), "limit is 65536"),
@@ -163,12 +162,6 @@ fn cases() -> Vec<Case> {
             "metadata claims",
         ),
         case(
-            "metadata that are none",
-            true,
-            sent(1, 1, &[&bare[..], &[0x0b]].concat()),
-            "layout",
-        ),
-        case(
             "another magic",
             true,
             sent(1, 1, &[0x0e, 0x07, 0, 0, 0, 0]),
@@ -179,18 +172,6 @@ fn cases() -> Vec<Case> {
             true,
             sent(1, 1, &[0x0e, 0x01, 0]),
             "is cut off",
-        ),
-        case(
-            "a batch of none",
-            true,
-            batch_of(0),
-            "a batch of 0 messages",
-        ),
-        case(
-            "a batch of less",
-            true,
-            batch_of(-5),
-            "a batch of -5 messages",
         ),
     ]
 }
@@ -247,6 +228,24 @@ fn a_wrong_checksum_is_answered_and_its_connection_goes_on() {
     assert_eq!((code, sequence), (ServerError::Checksum, 7));
     client.publish(1, 8, b"payload");
     client.receipt(8);
+}
+
+#[test]
+fn d2_a_send_with_bad_metadata_or_a_bad_count_is_refused_and_not_stored() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 0);
+    let unreadable = [sent(1, 1, &[0, 0, 0, 1, 0x0b]), sent(1, 1, &[0; 4])];
+    for frame in unreadable.into_iter().chain([0, -5, 100_001].map(batch_of)) {
+        client.write(&frame);
+        let code = client.expect("SEND_ERROR", |command| match command {
+            Command::SendError(it) => Some(it.error),
+            _ => None,
+        });
+        assert_eq!(code, ServerError::NotAllowed);
+    }
+    client.write(&batch_of(100_000));
+    client.receipt(1);
+    assert_eq!(server.stat("msgBacklog"), 100_000);
 }
 
 #[test]

@@ -14,13 +14,11 @@ const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
 /// With the addresses of the shard that owns the topic `t`, and of the other one.
 fn two_shards(durability: &str) -> (Server, String, String) {
-    let server = Server::start(&[
-        "--shards",
-        "2",
-        "--balance=false",
-        "--durability",
-        durability,
-    ]);
+    two_shards_with(&["--durability", durability])
+}
+
+fn two_shards_with(flags: &[&str]) -> (Server, String, String) {
+    let server = Server::start(&[&["--shards", "2", "--balance=false"], flags].concat());
     let owner = server.owner_of("t");
     let mut others = (0..).map(|id| server.owner_of(&format!("t{id}")));
     let other = others.find(|other| *other != owner).expect("there are two");
@@ -231,7 +229,7 @@ fn any_port_serves_a_topic_and_names_are_held_across_ports() {
 
 #[test]
 fn force_ends_the_clients_of_all_ports_even_a_producer_that_waits_for_room() {
-    let (server, owner, other) = two_shards("synced");
+    let (server, owner, other) = two_shards_with(&["--memory-backlog-bytes=1000000"]);
     let [mut near, mut far] = [&owner, &other].map(|address| at(address));
     for client in [&mut near, &mut far] {
         assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
@@ -249,8 +247,7 @@ fn force_ends_the_clients_of_all_ports_even_a_producer_that_waits_for_room() {
     assert_eq!(client.expect("the close", sent_to), "");
 
     let (mut client, mut sender) = (consumer(&owner), producer(&other));
-    server.post(&format!("{TOPIC}/backlogQuota"), r#"{"limitSize":1}"#);
-    (0..3).for_each(|number| sender.publish(1, number, b"more than there is room for"));
+    (0..20).for_each(|number| sender.publish(1, number, &[0; 100_000]));
     sender.ping();
     assert_eq!(server.http("DELETE", TOPIC, "").0, 412);
     server.ask("DELETE", &format!("{TOPIC}?force=true"), "");

@@ -99,3 +99,22 @@ fn a_subscription_is_taken_from_those_who_use_it_only_by_force() {
     // It is gone: another kind of it can be made.
     assert_eq!(client.subscribe(TOPIC, "s", SubType::Exclusive, 5), Ok(()));
 }
+
+#[test]
+fn d65_one_newcomer_waits_for_a_silent_holder_and_the_next_is_refused_at_once() {
+    let server = Server::start(&[]);
+    let [mut holder, mut newcomers] = [(); 2].map(|()| Client::connected(&server));
+    assert_eq!(holder.subscribe(TOPIC, "s", SubType::Exclusive, 1), Ok(()));
+    newcomers.send_all([2, 3].map(|id| {
+        Command::from(Subscribe {
+            topic: TOPIC,
+            subscription: "s",
+            consumer_id: id,
+            request_id: id,
+            ..Subscribe::default()
+        })
+    }));
+    let first = newcomers.expect("an answer", |it| Some(format!("{it:?}")));
+    assert!(first.contains("ConsumerBusy"), "{first}");
+    assert_eq!(newcomers.answer(2), Ok(()));
+}

@@ -131,9 +131,10 @@ fn a_flood_of_acks_is_read_no_faster_than_it_is_taken() {
 
 #[test]
 fn a_producer_that_is_not_read_for_want_of_room_gets_pings() {
-    let (server, mut producer, _) = with_both(&["--keep-alive-s", "3"]);
-    server.post(&format!("{TOPIC}/backlogQuota"), r#"{"limitSize":1}"#);
-    (0..400).for_each(|sequence| producer.publish(1, sequence, b"body"));
+    let (_server, mut producer, _) =
+        with_both(&["--keep-alive-s=3", "--memory-backlog-bytes=1000000"]);
+    (0..20).for_each(|sequence| producer.publish(1, sequence, &[0; 100_000]));
+    (20..400).for_each(|sequence| producer.publish(1, sequence, b"body"));
     for _ in 0..2 {
         producer.expect("PING", |it| matches!(it, Command::Ping(_)).then_some(()));
     }

@@ -7,6 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use pelton_wire::commands::SubType;
+
+use crate::client::Client;
 
 /// Nothing in these tests takes so long; what does has failed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -63,6 +66,26 @@ impl Server {
             out,
             _data: data,
         }
+    }
+
+    /// A client with producer 1 of the topic `t`, and consumer 2 of its subscription `s`, for whom so many
+    /// messages wait: each is its number.
+    pub(crate) fn backlog(&self, kind: SubType, messages: u8) -> Client {
+        let mut client = Client::at(&self.owner_of("t"), None);
+        client.connect();
+        assert_eq!(client.produce("t", 1, "p"), Ok(()));
+        assert_eq!(client.subscribe("t", "s", kind, 2), Ok(()));
+        for number in 0..messages {
+            client.publish(1, number.into(), &[number]);
+            client.receipt(number.into());
+        }
+        client
+    }
+
+    /// A field of the statistics of that subscription.
+    pub(crate) fn stat(&self, name: &str) -> serde_json::Value {
+        let mut stats = self.get("/admin/v2/persistent/public/default/t/stats");
+        stats["subscriptions"]["s"][name].take()
     }
 
     /// The address of its first URL with that scheme.

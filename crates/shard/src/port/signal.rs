@@ -180,7 +180,8 @@ pub(crate) const RUNS_WAITING_FEW: usize = 8;
 pub struct ConsumerSignal {
     /// 0 while open, else 1 + the index of the reason.
     closed: AtomicU8,
-    active: AtomicBool,
+    /// Twice the number of elections it was told of, plus 1 while it is active.
+    active: AtomicU32,
     /// Nothing more comes unless somebody seeks.
     at_end: AtomicBool,
     /// Seeks that began the attachment again; a mark in the ring says where each of them did.
@@ -233,7 +234,14 @@ impl ConsumerSignal {
     /// Whether it is the active consumer of a Failover subscription.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.active.load(Ordering::Acquire)
+        self.elected().1
+    }
+
+    /// The same, behind the number of elections it was told of, wrapping: 0 before the first.
+    #[must_use]
+    pub fn elected(&self) -> (u32, bool) {
+        let told = self.active.load(Ordering::Acquire);
+        (told >> 1, told & 1 == 1)
     }
 
     /// Whether the topic is terminated and the subscription has no backlog.
@@ -286,7 +294,8 @@ impl ConsumerSignal {
 
     /// Wakes the waiter as well: it may want to know.
     pub(crate) fn set_active(&self, active: bool) {
-        self.active.store(active, Ordering::Release);
+        let told = (self.elected().0 + 1) << 1 | u32::from(active);
+        self.active.store(told, Ordering::Release);
         fence(Ordering::SeqCst);
         self.delivered.ring();
     }

@@ -440,6 +440,34 @@ fn a5_1_control_that_closes_a_consumer_waits_for_the_acks_before_it_and_nothing_
 }
 
 #[test]
+fn d64_a_seek_and_an_unsubscribe_wait_for_the_acks_before_them() {
+    let (topic, name) = (pelton_broker::TopicId(0), || "s".to_owned());
+    let to = pelton_broker::InitialPosition::Earliest.into();
+    for request in [
+        Request::Seek {
+            topic,
+            subscription: name(),
+            to,
+        },
+        Request::LastPosition {
+            topic,
+            subscription: name(),
+        },
+        Request::Unsubscribe {
+            topic,
+            subscription: name(),
+        },
+    ] {
+        let mut world = world();
+        assert!((0..100).all(|entry| world.data(entry)));
+        assert!(world.handle.request(request, Ports::None).is_ok());
+        world.inbox.look();
+        let mut taken = std::iter::from_fn(|| world.next(|_| Handled::Taken));
+        assert_eq!(taken.position(|it| matches!(it, Next::Shard(_))), Some(100));
+    }
+}
+
+#[test]
 fn a1_7_what_a_full_lane_kept_is_behind_it_and_in_front_of_all_that_follows() {
     let mut world = world();
     let consumer = ConsumerId { slot: 0, serial: 1 };

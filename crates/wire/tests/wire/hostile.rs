@@ -2,8 +2,8 @@
 //! panics. The tests in capitals are cases of the catalogue.
 
 use pelton_wire::{
-    Answer, Batch, Command, Entry, Malformed, PRELOGIN_FRAME_BYTES_MAX, ProtocolError, ServerError,
-    Split, TopicName, checksum_of,
+    Batch, Command, Entry, Malformed, PRELOGIN_FRAME_BYTES_MAX, ProtocolError, ServerError, Split,
+    TopicName, checksum_of,
     commands::{Lookup, Ping, Refused, Send, Sender},
     encode, split,
 };
@@ -16,9 +16,6 @@ fn check(received: &[u8], expected: Result<Split<'_>, ProtocolError>) {
         expected,
         "{received:02x?}"
     );
-    if let Err(error) = expected {
-        assert_eq!(error.answer(), Answer::Close, "{error}");
-    }
 }
 
 fn too_large(frame_bytes: u32) -> Result<Split<'static>, ProtocolError> {
@@ -243,7 +240,6 @@ fn any_changed_byte_of_an_entry_is_a_checksum_error_and_only_that_send_fails() {
             matches!(error, ProtocolError::Checksum { .. }),
             "{at}: {error}"
         );
-        assert_eq!(error.answer(), Answer::SendError(ServerError::Checksum));
     }
 }
 
@@ -291,7 +287,6 @@ fn lengths_and_marks_within_an_entry_are_checked() {
     ];
     for (content, expected) in table {
         assert_eq!(Entry::received(&content), Err(expected), "{content:02x?}");
-        assert_eq!(expected.answer(), Answer::Close);
     }
 }
 

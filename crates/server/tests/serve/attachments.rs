@@ -1,0 +1,181 @@
+//! What a consumer says while it comes in or seeks, and what it is told besides messages.
+
+use pelton_wire::commands::{
+    Command, Connect, Flow, RedeliverUnacknowledgedMessages, Seek, SubType, Subscribe,
+};
+use pelton_wire::{MessageId, MessageMetadata, Values};
+
+use crate::client::{Client, published_as};
+use crate::server::Server;
+
+fn subscribe(sub_type: SubType, consumer_id: u64) -> Command<'static> {
+    Command::from(Subscribe {
+        topic: "t",
+        subscription: "s",
+        sub_type,
+        consumer_id,
+        request_id: consumer_id,
+        ..Subscribe::default()
+    })
+}
+
+fn flow(consumer_id: u64, message_permits: u32) -> Command<'static> {
+    Command::from(Flow {
+        consumer_id,
+        message_permits,
+    })
+}
+
+fn seek(to: MessageId<'_>) -> Command<'_> {
+    Command::from(Seek {
+        consumer_id: 2,
+        request_id: 9,
+        message_id: Some(to),
+        message_publish_time: None,
+    })
+}
+
+/// Exactly these come next.
+#[track_caller]
+fn hears(client: &mut Client, expected: &[&str]) {
+    for expected in expected {
+        let heard = client.expect(expected, |command| match command {
+            Command::Ping(_) => None,
+            Command::Success(it) => Some(format!("success {}", it.request_id)),
+            Command::Message(it) => Some(format!("entry {}", it.message_id.entry_id)),
+            Command::ActiveConsumerChange(it) => Some(format!("active {}", it.is_active?)),
+            Command::CloseConsumer(_) => Some("close".to_owned()),
+            Command::ReachedEndOfTopic(_) => Some("end".to_owned()),
+            other => Some(format!("{other:?}")),
+        });
+        assert_eq!(heard, *expected);
+    }
+}
+
+#[test]
+fn d19_flow_behind_a_subscribe_is_added_up_and_granted_with_its_success() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 3);
+    client.send_all([subscribe(SubType::Shared, 3), flow(3, 1), flow(3, 1)]);
+    hears(&mut client, &["success 3", "entry 0", "entry 1"]);
+    assert_eq!(server.stat("unackedMessages"), 2);
+}
+
+#[test]
+fn d19_flows_for_nobody_are_one_line_for_each_connection() {
+    let server = Server::start(&[]);
+    for _ in 0..2 {
+        let mut client = Client::connected(&server);
+        let peer = client.peer();
+        client.send_all([flow(7, 1), flow(8, 1), Connect::default().into()]);
+        assert!(server.says(&[&peer]).contains("FLOW for consumer 7"));
+        assert!(server.says(&[&peer]).contains("a second CONNECT"));
+    }
+}
+
+#[test]
+fn d66_d67_any_redeliver_rewinds_and_a_lower_epoch_is_ignored() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Exclusive, 1);
+    client.flow(2, 2);
+    hears(&mut client, &["entry 0"]);
+    let unknown = [MessageId::new(77, 77)];
+    let again = |consumer_epoch| {
+        Command::from(RedeliverUnacknowledgedMessages {
+            consumer_id: 2,
+            message_ids: Values::new(&unknown),
+            consumer_epoch,
+        })
+    };
+    client.send(again(None));
+    hears(&mut client, &["entry 0"]);
+    client.send_all([again(Some(5)), again(Some(3)), flow(2, 1)]);
+    let epoch = client.expect("a message", |command| match command {
+        Command::Message(it) => Some(it.consumer_epoch),
+        _ => None,
+    });
+    assert_eq!(epoch, Some(5));
+}
+
+#[test]
+fn d75_everybody_hears_of_a_change_and_the_new_active_before_its_first_message() {
+    let server = Server::start(&[]);
+    let mut first = server.backlog(SubType::Failover, 1);
+    let mut others = [3, 4].map(|id| {
+        let mut client = Client::connected(&server);
+        client.send_all([subscribe(SubType::Failover, id), flow(id, 9)]);
+        hears(&mut client, &[&format!("success {id}"), "active false"]);
+        client
+    });
+    first.close_consumer(2);
+    let mut told = others.each_mut().map(|client| {
+        let is_active = client.expect("a notice", |command| match command {
+            Command::ActiveConsumerChange(it) => it.is_active,
+            _ => None,
+        });
+        if is_active {
+            hears(client, &["entry 0"]);
+        }
+        is_active
+    });
+    told.sort_unstable();
+    assert_eq!(told, [false, true]);
+}
+
+#[test]
+fn d132_the_end_of_a_topic_is_told_once_however_often_one_subscribes() {
+    let server = Server::start(&[]);
+    let mut client = Client::stranger(&server);
+    client.connect_as("Pulsar-Java-v4");
+    assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
+    server.post("/admin/v2/persistent/public/default/t/terminate", "");
+    hears(&mut client, &["end"]);
+    for _ in 0..2 {
+        client.send(subscribe(SubType::Shared, 2));
+        hears(&mut client, &["success 2"]);
+    }
+}
+
+#[test]
+fn d134_subscribe_and_flow_behind_a_seek_are_applied_after_it() {
+    let server = Server::start(&["--durability", "synced"]);
+    let mut client = server.backlog(SubType::Exclusive, 4);
+    client.flow(2, 1);
+    let (ledger, _) = client.receive_id();
+    let to = |entry| seek(MessageId::new(ledger, entry));
+    client.send_all([to(1), to(2), subscribe(SubType::Exclusive, 2), flow(2, 9)]);
+    hears(
+        &mut client,
+        &[
+            "close",
+            "success 9",
+            "success 9",
+            "success 2",
+            "entry 2",
+            "entry 3",
+        ],
+    );
+}
+
+#[test]
+fn d135_a_seek_with_a_batch_index_goes_on_at_that_message() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Exclusive, 0);
+    let batch = MessageMetadata {
+        num_messages_in_batch: Some(4),
+        ..MessageMetadata::default()
+    };
+    client.write(&published_as(1, batch, b"four"));
+    client.flow(2, 1);
+    let (ledger, entry) = client.receive_id();
+    let to = MessageId {
+        batch_index: Some(2),
+        ..MessageId::new(ledger, entry)
+    };
+    client.send_all([seek(to), subscribe(SubType::Exclusive, 2), flow(2, 1)]);
+    let still: Vec<i64> = client.expect("a message", |command| match command {
+        Command::Message(it) => Some(it.ack_set.into_iter().collect()),
+        _ => None,
+    });
+    assert_eq!(still, [0b1100]);
+}

@@ -1,0 +1,170 @@
+//! What an operator sets is what clients see.
+
+use std::time::{Duration, Instant};
+
+use pelton_wire::commands::{Command, RedeliverUnacknowledgedMessages, SubType};
+use pelton_wire::{Entry, KeyValue, MessageId, MessageMetadata, Values};
+
+use crate::client::{Client, published, published_as};
+use crate::server::{PATIENCE, Server};
+
+fn set(server: &Server, name: &str, value: &str) {
+    server.post(
+        &format!("/admin/v2/namespaces/public/default/{name}"),
+        value,
+    );
+}
+
+fn nack_next(client: &mut Client) {
+    let (ledger, entry) = client.receive_id();
+    client.send(RedeliverUnacknowledgedMessages {
+        consumer_id: 2,
+        message_ids: Values::new(&[MessageId::new(ledger, entry)]),
+        consumer_epoch: None,
+    });
+}
+
+fn until_it_waits_for(server: &Server, kind: &str) {
+    let began = Instant::now();
+    while !server.get("/pelton/explain").to_string().contains(kind) {
+        assert!(began.elapsed() < PATIENCE, "never {kind}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn d68_a_subscription_has_no_more_consumers_than_it_may() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 0);
+    set(&server, "maxConsumersPerSubscription", "1");
+    let refused = client.subscribe("t", "s", SubType::Shared, 3);
+    assert!(refused.is_err_and(|why| why.contains("ConsumerBusy")));
+    server.post(
+        "/admin/v2/persistent/public/default/t/maxConsumersPerSubscription",
+        "2",
+    );
+    assert_eq!(client.subscribe("t", "s", SubType::Shared, 3), Ok(()));
+}
+
+#[test]
+fn d106_the_limit_of_the_server_holds_after_a_restart_and_ends_at_once() {
+    let path = "/admin/v2/brokers/configuration/maxUnackedMessagesPerBroker";
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = ["--shards=2", "--data", dir.path().to_str().expect("text")];
+    Server::start(&flags).post(&format!("{path}/2"), "");
+    let server = Server::start(&flags);
+    assert_eq!(server.http("POST", &format!("{path}/-1"), "").0, 412);
+    let values = server.get("/admin/v2/brokers/configuration/values");
+    assert_eq!(values["maxUnackedMessagesPerBroker"], "2");
+    let mut client = server.backlog(SubType::Shared, 3);
+    client.flow(2, 2);
+    assert_eq!([client.receive(), client.receive()], [[0], [1]]);
+    until_it_waits_for(&server, "unacked_cap");
+    for (number, method, end) in [(2, "DELETE", ""), (3, "POST", "/100")] {
+        client.flow(2, 1);
+        client.publish(1, number + 1, b"more");
+        client.receipt(number + 1);
+        assert_eq!(server.stat("unackedMessages"), number);
+        server.ask(method, &format!("{path}{end}"), "");
+        assert_eq!(client.receive_id().1, number);
+        server.post(&format!("{path}/2"), "");
+    }
+}
+
+#[test]
+fn d112_a_nack_of_a_client_waits_for_the_backoff() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    set(
+        &server,
+        "redeliveryBackoff",
+        r#"{"initialMillis":3600000,"maxMillis":3600000}"#,
+    );
+    client.flow(2, 9);
+    nack_next(&mut client);
+    until_it_waits_for(&server, "redelivery_delay");
+}
+
+#[test]
+fn d121_d130_dead_letters_reach_a_client_with_their_reasons() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    set(
+        &server,
+        "deadLetter",
+        r#"{"maxRedeliverCount":1,"topic":"dead"}"#,
+    );
+    set(&server, "deadlineAction", r#""deadLetter""#);
+    let mut reader = Client::connected(&server);
+    assert_eq!(reader.subscribe("dead", "dlq", SubType::Shared, 1), Ok(()));
+    reader.flow(1, 9);
+    let mut expect = |payload: &[u8], properties: [(&str, &str); 2]| {
+        reader.expect_entry("a dead letter", |command, content| {
+            matches!(command, Command::Message(_)).then_some(())?;
+            let entry = Entry::received(content).expect("its checksum fits");
+            assert_eq!(entry.payload, payload);
+            for (key, value) in properties {
+                let mut all = entry.metadata.properties.into_iter();
+                let found = all.find(|it| it.key == key.as_bytes());
+                assert_eq!(found.map(|it| it.value), Some(value.as_bytes()), "{key}");
+            }
+            Some(())
+        });
+    };
+    client.flow(2, 9);
+    nack_next(&mut client);
+    nack_next(&mut client);
+    expect(
+        &[0],
+        [
+            ("PELTON_REASON", "max_redeliveries"),
+            ("REAL_SUBSCRIPTION", "s"),
+        ],
+    );
+    let long_ago = [KeyValue {
+        key: b"PELTON_DEADLINE_MS",
+        value: b"5",
+    }];
+    let late = MessageMetadata {
+        properties: Values::new(&long_ago),
+        ..MessageMetadata::default()
+    };
+    client.write(&published_as(1, late, b"late"));
+    expect(
+        b"late",
+        [("PELTON_REASON", "deadline"), ("PELTON_DEADLINE_MS", "5")],
+    );
+}
+
+#[test]
+fn d128_at_the_quota_a_producer_is_closed_and_its_return_refused_until_there_is_room() {
+    for (policy, code) in [
+        ("producer_request_hold", "QuotaExceededError"),
+        ("producer_exception", "QuotaExceededException"),
+    ] {
+        let server = Server::start(&["--durability", "synced"]);
+        let mut client = server.backlog(SubType::Shared, 0);
+        set(
+            &server,
+            "backlogQuota",
+            &format!(r#"{{"limitSize":1,"policy":"{policy}"}}"#),
+        );
+        let frames: Vec<_> = (0..400).map(|number| published(1, number, b"x")).collect();
+        client.write(&frames.concat());
+        client.receipt(0);
+        client.expect("the close", |command| match command {
+            Command::CloseProducer(_) => Some(()),
+            Command::Ping(_) => None,
+            other => panic!("{other:?}"),
+        });
+        let refused = client.produce("t", 1, "p").expect_err("no room");
+        assert!(refused.contains(code), "{refused}");
+        client.flow(2, 1);
+        let id = client.receive_id();
+        client.ack(2, id);
+        assert_eq!(client.produce("t", 1, "p"), Ok(()));
+        client.publish(1, 1, b"again");
+        client.flow(2, 1);
+        assert_eq!(client.receive(), b"again");
+    }
+}

@@ -358,6 +358,11 @@ impl Consumers {
             .filter(|_| !std::mem::replace(&mut port.held_back, true))
     }
 
+    /// If the socket behind a slot takes no more: bytes that wait for it, and how many may.
+    pub(crate) fn clogged(&self, slot: u32) -> Option<(u64, u64)> {
+        self.ports.get(slot as usize)?.as_ref()?.signal.clogged()
+    }
+
     /// Whether runs wait for room in a ring.
     pub(crate) fn any_spilled(&self) -> bool {
         !self.spilled.is_empty()

@@ -17,6 +17,19 @@ impl Shard {
                 .cloned()
                 .collect()
         });
+        for reason in all.iter_mut().flat_map(|one| &mut one.reasons) {
+            if let (
+                Some(id),
+                Why::Unwritable {
+                    queued_bytes,
+                    high_water_mark,
+                    ..
+                },
+            ) = (reason.consumer, &mut reason.why)
+            {
+                (*queued_bytes, *high_water_mark) = self.consumers.clogged(id.slot).unzip();
+            }
+        }
         // A request for that topic alone waits until it is in a core again.
         if let (None, Some(parcel), Some((_, reason))) = (topic, self.moves.held(), &moving) {
             all.extend(parcel.topic.explain(reason));

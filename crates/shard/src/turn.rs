@@ -251,10 +251,14 @@ impl Shard {
         counters.add(Counter::HeldNoRoom, held);
     }
 
-    /// A consumer that was held back may have taken what it had.
+    /// A consumer that was held back may have taken what it had; or its socket takes no more.
     pub(crate) fn look_for_room(&mut self, slot: u32, now: Now) {
-        if let Some(consumer) = self.consumers.has_room(slot) {
-            let writable = true;
+        let writable = self.consumers.clogged(slot).is_none();
+        let changed = match writable {
+            true => self.consumers.has_room(slot),
+            false => self.consumers.pause(slot),
+        };
+        if let Some(consumer) = changed {
             let event = Event::Writable { consumer, writable };
             let _ = self.broker.handle(event, now);
         }

@@ -77,6 +77,9 @@ fn connections(page: &mut Page, state: &State) {
     ] {
         page.number(&[("reason", reason)], counter.load(Ordering::Relaxed));
     }
+    let help = "Bytes that sockets have not taken yet.";
+    page.family("pulsar_broker_pending_bytes_to_dispatch", Kind::Gauge, help);
+    page.number(&[CLUSTER], counters.queued_bytes.load(Ordering::Relaxed));
 }
 
 /// What waits in the lanes of each shard now; what went through them is among the shards' counters.

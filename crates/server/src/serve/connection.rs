@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use pelton_shard::broker::flow::Admission;
@@ -105,6 +106,10 @@ pub(crate) struct Connection {
     /// Bytes of frames that are not whole yet, or that have to wait.
     received: Vec<u8>,
     pub(crate) out: Outbox,
+    /// What of it the socket did not take, as it is counted among all connections.
+    pub(crate) queued_bytes: u64,
+    /// That has reached [`OUT_BYTES_MAX`], and is not yet below half of it.
+    is_clogged: bool,
     /// The kernel may have more to read, or take more.
     pub(crate) readable: bool,
     pub(crate) writable: bool,
@@ -180,6 +185,8 @@ impl Connection {
             is_astray: false,
             sent_away: BTreeMap::new(),
             leaving: BTreeSet::new(),
+            queued_bytes: 0,
+            is_clogged: false,
             has_overflowed: false,
             waiting: Vec::new(),
             opening: Opening::default(),
@@ -305,7 +312,28 @@ impl Connection {
                 break;
             }
         }
+        self.look_at_queue(cx);
         Ok((count + usize::from(before > self.out.len())) as u32)
+    }
+
+    /// After a write. What a clogged connection's consumers would get goes to others (rule D79).
+    fn look_at_queue(&mut self, cx: &Context) {
+        let (queued, was_clogged) = (self.out.len(), self.is_clogged);
+        let before = std::mem::replace(&mut self.queued_bytes, queued as u64);
+        if before != self.queued_bytes {
+            let more = self.queued_bytes.wrapping_sub(before);
+            cx.shared
+                .counters
+                .queued_bytes
+                .fetch_add(more, Ordering::Relaxed);
+        }
+        self.is_clogged = queued >= OUT_BYTES_MAX || was_clogged && queued >= OUT_BYTES_MAX / 2;
+        if self.is_clogged || was_clogged {
+            let queued = if self.is_clogged { queued } else { 0 };
+            for consumer in self.consumers.values() {
+                consumer.set_clogged(queued, OUT_BYTES_MAX);
+            }
+        }
     }
 
     /// Refuses a request.

@@ -181,6 +181,15 @@ impl Consumer {
         count + self.give_notices(told, out)
     }
 
+    /// So many bytes keep its connection from taking more; 0: it does again.
+    pub(crate) fn set_clogged(&self, queued_bytes: usize, high_water_mark: usize) {
+        let [queued, mark] =
+            [queued_bytes, high_water_mark].map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
+        if self.signal.set_clogged(queued, mark) {
+            self.topic.handle.granted(self.id.slot);
+        }
+    }
+
     /// The mark of a seek is always got to.
     fn is_paused(&self) -> bool {
         (self.leaving.is_some() || self.rewinds > 0) && self.signal.resets() == self.resets

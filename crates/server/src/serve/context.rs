@@ -103,6 +103,8 @@ pub(crate) struct Counters {
     /// FLOW of nothing or of too much (rule D18), and for a consumer that is not there (rule D19).
     pub(crate) flow_out_of_range: AtomicU64,
     pub(crate) flow_for_nobody: AtomicU64,
+    /// What sockets have not taken yet.
+    pub(crate) queued_bytes: AtomicU64,
 }
 
 impl Counters {

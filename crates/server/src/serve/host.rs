@@ -265,6 +265,8 @@ impl Host {
             shared.say(format!("connection of {} closed: {end}", connection.peer));
         }
         shared.counters.open.fetch_sub(1, Ordering::Relaxed);
+        let queued = &shared.counters.queued_bytes;
+        queued.fetch_sub(connection.queued_bytes, Ordering::Relaxed);
         if matches!(end, End::Unproven(_)) {
             *self.unproven.entry(connection.peer.ip()).or_default() += 1;
         }

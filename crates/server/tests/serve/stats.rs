@@ -43,7 +43,7 @@ const FAMILIES: [(&str, &str); 4] = [
     (
         "pulsar_",
         "out_messages_total out_bytes_total rate_out throughput_out msg_backlog storage_read_rate
-        ml_reads_inflight_bytes ml_reads_available_inflight_bytes",
+        ml_reads_inflight_bytes ml_reads_available_inflight_bytes broker_pending_bytes_to_dispatch",
     ),
     (
         "pelton_",
@@ -158,4 +158,39 @@ fn the_statistics_of_a_partitioned_topic_are_sums() {
     let sent_ms = |sub: &Value| sub["lastConsumedTimestamp"].as_u64().expect("a time");
     let each = names.map(|name| sent_ms(&whole["partitions"][name]["subscriptions"]["s"]));
     assert_eq!(sent_ms(sub), each[0].max(each[1]));
+}
+
+#[test]
+fn t34_who_does_not_read_is_unwritable_and_gets_nothing_more_until_he_does() {
+    let server = Server::start(&[]);
+    let [mut producer, mut slow] = [(); 2].map(|()| Client::connected(&server));
+    assert_eq!(slow.subscribe(TOPIC, "s", SubType::Shared, 1), Ok(()));
+    slow.flow(1, 1_000);
+    slow.ping();
+    assert_eq!(producer.produce(TOPIC, 2, "p"), Ok(()));
+    // Fewer than its ring takes, and more than the kernel does.
+    for sequence in 0..60 {
+        producer.publish(2, sequence, &vec![sequence as u8; 1 << 19]);
+        producer.receipt(sequence);
+    }
+    let sub = &server.get(&format!("{PATH}/stats"))["subscriptions"]["s"];
+    let reason = &sub["consumers"][0]["pelton"]["reasons"][0];
+    assert_eq!(
+        json!([reason["kind"], reason["highWaterMark"]]),
+        json!(["unwritable", 1 << 20])
+    );
+    assert!(reason["queuedBytes"].as_u64() >= Some(1 << 19), "{reason}");
+    assert!(sub["msgOutCounter"].as_u64() < Some(60), "{sub}");
+    let none_wait = || {
+        server
+            .http("GET", "/metrics", "")
+            .1
+            .contains("to_dispatch{cluster=\"pelton\"} 0\n")
+    };
+    assert!(!none_wait());
+    for sequence in 0..60 {
+        assert_eq!(slow.receive().last(), Some(&sequence));
+    }
+    slow.ping();
+    assert!(none_wait());
 }

@@ -188,6 +188,9 @@ pub struct ConsumerSignal {
     resets: AtomicU32,
     /// The shard waits for the handle to take what is in its ring.
     held_back: AtomicBool,
+    /// While the way behind the handle is full: bytes that wait there, and how many may; else 0.
+    queued_bytes: AtomicU32,
+    high_water_mark: AtomicU32,
     pub(crate) home: Home,
     delivered: Bell,
 }
@@ -271,6 +274,22 @@ impl ConsumerSignal {
     #[must_use]
     pub fn take_held_back(&self, waiting: usize) -> bool {
         waiting <= RUNS_WAITING_FEW && self.held_back.swap(false, Ordering::AcqRel)
+    }
+
+    /// A handle that writes to a socket says that so many bytes wait for it and it takes no more, or
+    /// with 0 that it does again (rule D79). True if that is news, which the shard is to be told by
+    /// [`crate::ShardHandle::granted`].
+    #[must_use]
+    pub fn set_clogged(&self, queued_bytes: u32, high_water_mark: u32) -> bool {
+        self.high_water_mark
+            .store(high_water_mark, Ordering::Relaxed);
+        (self.queued_bytes.swap(queued_bytes, Ordering::AcqRel) == 0) != (queued_bytes == 0)
+    }
+
+    pub(crate) fn clogged(&self) -> Option<(u64, u64)> {
+        let queued_bytes = self.queued_bytes.load(Ordering::Acquire);
+        let mark = self.high_water_mark.load(Ordering::Relaxed);
+        (queued_bytes > 0).then_some((queued_bytes.into(), mark.into()))
     }
 
     pub(crate) fn set_held_back(&self, held_back: bool) {

@@ -39,6 +39,7 @@ fn options() -> Options {
         tail_bytes: 128 << 10,
         read_buffers: 4,
         read_buffer_bytes: 64 << 10,
+        reads_in_flight_bytes: 256 << 10,
         gather_bytes_max: 256 << 10,
         block_bytes: 16 << 10,
         commit_bytes: 64 << 10,

@@ -54,9 +54,28 @@ impl Broker {
         }
         let whole = still.iter().all(|&word| word == 0);
         let floor = self.sub(index).window.floor();
-        self.ack_ordinals(index, floor..last + u64::from(whole));
+        let ordinals = floor..last + u64::from(whole);
+        if self.dead_letters.is_empty() {
+            self.ack_ordinals(index, ordinals);
+        } else {
+            self.ack_all_but_dead(index, ordinals);
+        }
         if !whole {
             self.ack_part(index, last, still);
+        }
+    }
+
+    /// A dead entry is acked when its copy is durable, not with those behind it (rule D119).
+    #[cold]
+    fn ack_all_but_dead(&mut self, index: SubIndex, ordinals: Range<u64>) {
+        // The floor stands still meanwhile, maybe for long: nothing is looked at twice.
+        let sub = self.sub_mut(index);
+        let first = ordinals.start.max(sub.acked_up_to);
+        sub.acked_up_to = first.max(ordinals.end);
+        for ordinal in first..ordinals.end {
+            if self.sub(index).window.get(ordinal) != State::DeadLettering {
+                self.ack_ordinals(index, ordinal..ordinal + 1);
+            }
         }
     }
 

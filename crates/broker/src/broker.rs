@@ -106,6 +106,8 @@ pub struct Broker {
     alarms: BTreeSet<(u64, Alarm)>,
     /// The same by the wall clock.
     pub(crate) wall_alarms: WallAlarms,
+    /// The wall clock at the last sweep of any topic.
+    pub(crate) swept_ms: u64,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) census: Census,
     pub(crate) watchdog: Watchdog,
@@ -165,6 +167,7 @@ impl Broker {
             freed: Freed::default(),
             alarms: BTreeSet::new(),
             wall_alarms: WallAlarms::default(),
+            swept_ms: 0,
             dead_letters: DeadLetters::default(),
             census: Census::default(),
             watchdog: Watchdog::default(),
@@ -581,6 +584,7 @@ impl Broker {
             Alarm::Suspect(suspect) => self.rescue(suspect),
             Alarm::Read(slot, ordinal) => {
                 self.log.retry_read(slot, ordinal);
+                self.owe_unreadable(slot);
                 self.wake_slot(slot);
             }
         }
@@ -595,6 +599,9 @@ impl Broker {
 
     #[cold]
     fn ring_wall_alarms(&mut self) {
+        if self.now.wall_ms < self.swept_ms {
+            self.end_rests();
+        }
         while let Some(who) = self.wall_alarms.pop_due(self.now.wall_ms) {
             match who {
                 Sleeper::Sub(index) => {

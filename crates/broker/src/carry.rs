@@ -298,6 +298,7 @@ impl Broker {
         }
         for mut sub in subs {
             (sub.topic, sub.slot) = (index, slot);
+            sub.owe_unreadable(&self.log); // the timers of its reads stayed behind
             self.insert_sub(sub);
         }
         self.apply_limits(index);
@@ -305,7 +306,7 @@ impl Broker {
             self.go_on_with(sub);
         }
         self.note_busy(TopicId(index)); // what it did elsewhere is of no window here
-        self.arm_next_sweep(index);
+        self.go_on_sweeping(index);
         self.count_arrived(index);
         self.mark_trim(index);
         self.look_at_quota(index);

@@ -256,6 +256,7 @@ impl Broker {
                 .map(|sub| SubscriptionRecord {
                     dispatch_rate: sub.limits.as_ref().and_then(|limits| limits.own),
                     paused: sub.paused_by_operator,
+                    starts_after: sub.starts_after,
                     ..SubscriptionRecord::new(&sub.name, sub.key)
                 })
                 .collect(),

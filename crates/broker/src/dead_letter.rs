@@ -6,6 +6,7 @@
 //! neither sent nor acked: a crash leaves a second copy at worst.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use pelton_metrics::Counter;
 use pelton_storage::{Block, Durability, Place};
@@ -15,7 +16,7 @@ use crate::properties::push_property;
 use crate::timers::Timers;
 use crate::topic::Topic;
 use crate::window::State;
-use crate::{Broker, Effect, Why};
+use crate::{Broker, DeadLetter, Effect, Policy, Why};
 
 /// Copies on their way at a time; the others wait.
 const SENT_MAX: usize = 64;
@@ -92,6 +93,8 @@ struct Job {
     index: SubIndex,
     ordinal: u64,
     reason: Reason,
+    /// The one that it died under.
+    policy: Arc<Policy>,
     failures: u32,
     /// What the last one was.
     error: String,
@@ -109,6 +112,14 @@ enum Written {
     Later(u64),
     /// There is nothing to copy any more.
     Gone,
+}
+
+impl Job {
+    /// A changed policy may name a better topic; one that is taken back does not undo a death.
+    fn goes_by<'a>(&'a self, topic: &'a Topic) -> &'a DeadLetter {
+        let (now, then) = (&topic.policy.dead_letter, &self.policy.dead_letter);
+        now.as_ref().or(then.as_ref()).expect("it died under one")
+    }
 }
 
 impl DeadLetters {
@@ -176,6 +187,7 @@ impl Broker {
                 index,
                 ordinal,
                 reason,
+                policy: Arc::clone(&topic.policy),
                 failures: 0,
                 error: String::new(),
                 failed_ns: 0,
@@ -208,13 +220,7 @@ impl Broker {
     }
 
     fn write_letter(&mut self, token: u64) -> Written {
-        let Some(&Job {
-            index,
-            ordinal,
-            reason,
-            ..
-        }) = self.dead_letters.jobs.get(&token)
-        else {
+        let Some(&Job { index, ordinal, .. }) = self.dead_letters.jobs.get(&token) else {
             return Written::Gone;
         };
         let sub = self.subs[index.0 as usize].as_mut().expect("it has a job");
@@ -240,12 +246,7 @@ impl Broker {
             }
             return Written::Awaited;
         };
-        let letter = self.letter(index, ordinal, reason, (&block, at));
-        let Some(letter) = letter else {
-            // The policy was taken back meanwhile.
-            self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.rejected);
-            return Written::Gone;
-        };
+        let letter = self.letter(&self.dead_letters.jobs[&token], (&block, at));
         let bytes = (letter.body.len() + letter.properties.len()) as u64;
         let letter = Box::new(letter);
         self.effects.push_back(Effect::DeadLetter { token, letter });
@@ -253,16 +254,11 @@ impl Broker {
     }
 
     /// The copy with the properties of rule D121.
-    fn letter(
-        &self,
-        index: SubIndex,
-        ordinal: u64,
-        reason: Reason,
-        (block, at): (&Block, u32),
-    ) -> Option<Letter> {
+    fn letter(&self, job: &Job, (block, at): (&Block, u32)) -> Letter {
+        let (index, ordinal, reason) = (job.index, job.ordinal, job.reason);
         let (sub, meta) = (self.sub(index), block.meta(at));
         let topic = self.topic_at(sub.topic);
-        let policy = topic.policy.dead_letter.as_ref()?;
+        let policy = job.goes_by(topic);
         let mut properties = block.properties(at).to_vec();
         let mut add = |name, value: &str| push_property(&mut properties, name, value);
         add("REAL_TOPIC", &topic.name);
@@ -280,7 +276,7 @@ impl Broker {
             let words = set.words().iter().map(|word| format!("{word:016x}"));
             add("PELTON_ACK_SET", &words.collect::<Vec<_>>().join(","));
         }
-        Some(Letter {
+        Letter {
             topic: policy
                 .topic
                 .clone()
@@ -291,14 +287,13 @@ impl Broker {
             key_hash: meta.key_hash,
             properties,
             body: block.body(at).to_vec(),
-        })
+        }
     }
 
     /// The oldest copy of a subscription that could not be read or appended.
     pub(crate) fn letter_blocked(&self, index: SubIndex) -> Option<crate::Reason> {
         let sub = self.sub(index);
         let topic = self.topic_at(sub.topic);
-        let name = &topic.policy.dead_letter.as_ref()?.topic;
         let waits =
             |job: &&Job| job.index == index && sub.window.get(job.ordinal) == State::DeadLettering;
         self.dead_letters
@@ -309,6 +304,7 @@ impl Broker {
                 if job.failures == 0 {
                     return self.read_failed(sub, job.ordinal);
                 }
+                let name = &job.goes_by(topic).topic;
                 let why = Why::DeadLetterBlocked {
                     topic: name
                         .clone()

@@ -8,35 +8,48 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Stop, Withheld};
+use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
 use pelton_metrics::Counter;
-use pelton_storage::{Block, EntryMeta, Fetch, Log, Place};
+use pelton_storage::{Block, EntryMeta, Log, Place};
 
 use crate::ack_set::AckSet;
 use crate::broker::SubIndex;
-use crate::selector::{PASS_ENTRIES_MAX, Selector};
+use crate::selector::Selector;
 use crate::subscription::{Consumer, Subscription};
 use crate::times::{Over, Screened, Times};
 use crate::unacked::debit;
 use crate::window::State;
-use crate::{Broker, ConsumerId, Effect, Run};
+use crate::{Broker, Chunk, ConsumerId, Effect, Policy, Run};
 
-/// Stored bytes of one pass (`dispatcherMaxReadSizeBytes`).
-const PASS_BYTES_MAX: u64 = 5 << 20;
-/// What is read ahead of a plan that was not limited by permits: eight reads of 256 KiB, which
-/// keeps a device busy (O_DIRECT reads reach their bandwidth at four).
-const READ_AHEAD_BYTES: u64 = 2 << 20;
 /// Entries that one pass looks at and that may not go: the next turn goes on behind them.
-pub(crate) const LOOKED_AT_MAX: u64 = 4 * PASS_ENTRIES_MAX;
+pub(crate) const LOOKED_AT_MAX: u64 = 400;
 
 /// What a pass looks at next.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub(crate) ordinal: u64,
-    /// One past the last ordinal that may follow in the same run, or be read with it.
+    /// One past the last ordinal that may follow in the same run.
     pub(crate) end: u64,
     /// The state its entries are in.
     pub(crate) state: State,
+}
+
+/// What the policy says of a pass, kept where a pass looks anyway.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PassRules {
+    pub(crate) entries_max: u64,
+    pub(crate) bytes_max: u64,
+    tells_counts: bool,
+}
+
+impl PassRules {
+    pub(crate) fn new(policy: &Policy) -> Self {
+        Self {
+            entries_max: policy.dispatcher_max_read_batch_size.into(),
+            bytes_max: policy.dispatcher_max_read_size_bytes,
+            tells_counts: policy.subscription_redelivery_tracker_enabled,
+        }
+    }
 }
 
 /// What is left of a pass.
@@ -62,8 +75,10 @@ pub(crate) enum Offered {
     Skipped,
     /// It is being read: the pass ends, and the read wakes the next one.
     Awaited,
-    /// No read buffer is free: the pass ends, and the next free one wakes it.
-    NoBuffer,
+    /// It has to be fetched: the pass ends with that.
+    OnDisk,
+    /// It waits until a failed read is tried again, and others pass it.
+    PutAside,
     /// It is a chunk of a message that the consumer of this port slot has the first one of.
     ChunkOf(u32),
     /// Rate limits hold it back: the pass ends, and the next token wakes it.
@@ -84,10 +99,11 @@ pub(crate) enum Passed {
 impl Broker {
     #[inline(always)]
     pub(crate) fn pass(&mut self, index: SubIndex) {
+        let rules = self.sub(index).pass_rules;
         if let Selector::Failover(_) = self.sub(index).selector {
             self.take_over(index);
         }
-        let mut pass = Pass::new(self.now.mono_ns, self.open_limits(index));
+        let mut pass = Pass::new(self.now.mono_ns, rules, self.open_limits(index));
         let passed = loop {
             let passed = match self.sub(index).selector {
                 Selector::KeyShared(_) => self.pass_by_key(index, &mut pass),
@@ -99,7 +115,7 @@ impl Broker {
             }
         };
         self.tally
-            .plan(PASS_ENTRIES_MAX.wrapping_sub(pass.entries_left));
+            .plan(rules.entries_max.wrapping_sub(pass.entries_left));
         if passed == Passed::Timed {
             self.arm_later(index);
         }
@@ -109,6 +125,7 @@ impl Broker {
     }
 
     /// Hands over to whoever's turn it is.
+    #[inline(always)]
     fn pass_in_turn(&mut self, index: SubIndex, pass: &mut Pass) -> Passed {
         let sub = self.subs[index.0 as usize].as_mut().expect("it is there");
         let topic = self.topics[sub.topic as usize]
@@ -165,9 +182,11 @@ impl Broker {
                     pass.has_looked();
                 }
                 Offered::Awaited => break,
-                Offered::NoBuffer => {
-                    self.starved.push(index);
-                    break;
+                Offered::PutAside => {}
+                Offered::OnDisk => {
+                    sub.selector.end_of_pass();
+                    self.fetch(index, candidate, port, pass.allowance.as_ref());
+                    return passed;
                 }
                 Offered::Refused => {
                     let (log, consumers) = (&self.log, &self.consumers);
@@ -192,13 +211,13 @@ impl Passed {
 }
 
 impl Pass {
-    pub(crate) fn new(now_ns: u64, allowance: Option<Allowance>) -> Self {
+    pub(crate) fn new(now_ns: u64, rules: PassRules, allowance: Option<Allowance>) -> Self {
         Self {
             now_ns,
             allowance,
             refused: None,
-            entries_left: PASS_ENTRIES_MAX,
-            bytes_left: PASS_BYTES_MAX,
+            entries_left: rules.entries_max,
+            bytes_left: rules.bytes_max,
             looks_left: LOOKED_AT_MAX,
         }
     }
@@ -251,24 +270,19 @@ impl Pass {
                     sub.pass_over(candidate, self.now_ns);
                     Offered::Skipped
                 }
-                Place::Reading | Place::Resting => {
+                Place::Resting => sub.wait_for_retry(log, candidate.ordinal, self.now_ns),
+                Place::Reading => {
                     sub.awaits_ns.get_or_insert(self.now_ns);
                     Offered::Awaited
                 }
-                Place::OnDisk | Place::Memory(..) => {
-                    sub.awaits_ns.get_or_insert(self.now_ns);
-                    match sub.fetch(log, candidate, permits, self.allowance.as_ref()) {
-                        Fetch::NoBuffer => Offered::NoBuffer,
-                        _ => Offered::Awaited,
-                    }
-                }
+                Place::OnDisk | Place::Memory(..) => Offered::OnDisk,
             };
         };
         let chunk = sub.chunk_at(&block, first_slot);
         if let Some(chunk) = chunk
-            && let Some(owner) = sub.owner_of_chunk(chunk, candidate.ordinal, port)
+            && let Some(waits) = sub.chunk_waits(log, chunk, candidate.ordinal, port, self.now_ns)
         {
-            return Offered::ChunkOf(owner);
+            return waits;
         }
         let mut budget = Budget::new(permits, Entries(wished), Bytes(self.bytes_left))
             .with_headroom(sub.caps.headroom(consumer.unacked, sub.unacked));
@@ -369,7 +383,7 @@ impl Subscription {
     ) -> Taken {
         let part = self.partial.get(&ordinal);
         let mut taken = Taken {
-            redeliveries: self.count_of(ordinal),
+            redeliveries: self.count_told(ordinal),
             still: part.map(|set| set.words().into()),
             ..Taken::default()
         };
@@ -381,10 +395,10 @@ impl Subscription {
         let part_messages = part.map(AckSet::left);
         let messages_of = |meta: &EntryMeta| part_messages.unwrap_or(meta.messages);
         let metas = &block.metas()[first_slot as usize..][..same as usize];
-        for (slot, meta) in (first_slot..).zip(metas) {
+        for meta in metas {
             if meta.properties_bytes > 0 {
                 taken.has_properties = true;
-                if taken.count > 0 && self.chunk_at(block, slot).is_some() {
+                if taken.count > 0 && self.chunk_at(block, first_slot + taken.count).is_some() {
                     break; // a run of its own: it may be for somebody else
                 }
             }
@@ -418,7 +432,15 @@ impl Subscription {
     fn joins(&self, ordinal: u64, run: &Taken) -> bool {
         run.still.is_none()
             && !self.partial.contains_key(&ordinal)
-            && self.count_of(ordinal) == run.redeliveries
+            && self.count_told(ordinal) == run.redeliveries
+    }
+
+    #[inline]
+    fn count_told(&self, ordinal: u64) -> u32 {
+        match self.count_of(ordinal) {
+            count @ 1.. if self.pass_rules.tells_counts => count,
+            _ => 0,
+        }
     }
 
     pub(crate) fn count_of(&self, ordinal: u64) -> u32 {
@@ -431,6 +453,24 @@ impl Subscription {
             .map_or(0, |redelivery| redelivery.count)
     }
 
+    /// Why the consumer of `port` does not get this chunk now, if it does not.
+    #[cold]
+    #[inline(never)]
+    fn chunk_waits(
+        &mut self,
+        log: &Log,
+        chunk: Chunk,
+        ordinal: u64,
+        port: u32,
+        now_ns: u64,
+    ) -> Option<Offered> {
+        if self.may_lack_a_chunk(chunk, ordinal) {
+            return Some(self.wait_for_retry(log, ordinal, now_ns));
+        }
+        self.owner_of_chunk(chunk, ordinal, port)
+            .map(Offered::ChunkOf)
+    }
+
     /// A damaged entry is counted and passed over at no cost (rule D6).
     fn pass_over(&mut self, candidate: Candidate, now_ns: u64) {
         self.mark_damaged(candidate.ordinal, now_ns);
@@ -438,43 +478,5 @@ impl Subscription {
             State::Replay => self.replay.remove(candidate.ordinal),
             _ => self.read = candidate.ordinal + 1,
         }
-    }
-
-    /// Asks for exactly the entries that the permits and tokens in hand pay for, by the index. Reads
-    /// ahead only where they would take more than one plan (rule D36).
-    #[inline(never)]
-    fn fetch(
-        &self,
-        log: &mut Log,
-        candidate: Candidate,
-        permits: i64,
-        allowance: Option<&Allowance>,
-    ) -> Fetch {
-        let slot = self.slot;
-        let mut budget = Budget::new(permits, Entries(PASS_ENTRIES_MAX), Bytes(PASS_BYTES_MAX));
-        if let Some(allowance) = allowance {
-            budget = budget.with_tokens(allowance);
-        }
-        let mut entries = 0u32;
-        let mut ahead = 0;
-        let is_wanted = |&ordinal: &u64| {
-            candidate.state == State::Unread || self.window.get(ordinal) == State::Replay
-        };
-        for ordinal in (candidate.ordinal..candidate.end).take_while(is_wanted) {
-            let (Some(messages), Some(bytes)) =
-                (log.messages(slot, ordinal), log.bytes(slot, ordinal))
-            else {
-                break;
-            };
-            match budget.admit(Messages(u64::from(messages)), Bytes(u64::from(bytes))) {
-                Ok(()) => entries += 1,
-                Err(Stop::Permits | Stop::Tokens | Stop::Step) => break,
-                Err(_) => {
-                    ahead = READ_AHEAD_BYTES;
-                    break;
-                }
-            }
-        }
-        log.fetch(slot, candidate.ordinal, entries.max(1), ahead)
     }
 }

@@ -104,6 +104,15 @@ impl Election {
         }
     }
 
+    /// Other times hold, for the waits that are under way too.
+    pub(crate) fn set_options(&mut self, options: ElectionOptions) {
+        self.quiet_ns = self.quiet_ns.map(|_| options.quiet_ns);
+        self.takeover_ns = options.takeover_ns;
+        if let Some(takeover) = &mut self.takeover {
+            takeover.until_ns = takeover.since_ns.saturating_add(options.takeover_ns);
+        }
+    }
+
     /// The active one.
     pub(crate) fn active(&self) -> Option<u32> {
         self.active

@@ -107,6 +107,26 @@ impl Broker {
         }
     }
 
+    /// The wall clock was set back: nobody rests until it is where it was.
+    pub(crate) fn end_rests(&mut self) {
+        self.swept_ms = 0;
+        for topic in 0..self.topics.len() {
+            if let Some(times) = self.topics[topic].as_mut().and_then(|it| it.times.as_mut()) {
+                times.rests_until_ms = 0;
+                self.arm_next_sweep(topic as u32);
+            }
+        }
+    }
+
+    /// A topic came from another core, where it may have been swept later than any here.
+    pub(crate) fn go_on_sweeping(&mut self, topic: u32) {
+        if let Some(times) = &self.topic_at(topic).times {
+            let swept_ms = times.rests_until_ms.saturating_sub(SWEEP_MS);
+            self.swept_ms = self.swept_ms.max(swept_ms);
+        }
+        self.arm_next_sweep(topic);
+    }
+
     /// Takes away what is over, of every subscription of the topic.
     pub(crate) fn sweep(&mut self, topic: u32) {
         let now_ms = self.now.wall_ms;
@@ -114,6 +134,7 @@ impl Broker {
         let times = state.times.as_mut().expect("it was armed");
         times.armed.rung();
         times.rests_until_ms = now_ms + SWEEP_MS;
+        self.swept_ms = now_ms;
         let subs = state.subs.clone();
         // What is done away with while a seek is on its way is not to be found behind its record.
         if subs.iter().any(|&index| self.sub(index).seeks > 0) {

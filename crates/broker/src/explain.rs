@@ -116,6 +116,8 @@ impl Broker {
         reasons.extend(self.reasons_of_holds(sub));
         reasons.extend(self.reasons_of_limits(sub));
         reasons.extend(self.failover_wait(sub));
+        let unreadable = sub.unreadable.first();
+        reasons.extend(unreadable.and_then(|&ordinal| self.read_failed(sub, ordinal)));
         reasons.extend(self.next_entry(sub));
         if let Selector::KeyShared(order) = &sub.selector {
             reasons.extend(self.reasons_of_keys(sub, order));
@@ -161,7 +163,7 @@ impl Broker {
             };
             return Some(self.since(sub.moved_ns, why));
         }
-        if sub.replay.entries() + sub.chunks.aside() > 0 {
+        if sub.owed_entries() > 0 {
             return None; // they wait for their keys or owners
         }
         let position = self.log.position_before(sub.slot, ready_end);

@@ -109,8 +109,9 @@ impl Broker {
                 }
                 // Chunks are told from other entries on Shared alone.
                 Offered::Awaited | Offered::ChunkOf(_) => return passed,
-                Offered::NoBuffer => {
-                    self.starved.push(index);
+                Offered::PutAside => {}
+                Offered::OnDisk => {
+                    self.fetch(index, next, port, pass.allowance.as_ref());
                     return passed;
                 }
                 Offered::Refused => {

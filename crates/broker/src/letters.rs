@@ -78,6 +78,12 @@ impl Broker {
             let topic = state.name.to_string();
             return Err(RequestError::Terminated { topic });
         }
+        if self.may_take(topic.0).is_err() {
+            return Err(not_possible(
+                letter,
+                "is at its backlog quota: it is tried again",
+            ));
+        }
         let entry = NewEntry {
             body: &letter.body,
             messages: letter.messages,

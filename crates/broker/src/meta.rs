@@ -50,6 +50,10 @@ pub struct SubscriptionRecord {
     pub name: String,
     /// Its durable id: names its cursor records in the log.
     pub key: u64,
+    /// Ledger and entry that it starts behind, unless the log has a cursor of it: that is written only
+    /// after this record, which is all that its first consumer waits for (rule D136).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starts_after: Option<(u64, u64)>,
     /// Its own rate limit; none: what the topic's policy says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dispatch_rate: Option<DispatchRate>,
@@ -63,6 +67,7 @@ impl SubscriptionRecord {
         Self {
             name: name.to_owned(),
             key: key.0,
+            starts_after: None,
             dispatch_rate: None,
             paused: false,
         }

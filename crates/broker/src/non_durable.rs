@@ -7,10 +7,6 @@ use crate::Broker;
 use crate::broker::SubIndex;
 use crate::window::State;
 
-/// How long one waits after a seek for a consumer that has yet to come back
-/// (`nonDurableSeekGraceMs`).
-const SEEK_GRACE_NS: u64 = 10_000_000_000;
-
 impl Broker {
     /// Entries below `to` are being removed: the cursor moves to the first one that stays.
     pub(crate) fn jump(&mut self, index: SubIndex, to: u64) {
@@ -55,7 +51,9 @@ impl Broker {
     /// A seek has ended the attachments: those of remote clients come back by themselves, and may
     /// take a while.
     pub(crate) fn wait_for_return(&mut self, index: SubIndex) {
-        let until_ns = self.now.mono_ns + SEEK_GRACE_NS;
+        let policy = &self.topic_at(self.sub(index).topic).policy;
+        let grace_ns = policy.non_durable_seek_grace_ms.saturating_mul(1_000_000);
+        let until_ns = self.now.mono_ns.saturating_add(grace_ns);
         let sub = self.sub_mut(index);
         if !sub.durable {
             sub.waits_until_ns = Some(until_ns);

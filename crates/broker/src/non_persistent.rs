@@ -18,7 +18,8 @@ use crate::{Broker, ConsumerId, Effect, Run};
 impl Broker {
     /// One pass: everything published since the last one goes, or is dropped.
     pub(crate) fn hand_out(&mut self, index: SubIndex) {
-        let mut pass = Pass::new(self.now.mono_ns, self.open_limits(index));
+        let rules = self.sub(index).pass_rules;
+        let mut pass = Pass::new(self.now.mono_ns, rules, self.open_limits(index));
         let sub = self.subs[index.0 as usize].as_mut().expect("it has a pass");
         let topic = self.topics[sub.topic as usize]
             .as_ref()

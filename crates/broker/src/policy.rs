@@ -8,7 +8,7 @@ const WAIT_MS_MAX: u64 = 365 * 86_400_000;
 
 /// Policy of a topic. It can change at any time and takes effect with the next event.
 ///
-/// Defaults are those of section 22 of the dispatch specification.
+/// Defaults are those of section 22 of the dispatch specification, but twice as much is read ahead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Policy {
@@ -44,6 +44,17 @@ pub struct Policy {
     pub dispatch_throttling_on_batch_message_enabled: bool,
     /// Entries a consumer gets before the next one's turn.
     pub dispatcher_max_round_robin_batch_size: u32,
+    /// Entries that a subscription is given in one pass, before others have theirs; 1 or more.
+    pub dispatcher_max_read_batch_size: u32,
+    /// Stored bytes with which a pass ends; 1 or more.
+    pub dispatcher_max_read_size_bytes: u64,
+    /// Bytes of a backlog on disk that are read at a time while consumers want more than one pass.
+    pub dispatcher_read_ahead_bytes: u64,
+    /// How long a subscription that is not durable waits after a seek for its consumer to come back.
+    pub non_durable_seek_grace_ms: u64,
+    /// Whether deliveries say how often they were asked for again; else they say 0. Backoff and dead
+    /// letters of the engine go by the count either way.
+    pub subscription_redelivery_tracker_enabled: bool,
     /// Whether the messages of a batch can be acked one by one (rule D96).
     pub acknowledgment_at_batch_index_level_enabled: bool,
     /// How long a nacked entry waits.
@@ -209,6 +220,12 @@ impl Default for Policy {
             managed_ledger_cursor_backlogged_threshold: 1_000,
             dispatch_throttling_on_batch_message_enabled: false,
             dispatcher_max_round_robin_batch_size: 20,
+            dispatcher_max_read_batch_size: 100,
+            dispatcher_max_read_size_bytes: 5 << 20,
+            // Eight reads of 256 KiB keep a device busy: O_DIRECT reads reach their bandwidth at four.
+            dispatcher_read_ahead_bytes: 2 << 20,
+            non_durable_seek_grace_ms: 10_000,
+            subscription_redelivery_tracker_enabled: true,
             acknowledgment_at_batch_index_level_enabled: true,
             redelivery_backoff: Backoff::default(),
             delayed_delivery_enabled: true,
@@ -273,6 +290,9 @@ impl Policy {
         let takeover_ms = self.active_consumer_failover_delay_time_millis;
         if takeover_ms.max(self.failover_rebalance_quiet_millis) > WAIT_MS_MAX {
             return Err("the waits of Failover are a year at most");
+        }
+        if self.dispatcher_max_read_batch_size == 0 || self.dispatcher_max_read_size_bytes == 0 {
+            return Err("dispatcherMaxReadBatchSize and dispatcherMaxReadSizeBytes are 1 or more");
         }
         self.dispatch_rate.check()?;
         self.subscription_dispatch_rate.check()

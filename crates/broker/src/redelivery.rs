@@ -34,7 +34,7 @@ pub(crate) enum Return {
     Rejected,
     /// Its holder is gone.
     Ended,
-    /// The subscription starts again at its first unacked entry.
+    /// The subscription starts again, at its first unacked entry or where a seek says: nothing dies of it.
     Rewound,
 }
 
@@ -198,7 +198,7 @@ impl Subscription {
         if matches!(why, Return::Nacked { .. }) && max > 0 && self.count_of(ordinal) >= max {
             return Some(Reason::MaxRedeliveries);
         }
-        if policy.max_deliveries == 0 {
+        if policy.max_deliveries == 0 || why == Return::Rewound {
             return None;
         }
         let redelivery = self.redeliveries.entry(ordinal).or_default();
@@ -246,6 +246,9 @@ impl Subscription {
     pub(crate) fn end_replay(&mut self, log: &Log, ordinal: u64) {
         self.replay.remove(ordinal);
         self.chunks.remove(ordinal);
+        if self.unreadable.remove(&ordinal) {
+            self.owe_unreadable(log); // chunks may have waited for it
+        }
         self.end_wait(log, ordinal);
     }
 

@@ -26,6 +26,13 @@ impl Replay {
         self.ranges.iter().flat_map(|(&start, &end)| start..end)
     }
 
+    /// The same, from `first` on.
+    pub(crate) fn iter_from(&self, first: u64) -> impl Iterator<Item = u64> + '_ {
+        let around = self.ranges.range(..first).next_back();
+        let ranges = around.into_iter().chain(self.ranges.range(first..));
+        ranges.flat_map(move |(&start, &end)| start.max(first)..end)
+    }
+
     pub(crate) fn insert(&mut self, ordinal: u64) {
         let (mut start, mut end) = (ordinal, ordinal + 1);
         if let Some((&before, &before_end)) = self.ranges.range(..=ordinal).next_back() {
@@ -107,6 +114,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(replay.entries(), model.len() as u64);
+                prop_assert!(replay.iter_from(ordinal).eq(model.range(ordinal..).copied()));
                 let listed: Vec<u64> =
                     replay.ranges.iter().flat_map(|(&start, &end)| start..end).collect();
                 prop_assert_eq!(listed, model.iter().copied().collect::<Vec<_>>());

@@ -17,8 +17,11 @@ struct Level {
     priority: i32,
     /// Port slots, the next one in front.
     queue: VecDeque<u32>,
-    /// Entries the one in front may still get in this turn.
+    /// Entries the one in front may still get in this turn; 0 until it has got the first one, so that a
+    /// pass that ends before does not cost it its turn.
     turn_left: u64,
+    /// Entries that it was last picked for.
+    offered: u64,
 }
 
 impl Rotation {
@@ -36,6 +39,7 @@ impl Rotation {
                 priority,
                 queue: VecDeque::new(),
                 turn_left: 0,
+                offered: 0,
             };
             self.levels.insert(at, level);
         }
@@ -75,15 +79,12 @@ impl Rotation {
         for level in &mut self.levels {
             while let Some(&slot) = level.queue.front() {
                 if may_go(slot) {
-                    if level.turn_left == 0 {
-                        let alone = level.queue.len() == 1;
-                        level.turn_left = if alone {
-                            entries_alone
-                        } else {
-                            entries_per_turn
-                        };
-                    }
-                    return Some((slot, level.turn_left));
+                    level.offered = match level.turn_left {
+                        0 if level.queue.len() == 1 => entries_alone,
+                        0 => entries_per_turn,
+                        left => left,
+                    };
+                    return Some((slot, level.offered));
                 }
                 level.queue.pop_front();
                 level.turn_left = 0;
@@ -97,7 +98,7 @@ impl Rotation {
     pub(crate) fn took(&mut self, slot: u32, entries: u64) {
         let ours = |level: &&mut Level| level.queue.front() == Some(&slot);
         if let Some(level) = self.levels.iter_mut().find(ours) {
-            level.turn_left = level.turn_left.saturating_sub(entries);
+            level.turn_left = level.offered.saturating_sub(entries);
             level.rotate_if_over();
         }
     }

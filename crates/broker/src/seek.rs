@@ -68,7 +68,7 @@ impl Broker {
         }
         let start = self.start_of(slot, to);
         self.record_acks(); // they come before the seek, in the log too
-        self.give_back_all(index, None, Return::Ended);
+        self.give_back_all(index, None, Return::Rewound);
         self.wake_freed(index);
         self.begin_attachments_again(index);
         self.wait_for_return(index);
@@ -204,6 +204,7 @@ impl Broker {
         }
         sub.window = Window::new(ordinal);
         sub.read = ordinal;
+        sub.acked_up_to = 0;
         self.dead_letters.forget(index);
         sub.chunks = Chunks::default();
         sub.redeliveries.clear();

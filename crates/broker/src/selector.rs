@@ -9,10 +9,10 @@ use crate::redelivery::Return;
 use crate::rotation::Rotation;
 use crate::subscription::Consumer;
 use crate::topic::Topic;
-use crate::{Broker, ConsumerId, Effect, KeyShared, Subscribe, SubscriptionKind};
+use crate::{Broker, ConsumerId, Effect, KeyShared, Policy, Subscribe, SubscriptionKind};
 
-/// Entries of one pass (`dispatcherMaxReadBatchSize`).
-pub(crate) const PASS_ENTRIES_MAX: u64 = 100;
+/// Entries of one turn of a consumer that takes turns with nobody.
+const ENTRIES_ALONE: u64 = 100;
 
 #[derive(Debug)]
 pub(crate) enum Selector {
@@ -33,10 +33,7 @@ impl Selector {
         match first.kind {
             SubscriptionKind::Exclusive => Selector::Exclusive(None),
             SubscriptionKind::Failover => {
-                let options = ElectionOptions {
-                    quiet_ns: policy.failover_rebalance_quiet_millis * 1_000_000,
-                    takeover_ns: policy.active_consumer_failover_delay_time_millis * 1_000_000,
-                };
+                let options = election_options(policy);
                 let election = Election::new(&topic.name, topic.partition(), options);
                 Selector::Failover(Box::new(election))
             }
@@ -53,6 +50,13 @@ impl Selector {
                 let out_of_order = first.key_shared.allow_out_of_order_delivery;
                 Selector::KeyShared(Box::new(KeyOrder::new(owners, out_of_order)))
             }
+        }
+    }
+
+    /// Changed times hold at once; keys are shared out as before while anybody is attached.
+    pub(crate) fn use_policy(&mut self, policy: &Policy) {
+        if let Selector::Failover(election) = self {
+            election.set_options(election_options(policy));
         }
     }
 
@@ -131,13 +135,13 @@ impl Selector {
         match self {
             Selector::Exclusive(active) => {
                 let slot = (*active)?;
-                may_go(slot).then_some((slot, PASS_ENTRIES_MAX))
+                may_go(slot).then_some((slot, ENTRIES_ALONE))
             }
             Selector::Failover(election) => {
                 let slot = election.may_start()?;
-                may_go(slot).then_some((slot, PASS_ENTRIES_MAX))
+                may_go(slot).then_some((slot, ENTRIES_ALONE))
             }
-            Selector::Shared(rotation) => rotation.pick(entries_per_turn, PASS_ENTRIES_MAX, may_go),
+            Selector::Shared(rotation) => rotation.pick(entries_per_turn, ENTRIES_ALONE, may_go),
             Selector::KeyShared(_) => None,
         }
     }
@@ -153,6 +157,14 @@ impl Selector {
         if let Selector::Shared(rotation) = self {
             rotation.end_of_pass();
         }
+    }
+}
+
+fn election_options(policy: &Policy) -> ElectionOptions {
+    let ns = |ms: u64| ms.saturating_mul(1_000_000);
+    ElectionOptions {
+        quiet_ns: ns(policy.failover_rebalance_quiet_millis),
+        takeover_ns: ns(policy.active_consumer_failover_delay_time_millis),
     }
 }
 

@@ -304,7 +304,7 @@ impl Broker {
             backlog_messages: sub.backlog_messages(topic.messages),
             backlog_bytes: self.log.bytes_from(topic.slot, floor),
             unacked_messages: sub.unacked,
-            replay_entries: sub.replay.entries() + sub.chunks.aside(),
+            replay_entries: sub.owed_entries(),
             draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),
             delayed_entries: sub.later.len() + sub.delays.len(),
             delivered_messages: sub.delivered_messages,

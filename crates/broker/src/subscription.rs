@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_flow::{Account, Average};
-use pelton_storage::{CursorState, Durability, Log, Position, SubKey, Ticket, TopicSlot};
+use pelton_storage::{AckDelta, CursorState, Durability, Log, Position, SubKey, Ticket, TopicSlot};
 
 use crate::ack_set::AckSet;
 use crate::activity::{Activity, History};
@@ -11,6 +11,7 @@ use crate::alarms::{Armed, Sleeper};
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
 use crate::chunks::Chunks;
+use crate::dispatch::PassRules;
 use crate::expiry::Gone;
 use crate::holds::Holds;
 use crate::keys::AssignError;
@@ -54,6 +55,12 @@ pub(crate) struct Subscription {
     pub(crate) read: u64,
     pub(crate) replay: Replay,
     pub(crate) chunks: Chunks,
+    /// Owed, and not in `replay` until a failed read is tried again.
+    pub(crate) unreadable: BTreeSet<u64>,
+    /// What is before this and not acked was dead when a cumulative ack came.
+    pub(crate) acked_up_to: u64,
+    /// For its record: see [`SubscriptionRecord::starts_after`].
+    pub(crate) starts_after: Option<(u64, u64)>,
     /// What is left of entries that are acked in part.
     pub(crate) partial: BTreeMap<u64, AckSet>,
     /// How often an entry was asked for again: what consumers see (rule D109). Only entries that were.
@@ -82,6 +89,7 @@ pub(crate) struct Subscription {
     /// The sticky bit of rule D57: queued for a pass.
     pub(crate) wanted: bool,
     pub(crate) caps: Caps,
+    pub(crate) pass_rules: PassRules,
     /// At its unacked cap, or held: nothing that was never sent is sent (rule D105).
     pub(crate) blocked: bool,
     pub(crate) holds: Holds,
@@ -227,6 +235,11 @@ impl Consumer {
         self.serial == self.first_serial || self.account.granted() > 0
     }
 
+    /// As [`Consumer::may_go`], and changes nothing.
+    pub(crate) fn is_eligible(&self) -> bool {
+        !self.blocked && self.open && self.account.available() > 0
+    }
+
     /// Whether it may get an entry now. One without permits is parked: its next grant is an event.
     pub(crate) fn may_go(&mut self) -> bool {
         if self.blocked || !self.open {
@@ -263,6 +276,9 @@ impl Subscription {
             read: floor,
             replay: Replay::default(),
             chunks: Chunks::default(),
+            unreadable: BTreeSet::new(),
+            acked_up_to: 0,
+            starts_after: None,
             partial: BTreeMap::new(),
             redeliveries: BTreeMap::new(),
             delays: Timers::default(),
@@ -278,6 +294,7 @@ impl Subscription {
             selector: Selector::Shared(Rotation::default()),
             wanted: false,
             caps: Caps::default(),
+            pass_rules: PassRules::default(),
             blocked: false,
             holds: Holds::default(),
             paused_ns: None,
@@ -322,6 +339,11 @@ impl Subscription {
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// Entries in [`State::Replay`], put aside or not.
+    pub(crate) fn owed_entries(&self) -> u64 {
+        self.replay.entries() + self.chunks.aside() + self.unreadable.len() as u64
     }
 
     /// The lowest entry that must not be removed yet, if it holds anything back.
@@ -419,13 +441,35 @@ impl Broker {
             .admit(&asked)
             .map_err(|why| not_its_keys(state, &name, why))?;
         let is_stored = state.durability.is_stored() && asked.durable;
+        let start = self.start_of(state.slot, &asked.initial.into()).ordinal;
+        let starts_after = self.stored_before(state.slot, start);
         let key = SubKey(self.new_key());
         let change = Change::NewSubscription(key, Box::new(asked));
         self.change(id, (topic, is_stored), change, |record| {
-            record
-                .subscriptions
-                .push(SubscriptionRecord::new(&name, key));
+            record.subscriptions.push(SubscriptionRecord {
+                starts_after,
+                ..SubscriptionRecord::new(&name, key)
+            });
         })
+    }
+
+    /// The last position before an entry that no crash gives to another one.
+    fn stored_before(&self, slot: TopicSlot, ordinal: u64) -> Option<(u64, u64)> {
+        let ordinal = ordinal.min(self.log.ready_end(slot));
+        let Position { ledger, entry } = self.log.position_before(slot, ordinal)?;
+        Some((ledger, entry))
+    }
+
+    /// A crash came before the log had the cursor of a new subscription: its record says where it is.
+    pub(crate) fn restore_start(&mut self, sub: &mut Subscription, (ledger, entry): (u64, u64)) {
+        let (slot, key) = (sub.slot, sub.key);
+        let start = self.log.ordinal_after(slot, Position { ledger, entry });
+        let reset = AckDelta::Reset(self.log.position_before(slot, start));
+        sub.ack_ticket = Some(self.log.ack_record(slot, key, reset));
+        sub.starts_after = self.stored_before(slot, start);
+        if let Some(cursor) = self.log.cursor(slot, key) {
+            sub.restore(&cursor, &self.log);
+        }
     }
 
     pub(crate) fn create_subscription(
@@ -452,6 +496,7 @@ impl Broker {
             // may be trimmed now and found again by the next recovery.
             let before = self.log.position_before(slot, floor);
             sub.ack_ticket = Some(self.log.open_sub(slot, key, before));
+            sub.starts_after = self.stored_before(slot, floor);
             // The first subscription may start behind entries that nobody waits for any more.
             self.mark_trim(topic.0);
         }
@@ -477,6 +522,7 @@ impl Broker {
             .as_ref()
             .expect("it has a topic");
         if sub.consumers.is_empty() {
+            sub.owe_unreadable(&self.log);
             sub.selector = Selector::new(&asked, topic);
             sub.kind = asked.kind;
             if sub.kind.is_single() {
@@ -636,8 +682,9 @@ impl Broker {
             .find(|&sub| *self.sub(sub).name == *name))
     }
 
-    pub(crate) fn insert_sub(&mut self, sub: Subscription) -> SubIndex {
+    pub(crate) fn insert_sub(&mut self, mut sub: Subscription) -> SubIndex {
         let topic = sub.topic;
+        sub.pass_rules = PassRules::new(&self.topic_at(topic).policy);
         let index = match self.free_subs.pop() {
             Some(index) => {
                 self.subs[index as usize] = Some(sub);

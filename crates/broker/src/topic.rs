@@ -9,6 +9,7 @@ use crate::access::Access;
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
 use crate::copy::Copying;
+use crate::dispatch::PassRules;
 use crate::leases::DISPATCH_RATE_KEY;
 use crate::limits::{SubLimits, TopicLimits};
 use crate::load::Load;
@@ -171,6 +172,8 @@ impl Broker {
             sub.paused_by_operator = stored.paused;
             if let Some(cursor) = cursor {
                 sub.restore(cursor, &self.log);
+            } else if let Some(start) = stored.starts_after {
+                self.restore_start(&mut sub, start);
             }
             if let Some(rate) = stored.dispatch_rate {
                 sub.limits = Some(Box::new(SubLimits::of(rate)));
@@ -287,6 +290,8 @@ impl Broker {
                 .policy;
             let sub = self.subs[index.0 as usize].as_mut().expect("a topic's own");
             Caps::new(sub.kind, policy).apply(sub, &mut self.consumers);
+            sub.pass_rules = PassRules::new(policy);
+            sub.selector.use_policy(policy);
             let delays = policy.delays(sub.kind);
             self.look_at_pause(index); // and offers to all who may go on now
             if !delays {
@@ -294,6 +299,7 @@ impl Broker {
             }
             self.look_at_ranges(index);
             self.skip_damaged(index);
+            self.arm(index);
             self.want(index);
         }
         self.apply_limits(topic.0);

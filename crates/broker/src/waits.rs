@@ -173,12 +173,13 @@ impl Broker {
     }
 
     fn wait_for_entry(&self, sub: &Subscription) -> Wait {
-        let is_owed = sub.replay.entries() + sub.chunks.aside() > 0;
+        let is_owed = sub.owed_entries() > 0;
         match self.next_entry(sub).map(|reason| reason.why) {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
             Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. }) => Wait::ReadMemoryFull,
             Some(Why::DelayedIndexFull { .. }) => Wait::DelayedIndexFull,
+            _ if !sub.unreadable.is_empty() => Wait::ReadFailed,
             None => self.wait_for_consumer(sub),
             Some(_) if is_owed => self.wait_for_consumer(sub),
             Some(Why::AwaitDurable { .. }) if self.is_poisoned() => Wait::LogPoisoned,

@@ -72,6 +72,8 @@ pub struct Disk {
     pub harmed: bool,
     /// A sync failed in this life: what was only written may be gone.
     pub lied: bool,
+    /// Reads failed for a while in this life: entries may have been passed by later ones.
+    pub had_outage: bool,
     /// A file could not be made in this life: publishes may be refused.
     pub was_full: bool,
     /// The log asked for something that it must not ask for.
@@ -361,6 +363,7 @@ impl Disk {
         let read = self.read(segment, offset, buffer.as_mut_slice())?;
         if self.outage > 0 {
             self.outage -= 1;
+            self.had_outage = true;
             return Err(error(DiskError::EIO, "the device does not answer"));
         }
         let failed = self.failures.get(&(segment, offset)).copied();

@@ -113,6 +113,21 @@ impl Builder {
         self
     }
 
+    /// Bytes that a shard reads from disk at a time, and one read more
+    /// (`managedLedgerMaxReadsInFlightSizeInMB`); at least 1, 64 MiB by default.
+    pub fn reads_in_flight_bytes(mut self, bytes: u64) -> Builder {
+        self.options.log.reads_in_flight_bytes = bytes;
+        self
+    }
+
+    /// How long acks that nobody flushes may wait for a commit (`ackFlushMaxDelayMs`); what they were
+    /// for comes again after a crash within it. 100 ms by default; less than 1 ms counts as that.
+    pub fn ack_flush_max_delay(mut self, delay: Duration) -> Builder {
+        let delay_ns = delay.max(Duration::from_millis(1)).as_nanos();
+        self.options.log.ack_delay_ns = u64::try_from(delay_ns).unwrap_or(u64::MAX);
+        self
+    }
+
     /// Longest entry in bytes, framing included; 5 MiB and 16 KiB by default. What does not fit
     /// into a segment ([`Builder::segment_bytes`]), or of a memory topic into its memory
     /// ([`Builder::memory_backlog_bytes`]), is refused as well.

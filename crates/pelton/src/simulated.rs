@@ -109,3 +109,32 @@ impl fmt::Debug for Simulation {
         self.world.fmt(f)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ack_that_nobody_flushes_is_stored_after_the_delay_that_was_set() {
+        for (delay_ms, backlog) in [(100, 0), (60_000, 1)] {
+            let simulation = Engine::simulated(1);
+            let builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES).shards(1);
+            let builder = builder.ack_flush_max_delay(Duration::from_millis(delay_ms));
+            let (engine, mut driver) = builder.open_simulated(&simulation.world).unwrap();
+            let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+            let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+            let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+            producer.send("x").unwrap();
+            driver.run_for(Duration::from_secs(1));
+            driver.run_until(consumer.recv_async()).unwrap().ack();
+            driver.run_for(Duration::from_secs(1));
+            simulation.kill(driver);
+            let (engine, mut driver) = simulation.open().unwrap();
+            let stats = driver.run_until(engine.begin_stats()).unwrap();
+            assert_eq!(
+                stats.subscription("t", "s").unwrap().backlog_entries,
+                backlog
+            );
+        }
+    }
+}

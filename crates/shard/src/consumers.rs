@@ -239,7 +239,9 @@ impl Consumers {
                 // The handle counts marks: those of earlier seeks stay.
                 spilled.retain(|arrival| matches!(arrival, Arrival::Reset { .. }));
                 let mark = Arrival::Reset { becomes, granter };
-                if let Err(Full(mark)) = ring.push(mark) {
+                if !spilled.is_empty() {
+                    spilled.push_back(mark);
+                } else if let Err(Full(mark)) = ring.push(mark) {
                     spilled.push_back(mark);
                     if !waits {
                         self.spilled.push(slot);
@@ -493,5 +495,33 @@ impl std::fmt::Debug for To {
             To::Ring { .. } => "Ring",
             To::Handler(_) => "Handler",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mark_of_a_seek_does_not_overtake_one_that_found_no_room() {
+        let mut consumers = Consumers::new(FreeSlots::new(Arc::default()));
+        let (ring, mut arrivals) = pelton_rings::spsc(2);
+        let signal = Arc::new(ConsumerSignal::new());
+        let slot = consumers.open(Ports::Consumer { ring, signal }).unwrap();
+        let id = |serial| ConsumerId { slot, serial };
+        let mut serials = Vec::new();
+        let mut take = || {
+            while let Some(Arrival::Reset { becomes, .. }) = arrivals.pop() {
+                serials.push(becomes.serial);
+            }
+        };
+        for serial in 0..3 {
+            consumers.reset(id(serial), id(serial + 1), Granter::pair().0);
+        }
+        take();
+        consumers.reset(id(3), id(4), Granter::pair().0);
+        consumers.push_spilled();
+        take();
+        assert_eq!(serials, [1, 2, 3, 4]);
     }
 }

@@ -140,16 +140,17 @@ impl Shard {
             for position in verdicts.acked.drain(..) {
                 let _ = self.broker.handle(Event::Ack { consumer, position }, now);
             }
+            for position in verdicts.rejected.drain(..) {
+                let event = Event::Reject { consumer, position };
+                let _ = self.broker.handle(event, now);
+            }
+            // Last: on Exclusive and Failover one nack gives back all that is held.
             for position in verdicts.nacked.drain(..) {
                 let event = Event::Nack {
                     consumer,
                     position,
                     delay_ns: None,
                 };
-                let _ = self.broker.handle(event, now);
-            }
-            for position in verdicts.rejected.drain(..) {
-                let event = Event::Reject { consumer, position };
                 let _ = self.broker.handle(event, now);
             }
             if std::mem::take(&mut verdicts.granted) {

@@ -451,8 +451,20 @@ fn look(
             let SubKey(key) = cursor.sub;
             (key, cursor.clone())
         });
+        // Of a subscription that has both, the first counts (rule D136).
+        let starts = record.subscriptions.iter().filter_map(|sub| {
+            let (ledger, entry) = sub.starts_after?;
+            let start = CursorState {
+                topic: TopicKey(record.key),
+                sub: SubKey(sub.key),
+                mark_delete: Some(Position { ledger, entry }),
+                acked: Vec::new(),
+                partial: Vec::new(),
+            };
+            Some((sub.key, start))
+        });
         found.push(Found {
-            cursors: cursors.collect(),
+            cursors: cursors.chain(starts).collect(),
             sequences: names()
                 .filter_map(|name| {
                     let sequence = log.last_sequence(slot, producer_number(&name))?;

@@ -55,6 +55,15 @@ impl Election {
         }
     }
 
+    pub(crate) fn use_policy(&mut self, policy: &Policy) {
+        let quiet_ns = policy.failover_rebalance_quiet_millis * 1_000_000;
+        let delay_ns = policy.active_consumer_failover_delay_time_millis * 1_000_000;
+        if let Some((_, until)) = &mut self.wait {
+            *until = *until - self.delay_ns + delay_ns;
+        }
+        (self.quiet_ns, self.delay_ns) = (self.quiet_ns.map(|_| quiet_ns), delay_ns);
+    }
+
     pub(crate) fn join(&mut self, consumer: usize, name: &str, priority: i32, now_ns: u64) {
         let damping_ns = self.departures.get(name).map_or(0, |&(_, damping)| damping);
         self.members.push(Member {

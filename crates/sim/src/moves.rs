@@ -550,7 +550,9 @@ impl World {
             let again = entry.held.is_some() || entry.is_gone;
             hold("O2 once", !again, || format!("{number}: {entry:?}"))?;
             if !entry.came {
-                let in_order = self.last_fresh < Some(number);
+                // What cannot be read is passed by others (rule D38).
+                let may_pass = self.disks.iter().any(|disk| disk.had_outage);
+                let in_order = self.last_fresh < Some(number) || may_pass;
                 let last = self.last_fresh.replace(number);
                 hold("O3 order", in_order, || format!("{number} behind {last:?}"))?;
             }

@@ -158,6 +158,9 @@ impl Life {
         self.policy = policy.clone();
         for sub in &mut self.subs {
             sub.policy = policy.clone();
+            if let Some(election) = &mut sub.election {
+                election.use_policy(&policy);
+            }
             sub.weigh(&self.entries);
         }
         self.pass_time(now_ns);
@@ -495,6 +498,17 @@ impl Oracle {
             .map_or(0, |at| at + 1);
         let known = expected.mark_delete;
         known.is_none_or(|known| mark_delete == Some(known)) && end >= expected.ready
+    }
+
+    /// Reads of a shard failed too often to be repeated at once.
+    pub(crate) fn note_outage(&mut self, shard: usize) {
+        let ours = self.topics.iter_mut().filter(|topic| topic.shard == shard);
+        for life in ours
+            .filter(|topic| topic.durability.is_stored())
+            .flat_map(|topic| &mut topic.life)
+        {
+            life.subs.iter_mut().for_each(|sub| sub.had_outage = true);
+        }
     }
 
     pub(crate) fn forget_sub(&mut self, topic: usize, name: &str) {

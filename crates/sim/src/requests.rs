@@ -209,11 +209,16 @@ impl World {
     /// The process died while a write was under way: it is done, or never was begun.
     pub(crate) fn cut_off(&mut self, shard: usize, is_stored: bool) {
         let write = self.shards[shard].writes.pop_front();
-        if let Some(mut write) = write.filter(|_| is_stored) {
-            if let Want::Subscribe(_, _, initial) = &mut write.want {
-                *initial = InitialPosition::Earliest; // the log has heard of no other
-            }
+        if let Some(write) = write.filter(|_| is_stored) {
+            let subscribes = matches!(write.want, Want::Subscribe(..));
             self.make(write.topic, write.want, (write.topic_key, write.sub_key));
+            // Nobody was told where it starts: anywhere up to the last place that is right.
+            if subscribes
+                && let Some(sub) = self.oracle.life(write.topic).subs.last_mut()
+                && let Some((may, ack)) = sub.may_start.take()
+            {
+                (0..*may.end()).for_each(|at| sub.cursor.set_acked(at, ack));
+            }
         }
         for topic in self
             .oracle

@@ -47,6 +47,8 @@ pub(crate) struct Sub {
     pub(crate) keys: Option<Keys>,
     /// Entries that were never handed over and were put aside for their keys, as last told.
     pub(crate) aside: u64,
+    /// Reads failed in this life: see [`Sub::may_pass`].
+    pub(crate) had_outage: bool,
     /// Consumers at their unacked cap, and whether the subscription is at its own (rule D104).
     pub(crate) at_cap: BTreeSet<usize>,
     pub(crate) full: bool,
@@ -117,6 +119,7 @@ impl Sub {
             election: None,
             keys: None,
             aside: 0,
+            had_outage: false,
             at_cap: BTreeSet::new(),
             full: false,
             delivered_messages: 0,
@@ -470,9 +473,14 @@ impl Sub {
             return self.check_key((at, index), entries);
         }
         let next = self.next(entries.len());
-        hold("T7 order", next == Some(index), || {
+        hold("T7 order", next == Some(index) || self.may_pass(), || {
             format!("entry {index} of {name} is sent while {next:?} is next")
         })
+    }
+
+    /// Whether entries may be put aside because they cannot be read, and others pass them (rule D38).
+    fn may_pass(&self) -> bool {
+        self.had_outage && !self.kind.is_single()
     }
 
     /// Whether it is this consumer's turn, whatever else is owed.
@@ -609,7 +617,7 @@ impl Sub {
         let aside = told.replay_entries.saturating_sub(self.replay_entries());
         let keyed = self.kind == SubscriptionKind::KeyShared;
         let reach = look_ahead(self.consumers.len(), &self.policy);
-        let fine = aside <= self.aside || keyed && aside <= reach;
+        let fine = aside <= self.aside || keyed && aside <= reach || self.may_pass();
         hold("D90 look-ahead", fine, || {
             let (before, name) = (self.aside, &self.name);
             format!("{aside} entries of {name} are put aside, {before} before, of {reach}")

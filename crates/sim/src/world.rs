@@ -318,6 +318,9 @@ impl World {
     /// Carries out what the core asks for, and checks everything it did.
     pub(crate) fn pump(&mut self, at: usize) -> Check {
         let shard = &mut self.shards[at];
+        if shard.disk.had_outage {
+            self.oracle.note_outage(at);
+        }
         let out = shard.core.drain(&mut shard.disk, &mut self.meta, self.now);
         for out in out {
             self.take(at, out)?;

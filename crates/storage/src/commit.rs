@@ -304,6 +304,14 @@ impl Store {
             .count()
     }
 
+    pub(crate) fn read_bytes_in_flight(&self) -> u64 {
+        let lengths = self.pending.iter().map(|(_, pending)| match pending {
+            Pending::Read(plan) => u64::from(plan.len),
+            _ => 0,
+        });
+        lengths.sum()
+    }
+
     fn has_records(&self) -> bool {
         self.gather.open.has_records() || self.gather.closed.iter().any(Batch::has_records)
     }
@@ -352,7 +360,9 @@ impl Log {
             self.starved_appends && store.gather.held_bytes < self.options.gather_bytes_max / 2;
         // Reads do not wait for appends: behind a full disk only acks of what is read make room, and
         // what is stored in a poisoned log can still be read.
-        let reads = self.starved_reads && self.has_read_buffer(now_ns);
+        let reads = self.starved_reads
+            && self.has_read_buffer(now_ns)
+            && store.read_bytes_in_flight() < self.options.reads_in_flight_bytes;
         if appends || reads {
             self.starved_appends &= !appends;
             self.starved_reads &= !reads;

@@ -16,6 +16,8 @@ pub struct Options {
     pub read_buffers: u32,
     /// Longest merged read; 256 KiB by `spec/runtime.md` 2.5.
     pub read_buffer_bytes: u32,
+    /// No read begins while so much is being read (rule D32).
+    pub reads_in_flight_bytes: u64,
     /// Bound on what is appended to durable topics and not yet as durable as promised.
     pub gather_bytes_max: u64,
     /// Size at which a commit block is cut.
@@ -54,6 +56,7 @@ impl Default for Options {
             tail_bytes: 32 << 20,
             read_buffers: 64,
             read_buffer_bytes: 256 << 10,
+            reads_in_flight_bytes: 64 << 20,
             gather_bytes_max: 8 << 20,
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
@@ -106,6 +109,9 @@ impl Options {
         }
         if self.read_buffers == 0 {
             return Err("read_buffers is 0: it must be 1 or more".to_owned());
+        }
+        if self.reads_in_flight_bytes == 0 {
+            return Err("reads_in_flight_bytes is 0: it must be 1 or more".to_owned());
         }
         if self.spares_min < 2 || self.spares_max < self.spares_min {
             let (min, max) = (self.spares_min, self.spares_max);

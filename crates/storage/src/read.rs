@@ -22,7 +22,7 @@ pub(crate) struct ReadPlan {
     count: u32,
     segment: u32,
     offset: u64,
-    len: u32,
+    pub(crate) len: u32,
     /// Reads that had a wrong checksum.
     attempts: u8,
     /// Reads that failed or came back short.
@@ -65,9 +65,14 @@ impl Log {
         fetch
     }
 
-    /// Bytes of the read buffers in use, and how many there may be.
+    /// Bytes of the read buffers in use, and how many there may be; or those of the reads in flight and
+    /// their bound, while that is reached.
     #[must_use]
     pub fn read_memory(&self) -> (u64, u64) {
+        let in_flight = self.store.as_deref().map_or(0, Store::read_bytes_in_flight);
+        if in_flight >= self.options.reads_in_flight_bytes {
+            return (in_flight, self.options.reads_in_flight_bytes);
+        }
         self.pool.read_memory()
     }
 
@@ -75,6 +80,17 @@ impl Log {
     #[must_use]
     pub fn appended_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
         Some(self.live(slot)?.meta(ordinal)?.appended_ns).filter(|&ns| ns > 0)
+    }
+
+    /// Whether one read of two entries and of what lies between them costs less than two (2.5).
+    #[must_use]
+    pub fn lie_close(&self, slot: TopicSlot, earlier: u64, later: u64) -> bool {
+        let gap = self.live(slot).and_then(|live| {
+            let (from, to) = (live.index.get(earlier)?, live.index.get(later)?);
+            let gap = u64::from(to.offset).checked_sub(live.index.stored_end(earlier, from));
+            gap.filter(|_| from.segment == to.segment)
+        });
+        gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)
     }
 
     fn plan_reads(
@@ -104,7 +120,9 @@ impl Log {
         let mut started = false;
         while (left > 0 || bytes_left > 0) && in_flight < READS_MAX {
             let Some(live) = self.live(slot) else { break };
-            if live.reading.len() >= TOPIC_READS_MAX {
+            if live.reading.len() >= TOPIC_READS_MAX
+                || store.read_bytes_in_flight() >= self.options.reads_in_flight_bytes
+            {
                 break;
             }
             let end = live.unread_end(next);

@@ -242,6 +242,15 @@ impl KeyOrder {
         self.eligible_owner(self.states[at].owner)
     }
 
+    /// The owner of a hash, unless that drains or waits for a delay.
+    pub(crate) fn free_owner(&self, hash: u16) -> Option<u32> {
+        let Some(state) = self.find(hash).map(|at| &self.states[at]) else {
+            return self.owners.owner(hash);
+        };
+        let waits = state.draining() || matches!(self.lowest(hash), Some((_, Wait::Delay)));
+        state.owner.filter(|_| self.out_of_order || !waits)
+    }
+
     fn eligible_owner(&self, owner: Option<u32>) -> Result<u32, Blocked> {
         let owner = owner.ok_or(Blocked::NoOwner)?;
         let eligible = self.eligible.contains(owner);

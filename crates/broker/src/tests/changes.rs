@@ -2,6 +2,7 @@
 
 use pelton_storage::Durability;
 
+use super::explain::settle_all;
 use super::world::World;
 use crate::{
     Event, InitialPosition, OpenProducer, Outcome, Policy, ProducerAccess, Refusal, Reply, Request,
@@ -357,4 +358,57 @@ fn keys_that_cannot_be_had_are_refused_before_anything_is_written() {
     assert!(matches!(refused, Some(Err(RequestError::KeyRanges { .. }))));
     assert_eq!(world.disk.metas_held(), 0);
     assert_eq!(world.broker.stats().topics[0].subscriptions.len(), 1);
+}
+
+/// Subscription "s" was just confirmed, behind five entries that another one keeps.
+fn latest() -> World {
+    let mut world = World::with(Durability::Synced);
+    world.subscribe("keeps", 1, |_| {}).unwrap();
+    world.publish(5, 1);
+    settle_all(&mut world);
+    let latest = crate::InitialPosition::Latest;
+    world
+        .subscribe("s", 0, |asked| asked.initial = latest)
+        .unwrap();
+    world
+}
+
+fn backlog_of_latest(world: &World) -> u64 {
+    let mut subs = world
+        .broker
+        .stats()
+        .topics
+        .remove(0)
+        .subscriptions
+        .into_iter();
+    subs.find(|sub| sub.name == "s").unwrap().backlog_messages
+}
+
+#[test]
+fn a_confirmed_subscription_keeps_its_start_through_crashes_and_other_changes() {
+    for changes in [false, true] {
+        let mut world = latest();
+        for life in 0..3 {
+            if changes {
+                world.subscribe(&format!("other{life}"), 2, |_| {}).unwrap();
+            }
+            world = World::reopen(world.disk, Durability::Synced);
+            assert_eq!(backlog_of_latest(&world), 0);
+        }
+    }
+}
+
+#[test]
+fn a_seek_to_before_the_start_holds_however_much_is_written_later() {
+    let mut world = latest();
+    world.seek_earliest();
+    for life in 1..4 {
+        // Several segments, each with its checkpoint.
+        for _ in 0..200 {
+            world.publish(1, 1);
+            settle_all(&mut world);
+        }
+        world = World::reopen(world.disk, Durability::Synced);
+        assert_eq!(backlog_of_latest(&world), 5 + life * 200);
+    }
 }

@@ -3,6 +3,7 @@
 use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
+use super::explain::{kinds, settle_all};
 use super::world::{Mail, World};
 use crate::{
     Backoff, ConsumerId, DeadLetter, DeadlineAction, Event, Policy, Properties, Reply, Request,
@@ -521,5 +522,85 @@ proptest! {
         prop_assert_eq!((stats.backlog_messages, stats.unacked_messages), (0, 0));
         prop_assert_eq!((stats.delayed_entries, stats.dead_lettering_entries), (0, 0));
         prop_assert_eq!(world.broker.next_deadline(), None);
+    }
+}
+
+/// A consumer that holds three entries, of a topic with dead letters.
+fn holding(kind: SubscriptionKind) -> (World, ConsumerId, [Position; 3]) {
+    let mut world = world(Durability::Memory, 0, 0);
+    let c = world.try_attach(0, kind).unwrap();
+    world.publish(3, 1);
+    world.flow(c, 3);
+    let held = [0, 1, 2].map(|n| world.got[n].1);
+    (world, c, held)
+}
+
+#[test]
+fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
+    for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Failover] {
+        let (mut world, consumer, held) = holding(kind);
+        world.mail = Mail::Fails;
+        world.send(Event::Reject {
+            consumer,
+            position: held[0],
+        });
+        for (position, backlog) in [(held[1], 2), (held[2], 1)] {
+            world.send(Event::AckCumulative {
+                consumer,
+                position,
+                still: &[],
+            });
+            world.settle();
+            assert_eq!(world.stats().backlog_messages, backlog);
+        }
+        world.mail = Mail::Works;
+        world.pass_ns(SECOND_NS);
+        assert_eq!(world.stats().backlog_messages, 0);
+        assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
+    }
+}
+
+#[test]
+fn what_died_under_a_policy_is_copied_though_that_is_taken_back() {
+    let (mut world, c, held) = holding(SubscriptionKind::Shared);
+    world.mail = Mail::Fails;
+    reject(&mut world, c, held[0]);
+    world.policy(Policy::default());
+    assert!(kinds(&mut world).contains(&"dead_letter_blocked".to_owned()));
+    world.mail = Mail::Works;
+    world.pass_ns(SECOND_NS);
+    assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
+}
+
+#[test]
+fn a_seek_makes_no_dead_letters() {
+    let mut world = world(Durability::Synced, 0, 1);
+    let c = world.attach(0);
+    world.publish(3, 1);
+    world.flow(c, 3);
+    settle_all(&mut world);
+    assert_eq!(world.got.len(), 3);
+    world.seek_earliest();
+    settle_all(&mut world);
+    assert_eq!(read(&mut world, DLQ, Durability::Synced), []);
+}
+
+#[test]
+fn a_copy_waits_for_room_in_the_backlog_quota_of_its_topic() {
+    for excess in ["producer_request_hold", "producer_exception"] {
+        let (mut world, c, held) = holding(SubscriptionKind::Shared);
+        reject(&mut world, c, held[0]);
+        world.topic = crate::TopicId(world.broker.names[DLQ]);
+        world.policy_of(&format!(
+            r#"{{"backlogQuota":{{"limitSize":1,"policy":"{excess}"}}}}"#
+        ));
+        reject(&mut world, c, held[1]);
+        assert_eq!(world.stats().dead_lettered_messages, 1);
+        let reader = world.subscribe("dlq", 1, |_| {}).unwrap();
+        world.got.clear();
+        world.flow(reader, 10);
+        world.ack_all();
+        assert_eq!(world.pass_ns(SECOND_NS), 1);
+        assert_eq!(world.stats().dead_lettered_messages, 2);
     }
 }

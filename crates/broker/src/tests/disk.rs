@@ -19,6 +19,8 @@ pub(super) struct FakeDisk {
     pub(super) holds_reads: bool,
     /// Reads fail.
     pub(super) fails_reads: bool,
+    /// Reads fail that would bring these bytes.
+    pub(super) bad_bytes: Option<[u8; 8]>,
     /// Of the next log that is opened on it.
     pub(super) read_buffers: Option<u32>,
     /// The next metadata operation fails and changes nothing.
@@ -197,7 +199,9 @@ impl FakeDisk {
             }
             DiskOpKind::Sync { .. } | DiskOpKind::Prewrite { .. } | DiskOpKind::Forget { .. } => {}
         }
-        if reads && self.fails_reads {
+        let bad = self.bad_bytes.zip(done.buffer.as_ref());
+        let is_bad = bad.is_some_and(|(bad, read)| read.as_slice().windows(8).any(|it| it == bad));
+        if reads && (self.fails_reads || is_bad) {
             let (errno, text) = (DiskError::EIO, "read of a test failed".to_owned());
             done.result = Err(DiskError { errno, text });
         }

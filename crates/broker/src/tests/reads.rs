@@ -9,7 +9,7 @@ use super::world::World;
 use crate::{ConsumerId, SubscriptionKind};
 
 /// A backlog of singles that is on disk alone, each of a key from `hash`, and nobody connected.
-fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u32) -> World {
+pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u32) -> World {
     let mut world = World::with(Durability::Synced);
     world.wish.kind = kind;
     let first = world.attach(0);
@@ -27,7 +27,7 @@ fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u32) -> Worl
     world
 }
 
-fn numbers(world: &World) -> Vec<u64> {
+pub(super) fn numbers(world: &World) -> Vec<u64> {
     world.got.iter().map(|got| got.1.entry).collect()
 }
 
@@ -64,10 +64,10 @@ fn wake_lost_permits_during_send_the_reader_goes_and_another_one_comes() {
 }
 
 /// Splitmix64.
-struct Rng(u64);
+pub(super) struct Rng(pub(super) u64);
 
 impl Rng {
-    fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -431,3 +431,23 @@ fn a_seek_brings_times_back_into_force() {
     assert_eq!(entries(&mut world), [0]);
     world.close(keeper);
 }
+
+#[test]
+fn sweeps_go_on_after_the_wall_clock_was_set_back() {
+    for is_armed_before in [false, true] {
+        let mut world = World::new();
+        world.attach(0);
+        world.at_ms(3_600_000);
+        world.publish_with(|entry| entry.deadline_ms = 1);
+        world.publish(1, 1); // no pass looks behind it
+        world.settle();
+        if !is_armed_before {
+            world.now.wall_ms = 1_000;
+        }
+        world.publish_with(|entry| entry.deadline_ms = 1_500);
+        world.settle();
+        world.now.wall_ms = 1_000;
+        world.pass_until_ms(2_500);
+        assert_eq!(world.stats().deadline_dropped_messages, 2);
+    }
+}

@@ -523,6 +523,23 @@ impl World {
         self.settle()
     }
 
+    /// The same, by the names that operators use.
+    pub(super) fn policy_of(&mut self, json: &str) -> usize {
+        self.policy(serde_json::from_str(json).unwrap())
+    }
+
+    /// Seeks subscription "s" to its first entry.
+    pub(super) fn seek_earliest(&mut self) {
+        let (topic, subscription) = (self.topic, "s".to_owned());
+        let to = InitialPosition::Earliest.into();
+        self.ask(Request::Seek {
+            topic,
+            subscription,
+            to,
+        })
+        .unwrap();
+    }
+
     /// Entry numbers that a consumer got, in order; forgets them all.
     pub(super) fn take_entries(&mut self) -> Vec<(u32, u64)> {
         let got = std::mem::take(&mut self.got);

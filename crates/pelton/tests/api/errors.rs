@@ -460,3 +460,15 @@ fn foreign_files_are_neither_touched_nor_taken_for_data() {
     let mut consumer = topic.subscribe("s").open().unwrap();
     assert_eq!(receive(&mut consumer, 1), [b"kept"]);
 }
+
+#[test]
+fn an_engine_that_could_read_nothing_is_not_opened() {
+    let error = Engine::in_memory()
+        .reads_in_flight_bytes(0)
+        .open()
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("reads_in_flight_bytes is 0"),
+        "{error}"
+    );
+}

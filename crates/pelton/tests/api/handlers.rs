@@ -171,3 +171,24 @@ fn a_handler_forwards_to_topics_of_any_shard() {
     eventually(&engine, ("source", "router"), |s| s.acked_messages == 200);
     drop(guard);
 }
+
+#[test]
+fn a_reject_counts_though_a_nack_of_the_same_run_rewinds() {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let (seen, all) = mpsc::channel();
+    let mut verdicts = [Verdict::Reject, Verdict::Nack].into_iter();
+    let subscribe = topic.subscribe("s").kind(SubscriptionKind::Exclusive);
+    let pending = subscribe.begin_handler(move |entry| {
+        seen.send(entry.payload()[0]).unwrap();
+        verdicts.next().unwrap_or(Verdict::Ack)
+    });
+    let _guard = driver.run_until(pending).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    producer.send([1]).unwrap();
+    producer.send([2]).unwrap();
+    for _ in 0..5 {
+        driver.run_once();
+    }
+    assert_eq!(all.try_iter().collect::<Vec<_>>(), [1, 2, 2]);
+}

@@ -275,3 +275,20 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
         "every buffer came home"
     );
 }
+
+#[test]
+fn reads_in_flight_are_bounded_in_bytes_and_one_always_goes() {
+    let options = Options {
+        reads_in_flight_bytes: 8 << 10,
+        ..small()
+    };
+    let (mut world, slot) = cold(100, options);
+    assert_eq!(world.log.fetch(slot, 0, 10, 0), Fetch::Started);
+    assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
+    assert!(matches!(world.log.read_memory(), (9_000.., 8_192)));
+    world.events.clear();
+    world.settle();
+    world.turn();
+    assert!(world.events.contains(&LogEvent::Room));
+    assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);
+}

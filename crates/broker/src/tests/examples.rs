@@ -1,0 +1,213 @@
+//! Exact examples of permits, turns, caps and acks: T15 to T17, T32, T33, T41, T47 and T60.
+
+use super::explain::{kinds, settle_all, whys};
+use super::reads::{Rng, cold, numbers};
+use super::world::World;
+use crate::{ConsumerId, Event, Reply, Request, RequestError, SubscriptionKind, Why};
+
+/// One consumer for each (level, permits).
+fn attach(world: &mut World, all: &[(i32, u32)]) -> Vec<ConsumerId> {
+    let one = |(slot, &(level, permits))| {
+        world.wish.priority_level = level;
+        let c = world.attach(slot);
+        world.flow(c, permits);
+        c
+    };
+    (0..).zip(all).map(one).collect()
+}
+
+/// Entries that each has got.
+fn shares(world: &World, all: &[ConsumerId]) -> Vec<usize> {
+    let share = |c: &ConsumerId| world.got.iter().filter(|got| got.0 == *c).count();
+    all.iter().map(share).collect()
+}
+
+#[test]
+fn a_turn_is_not_lost_to_the_end_of_a_pass() {
+    for consumers in [2, 6] {
+        let mut world = World::new();
+        let all = attach(&mut world, &vec![(0, 1_000); consumers]);
+        world.publish(600, 1);
+        world.settle();
+        assert_eq!(shares(&world, &all), vec![600 / consumers; consumers]);
+    }
+}
+
+#[test]
+fn a_turn_is_not_lost_to_a_read() {
+    for passes in 0..3 {
+        let mut world = cold(SubscriptionKind::Shared, 20, |_| 0);
+        world.disk.holds_reads = true;
+        let all = attach(&mut world, &[(0, 100); 3]);
+        for slot in 3..3 + passes {
+            world.attach(slot);
+            world.settle();
+        }
+        world.disk.let_go(true);
+        world.settle();
+        assert_eq!(shares(&world, &all), [20, 0, 0]);
+    }
+}
+
+#[test]
+fn a_turn_is_not_lost_to_a_rate_limit() {
+    let mut world = World::new();
+    world.wish.capped = true;
+    world.policy_of(
+        r#"{"dispatcherMaxRoundRobinBatchSize":1,"dispatchRate":{"dispatchThrottlingRateInMsg":1}}"#,
+    );
+    let all = attach(&mut world, &[(0, 100); 2]);
+    world.publish(10, 1);
+    world.settle();
+    world.pass_ns(10_000_000_000);
+    assert_eq!(shares(&world, &all), [5, 5]);
+}
+
+#[test]
+fn t15_who_grants_entries_instead_of_messages_starves_alone() {
+    let mut world = World::new();
+    let c = world.attach(0);
+    world.publish(30, 10);
+    let mut to_grant = world.flow(c, 100);
+    while to_grant > 0 {
+        to_grant = to_grant - 1 + world.flow(c, 1);
+    }
+    assert_eq!((world.got.len(), world.permits("c0")), (12, -8));
+    assert!(matches!(
+        whys(&mut world)[..],
+        [Why::NoPermits { owed: 9, .. }]
+    ));
+    let new = world.attach(1);
+    assert_eq!(world.flow(new, 100), 10);
+}
+
+#[test]
+fn t16_entries_of_any_size_are_debited_exactly() {
+    let mut world = World::new();
+    attach(&mut world, &[(0, 300); 2]);
+    for messages in 1..=20 {
+        world.publish(1, messages);
+        world.settle();
+    }
+    assert_eq!(world.permits("c0") + world.permits("c1"), 600 - 210);
+}
+
+#[test]
+fn t17_one_permit_brings_one_entry() {
+    let mut world = World::new();
+    let c = world.attach(0);
+    world.publish(3, 500);
+    assert_eq!((world.flow(c, 1), world.permits("c0")), (1, -499));
+    assert_eq!((world.flow(c, 499), world.flow(c, 1)), (0, 1));
+
+    let mut world = World::new();
+    let all = attach(&mut world, &[(0, 1); 2]);
+    world.publish(10, 1);
+    world.settle();
+    world.ack_all();
+    assert_eq!(shares(&world, &all), [1, 1]);
+    assert_eq!(world.stats().backlog_messages, 8);
+}
+
+#[test]
+fn t32_the_second_level_shares_what_the_first_has_no_permits_for() {
+    let mut world = World::new();
+    let all = attach(&mut world, &[(0, 10), (0, 10), (1, 1_000), (1, 1_000)]);
+    for _ in 0..1_000 {
+        world.publish(1, 1);
+        world.settle();
+    }
+    assert_eq!(shares(&world, &all), [10, 10, 490, 490]);
+    assert!(world.got[..20].iter().all(|got| got.0.slot < 2));
+}
+
+#[test]
+fn t33_turns_by_level_and_one_that_is_unwritable_is_left_out() {
+    let sequence = |batch: u32, writable| -> Vec<u32> {
+        let mut world = World::new();
+        world.wish.capped = true;
+        world.policy_of(&format!(
+            r#"{{"dispatcherMaxRoundRobinBatchSize":{batch}}}"#
+        ));
+        let consumer = attach(&mut world, &[(0, 2), (0, 1), (0, 1), (1, 2), (1, 1)])[1];
+        world.send(Event::Writable { consumer, writable });
+        world.publish(7, 1);
+        world.settle();
+        world.got.iter().map(|got| got.0.slot + 1).collect()
+    };
+    assert_eq!(sequence(1, true), [1, 2, 3, 1, 4, 5, 4]);
+    assert_eq!(sequence(20, true), [1, 1, 2, 3, 4, 4, 5]);
+    assert_eq!(sequence(1, false), [1, 3, 1, 4, 5, 4]);
+}
+
+#[test]
+fn t41_a_read_for_the_old_active_brings_it_nothing() {
+    for closes in [false, true] {
+        let mut world = cold(SubscriptionKind::Failover, 400, |_| 0);
+        let a = attach(&mut world, &[(1, 100)])[0];
+        world.ack_all();
+        assert_eq!(world.flow(a, 100) + world.flow(a, 100), 200);
+        let held = std::mem::take(&mut world.got);
+        world.disk.holds_reads = true;
+        assert_eq!(world.flow(a, 100), 0);
+        assert_eq!(kinds(&mut world), ["await_disk"]);
+        world.wish.priority_level = 0;
+        let b = world.attach(1);
+        assert_eq!(world.flow(b, 1_000), 0);
+        if closes {
+            world.close(a);
+            assert!(numbers(&world).into_iter().eq(100..300));
+        } else {
+            held[100..200].iter().for_each(|got| world.ack(a, got.1));
+        }
+        world.disk.let_go(true);
+        world.settle();
+        world.pass_ns(1_000_000_000);
+        let first = if closes { 100 } else { 200 };
+        assert!(numbers(&world).into_iter().eq(first..400));
+        assert_eq!(shares(&world, &[a]), [0]);
+    }
+}
+
+#[test]
+fn t47_twenty_consumers_that_ack_and_nack_never_hold_more_than_the_cap() {
+    let (mut world, mut rng) = (World::new(), Rng(47));
+    world.wish.capped = true;
+    world.policy_of(r#"{"maxUnackedMessagesPerSubscription":200}"#);
+    attach(&mut world, &[(0, 10_000); 20]);
+    world.publish(2_000, 1);
+    assert_eq!(world.settle(), 200);
+    while !world.got.is_empty() {
+        let (c, position, ..) = world.got.swap_remove(rng.below(world.got.len()));
+        match rng.below(3) {
+            0 => world.nack(c, position),
+            _ => world.ack(c, position),
+        }
+        world.settle();
+        assert!(world.got.len() <= 200);
+    }
+    assert_eq!(world.stats().acked_messages, 2_000);
+}
+
+#[test]
+fn t60_an_ack_is_confirmed_after_its_sync_and_never_if_that_fails() {
+    for well in [true, false] {
+        let mut world = cold(SubscriptionKind::Shared, 2, |_| 0);
+        let consumer = attach(&mut world, &[(0, 1)])[0];
+        settle_all(&mut world);
+        world.disk.holds_syncs = true;
+        world.ack_all();
+        world.begin(Request::FlushAcks { consumer });
+        settle_all(&mut world);
+        assert!(world.replies.is_empty());
+        world.disk.let_go(well);
+        settle_all(&mut world);
+        match (well, world.replies.pop()) {
+            (true, Some(Ok(Reply::Done))) => {}
+            (false, Some(Err(RequestError::Poisoned { .. }))) => {
+                assert_eq!(kinds(&mut world)[0], "log_poisoned");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}

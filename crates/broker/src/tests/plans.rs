@@ -1,0 +1,189 @@
+//! What is read for a pass and what is not (rules D29, D30, D34, D37, D91), and who passes an entry
+//! whose read fails (rule D38).
+
+use std::num::NonZeroU32;
+
+use pelton_storage::{Durability, Position};
+
+use super::explain::{kinds, settle_all};
+use super::reads::{cold, numbers};
+use super::world::World;
+use crate::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
+use crate::{Chunk, ConsumerId, Publish};
+
+/// Longer than any gap that a read bridges.
+static LARGE: [u8; 25_000] = [7; 25_000];
+const BAD: [u8; 8] = *b"bad spot";
+
+/// Large entries on disk alone, no two in one page, and a consumer without permits.
+fn large(
+    kind: SubscriptionKind,
+    entries: u32,
+    with: impl Fn(u32, &mut Publish<'_>),
+) -> (World, ConsumerId) {
+    let mut world = World::with(Durability::Synced);
+    world.attach(0);
+    for n in 0..entries {
+        world.publish_with(|entry| {
+            entry.body = &LARGE;
+            with(n, entry);
+        });
+        settle_all(&mut world);
+    }
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    (world.wish.kind, world.wish.capped) = (kind, true);
+    world.policy_of(r#"{"subscriptionKeySharedUseConsistentHashing":false}"#);
+    let c = world.attach(0);
+    (world, c)
+}
+
+fn position(world: &World, ordinal: u64) -> Position {
+    let slot = world.broker.topic_at(world.topic.0).slot;
+    world.broker.log().position(slot, ordinal).unwrap()
+}
+
+fn entries_read(world: &World) -> u64 {
+    world.broker.log().stats().entries_read
+}
+
+#[test]
+fn what_is_acked_early_or_late_is_not_read() {
+    for kind in [Shared, KeyShared] {
+        let (mut world, c) = large(kind, 7, |n, entry| match n {
+            3 => entry.deliver_at_ms = 9_000,
+            5 => entry.deadline_ms = 1,
+            _ => {}
+        });
+        world.ack(c, position(&world, 1));
+        assert_eq!((world.flow(c, 100), entries_read(&world)), (4, 4));
+    }
+}
+
+#[test]
+fn nothing_is_read_beyond_the_unacked_cap() {
+    let mut world = cold(Shared, 300, |_| 0);
+    world.policy_of(r#"{"maxUnackedMessagesPerConsumer":5}"#);
+    let c = world.attach(0);
+    assert_eq!((world.flow(c, 1_000), entries_read(&world)), (5, 5));
+}
+
+#[test]
+fn keys_of_one_without_permits_are_not_read() {
+    let (mut world, c) = large(KeyShared, 8, |n, entry| {
+        entry.key_hash = 60_000 - n % 2 * 50_000
+    });
+    world.attach(1);
+    assert_eq!((world.flow(c, 100), entries_read(&world)), (4, 4));
+}
+
+#[test]
+fn keys_that_drain_are_not_read() {
+    let (mut world, c) = large(KeyShared, 8, |n, entry| entry.key_hash = 1 + n % 2);
+    world.flow(c, 1);
+    let heir = world.attach(1);
+    assert_eq!((world.flow(heir, 100), entries_read(&world)), (4, 1 + 4));
+}
+
+#[test]
+fn small_holes_cost_neither_permits_nor_reads_of_their_own() {
+    let mut world = cold(Shared, 200, |_| 0);
+    let c = world.attach(0);
+    for ordinal in (1..200).step_by(2) {
+        world.ack(c, position(&world, ordinal));
+    }
+    assert_eq!(
+        (world.flow(c, 50), world.broker.log().stats().reads),
+        (50, 1)
+    );
+}
+
+#[test]
+fn scattered_replay_is_read_eight_ranges_at_a_time() {
+    let (mut world, c) = large(Shared, 20, |n, entry| {
+        entry.deliver_at_ms = 10 + u64::from(n % 2) * 9_000;
+    });
+    world.flow(c, 100);
+    world.disk.holds_reads = true;
+    world.pass_until_ms(20);
+    assert_eq!(world.broker.log().stats().reads_in_flight, 8);
+    world.disk.let_go(true);
+    world.settle();
+    assert!(numbers(&world).into_iter().eq((0..20).step_by(2)));
+    assert_eq!(entries_read(&world), 10);
+}
+
+/// Six entries of two keys, of which entry 1 cannot be read; it may be the first of three chunks.
+fn one_bad(kind: SubscriptionKind, chunked: bool) -> (World, ConsumerId) {
+    let (mut world, c) = large(kind, 6, |n, entry| {
+        entry.key_hash = 1 + n % 2;
+        if n == 1 {
+            entry.body = &BAD;
+        }
+        if chunked && n % 2 == 1 {
+            let (message, id, count) = (7, n / 2, NonZeroU32::new(3).unwrap());
+            entry.chunk = Some(Chunk { message, id, count });
+        }
+    });
+    world.disk.bad_bytes = Some(BAD);
+    world.flow(c, 100);
+    (world, c)
+}
+
+#[test]
+fn one_bad_position_holds_up_only_what_must_stay_behind_it() {
+    for (kind, chunked, passing, order) in [
+        (Exclusive, false, 1, [0, 1, 2, 3, 4, 5]),
+        (Shared, false, 5, [0, 2, 3, 4, 5, 1]),
+        (Shared, true, 3, [0, 2, 4, 1, 3, 5]),
+        (KeyShared, false, 3, [0, 2, 4, 1, 3, 5]),
+    ] {
+        let (mut world, _) = one_bad(kind, chunked);
+        assert_eq!(numbers(&world), order[..passing], "{kind:?}");
+        assert_eq!(world.pass_ns(1_000_000_000), 0);
+        assert_eq!(kinds(&mut world), ["read_failed"]);
+        world.disk.bad_bytes = None;
+        world.pass_ns(2_000_000_000);
+        assert_eq!(numbers(&world), order, "{kind:?}");
+        assert!(world.got.iter().all(|got| got.3 == 0));
+    }
+}
+
+#[test]
+fn an_ack_of_a_bad_position_frees_what_stood_behind_it() {
+    for kind in [Shared, KeyShared] {
+        let (mut world, c) = one_bad(kind, true);
+        assert_eq!(world.stats().replay_entries, 3);
+        world.ack(c, position(&world, 1));
+        assert_eq!(world.settle(), 2);
+        assert_eq!(kinds(&mut world), ["caught_up"]);
+    }
+}
+
+#[test]
+fn an_exclusive_successor_does_not_pass_a_bad_position() {
+    let (mut world, c) = one_bad(Shared, false);
+    world.close(c);
+    let c = world.try_attach(1, Exclusive).unwrap();
+    assert_eq!(world.flow(c, 100), 1);
+}
+
+#[test]
+fn a_disk_that_fails_every_read_is_not_asked_for_the_whole_backlog() {
+    let mut world = cold(Shared, 1_000, |_| 0);
+    world.disk.fails_reads = true;
+    let c = world.attach(0);
+    world.flow(c, 1_000);
+    assert_eq!(world.stats().replay_entries, 128);
+    world.disk.fails_reads = false;
+    assert_eq!(world.pass_ns(11_000_000), 1_000);
+}
+
+#[test]
+fn a_bad_position_is_read_again_though_its_time_came_while_the_topic_was_away() {
+    let (mut world, _) = one_bad(Shared, false);
+    let carried = world.broker.release_topic("t").unwrap();
+    world.pass_ns(1_000_000_000);
+    world.disk.bad_bytes = None;
+    world.broker.adopt(*carried, world.now);
+    assert_eq!(world.settle(), 1);
+}

@@ -179,6 +179,9 @@ impl Broker {
             return;
         }
         sub.partial.insert(ordinal, set);
+        if state == State::Later {
+            sub.later_batches.set(ordinal, left);
+        }
         if let State::Held(slot) = state {
             sub.window.set(ordinal, state, left);
             self.freed.note(sub, &mut self.consumers, slot, done);

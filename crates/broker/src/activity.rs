@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use pelton_metrics::Span;
+use pelton_metrics::Lapse;
 
 use crate::Broker;
 use crate::broker::SubIndex;
@@ -141,7 +141,7 @@ impl Broker {
                 continue; // of one who left: nobody had to wait for it
             };
             let took_ns = self.now.mono_ns.saturating_sub(since_ns);
-            self.tally.span_ns(Span::KeyDrain, took_ns);
+            self.tally.lapse_ns(Lapse::KeyDrain, took_ns);
             sub.history.drained_keys += 1;
             if let Some(holder) = self.consumers[holder as usize].as_mut() {
                 holder.activity.drained_keys += 1;

@@ -402,6 +402,9 @@ impl Broker {
             }
             LogEvent::Room => {
                 for index in std::mem::take(&mut self.starved) {
+                    if let Some(sub) = self.subs[index.0 as usize].as_mut() {
+                        sub.is_starved = false;
+                    }
                     self.want(index);
                 }
             }

@@ -12,6 +12,7 @@ use pelton_metrics::Counter;
 use pelton_storage::{Block, Durability, Place};
 
 use crate::broker::SubIndex;
+use crate::name::NAME_BYTES_MAX;
 use crate::properties::push_property;
 use crate::timers::Timers;
 use crate::topic::Topic;
@@ -110,6 +111,8 @@ enum Written {
     Awaited,
     /// Its read failed: others go first until this monotonic nanosecond.
     Later(u64),
+    /// It is not to be sent as the policy stands.
+    Refused(&'static str),
     /// There is nothing to copy any more.
     Gone,
 }
@@ -213,6 +216,7 @@ impl Broker {
                     self.dead_letters.jobs.remove(&token);
                 }
                 Written::Later(at_ns) => self.dead_letters.retries.arm(at_ns, token),
+                Written::Refused(why) => self.dead_lettered(token, Err(why.to_owned())),
                 Written::Awaited => return,
             }
             self.dead_letters.unsent.pop_front();
@@ -247,6 +251,11 @@ impl Broker {
             return Written::Awaited;
         };
         let letter = self.letter(&self.dead_letters.jobs[&token], (&block, at));
+        if letter.topic == *self.topic_at(self.sub(index).topic).name {
+            return Written::Refused(
+                "it is the entry's own topic, where it would die again: name another",
+            );
+        }
         let bytes = (letter.body.len() + letter.properties.len()) as u64;
         let letter = Box::new(letter);
         self.effects.push_back(Effect::DeadLetter { token, letter });
@@ -345,10 +354,10 @@ impl Broker {
     }
 }
 
-/// Rule D118.
+/// Rule D118, as far as that gives a name that clients can use: no further `/`, and not too long.
 fn default_name(topic: &Topic, subscription: &str) -> String {
-    format!(
-        "{}-{subscription}-DLQ",
-        topic.parent().unwrap_or(&topic.name)
-    )
+    let subscription = subscription.replace('/', "_");
+    let name = format!("{}-{subscription}", topic.parent().unwrap_or(&topic.name));
+    let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
+    format!("{}-DLQ", &name[..fits])
 }

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use pelton_metrics::{Counter, Span};
+use pelton_metrics::{Counter, Lapse};
 use pelton_storage::{Durability, Hints, Log};
 
 use crate::alarms::{Sleeper, WallAlarms};
@@ -268,7 +268,7 @@ impl Broker {
             });
         }
         let late_ms = self.now.wall_ms.saturating_sub(at_ms);
-        self.tally.span_ms(Span::DeadlineLate, late_ms);
+        self.tally.lapse_ms(Lapse::DeadlineLate, late_ms);
     }
 
     /// Entries are about to go without an ack: none is counted or timed for them.

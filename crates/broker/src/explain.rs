@@ -176,7 +176,7 @@ impl Broker {
         if let Some(failed) = self.read_failed(sub, ordinal) {
             return Some(failed);
         }
-        if self.starved.iter().any(|&index| self.is(index, sub)) {
+        if sub.is_starved {
             let (in_flight_bytes, limit) = self.log.read_memory();
             let why = Why::ReadMemoryFull {
                 in_flight_bytes,

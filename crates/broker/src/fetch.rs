@@ -65,6 +65,7 @@ impl Broker {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             if self.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
                 if first == next.ordinal {
+                    self.sub_mut(index).is_starved = true;
                     self.starved.push(index);
                 }
                 return;

@@ -3,7 +3,7 @@
 use crate::RequestError;
 
 /// Longest name in bytes: it is a metadata key and a label in metrics.
-const NAME_BYTES_MAX: usize = 512;
+pub(crate) const NAME_BYTES_MAX: usize = 512;
 
 /// Checks a topic or subscription name: 1 to 512 bytes, no control characters, no blanks around it.
 ///

@@ -2,6 +2,7 @@
 
 use pelton_storage::{Durability, NewEntry, Refused};
 
+use crate::chunks::MESSAGES_MAX;
 use crate::quota::Excess;
 use crate::receipts::Append;
 use crate::terminate::End;
@@ -138,6 +139,9 @@ impl Broker {
                 Some(chunk) => topic.last_chunks.insert(name_hash, chunk),
                 None => topic.last_chunks.remove(&name_hash),
             };
+            if topic.last_chunks.len() > MESSAGES_MAX {
+                topic.last_chunks.pop_first(); // most are of producers that have gone
+            }
         }
         handled
     }

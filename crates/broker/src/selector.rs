@@ -1,6 +1,6 @@
 //! Who gets the next entry: what the subscription types differ in.
 
-use pelton_metrics::Span;
+use pelton_metrics::Lapse;
 
 use crate::broker::SubIndex;
 use crate::election::{Election, ElectionOptions, Step};
@@ -275,7 +275,7 @@ impl Broker {
         while self.freed.pop().is_some() {}
         if let Some(since_ns) = self.sub_mut(index).history.failover_ns.take() {
             let gap_ns = self.now.mono_ns.saturating_sub(since_ns);
-            self.tally.span_ns(Span::FailoverGap, gap_ns);
+            self.tally.lapse_ns(Lapse::FailoverGap, gap_ns);
         }
     }
 }

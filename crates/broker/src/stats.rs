@@ -325,7 +325,7 @@ impl Broker {
             evicted_messages: sub.gone.evicted,
             dispatch_rate: sub.limits.as_ref().and_then(|limits| limits.own),
             throttled: self.throttled(sub),
-            delayed_messages: sub.later_messages(&self.log),
+            delayed_messages: sub.later_messages(),
             delayed_index_bytes: sub.later.bytes(),
             returned_messages: sub.history.returned_messages,
             chunked_messages: sub.history.chunked_messages,

@@ -24,6 +24,7 @@ use crate::rotation::Rotation;
 use crate::selector::Selector;
 use crate::stages::Followed;
 use crate::timers::Timers;
+use crate::times::Batches;
 use crate::topic::{Topic, put};
 use crate::unacked::Caps;
 use crate::waits::{Wait, Waits};
@@ -73,8 +74,8 @@ pub(crate) struct Subscription {
     pub(crate) armed_ns: u64,
     /// Entries in [`State::Later`], by the Unix millisecond at which they are due.
     pub(crate) later: Timers,
-    /// Those of them that have more than one message.
-    pub(crate) later_batches: BTreeSet<u64>,
+    /// What they have beyond one message each.
+    pub(crate) later_batches: Batches,
     /// When the last entry is due that `later` had no room for.
     pub(crate) later_full_ms: u64,
     /// When the broker will look at `later`.
@@ -116,6 +117,8 @@ pub(crate) struct Subscription {
     pub(crate) seek_ns: u64,
     /// Since when the next entry is to be read.
     pub(crate) awaits_ns: Option<u64>,
+    /// It waits for a read buffer.
+    pub(crate) is_starved: bool,
     pub(crate) jumped_messages: u64,
     pub(crate) dropped_messages: u64,
     /// Entries in [`State::Damaged`].
@@ -285,7 +288,7 @@ impl Subscription {
             delayed_ns: 0,
             armed_ns: u64::MAX,
             later: Timers::default(),
-            later_batches: BTreeSet::new(),
+            later_batches: Batches::default(),
             later_full_ms: 0,
             armed_later: Armed::default(),
             swept: floor,
@@ -310,6 +313,7 @@ impl Subscription {
             alone_ns: now_ns,
             seek_ns: 0,
             awaits_ns: None,
+            is_starved: false,
             jumped_messages: 0,
             dropped_messages: 0,
             damaged: BTreeSet::new(),
@@ -720,6 +724,7 @@ impl Broker {
         let who = Sleeper::Sub(index);
         self.wall_alarms.disarm(who, &mut sub.armed_later);
         (sub.armed_ns, sub.wanted, sub.ack_queued) = (u64::MAX, false, false);
+        sub.is_starved = false;
         // A stale entry in the run queue or the list of acked ones finds nobody, or a newcomer
         // whose pass then has nothing to do.
         self.free_subs.push(index.0);

@@ -1,6 +1,6 @@
 //! What the core counts for its shard as a whole, until the shell takes it (rule D152).
 
-use pelton_metrics::{Counter, Counters, Histogram, SHARD_DIGITS, ShardMetrics, Span};
+use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics};
 
 use crate::Broker;
 
@@ -14,7 +14,7 @@ pub(crate) struct Tally {
     small_plans: [u64; SMALL_PLANS],
     /// Histograms are made at their first value: most shards never have one.
     large_plans: Option<Histogram>,
-    spans: [Option<Histogram>; Span::ALL.len()],
+    lapses: [Option<Histogram>; Lapse::ALL.len()],
 }
 
 impl Default for Tally {
@@ -23,7 +23,7 @@ impl Default for Tally {
             counters: Counters::new(),
             small_plans: [0; SMALL_PLANS],
             large_plans: None,
-            spans: Default::default(),
+            lapses: Default::default(),
         }
     }
 }
@@ -42,12 +42,12 @@ impl Tally {
         }
     }
 
-    pub(crate) fn span_ns(&mut self, span: Span, ns: u64) {
-        record(&mut self.spans[span as usize], ns);
+    pub(crate) fn lapse_ns(&mut self, lapse: Lapse, ns: u64) {
+        record(&mut self.lapses[lapse as usize], ns);
     }
 
-    pub(crate) fn span_ms(&mut self, span: Span, ms: u64) {
-        self.span_ns(span, ms.saturating_mul(1_000_000));
+    pub(crate) fn lapse_ms(&mut self, lapse: Lapse, ms: u64) {
+        self.lapse_ns(lapse, ms.saturating_mul(1_000_000));
     }
 }
 
@@ -67,8 +67,8 @@ impl Broker {
                 into.plan_entries.record_n(entries, passes);
             }
         }
-        let spans = into.spans.iter_mut().zip(tally.spans);
-        for (all, more) in spans.chain([(&mut into.plan_entries, tally.large_plans)]) {
+        let lapses = into.lapses.iter_mut().zip(tally.lapses);
+        for (all, more) in lapses.chain([(&mut into.plan_entries, tally.large_plans)]) {
             if let Some(more) = more {
                 all.merge(&more);
             }

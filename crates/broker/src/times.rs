@@ -3,9 +3,12 @@
 //! Everything is decided by hints, before permits, reads and keys are spent. A topic whose entries
 //! have no times and whose policy asks for none has no [`TopicTimes`], and pays nothing.
 
-use pelton_metrics::Span;
+use std::collections::BTreeMap;
+
+use pelton_metrics::Lapse;
 use pelton_storage::{Hints, Log, TopicSlot};
 
+use crate::ack_set::AckSet;
 use crate::alarms::{Armed, Sleeper};
 use crate::broker::SubIndex;
 use crate::dispatch::Candidate;
@@ -24,6 +27,24 @@ pub(crate) struct TopicTimes {
     pub(crate) armed: Armed,
     /// No sweep before this.
     pub(crate) rests_until_ms: u64,
+}
+
+/// Messages beyond the first of some entries, by ordinal and together. Singles take no memory.
+#[derive(Debug, Default)]
+pub(crate) struct Batches {
+    more: BTreeMap<u64, u32>,
+    sum: u64,
+}
+
+impl Batches {
+    /// The entry has so many messages now; 0: it is not among them any more.
+    pub(crate) fn set(&mut self, ordinal: u64, messages: u32) {
+        self.sum -= u64::from(self.more.remove(&ordinal).unwrap_or(0));
+        if messages > 1 {
+            self.more.insert(ordinal, messages - 1);
+            self.sum += u64::from(messages - 1);
+        }
+    }
 }
 
 /// What one subscription goes by in one turn.
@@ -178,26 +199,21 @@ impl Subscription {
         }
         self.window.set(ordinal, State::Later, 0);
         self.later.arm(at_ms, ordinal);
-        if log.messages(self.slot, ordinal) > Some(1) {
-            self.later_batches.insert(ordinal);
-        }
+        let left = self.partial.get(&ordinal).map(AckSet::left);
+        let messages = left.or_else(|| log.messages(self.slot, ordinal));
+        self.later_batches.set(ordinal, messages.unwrap_or(0));
     }
 
     /// It is acked, or over, before its time has come.
     pub(crate) fn end_later(&mut self, log: &Log, ordinal: u64) {
         let hints = log.hints(self.slot, ordinal).unwrap_or_default();
         self.later.disarm(hints.deliver_at_ms, ordinal);
-        self.later_batches.remove(&ordinal);
+        self.later_batches.set(ordinal, 0);
     }
 
     /// Messages that are not acked of the entries whose time has not come.
-    pub(crate) fn later_messages(&self, log: &Log) -> u64 {
-        let left = |ordinal: &u64| match self.partial.get(ordinal) {
-            Some(set) => set.left(),
-            None => log.messages(self.slot, *ordinal).unwrap_or(1),
-        };
-        let more = self.later_batches.iter().map(|at| u64::from(left(at) - 1));
-        self.later.len() + more.sum::<u64>()
+    pub(crate) fn later_messages(&self) -> u64 {
+        self.later.len() + self.later_batches.sum
     }
 }
 
@@ -219,9 +235,9 @@ impl Broker {
             && let Some(ordinal) = sub.later.pop_due(at_ms)
         {
             if let Some(late_ms) = self.now.wall_ms.checked_sub(due_ms) {
-                self.tally.span_ms(Span::DelayedLate, late_ms);
+                self.tally.lapse_ms(Lapse::DelayedLate, late_ms);
             }
-            sub.later_batches.remove(&ordinal);
+            sub.later_batches.set(ordinal, 0);
             sub.owe(&self.log, ordinal);
         }
         self.arm_later(index);

@@ -2,7 +2,7 @@
 //!
 //! The time from one pass to the next belongs to the one reason at which the first stopped, so the
 //! times add up to the subscription's age. One that keeps up pays a comparison for it. Finding the
-//! reason looks at no list and allocates nothing, unlike `explain.rs`, which gives all that hold.
+//! reason looks at one entry and one consumer, unlike `explain.rs`, which gives all that hold.
 
 use serde::{Serialize, Serializer};
 

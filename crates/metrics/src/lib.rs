@@ -21,7 +21,7 @@ mod throttled;
 
 pub use counter::{Counter, Counters, Unit};
 pub use histogram::{Histogram, MAX_NS, Summary};
-pub use snapshot::{SHARD_DIGITS, ShardMetrics, Span};
+pub use snapshot::{Lapse, SHARD_DIGITS, ShardMetrics};
 pub use stage::{Stage, StageTimes, Stages};
 pub use text::{Kind, Page, shard_page};
 pub use throttled::{Field, Throttled, ThrottledRow, throttled_page};

@@ -10,7 +10,7 @@ pub const SHARD_DIGITS: u8 = 2;
 
 /// What dispatch times of rare events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Span {
+pub enum Lapse {
     /// From when a delayed entry was due until it was owed.
     DelayedLate,
     /// From an entry's deadline until it was done away with.
@@ -21,13 +21,13 @@ pub enum Span {
     FailoverGap,
 }
 
-impl Span {
-    /// In the order of [`ShardMetrics::spans`].
-    pub const ALL: [Span; 4] = [
-        Span::DelayedLate,
-        Span::DeadlineLate,
-        Span::KeyDrain,
-        Span::FailoverGap,
+impl Lapse {
+    /// In the order of [`ShardMetrics::lapses`].
+    pub const ALL: [Lapse; 4] = [
+        Lapse::DelayedLate,
+        Lapse::DeadlineLate,
+        Lapse::KeyDrain,
+        Lapse::FailoverGap,
     ];
 }
 
@@ -58,8 +58,8 @@ pub struct ShardMetrics {
     pub move_pause: Histogram,
     /// Entries that one pass handed over, of passes that handed over any.
     pub plan_entries: Histogram,
-    /// By [`Span`], in nanoseconds.
-    pub spans: [Histogram; Span::ALL.len()],
+    /// By [`Lapse`], in nanoseconds.
+    pub lapses: [Histogram; Lapse::ALL.len()],
     /// How often each topic was found too hot for any move to help, by name.
     pub hot_topics: BTreeMap<String, u64>,
     /// The counters.
@@ -80,7 +80,7 @@ impl ShardMetrics {
             fenced_wait: empty(),
             move_pause: empty(),
             plan_entries: empty(),
-            spans: Span::ALL.map(|_| empty()),
+            lapses: Lapse::ALL.map(|_| empty()),
             hot_topics: BTreeMap::new(),
             stages: Stages::new(SHARD_DIGITS),
             counters: Counters::new(),
@@ -117,7 +117,7 @@ impl ShardMetrics {
             fenced_wait,
             move_pause,
             plan_entries,
-            spans,
+            lapses,
             hot_topics: _,
             stages: _,
             counters: _,
@@ -133,7 +133,7 @@ impl ShardMetrics {
             plan_entries,
         ]
         .into_iter()
-        .chain(spans)
+        .chain(lapses)
     }
 
     fn plain_mut(&mut self) -> impl Iterator<Item = &mut Histogram> {
@@ -146,7 +146,7 @@ impl ShardMetrics {
             fenced_wait,
             move_pause,
             plan_entries,
-            spans,
+            lapses,
             hot_topics: _,
             stages: _,
             counters: _,
@@ -162,7 +162,7 @@ impl ShardMetrics {
             plan_entries,
         ]
         .into_iter()
-        .chain(spans)
+        .chain(lapses)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use crate::{
     counter::{Counter, Unit},
     histogram::Histogram,
-    snapshot::{ShardMetrics, Span},
+    snapshot::{Lapse, ShardMetrics},
 };
 
 /// Upper bounds of the buckets in nanoseconds with their text in seconds: 1, 2, 5 x 10^k from 1 us to
@@ -282,22 +282,22 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         (
             "pelton_delayed_late_seconds",
             "From when a delayed entry was due until it was owed; whole milliseconds.",
-            |m| &m.spans[Span::DelayedLate as usize],
+            |m| &m.lapses[Lapse::DelayedLate as usize],
         ),
         (
             "pelton_deadline_late_seconds",
             "From a deadline until its entry was done away with; whole milliseconds.",
-            |m| &m.spans[Span::DeadlineLate as usize],
+            |m| &m.lapses[Lapse::DeadlineLate as usize],
         ),
         (
             "pelton_key_drain_seconds",
             "From when a held key got another owner until that could have it.",
-            |m| &m.spans[Span::KeyDrain as usize],
+            |m| &m.lapses[Lapse::KeyDrain as usize],
         ),
         (
             "pelton_failover_gap_seconds",
             "From a change of the active consumer until the new one could start.",
-            |m| &m.spans[Span::FailoverGap as usize],
+            |m| &m.lapses[Lapse::FailoverGap as usize],
         ),
         (
             "pelton_move_pause_seconds",

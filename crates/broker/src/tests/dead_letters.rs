@@ -604,3 +604,38 @@ fn a_copy_waits_for_room_in_the_backlog_quota_of_its_topic() {
         assert_eq!(world.stats().dead_lettered_messages, 2);
     }
 }
+
+#[test]
+fn a_topic_takes_no_dead_letters_of_its_own_and_loses_none() {
+    let mut world = world(Durability::Memory, 0, 0);
+    let mut own = policy(0, 0);
+    own.dead_letter.as_mut().unwrap().topic = Some("t".to_owned());
+    world.policy(own);
+    let c = world.attach(0);
+    world.publish(1, 1);
+    world.flow(c, 10);
+    let position = world.got[0].1;
+    reject(&mut world, c, position);
+    world.pass_ns(SECOND_NS);
+    assert_eq!((world.got.len(), world.stats().backlog_messages), (1, 1));
+    world.policy(policy(0, 0));
+    world.pass_ns(10 * SECOND_NS);
+    assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
+}
+
+#[test]
+fn any_subscription_gives_a_name_that_a_topic_can_have() {
+    let long = "é".repeat(256);
+    for (subscription, part) in [("team/a", "team_a"), (&long, &long[..506])] {
+        let mut world = world(Durability::Memory, 0, 0);
+        let c = world.subscribe(subscription, 0, |_| {}).unwrap();
+        world.publish(1, 1);
+        world.flow(c, 1);
+        let position = world.got[0].1;
+        reject(&mut world, c, position);
+        assert_eq!(
+            read(&mut world, &format!("t-{part}-DLQ"), Durability::Memory).len(),
+            1
+        );
+    }
+}

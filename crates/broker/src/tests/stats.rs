@@ -1,6 +1,6 @@
 //! What is counted and dated for operators (rules D147 to D152).
 
-use pelton_metrics::{Counter, ShardMetrics, Span};
+use pelton_metrics::{Counter, Lapse, ShardMetrics};
 use pelton_storage::{Durability, Position};
 
 use super::limits::PER_S;
@@ -24,8 +24,8 @@ fn tally(world: &mut World) -> ShardMetrics {
 }
 
 /// How many, and their milliseconds together.
-fn spans(metrics: &ShardMetrics, span: Span) -> (u64, u64) {
-    let histogram = &metrics.spans[span as usize];
+fn lapses(metrics: &ShardMetrics, lapse: Lapse) -> (u64, u64) {
+    let histogram = &metrics.lapses[lapse as usize];
     (histogram.count(), (histogram.sum_ns() as u64 + MS / 2) / MS)
 }
 
@@ -162,7 +162,7 @@ fn a_drain_is_listed_and_timed_whether_acks_end_it_or_the_key_comes_back() {
         ),
         (2, 2)
     );
-    assert_eq!(spans(&metrics, Span::KeyDrain), (2, 30 + 500));
+    assert_eq!(lapses(&metrics, Lapse::KeyDrain), (2, 30 + 500));
     assert_eq!(metrics.counters.get(Counter::PlanReturned), 1);
 }
 
@@ -177,7 +177,7 @@ fn a_failover_gap_lasts_until_the_old_one_has_acked() {
     world.attach(1);
     world.pass_ns(250 * MS);
     world.ack_all();
-    assert_eq!(spans(&tally(&mut world), Span::FailoverGap), (1, 250));
+    assert_eq!(lapses(&tally(&mut world), Lapse::FailoverGap), (1, 250));
 }
 
 #[test]
@@ -196,8 +196,8 @@ fn what_is_delayed_counts_in_messages_and_a_late_turn_shows() {
     world.settle();
     assert_eq!(world.stats().delayed_messages, 0);
     let metrics = tally(&mut world);
-    assert_eq!(spans(&metrics, Span::DelayedLate), (2, 6));
-    assert_eq!(spans(&metrics, Span::DeadlineLate), (1, 13));
+    assert_eq!(lapses(&metrics, Lapse::DelayedLate), (2, 6));
+    assert_eq!(lapses(&metrics, Lapse::DeadlineLate), (1, 13));
     assert_eq!(metrics.counters.get(Counter::LateByMessage), 1);
 }
 

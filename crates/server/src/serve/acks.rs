@@ -1,5 +1,8 @@
 //! ACK: of a consumer that is attached, or of one that has ended. Source: rules D97 to D100.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
+
 use pelton_shard::Ports;
 use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind};
 use pelton_wire::NO_ID;
@@ -8,9 +11,14 @@ use pelton_wire::commands::{Ack, AckResponse, AckType};
 use super::connection::Connection;
 use super::consume::{CONSUMERS_MAX, no_consumer};
 use super::consumer::{Consumer, position_of, still_of};
+use super::context::Context;
 use super::refusal::Refusal;
-use super::topic::Topic;
+use super::topic::{Topic, namespace_of};
 use super::waiting::Then;
+use crate::security::Right;
+
+/// Ids of one request to a shard, which has others to serve between two of them.
+const IDS_MAX: usize = 1_000;
 
 /// What the acks of a consumer are for. It outlives the attachment: clients ack behind a close.
 #[derive(Clone, Debug)]
@@ -33,17 +41,19 @@ impl Acker {
 }
 
 impl Connection {
-    pub(crate) fn ack(&mut self, asked: &Ack<'_>) {
-        match self.take_ack(asked) {
-            Ok(Some(acker)) => self.ask_to_ack(acker, asked),
+    pub(crate) fn ack(&mut self, asked: &Ack<'_>, cx: &Context) {
+        match self.take_ack(asked, cx) {
+            Ok(Some(acker)) => self.ask_to_ack(&acker, asked),
             done => self.answer_ack(asked.consumer_id, asked.request_id, done.err().as_ref()),
         }
     }
 
     /// Whose it is, if a shard is to be asked about it.
-    fn take_ack(&mut self, asked: &Ack<'_>) -> Result<Option<Acker>, Refusal> {
+    fn take_ack(&mut self, asked: &Ack<'_>, cx: &Context) -> Result<Option<Acker>, Refusal> {
         let Some(consumer) = self.consumers.get_mut(&asked.consumer_id) else {
             let acker = self.ended.get(&asked.consumer_id).ok_or_else(no_consumer)?;
+            // No operator can close what has ended already.
+            self.check(&[Right::Consume], namespace_of(&acker.topic.name), cx)?;
             return Ok(acts(asked, acker.kind)?.then(|| acker.clone()));
         };
         if consumer.parked_ns.is_some() {
@@ -59,24 +69,32 @@ impl Connection {
         Ok(acker)
     }
 
-    fn ask_to_ack(&mut self, acker: Acker, asked: &Ack<'_>) {
+    fn ask_to_ack(&mut self, acker: &Acker, asked: &Ack<'_>) {
         // Entry -1 is in front of a ledger: nothing is there to be acked, nor missed.
         let ids = asked
             .message_id
             .into_iter()
             .filter(|id| id.entry_id != NO_ID);
-        let request = Request::Ack(Box::new(Acks {
-            topic: acker.topic.id,
-            subscription: acker.subscription,
-            consumer: acker.id,
-            cumulative: asked.ack_type == AckType::Cumulative,
-            entries: ids.map(|id| (position_of(&id), still_of(&id))).collect(),
-        }));
-        let then = Then::Acked {
-            request_id: asked.request_id,
-            consumer_id: asked.consumer_id,
-        };
-        self.ask(&acker.topic.handle, request, Ports::None, then);
+        let mut entries = ids.map(|id| (position_of(&id), still_of(&id))).peekable();
+        let refused = Rc::new(OnceCell::new());
+        loop {
+            let request = Request::Ack(Box::new(Acks {
+                topic: acker.topic.id,
+                subscription: acker.subscription.clone(),
+                consumer: acker.id,
+                cumulative: asked.ack_type == AckType::Cumulative,
+                entries: entries.by_ref().take(IDS_MAX).collect(),
+            }));
+            let then = Then::Acked {
+                request_id: asked.request_id,
+                consumer_id: asked.consumer_id,
+                refused: Rc::clone(&refused),
+            };
+            self.ask(&acker.topic.handle, request, Ports::None, then);
+            if entries.peek().is_none() {
+                return;
+            }
+        }
     }
 
     /// Answers an ACK, if it asked for that.

@@ -546,7 +546,7 @@ impl Connection {
             _ if self.farewell_ns.is_some() && !is_heard_to_the_end(&command) => {}
             Command::AuthResponse(asked) => self.renew(&asked, cx)?,
             Command::Send(send) => return self.send(&send, content, cx),
-            Command::Ack(ack) => self.ack(&ack),
+            Command::Ack(ack) => self.ack(&ack, cx),
             Command::Flow(flow) => self.flow(flow, cx),
             Command::Producer(asked) => self.open_producer(&asked, cx),
             Command::CloseProducer(asked) => self.close_producer(&asked),

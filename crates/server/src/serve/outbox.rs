@@ -157,7 +157,7 @@ impl Outbox {
 }
 
 /// An entry with what the engine has noted beside it among its own properties, if it is a dead letter
-/// (rule D121). Of two of one name the later one holds.
+/// (rule D121). Of two of one name the later one holds. One that they would make too large goes without.
 #[cold]
 fn dead_letter(body: &[u8], noted: &[u8]) -> Option<Vec<u8>> {
     Properties::of(noted).get("PELTON_REASON")?;
@@ -175,7 +175,7 @@ fn dead_letter(body: &[u8], noted: &[u8]) -> Option<Vec<u8>> {
     let mut content = Vec::new();
     encode_entry_before(&metadata, entry.payload, &mut content);
     content.extend_from_slice(entry.payload);
-    Some(content)
+    (content.len() <= pelton_wire::MESSAGE_BYTES_MAX as usize).then_some(content)
 }
 
 #[cfg(test)]

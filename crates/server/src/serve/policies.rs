@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::broker::{Policy, Reply, Request, RequestError};
+use pelton_shard::broker::{DeadLetter, Policy, Reply, Request, RequestError};
 use pelton_shard::{Answer, Clock, Kv, KvWrite, Ports, ReplyFrom, Router, Runtime, ShardHandle};
 use serde_json::{Value, json};
 
@@ -160,6 +160,11 @@ impl Policies {
                 let value = nearest.unwrap_or_else(|| (part.get)(&Policy::default()));
                 part.put(&mut policy, value)?;
             }
+        }
+        // A dead-letter topic that inherits its own name: what is there has died already.
+        let is_own = |letters: &mut DeadLetter| letters.topic.as_ref() == Some(&named.name);
+        if policy.dead_letter.take_if(is_own).is_some() {
+            policy.max_delivery_lag_millis = 0;
         }
         Ok(policy)
     }

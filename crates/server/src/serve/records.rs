@@ -206,6 +206,13 @@ impl Keeper {
             Ask::EachPartition => Ok(Record::Names(self.partitions.each().collect())),
             Ask::Policy { scope, part } => Ok(Record::Policy(self.policies.get(&scope, part))),
             Ask::SetPolicy { scope, part, value } => {
+                let letters = value.as_ref().filter(|_| part.name == "deadLetter");
+                if let Some(Ok(named)) = letters
+                    .and_then(|it| it["topic"].as_str())
+                    .map(Named::parse)
+                {
+                    self.partitions.admit(&named, true)?; // or nobody could read them
+                }
                 // Before topics are listed: one that is made later asks for itself.
                 self.any_policies.store(true, Ordering::Release);
                 self.policies.set(store, &scope, part, value)?;

@@ -66,9 +66,14 @@ impl Named {
 
     /// Where it is: `tenant/name`.
     pub(crate) fn namespace(&self) -> &str {
-        let path = self.name.split_once("://").map_or("", |(_, path)| path);
-        path.rsplit_once('/').map_or("", |(namespace, _)| namespace)
+        namespace_of(&self.name)
     }
+}
+
+/// Of a full name.
+pub(crate) fn namespace_of(topic: &str) -> &str {
+    let path = topic.split_once("://").map_or("", |(_, path)| path);
+    path.rsplit_once('/').map_or("", |(namespace, _)| namespace)
 }
 
 /// What makes a subscription that is kept, unless there is one: a consumer that is to be closed at

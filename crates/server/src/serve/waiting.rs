@@ -1,5 +1,7 @@
 //! What a connection has asked of a shard, and what it does with the answer.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use pelton_shard::broker::storage::Durability;
@@ -91,6 +93,8 @@ pub(crate) enum Then {
     Acked {
         request_id: Option<u64>,
         consumer_id: u64,
+        /// Shared by the parts of one ACK: the last to be answered tells the client.
+        refused: Rc<OnceCell<Refusal>>,
     },
     Sought {
         request_id: u64,
@@ -373,11 +377,16 @@ impl Connection {
                 Then::Acked {
                     request_id,
                     consumer_id,
+                    refused,
                 },
                 answer,
             ) => {
-                let refused = shard_answer(answer).err();
-                self.answer_ack(consumer_id, request_id, refused.as_ref());
+                if let Err(refusal) = shard_answer(answer) {
+                    refused.get_or_init(|| refusal);
+                }
+                if let Some(refused) = Rc::into_inner(refused) {
+                    self.answer_ack(consumer_id, request_id, refused.get());
+                }
             }
             (
                 Then::Sought {

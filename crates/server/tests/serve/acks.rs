@@ -102,3 +102,14 @@ fn d99_acks_of_before_a_seek_or_an_unsubscribe_are_dropped() {
     is_dropped(&mut client, 4);
     is_dropped(&mut client, 5);
 }
+
+#[test]
+fn a_long_ack_has_one_answer_for_all_its_ids() {
+    let server = Server::start(&[]);
+    let (mut client, ids) = holding(&server, SubType::Shared);
+    client.close_consumer(2);
+    let named = [&[(ids[0].0 + 9, 0)][..], &[ids[0]; 2_500], &[ids[1]]].concat();
+    assert_eq!(client.try_ack(2, Individual, &named), Some(NotAllowed));
+    assert_eq!(server.stat("msgBacklog"), 2);
+    assert_eq!(client.try_ack(2, Individual, &named[1..]), None);
+}

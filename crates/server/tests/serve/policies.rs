@@ -168,3 +168,23 @@ fn d128_at_the_quota_a_producer_is_closed_and_its_return_refused_until_there_is_
         assert_eq!(client.receive(), b"again");
     }
 }
+
+#[test]
+fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
+    let server = Server::start(&[]);
+    let (namespace, topics) = (
+        "/admin/v2/namespaces/public/default",
+        "/admin/v2/persistent/public/default",
+    );
+    server.ask("PUT", &format!("{topics}/parts/partitions"), "2");
+    let path = format!("{namespace}/deadLetter");
+    assert_eq!(server.http("POST", &path, r#"{"topic":"parts"}"#).0, 412);
+    server.post(&path, r#"{"topic":"dead"}"#);
+    server.post(&format!("{namespace}/maxDeliveryLagMillis"), "5");
+    for (topic, lag_ms) in [("dead", 0), ("other", 5)] {
+        server.ask("PUT", &format!("{topics}/{topic}"), "");
+        let applied = server.get(&format!("{topics}/{topic}/policies?applied=true"));
+        assert_eq!(applied["maxDeliveryLagMillis"], lag_ms, "{applied}");
+        assert_eq!(applied["deadLetter"].is_null(), lag_ms == 0);
+    }
+}

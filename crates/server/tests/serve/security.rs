@@ -416,12 +416,17 @@ fn a_role_does_what_it_was_granted_and_nothing_else() {
     assert_eq!(ask("GET", "/metrics", &writer_bearer, ""), 200);
     assert_eq!(ask("GET", "/metrics", "", ""), 401);
     assert_eq!(ask("GET", "/admin/v2/brokers/health", "", ""), 200);
+    assert_eq!(ask("POST", &of_writer, &root, r#"["consume"]"#), 204);
+    assert_eq!(writer.subscribe("t", "s", SubType::Shared, 6), Ok(()));
+    writer.close_consumer(6);
     assert_eq!(ask("POST", &of_writer, &root, r#"["admin"]"#), 204);
     assert_eq!(
         ask("GET", &format!("{topic}/stats"), &writer_bearer, ""),
         200
     );
     denied(writer.produce("t", 5, "p"));
+    let late = writer.try_ack(6, pelton_wire::commands::AckType::Individual, &[(1, 0)]);
+    assert_eq!(late, Some(pelton_wire::ServerError::Authorization));
     assert_eq!(ask("DELETE", &of_writer, &writer_bearer, ""), 204);
     assert_eq!(ask("GET", permissions, &writer_bearer, ""), 403);
 }

@@ -347,16 +347,21 @@ impl Producer {
 
     /// Whether a push would succeed now.
     fn look_for_room(&mut self) -> Result<bool, SendError> {
-        if self.signal.state() != ProducerState::Open || self.ring.is_closed() {
-            return Err(self.shut());
+        // Read once: a disk that is full now may have room at a second look.
+        let state = self.signal.state();
+        if state != ProducerState::Open {
+            return Err(self.shut(state));
+        }
+        if self.ring.is_closed() {
+            return Err(self.shut(self.signal.state()));
         }
         Ok(self.ring.has_room())
     }
 
     #[cold]
-    fn shut(&self) -> SendError {
+    fn shut(&self, state: ProducerState) -> SendError {
         let topic = self.topic.name.to_string();
-        match self.signal.state() {
+        match state {
             ProducerState::DiskFull => SendError::DiskFull {
                 topic,
                 dir: self.topic.settings.dir.to_path_buf(),

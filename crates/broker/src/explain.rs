@@ -161,7 +161,7 @@ impl Broker {
                 entries,
                 next_due_unix_ms,
             };
-            return Some(self.since(sub.moved_ns, why));
+            return Some(self.since(sub.held_up_ns(), why));
         }
         if sub.owed_entries() > 0 {
             return None; // they wait for their keys or owners
@@ -212,7 +212,7 @@ impl Broker {
         let entries = sub.later.len();
         let is_early = matches!(times.fate_of(&self.log, sub.slot, ordinal), Fate::Later(_));
         (is_early && entries >= limit)
-            .then(|| self.since(sub.moved_ns, Why::DelayedIndexFull { entries, limit }))
+            .then(|| self.since(sub.held_up_ns(), Why::DelayedIndexFull { entries, limit }))
     }
 
     fn failover_wait(&self, sub: &Subscription) -> Option<Reason> {
@@ -271,7 +271,7 @@ impl Broker {
                 owner_reason,
             });
         }
-        let reason = |why| self.since(sub.moved_ns, why);
+        let reason = |why| self.since(sub.held_up_ns(), why);
         whys.into_iter().map(reason).collect()
     }
 
@@ -348,6 +348,11 @@ impl Broker {
 }
 
 impl Subscription {
+    /// Since when it has entries to send and has sent none.
+    fn held_up_ns(&self) -> u64 {
+        self.moved_ns.max(self.waits.behind_ns)
+    }
+
     /// The first entry that was never handed over nor put aside, whether it exists yet or not.
     pub(crate) fn first_unread(&self) -> u64 {
         let mut next = self.read.max(self.window.floor());

@@ -80,6 +80,8 @@ pub(crate) struct Waits {
     current: Wait,
     since_ns: u64,
     before: Waited,
+    /// Since when it has had something to send without a break.
+    pub(crate) behind_ns: u64,
 }
 
 impl Waits {
@@ -88,10 +90,14 @@ impl Waits {
             current: Wait::NoConsumer,
             since_ns: now_ns,
             before: Waited::default(),
+            behind_ns: now_ns,
         }
     }
 
     pub(crate) fn enter(&mut self, wait: Wait, now_ns: u64) {
+        if self.current == Wait::CaughtUp {
+            self.behind_ns = now_ns;
+        }
         self.before.0[self.current as usize] += now_ns.saturating_sub(self.since_ns);
         (self.current, self.since_ns) = (wait, now_ns.max(self.since_ns));
     }

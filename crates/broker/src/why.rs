@@ -388,7 +388,7 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "shard 0 was asked {waited_us} us ago for its part of a rate limit on {}",
+                    "a rate limit on {} that spans shards has had no tokens for this one for {waited_us} us",
                     name_of(*unit)
                 )
             }

@@ -16,7 +16,8 @@ impl Average {
         if entries.0 == 0 {
             return;
         }
-        let sample = messages.0 as f64 / entries.0 as f64;
+        // Signed numbers convert in one instruction.
+        let sample = messages.0.cast_signed() as f64 / entries.0.cast_signed() as f64;
         let mixed = self.0.map_or(sample, |old| 0.9 * old + 0.1 * sample);
         self.0 = Some(mixed.max(1.0));
     }

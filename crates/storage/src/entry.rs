@@ -20,7 +20,7 @@ impl Durability {
     /// Whether entries are written, and with them whatever belongs to them.
     #[must_use]
     pub fn is_stored(self) -> bool {
-        self >= Durability::Written
+        matches!(self, Durability::Written | Durability::Synced)
     }
 }
 

@@ -219,6 +219,16 @@ fn a_consumer_that_takes_nothing_is_unwritable_and_its_keys_say_so() {
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
+#[test]
+fn nothing_is_delayed_since_before_it_was_published() {
+    let (mut world, _) = delayed(&[]);
+    world.settle();
+    world.at_ms(5_000);
+    world.publish_with(|entry| entry.deliver_at_ms = 9_000);
+    world.settle();
+    assert!(matches!(world.why()[0], (5_000, Why::Delayed { .. })));
+}
+
 /// Entries that are due at these Unix milliseconds, and room for two of them to wait.
 fn delayed(due_ms: &[u64]) -> (World, crate::ConsumerId) {
     let mut world = world(SubscriptionKind::Shared);

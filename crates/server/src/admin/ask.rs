@@ -14,7 +14,6 @@ use tokio::time;
 
 use super::State;
 use super::answer::Failure;
-use super::collector::RATE_NS_MIN;
 use crate::serve::{Ask, Demanded, Held, Record};
 
 /// Until a control lane that was full is tried again.
@@ -75,12 +74,15 @@ impl State {
 
     /// The same, with rates of lately: if nobody has asked for long, they are measured now.
     pub(super) async fn stats_with_rates(&self) -> Result<Vec<ShardStats>, Failure> {
-        let has_none = self.collector.borrow_mut().forget_old(self.clock.now_ns());
-        if has_none {
-            self.stats().await?;
-            time::sleep(Duration::from_nanos(RATE_NS_MIN + RATE_NS_MIN / 50)).await;
+        self.collector.borrow_mut().forget_old(self.clock.now_ns());
+        loop {
+            let all = self.stats().await?;
+            let wait_ns = self.collector.borrow().wait_ns();
+            if wait_ns == 0 {
+                return Ok(all);
+            }
+            time::sleep(Duration::from_nanos(wait_ns)).await;
         }
-        self.stats().await
     }
 
     /// A topic that moves meanwhile is in them twice, or not at all.

@@ -10,7 +10,7 @@ use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 const SAMPLE_NS: u64 = 10_000_000_000;
 
 /// Rates over less than this say nothing.
-pub(super) const RATE_NS_MIN: u64 = 500_000_000;
+const RATE_NS_MIN: u64 = 500_000_000;
 
 /// Sums of all shards, and the samples rates are told from.
 #[derive(Debug)]
@@ -82,14 +82,21 @@ impl Collector {
         self.older = std::mem::replace(&mut self.newer, newer);
     }
 
-    /// Forgets samples by which a rate would not be of lately; true if none is left.
-    pub(super) fn forget_old(&mut self, now_ns: u64) -> bool {
+    /// Forgets samples by which a rate would not be of lately.
+    pub(super) fn forget_old(&mut self, now_ns: u64) {
         for sample in [&mut self.older, &mut self.newer] {
             if now_ns > sample.at_ns + 2 * SAMPLE_NS {
                 *sample = Sample::default();
             }
         }
-        self.newer.at_ns == 0
+    }
+
+    /// How long after the last [`Collector::take`] there is a sample to tell rates from.
+    pub(super) fn wait_ns(&self) -> u64 {
+        match self.older.at_ns {
+            0 => (self.newer.at_ns + RATE_NS_MIN).saturating_sub(self.now_ns),
+            _ => 0,
+        }
     }
 
     /// By shard, since the start.
@@ -206,6 +213,16 @@ mod tests {
             lanes: pelton_shard::LaneLevels::default(),
             notes: Vec::new(),
         }]
+    }
+
+    #[test]
+    fn a_sample_of_just_now_behind_an_old_one_is_waited_for() {
+        let mut collector = Collector::new(1);
+        collector.take(SAMPLE_NS, &shard(1));
+        collector.take(4 * SAMPLE_NS, &shard(2));
+        assert_eq!(collector.wait_ns(), 0);
+        collector.forget_old(4 * SAMPLE_NS);
+        assert_eq!(collector.wait_ns(), RATE_NS_MIN);
     }
 
     #[test]

@@ -276,7 +276,24 @@ pub(crate) fn from_seed(seed: u64, count: usize) -> Vec<Step> {
         let detail = [(); DETAIL].map(|()| chance.byte());
         decode(kind.expect("below the sum"), detail)
     };
-    (0..count).map(|_| one()).collect()
+    let mut steps: Vec<Step> = (0..count).map(|_| one()).collect();
+    if seed % 4 == 2 {
+        steps.extend(promises_then_dark(&mut chance));
+    }
+    steps
+}
+
+/// Acks that ask to be durable, and a power cut right behind them: chance alone has that happen once
+/// in thousands of worlds.
+fn promises_then_dark(chance: &mut Chance) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for consumer in 0..4 {
+        let pick = chance.byte();
+        steps.extend([Step::Ack { consumer, pick }, Step::FlushAcks { consumer }]);
+    }
+    let (end, chance) = (End::PowerCut, chance.byte().into());
+    steps.push(Step::Crash { end, chance });
+    steps
 }
 
 /// A list of steps from any bytes: seven a step, so that nearly every mutation is another list.

@@ -44,7 +44,14 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     // In two parts: who gets the topic's last tokens depends on what comes in one turn.
     send(&mut producer, 5);
     receive(&mut few, 5);
+    // What is withheld is counted by the first pass that is refused: it is to see all of them.
+    let paused = Policy {
+        dispatch_paused: true,
+        ..policy.clone()
+    };
+    topic.set_policy(&paused).unwrap();
     send(&mut producer, 25);
+    topic.set_policy(&policy).unwrap();
     receive(&mut all, 15);
     some_turns(&engine);
     let (all_stats, few_stats) = (stats_of(&engine, "t", "all"), stats_of(&engine, "t", "few"));

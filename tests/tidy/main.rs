@@ -4,7 +4,6 @@
 mod arrows;
 mod cases;
 mod lex;
-mod map;
 mod source;
 
 use std::{

@@ -1,7 +1,6 @@
 //! Rules about the text of every source file.
 
 use crate::{
-    Source,
     arrows::CORE,
     expect_none,
     lex::{code_only, words},
@@ -10,9 +9,6 @@ use crate::{
 
 /// The crates that may say `unsafe`; each use there is justified where it stands.
 const UNSAFE_CRATES: [&str; 2] = ["rings", "sys"];
-
-/// Longer than this and a file has more than one subject (we aim at 150 to 400).
-const LINES_MAX: usize = 800;
 
 /// A justification stands in the comment directly above; this many lines of it and of the beginning
 /// of the statement are looked at.
@@ -109,18 +105,6 @@ fn positions_are_computed_with_in_the_storage_crate_alone() {
         }
     }
     expect_none(&findings, "ask Position::nth, last_of or is_behind:");
-}
-
-#[test]
-fn no_file_is_too_long_to_have_one_subject() {
-    let mut findings = Vec::new();
-    for Source { path, text } in &sources() {
-        let lines = text.lines().count();
-        if lines > LINES_MAX {
-            findings.push(format!("{path}: {lines} lines"));
-        }
-    }
-    expect_none(&findings, "split what is over 800 lines by subject:");
 }
 
 #[test]

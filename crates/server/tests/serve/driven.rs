@@ -11,7 +11,7 @@ fn a_bench_drives_it_and_checks_every_message() {
     let server = Server::start(&["--shards", "2"]);
     let url = format!("pulsar://{}", server.address);
     let args = ["bench", "--duration", "4", "--json", "-", "--target"];
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
+    let mut command = Command::new(crate::binary());
     let out = command.args(args).arg(&url).output();
     let out = out.expect("the binary is built with its tests");
     let error = String::from_utf8_lossy(&out.stderr);

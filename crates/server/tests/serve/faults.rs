@@ -16,7 +16,7 @@ fn accepting_goes_on_after_descriptors_have_run_out() {
         "bash",
         "-c",
         "ulimit -n 64; exec \"$0\" \"$@\"",
-        env!("CARGO_BIN_EXE_pelton"),
+        crate::binary(),
     ];
     let server = Server::start_as(&limited, &[]);
     let mut witness = Client::connected(&server);

@@ -88,7 +88,7 @@ fn text(path: &Path) -> &str {
 
 /// What `pelton token` prints.
 fn token(args: &[&str]) -> String {
-    let pelton = env!("CARGO_BIN_EXE_pelton");
+    let pelton = crate::binary();
     let made = Process::new(pelton)
         .arg("token")
         .args(args)
@@ -540,7 +540,7 @@ fn a_server_that_nobody_could_use_does_not_start() {
     let secret = dir.path().join("secret");
     token(&["secret", text(&secret)]);
     let start = |flags: &[&str]| {
-        let mut pelton = Process::new(env!("CARGO_BIN_EXE_pelton"));
+        let mut pelton = Process::new(crate::binary());
         pelton.args([
             "serve",
             "--listen",

@@ -29,7 +29,7 @@ pub(crate) struct Server {
 impl Server {
     /// One shard, topics in memory, and `flags`.
     pub(crate) fn start(flags: &[&str]) -> Server {
-        let binary = [env!("CARGO_BIN_EXE_pelton")];
+        let binary = [crate::binary()];
         Server::start_as(&binary, flags)
     }
 

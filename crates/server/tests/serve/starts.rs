@@ -16,7 +16,7 @@ fn serve_once(data: &Path, shards: &str) {
 fn check_refused(data: &Path, flags: &[&str], expected: &str) {
     // One that starts after all is not waited for without end.
     let out = Command::new("timeout")
-        .args(["60", env!("CARGO_BIN_EXE_pelton")])
+        .args(["60", crate::binary()])
         .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
         .args(["--admin", "127.0.0.1:0", "--data"])
         .arg(data)

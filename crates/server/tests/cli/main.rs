@@ -4,7 +4,7 @@
     reason = "tests wait for processes of their own"
 )]
 
-#[path = "cli/simulate.rs"]
+mod flow;
 mod simulate;
 
 use std::{

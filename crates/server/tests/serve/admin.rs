@@ -26,7 +26,7 @@ struct Server {
 
 impl Server {
     fn start(data: &std::path::Path) -> Server {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_pelton"))
+        let mut process = Command::new(crate::binary())
             .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
             .args(["--admin", "127.0.0.1:0", "--shards", "2", "--data"])
             .arg(data)
@@ -87,7 +87,7 @@ impl Server {
     }
 
     fn explain(&self, args: &[&str]) -> (Option<i32>, String) {
-        let out = Command::new(env!("CARGO_BIN_EXE_pelton"))
+        let out = Command::new(crate::binary())
             .args(["explain", "--url", &format!("http://{}", self.admin)])
             .args(args)
             .output()

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const DOCS: &str = include_str!("../../../docs/FLOW.md");
+const DOCS: &str = include_str!("../../../../docs/FLOW.md");
 
 /// The cells of a table's line without those that stand only in the first line of a scene.
 fn cells(line: &str) -> Option<Vec<&str>> {

@@ -1,0 +1,36 @@
+//! `pelton serve` against raw sockets: hostile bytes, limits, floods, names that are in use, and its end.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "tests talk to a process of their own, and wait for it"
+)]
+
+mod acks;
+mod admin;
+mod attachments;
+mod cases;
+mod chunks;
+mod client;
+mod driven;
+mod faults;
+mod hostile;
+mod limits;
+mod moves;
+mod names;
+mod order;
+mod policies;
+mod rates;
+mod security;
+mod sequences;
+mod server;
+mod starts;
+mod stats;
+mod topics;
+mod turns;
+
+/// The binary under test. `PELTON` selects another build, such as an earlier release.
+fn binary() -> &'static str {
+    static OTHER: std::sync::LazyLock<Option<String>> =
+        std::sync::LazyLock::new(|| std::env::var("PELTON").ok());
+    OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_pelton"))
+}

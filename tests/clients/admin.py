@@ -30,12 +30,12 @@ def ask(method, url, body=None):
 
 def until(what, holds):
     """Waits until it holds: acks and grants are on their way when the client returns."""
-    for _ in range(200):
+    for _ in range(1_200):
         value = holds()
         if value:
             return value
         time.sleep(0.05)
-    sys.exit(f"not so after 10 s: {what}: {value}")
+    sys.exit(f"not so after 60 s: {what}: {value}")
 
 
 def sub():

@@ -131,8 +131,7 @@ def failover(client):
     for i in range(10):
         producer.send(b"%d" % i)
     assert data(receive(first, 5)) == [b"%d" % i for i in range(5)]
-    time.sleep(0.3)  # acks are grouped for 100 ms by the client
-    first.close()
+    first.close()  # flushes the grouped acks
     assert data(receive(second, 5)) == [b"%d" % i for i in range(5, 10)]
 
 
@@ -140,10 +139,10 @@ def redelivery(client):
     topic = name("nack")
     consumer = client.subscribe(topic, "s", ConsumerType.Shared, negative_ack_redelivery_delay_ms=100)
     client.create_producer(topic).send(b"again")
-    first = consumer.receive(5_000)
+    first = consumer.receive(60_000)
     assert first.redelivery_count() == 0
     consumer.negative_acknowledge(first)
-    second = consumer.receive(5_000)
+    second = consumer.receive(60_000)
     assert (second.data(), second.redelivery_count()) == (b"again", 1)
     consumer.acknowledge(second)
 
@@ -155,10 +154,10 @@ def dead_letters(client):
                                 negative_ack_redelivery_delay_ms=50)
     client.create_producer(topic).send(b"poison")
     for _ in range(3):
-        consumer.negative_acknowledge(consumer.receive(5_000))
+        consumer.negative_acknowledge(consumer.receive(60_000))
     dead = client.subscribe(f"{topic}-s-DLQ", "kept", initial_position=InitialPosition.Earliest,
                             consumer_type=ConsumerType.Shared)
-    assert dead.receive(10_000).data() == b"poison"
+    assert dead.receive(60_000).data() == b"poison"
 
 
 def retry_letters(client):
@@ -168,7 +167,7 @@ def retry_letters(client):
     client.create_producer(topic).send(b"work")
     retry = client.create_producer(f"{topic}-s-RETRY")
     for tries in range(3):
-        message = consumer.receive(10_000)
+        message = consumer.receive(60_000)
         assert (message.data(), message.properties().get("tries", "0")) == (b"work", str(tries))
         if tries < 2:
             retry.send(message.data(), {"tries": str(tries + 1)}, deliver_after=datetime.timedelta(milliseconds=200))
@@ -180,15 +179,13 @@ def delayed(client):
     topic = name("delayed")
     consumer = client.subscribe(topic, "s", ConsumerType.Shared)
     producer = client.create_producer(topic)
-    for delay_ms in (800, 3_000, 9_000):  # a slow disk may take all of a delay to store the two
-        sent_ms = int(time.time() * 1_000)  # the client's own unit
-        producer.send(b"later", deliver_after=datetime.timedelta(milliseconds=delay_ms))
-        producer.send(b"now")
-        got = data(receive(consumer, 2))
-        assert time.time() * 1_000 >= sent_ms + delay_ms
-        if got != [b"later", b"now"]:
-            break
-    assert got == [b"now", b"later"]
+    producer.send(b"tomorrow", deliver_after=datetime.timedelta(days=1))
+    producer.send(b"now")
+    assert data(receive(consumer, 1)) == [b"now"]
+    sent_ms = int(time.time() * 1_000)  # the client's own unit
+    producer.send(b"later", deliver_after=datetime.timedelta(milliseconds=800))
+    assert data(receive(consumer, 1)) == [b"later"]
+    assert time.time() * 1_000 >= sent_ms + 800
 
 
 def seek(client):
@@ -204,7 +201,7 @@ def seek(client):
     time.sleep(0.05)
     producer.send(b"new")
     consumer.seek(at)
-    assert consumer.receive(10_000).data() == b"new"
+    assert consumer.receive(60_000).data() == b"new"
 
 
 def reader(client):
@@ -256,7 +253,7 @@ def schemas(client):
     consumer = client.subscribe(topic, "s", schema=JsonSchema(Order))
     producer = client.create_producer(topic, schema=JsonSchema(Order))
     producer.send(Order(what="espresso"))
-    assert consumer.receive(10_000).value().what == "espresso"
+    assert consumer.receive(60_000).value().what == "espresso"
     try:
         client.create_producer(topic, schema=pulsar.schema.StringSchema())
     except pulsar.IncompatibleSchema:

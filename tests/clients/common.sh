@@ -7,8 +7,18 @@ server=
 stop() { [[ -z $server ]] || kill -TERM "$server" 2>/dev/null || true; }
 trap 'stop; rm -rf "$work"' EXIT
 
-not_run() { # WHAT LOG: a client that cannot be had was not tried
-  echo "NOT RUN: $1 cannot be installed: $(tail -1 "$2")"
+allowed_skips=$PWD/../allowed-skips.txt
+
+skip() { # REQUIREMENT REASON: fails under CI=true unless the requirement is on the list
+  if [[ ${CI:-} == true ]] && ! grep -qxF "$1" "$allowed_skips"; then
+    echo "FAIL CI=true requires $1 (see tests/allowed-skips.txt): $2" >&2
+    exit 1
+  fi
+  echo "skipped: requires $1: $2"
+}
+
+not_run() { # REQUIREMENT LOG: skips because an installation failed
+  skip "$1" "installation failed: $(tail -5 "$2")"
 }
 
 start() { # SHARDS DIR FLAG...; with `listen` set at that address

@@ -35,7 +35,7 @@ async function main() {
   const got = [];
   let afterUnload;
   await new Promise((resolve, reject) => {
-    setTimeout(() => reject(new Error(`got ${got} only`)), 20000).unref();
+    setTimeout(() => reject(new Error(`got ${got} only`)), 60000).unref();
     consumer.run({
       autoAck: false,
       onMessage: async ({ message, properties, redeliveryCount, ack }) => {

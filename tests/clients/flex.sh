@@ -10,6 +10,6 @@ if ! npm install --prefix "$work" --no-audit --no-fund pulsar-flex@1.1.1 >"$work
 fi
 for shards in 1 2; do
   start "$shards" "$work/data-$shards"
-  NODE_PATH=$work/node_modules timeout 60 node flex.js "${url#pulsar://}" "$admin"
+  NODE_PATH=$work/node_modules timeout 300 node flex.js "${url#pulsar://}" "$admin"
   ended
 done

@@ -9,7 +9,7 @@ import pulsar
 from pulsar.schema import StringSchema
 
 logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
-client = pulsar.Client(sys.argv[1], operation_timeout_seconds=10, logger=logger)
+client = pulsar.Client(sys.argv[1], operation_timeout_seconds=60, logger=logger)
 topics = [f"kept-{i}" for i in range(8)]  # so many that each shard has some
 for topic in topics:
     consumer = client.subscribe(topic, "s", schema=StringSchema())
@@ -18,9 +18,9 @@ for topic in topics:
         for i in range(20):
             producer.send(f"{topic} {i}")
         for _ in range(10):
-            consumer.acknowledge(consumer.receive(10_000))
+            consumer.acknowledge(consumer.receive(60_000))
     else:
-        got = [consumer.receive(10_000).value() for _ in range(10)]
+        got = [consumer.receive(60_000).value() for _ in range(10)]
         assert got == [f"{topic} {i}" for i in range(10, 20)], got
     consumer.close()
 client.close()

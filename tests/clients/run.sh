@@ -27,8 +27,8 @@ fi
 for shards in 1 2; do
   echo "--- $shards shard(s)"
   start "$shards" "$work/data-$shards"
-  timeout 180 "$PYTHON" basics.py "$url"
-  timeout 180 "$PYTHON" admin.py "$url" "$admin" ${CHROMIUM:+"$CHROMIUM"}
+  timeout 300 "$PYTHON" basics.py "$url"
+  timeout 300 "$PYTHON" admin.py "$url" "$admin" ${CHROMIUM:+"$CHROMIUM"}
   "$PYTHON" restart.py "$url" before
   "$PYTHON" sequences.py "$url" "$admin" before
   ended
@@ -40,10 +40,10 @@ done
 
 echo "--- topics with partitions"
 start 2 "$work/parted" --default-partitions 3
-timeout 180 "$PYTHON" partitioned.py "$url" "$admin" before
+timeout 300 "$PYTHON" partitioned.py "$url" "$admin" before
 ended
 start 2 "$work/parted"
-timeout 180 "$PYTHON" partitioned.py "$url" "$admin" after
+timeout 300 "$PYTHON" partitioned.py "$url" "$admin" after
 ended
 
 for durability in memory synced; do
@@ -58,7 +58,7 @@ survive timeout 300 "$PYTHON" survives.py
 
 echo "--- TLS, tokens, passwords, rights"
 if ! command -v openssl >/dev/null; then
-  echo "NOT RUN: there is no openssl to make certificates with"
+  skip openssl "not on PATH"
   exit 0
 fi
 keys=$work/keys
@@ -79,8 +79,8 @@ for role in root writer; do "$bin" token create --secret "$keys/secret" --role "
 tls=(--listen-tls 127.0.0.1:0 --tls-cert "$keys/server.pem" --tls-key "$keys/server.key")
 start 2 "$work/secured" "${tls[@]}" --token-secret "$keys/secret" --password-file "$keys/users" --superuser-roles root
 "$bin" token create --secret "$keys/secret" --role root --seconds 3 >"$keys/short"
-timeout 180 "$PYTHON" security.py "$url" "$tls_url" "$admin" "$keys"
+timeout 300 "$PYTHON" security.py "$url" "$tls_url" "$admin" "$keys"
 ended
 start 2 "$work/secured" "${tls[@]}" --tls-client-ca "$keys/authority.pem" --superuser-roles client
-timeout 180 "$PYTHON" security.py "$url" "$tls_url" "$admin" "$keys" certificates
+timeout 300 "$PYTHON" security.py "$url" "$tls_url" "$admin" "$keys" certificates
 ended

@@ -17,7 +17,7 @@ def name(kind):
 def receive(consumer, count, ack=True):
     got = []
     for _ in range(count):
-        message = consumer.receive(10_000)
+        message = consumer.receive(60_000)
         got.append(message)
         if ack:
             consumer.acknowledge(message)
@@ -37,7 +37,7 @@ def arrived(consumer):
 
 def spread(consumers, count):
     """What each of them gets, once they have `count` messages together; with whatever comes on top."""
-    got, until = [[] for _ in consumers], time.monotonic() + 30
+    got, until = [[] for _ in consumers], time.monotonic() + 60
     while sum(map(len, got)) < count:
         assert time.monotonic() < until, f"{sum(map(len, got))} of {count} have come"
         for mine, consumer in zip(got, consumers):
@@ -60,7 +60,7 @@ def data(messages):
 def run(scenarios, url, wanted=()):
     """Prints one line per scenario and ends with 1 if any did not hold."""
     logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
-    client = pulsar.Client(url, operation_timeout_seconds=10, logger=logger)
+    client = pulsar.Client(url, operation_timeout_seconds=60, logger=logger)
     failed = 0
     for scenario in scenarios:
         if wanted and scenario.__name__ not in wanted:

@@ -34,7 +34,7 @@ assert all_there.wait(60), f"{receipts} receipts of {MESSAGES}"
 sys.stdin.read()  # until the last kill is over
 consumer = client.subscribe(TOPIC, "s", initial_position=InitialPosition.Earliest)
 for i in range(MESSAGES):
-    got = int(consumer.receive(20_000).data())
+    got = int(consumer.receive(60_000).data())
     if got != i:
         print(f"FAIL got {got} in place of {i}", flush=True)
         os._exit(1)

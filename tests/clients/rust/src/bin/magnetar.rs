@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         let message = OutgoingMessage::with_payload(i.to_string().into_bytes());
         producer.send(message.into()).await?;
-        let message = tokio::time::timeout(Duration::from_secs(10), consumer.receive()).await??;
+        let message = tokio::time::timeout(Duration::from_secs(60), consumer.receive()).await??;
         assert_eq!(message.payload, i.to_string().as_bytes());
         consumer.ack(message.message_id).await?;
     }

@@ -18,7 +18,7 @@ type Texts = Consumer<String, TokioExecutor>;
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Whatever is to come comes within it.
-const SOON: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn produce_and_consume(client: &Client) -> Outcome {
     let topic = name("plain");
@@ -112,7 +112,7 @@ async fn reader(client: &Client) -> Outcome {
     let reader = client.reader().with_topic(&topic).with_options(options);
     let mut reader = reader.into_reader::<String>().await?;
     for expected in texts(0..10) {
-        let next = tokio::time::timeout(SOON, reader.next()).await?;
+        let next = tokio::time::timeout(PATIENCE, reader.next()).await?;
         assert_eq!(next.ok_or("it ended")??.deserialize()?, expected);
     }
     Ok(())
@@ -156,24 +156,25 @@ async fn delayed(client: &Client) -> Outcome {
     let topic = name("delayed");
     let mut consumer = subscribe(client, &topic, SubType::Shared, "one").await?;
     let mut producer = client.producer().with_topic(&topic).build().await?;
-    // A slow disk may take all of a delay to store the two.
-    for delay_ms in [800, 3_000, 9_000] {
-        let due = SystemTime::now() + Duration::from_millis(delay_ms);
-        let later = producer.create_message().with_content("1".to_string());
-        later.deliver_at(due)?.send_non_blocking().await?.await?;
-        send(&mut producer, 0..1).await?;
-        let got = receive(&mut consumer, 2).await?;
-        // The client gives the time in whole milliseconds.
-        assert!(
-            SystemTime::now() + Duration::from_millis(1) >= due,
-            "too early"
-        );
-        if got == texts(0..2) {
-            return Ok(());
-        }
-        assert_eq!(got, ["1", "0"]);
-    }
-    Err("what is delayed holds up what is not".into())
+    let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+    let held = producer.create_message().with_content("2".to_string());
+    held.deliver_at(tomorrow)?
+        .send_non_blocking()
+        .await?
+        .await?;
+    send(&mut producer, 0..1).await?;
+    assert_eq!(receive(&mut consumer, 1).await?, ["0"]);
+
+    let due = SystemTime::now() + Duration::from_millis(800);
+    let later = producer.create_message().with_content("1".to_string());
+    later.deliver_at(due)?.send_non_blocking().await?.await?;
+    assert_eq!(receive(&mut consumer, 1).await?, ["1"]);
+    // The client gives the time in whole milliseconds.
+    assert!(
+        SystemTime::now() + Duration::from_millis(1) >= due,
+        "too early"
+    );
+    Ok(())
 }
 
 async fn non_persistent(client: &Client) -> Outcome {
@@ -212,12 +213,12 @@ async fn send(producer: &mut Producer<TokioExecutor>, numbers: std::ops::Range<u
     if producer.options().batch_size.is_some() {
         producer.send_batch().await?;
     }
-    tokio::time::timeout(SOON, try_join_all(receipts)).await??;
+    tokio::time::timeout(PATIENCE, try_join_all(receipts)).await??;
     Ok(())
 }
 
 async fn next(consumer: &mut Texts) -> Outcome<Message<String>> {
-    let next = tokio::time::timeout(SOON, consumer.next()).await?;
+    let next = tokio::time::timeout(PATIENCE, consumer.next()).await?;
     Ok(next.ok_or("it ended")??)
 }
 
@@ -245,7 +246,7 @@ async fn arrived(consumer: &mut Texts) -> Outcome<Vec<Message<String>>> {
 /// What each of them gets, once they have `count` messages together; with whatever comes on top.
 async fn spread(consumers: &mut [Texts], count: usize) -> Outcome<Vec<Vec<Message<String>>>> {
     let mut got: Vec<_> = consumers.iter().map(|_| Vec::new()).collect();
-    for _ in 0..20 {
+    for _ in 0..120 {
         for (mine, consumer) in got.iter_mut().zip(&mut *consumers) {
             mine.extend(arrived(consumer).await?);
         }

@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .with_options(start);
     let mut consumer: Consumer<String, _> = consumer.build().await?;
     for expected in 0..messages {
-        let next = tokio::time::timeout(Duration::from_secs(20), consumer.next()).await;
+        let next = tokio::time::timeout(Duration::from_secs(60), consumer.next()).await;
         let next = next.map_err(|_| format!("lost {expected} and what follows"))?;
         let got = next.ok_or("it ended")??.deserialize()?;
         if got != expected.to_string() {

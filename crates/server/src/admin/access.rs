@@ -14,7 +14,7 @@ use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::ask::{awaited, record};
 use super::route::{Asked, segments};
-use crate::security::{Proof, Right, Who};
+use crate::security::{Credentials, Principal, Right};
 use crate::serve::Ask;
 
 /// Where a request comes from.
@@ -22,9 +22,9 @@ use crate::serve::Ask;
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// It came inside TLS.
-    pub(super) is_sealed: bool,
+    pub(super) is_tls: bool,
     /// The common name in its certificate, if it showed one.
-    pub(super) certified_name: Option<String>,
+    pub(super) common_name: Option<String>,
 }
 
 /// What a request asks of whoever makes it.
@@ -42,9 +42,13 @@ enum Need {
 ///
 /// # Errors
 /// Nobody knows who asks (401), or who it is may not (403).
-pub(super) async fn admit(state: &State, head: &Parts, peer: &Peer) -> Result<(), Failure> {
+pub(super) async fn authorize(
+    state: &State,
+    head: &Parts,
+    peer: &Peer,
+) -> Result<Option<String>, Failure> {
     let security = &state.shared.security;
-    if security.tls().is_some() && !peer.is_sealed && !peer.address.ip().is_loopback() {
+    if security.tls().is_some() && !peer.is_tls && !peer.address.ip().is_loopback() {
         return Err(Failure::forbidden(
             "from another host this is answered over https:// alone",
         ));
@@ -52,17 +56,20 @@ pub(super) async fn admit(state: &State, head: &Parts, peer: &Peer) -> Result<()
     let path = segments(head.uri.path())?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let need = need_of(&head.method, &path);
-    if need == Need::Nothing || !security.asks() {
-        return Ok(());
+    if need == Need::Nothing || !security.requires_auth() {
+        return Ok(None);
     }
     let who = who_asks(state, head, peer).await?;
     match need {
-        Need::Right(any_of, namespace) => Ok(state.shared.check(Some(&who), any_of, &namespace)?),
+        Need::Right(any_of, namespace) => {
+            state.shared.check(Some(&who), any_of, &namespace)?;
+            Ok(None)
+        }
         Need::Superuser if !security.is_superuser(Some(&who)) => Err(Failure::forbidden(format!(
             "role {:?} is none of --superuser-roles",
             who.role
         ))),
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 
@@ -108,30 +115,30 @@ fn need_of(method: &Method, path: &[&str]) -> Need {
     }
 }
 
-async fn who_asks(state: &State, head: &Parts, peer: &Peer) -> Result<Who, Failure> {
+async fn who_asks(state: &State, head: &Parts, peer: &Peer) -> Result<Principal, Failure> {
     let proof = proof_of(head, peer).map_err(Failure::unauthorized)?;
-    match state.shared.security.prove(proof) {
+    match state.shared.security.authenticate(proof) {
         Some(from) => awaited(from).await?.map_err(Failure::unauthorized),
         None => Err(Failure::broken("nobody checks who asks")),
     }
 }
 
-fn proof_of(head: &Parts, peer: &Peer) -> Result<Proof, &'static str> {
+fn proof_of(head: &Parts, peer: &Peer) -> Result<Credentials, &'static str> {
     let Some(header) = head.headers.get(AUTHORIZATION) else {
-        let name = peer.certified_name.clone();
+        let name = peer.common_name.clone();
         return name
-            .map(Proof::Certificate)
+            .map(Credentials::Certificate)
             .ok_or("give a token, a password or a certificate");
     };
     let header = header.to_str().ok().and_then(|text| text.split_once(' '));
     match header {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
-            Ok(Proof::Token(token.trim().into()))
+            Ok(Credentials::Token(token.trim().into()))
         }
         Some((scheme, text)) if scheme.eq_ignore_ascii_case("basic") => {
             let decoded = STANDARD.decode(text.trim());
             decoded
-                .map(Proof::Password)
+                .map(Credentials::Password)
                 .map_err(|_| "the password is not base64")
         }
         _ => Err("give a token (Bearer) or a password (Basic)"),

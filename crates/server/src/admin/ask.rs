@@ -96,6 +96,7 @@ impl State {
         }
         let now_ns = self.clock.now_ns();
         self.collector.borrow_mut().take(now_ns, &all);
+        self.retain_visible(&mut all);
         Ok(all)
     }
 
@@ -114,6 +115,7 @@ impl State {
         for shard in &self.shared.handles {
             all.extend(explain(shard, None).await?);
         }
+        all.retain(|one: &Explanation| self.is_visible(&one.topic));
         Ok(all)
     }
 }

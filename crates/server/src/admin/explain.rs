@@ -14,6 +14,7 @@ pub(super) async fn answer(state: &State, asked: &Asked<'_>) -> Answered {
         return explained(state, &state.explanations().await?);
     };
     let named = Named::parse(&topic).map_err(|refusal| Failure::bad(refusal.text))?;
+    state.require_visible(&named.name)?;
     let on = On { state, named };
     let partitions = partitions::names(&on).await?;
     let mut all = if partitions.is_empty() {

@@ -9,6 +9,7 @@ mod answer;
 mod ask;
 mod collector;
 mod explain;
+mod hosts;
 mod metrics;
 mod overview;
 mod partitions;
@@ -17,6 +18,7 @@ mod rates;
 mod route;
 mod stats;
 mod topics;
+mod visibility;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -29,8 +31,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{HOST, HeaderValue, ORIGIN, RETRY_AFTER, WWW_AUTHENTICATE};
-use hyper::http::request::Parts;
+use hyper::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::rt::{Read, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -73,14 +74,17 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// Addresses whose quota is kept; beyond that, those with a full one are forgotten.
 const SOURCES_MAX: usize = 1_024;
 
-/// What all requests share.
-#[derive(Debug)]
+/// The context of a request. Clones share everything except `restricted_to`.
+#[derive(Clone, Debug)]
 struct State {
     shared: Arc<Shared>,
     clock: Clock,
-    collector: RefCell<Collector>,
+    collector: Rc<RefCell<Collector>>,
     /// What callers may still ask, by address: a call is a request to one shard or to each.
-    quotas: RefCell<BTreeMap<IpAddr, Admission>>,
+    quotas: Rc<RefCell<BTreeMap<IpAddr, Admission>>>,
+    hosts: Rc<hosts::HostPolicy>,
+    /// The role whose permissions limit which topics this request sees; `None` sees all.
+    restricted_to: Option<String>,
 }
 
 /// Takes its port; gives the address too.
@@ -113,8 +117,10 @@ pub(crate) fn start(
         let state = State {
             shared: Arc::clone(&shared),
             clock,
-            collector: RefCell::new(Collector::new(shared.handles.len())),
-            quotas: RefCell::default(),
+            collector: Rc::new(RefCell::new(Collector::new(shared.handles.len()))),
+            quotas: Rc::default(),
+            hosts: Rc::new(hosts::HostPolicy::new(&listener, &shared)),
+            restricted_to: None,
         };
         if let Err(error) = run(listener, state) {
             shared.say(format!("the admin interface ended: {error}"));
@@ -155,8 +161,8 @@ async fn accept(listener: TcpListener, state: Rc<State>) -> io::Result<()> {
 async fn attend(state: &State, socket: TcpStream, address: SocketAddr) {
     let mut peer = Peer {
         address,
-        is_sealed: false,
-        certified_name: None,
+        is_tls: false,
+        common_name: None,
     };
     let Some(config) = state.shared.security.tls() else {
         return converse(state, TokioIo::new(socket), &peer).await;
@@ -171,8 +177,8 @@ async fn attend(state: &State, socket: TcpStream, address: SocketAddr) {
     });
     match sealed.await {
         Ok(Ok(Ok(socket))) => {
-            peer.is_sealed = true;
-            peer.certified_name = common_name(socket.get_ref().1.peer_certificates());
+            peer.is_tls = true;
+            peer.common_name = common_name(socket.get_ref().1.peer_certificates());
             converse(state, TokioIo::new(socket), &peer).await;
         }
         Ok(Ok(Err(socket))) => converse(state, TokioIo::new(socket), &peer).await,
@@ -199,8 +205,7 @@ async fn handle(
     peer: &Peer,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
-    if is_of_another_page(&head) {
-        let refused = Failure::forbidden("a page of another origin may ask nothing here");
+    if let Err(refused) = state.hosts.check(&head, peer.is_tls) {
         return Ok(Answer::from(refused).into());
     }
     if let Err(quota) = state.admit(peer.address.ip()) {
@@ -210,9 +215,13 @@ async fn handle(
         headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
         return Ok(response);
     }
-    if let Err(refused) = access::admit(state, &head, peer).await {
-        return Ok(refuse(state, refused));
-    }
+    let state = &match access::authorize(state, &head, peer).await {
+        Ok(restricted_to) => State {
+            restricted_to,
+            ..state.clone()
+        },
+        Err(refused) => return Ok(refuse(state, refused)),
+    };
     let body = Limited::new(body, BODY_BYTES_MAX).collect();
     let answered = match time::timeout(HEAD_MAX, body).await {
         Ok(Ok(body)) => route::answer(state, &head, &body.to_bytes()).await,
@@ -228,7 +237,7 @@ async fn handle(
 fn refuse(state: &State, refused: Failure) -> Response<Full<Bytes>> {
     let mut response = Response::from(Answer::from(refused));
     if response.status() == StatusCode::UNAUTHORIZED {
-        let taken = match state.shared.security.takes_passwords() {
+        let taken = match state.shared.security.accepts_passwords() {
             true => "Basic realm=\"pelton\"",
             false => "Bearer",
         };
@@ -246,17 +255,5 @@ impl State {
             quotas.retain(|_, quota| quota.tokens(now_ns) < CONTROL_BURST.cast_signed());
         }
         self.shared.handles[0].admit(quotas.entry(from).or_default(), 1)
-    }
-}
-
-/// A page somewhere else, shown in the browser of somebody who can reach this: it does not decide
-/// what is skipped or deleted here.
-fn is_of_another_page(head: &Parts) -> bool {
-    let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    match (text(ORIGIN), text(HOST)) {
-        (None, _) => false,
-        (Some(origin), host) => {
-            host.is_none() || origin.split_once("://").map(|(_, host)| host) != host
-        }
     }
 }

@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use pelton_shard::{Clock, ReplyFrom};
 use rustls::ServerConfig;
 
-pub(crate) use prover::{Proof, Proven, Who};
+pub(crate) use prover::{AuthError, AuthResult, Credentials, Principal};
 pub(crate) use rights::{Right, Rights};
 pub(crate) use tls::common_name;
 pub(crate) use token::{read_secret, signed_token};
@@ -96,24 +96,24 @@ impl Security {
     }
 
     /// Whether clients have to prove who they are.
-    pub(crate) fn asks(&self) -> bool {
+    pub(crate) fn requires_auth(&self) -> bool {
         self.prover.is_some()
     }
 
     /// Whether passwords are among what proves a role.
-    pub(crate) fn takes_passwords(&self) -> bool {
+    pub(crate) fn accepts_passwords(&self) -> bool {
         self.options.password_file.is_some()
     }
 
     /// Has a proof checked; `None` if nobody is asked for one.
-    pub(crate) fn prove(&self, proof: Proof) -> Option<ReplyFrom<Proven>> {
+    pub(crate) fn authenticate(&self, proof: Credentials) -> Option<ReplyFrom<AuthResult>> {
         self.prover.as_ref().map(|prover| prover.prove(proof))
     }
 
     /// Whether somebody may do everything.
-    pub(crate) fn is_superuser(&self, who: Option<&Who>) -> bool {
+    pub(crate) fn is_superuser(&self, who: Option<&Principal>) -> bool {
         let named = |role: &str| self.options.superuser_roles.iter().any(|one| one == role);
-        !self.asks() || who.is_some_and(|who| named(ANYBODY) || named(&who.role))
+        !self.requires_auth() || who.is_some_and(|who| named(ANYBODY) || named(&who.role))
     }
 }
 

@@ -18,14 +18,14 @@ const REMEMBERED_MAX: usize = 10_000;
 
 /// Somebody who has proven a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Who {
+pub(crate) struct Principal {
     pub(crate) role: String,
     /// Until then, unix milliseconds.
     pub(crate) expires_ms: Option<u64>,
 }
 
 /// What somebody shows for it.
-pub(crate) enum Proof {
+pub(crate) enum Credentials {
     /// A JSON web token.
     Token(Vec<u8>),
     /// `user:password`.
@@ -34,24 +34,27 @@ pub(crate) enum Proof {
     Certificate(String),
 }
 
-/// Who it is, or what is wrong with the proof.
-pub(crate) type Proven = Result<Who, &'static str>;
+/// Why credentials were rejected.
+pub(crate) type AuthError = &'static str;
 
-impl Proof {
+/// Who it is, or what is wrong with the proof.
+pub(crate) type AuthResult = Result<Principal, &'static str>;
+
+impl Credentials {
     /// By the name that the protocol has for the method.
     ///
     /// # Errors
     /// There is no such method, or no certificate for it.
-    pub(crate) fn of(
+    pub(crate) fn from_method(
         method: &str,
         data: &[u8],
         certificate: Option<String>,
-    ) -> Result<Proof, &'static str> {
+    ) -> Result<Credentials, &'static str> {
         match method {
-            "token" => Ok(Proof::Token(data.to_owned())),
-            "basic" => Ok(Proof::Password(data.to_owned())),
+            "token" => Ok(Credentials::Token(data.to_owned())),
+            "basic" => Ok(Credentials::Password(data.to_owned())),
             "tls" => certificate
-                .map(Proof::Certificate)
+                .map(Credentials::Certificate)
                 .ok_or("no certificate with a common name came"),
             _ => {
                 Err("the server wants to know who it is: use a token, a password or a certificate")
@@ -61,12 +64,12 @@ impl Proof {
 }
 
 /// Secrets stay out of logs.
-impl std::fmt::Debug for Proof {
+impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Proof::Token(_) => "Token",
-            Proof::Password(_) => "Password",
-            Proof::Certificate(_) => "Certificate",
+            Credentials::Token(_) => "Token",
+            Credentials::Password(_) => "Password",
+            Credentials::Certificate(_) => "Certificate",
         })
     }
 }
@@ -113,7 +116,7 @@ impl Keys {
 pub(super) struct Prover(Sender<Ask>);
 
 enum Ask {
-    Prove(Proof, ReplyTo<Proven>),
+    Prove(Credentials, ReplyTo<AuthResult>),
     Replace(Keys),
 }
 
@@ -131,7 +134,7 @@ impl Prover {
         Ok(Prover(asks))
     }
 
-    pub(super) fn prove(&self, proof: Proof) -> ReplyFrom<Proven> {
+    pub(super) fn prove(&self, proof: Credentials) -> ReplyFrom<AuthResult> {
         let (to, from) = reply();
         // A thread that is gone drops the end it would answer by.
         let _ = self.0.send(Ask::Prove(proof, to));
@@ -165,19 +168,21 @@ impl Checker {
         }
     }
 
-    fn check(&mut self, proof: Proof) -> Proven {
+    fn check(&mut self, proof: Credentials) -> AuthResult {
         let role = match proof {
-            Proof::Token(token) => {
+            Credentials::Token(token) => {
                 return token::verified(&token, &self.keys.tokens, self.clock.wall_ms());
             }
-            Proof::Password(text) => self
+            Credentials::Password(text) => self
                 .user(&text)
                 .ok_or("there is no such user, or the password is another")?,
-            Proof::Certificate(name) if self.keys.certificates => name,
-            Proof::Certificate(_) => return Err("certificates of clients prove nothing here"),
+            Credentials::Certificate(name) if self.keys.certificates => name,
+            Credentials::Certificate(_) => {
+                return Err("certificates of clients prove nothing here");
+            }
         };
         let expires_ms = None;
-        Ok(Who { role, expires_ms })
+        Ok(Principal { role, expires_ms })
     }
 
     fn user(&mut self, text: &[u8]) -> Option<String> {

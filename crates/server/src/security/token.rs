@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use serde::Deserialize;
 
 use super::der::{BIT_STRING, Elements, OBJECT_ID, SEQUENCE};
-use super::prover::Who;
+use super::prover::Principal;
 use super::read;
 
 /// Shorter secrets can be found by trying. Source: RFC 7518, 3.2.
@@ -108,7 +108,7 @@ fn public_of(info: &[u8]) -> Option<Key> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub(super) fn verified(token: &[u8], keys: &[Key], now_ms: u64) -> Result<Who, &'static str> {
+pub(super) fn verified(token: &[u8], keys: &[Key], now_ms: u64) -> Result<Principal, &'static str> {
     let malformed = "it is no JSON web token";
     let token = str::from_utf8(token).map_err(|_| malformed)?.trim_end();
     let (signed, mark) = token.rsplit_once('.').ok_or(malformed)?;
@@ -132,7 +132,7 @@ pub(super) fn verified(token: &[u8], keys: &[Key], now_ms: u64) -> Result<Who, &
     }
     match claims.sub.is_empty() {
         true => Err("the token names nobody"),
-        false => Ok(Who {
+        false => Ok(Principal {
             role: claims.sub,
             expires_ms,
         }),

@@ -57,7 +57,7 @@ pub(crate) enum End {
     /// It broke a rule of the server, or the server is stopping.
     Rule(&'static str),
     /// Its client did not prove who it is.
-    Unproven(&'static str),
+    Unproven(crate::security::AuthError),
 }
 
 impl std::fmt::Display for End {

@@ -16,7 +16,7 @@ use super::records::Records;
 use super::refusal::Refusal;
 use super::topic::Named;
 use super::waiting::Waiting;
-use crate::security::{Right, Security, Who};
+use crate::security::{Principal, Right, Security};
 
 /// What all connections of a server share; nothing in it is written on the path of a message.
 #[derive(Debug)]
@@ -155,7 +155,7 @@ impl Shared {
     /// Whether somebody has one of the rights for a namespace, `tenant/name`.
     pub(crate) fn check(
         &self,
-        who: Option<&Who>,
+        who: Option<&Principal>,
         any_of: &[Right],
         namespace: &str,
     ) -> Result<(), Refusal> {

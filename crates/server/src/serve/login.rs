@@ -8,7 +8,7 @@ use super::context::{Context, count};
 use super::refusal::Refusal;
 use super::topic::Named;
 use super::waiting::{Then, Waiting};
-use crate::security::{Proof, Proven, Right, Who};
+use crate::security::{AuthResult, Credentials, Principal, Right};
 
 const SERVER_VERSION: &str = concat!("Pelton ", env!("CARGO_PKG_VERSION"));
 
@@ -29,7 +29,7 @@ pub(crate) struct Client {
     /// It can do so again.
     renews: bool,
     /// `None` if nobody is asked.
-    who: Option<Who>,
+    who: Option<Principal>,
     /// Since when it is asked again.
     asked_ns: Option<u64>,
 }
@@ -66,7 +66,7 @@ impl Connection {
             who: None,
             asked_ns: None,
         };
-        if !cx.shared.security.asks() {
+        if !cx.shared.security.requires_auth() {
             self.let_in(client, cx);
             return Ok(());
         }
@@ -100,9 +100,9 @@ impl Connection {
         client: Option<Box<Client>>,
         cx: &mut Context,
     ) -> Result<(), End> {
-        let proof = Proof::of(method, data, self.socket.certified_name());
+        let proof = Credentials::from_method(method, data, self.socket.certified_name());
         let proof = proof.map_err(|why| self.turn_away(why, cx))?;
-        if let Some(from) = cx.shared.security.prove(proof) {
+        if let Some(from) = cx.shared.security.authenticate(proof) {
             self.wait_for(Waiting::proven(from, Then::Proven(client)));
         }
         Ok(())
@@ -117,9 +117,10 @@ impl Connection {
     pub(crate) fn proven(
         &mut self,
         client: Option<Box<Client>>,
-        who: Proven,
+        who: Option<AuthResult>,
         cx: &mut Context,
     ) -> Result<(), End> {
+        let who = who.unwrap_or(Err("the server is stopping"));
         let who = who.map_err(|why| self.turn_away(why, cx))?;
         if let Some(mut client) = client {
             client.who = Some(who);

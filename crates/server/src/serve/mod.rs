@@ -98,7 +98,8 @@ impl Entrances {
     /// # Errors
     /// One line: which address was taken, or which file cannot be used.
     pub(crate) fn take(serving: &Serving, clock: Clock) -> Result<Entrances, String> {
-        let security = Security::start(serving.security.clone(), clock)?;
+        let security =
+            Security::start(serving.security.clone(), clock).map_err(|error| error.to_string())?;
         let plain = serving.listen("pulsar", &serving.addresses)?;
         let tls = match security.tls() {
             Some(_) => serving.listen("pulsar+ssl", &serving.tls_addresses)?,
@@ -190,13 +191,16 @@ impl Server {
     /// # Errors
     /// One line: which file cannot be used, and why. Then what was in force stays so.
     pub fn reload(&self) -> Result<(), String> {
-        self.shared.security.reload()
+        self.shared
+            .security
+            .reload()
+            .map_err(|error| error.to_string())
     }
 
     /// Whether clients have to prove who they are.
     #[must_use]
     pub fn asks(&self) -> bool {
-        self.shared.security.asks()
+        self.shared.security.requires_auth()
     }
 
     /// Lets nobody new in, and closes each connection once it is owed nothing.

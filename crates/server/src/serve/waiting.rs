@@ -26,7 +26,7 @@ use super::producer::Producer;
 use super::records::{self, Ask, Record};
 use super::refusal::Refusal;
 use super::topic::Topic;
-use crate::security::Proven;
+use crate::security::AuthResult;
 
 /// A question, and its purpose.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Waiting {
 enum From {
     Shard(ReplyFrom<Answer>),
     Record(ReplyFrom<records::Answer>),
-    Prover(ReplyFrom<Proven>),
+    Prover(ReplyFrom<AuthResult>),
     Holder(ReplyFrom<bool>),
 }
 
@@ -48,7 +48,7 @@ enum From {
 pub(crate) enum Answered {
     Shard(Answer),
     Record(records::Answer),
-    Proven(Proven),
+    Proven(AuthResult),
     /// Whether the name is free.
     Freed(bool),
 }
@@ -192,7 +192,7 @@ impl Waiting {
     }
 
     /// Asks who somebody is.
-    pub(crate) fn proven(from: ReplyFrom<Proven>, then: Then) -> Waiting {
+    pub(crate) fn proven(from: ReplyFrom<AuthResult>, then: Then) -> Waiting {
         let from = From::Prover(from);
         Waiting { from, then }
     }
@@ -261,8 +261,8 @@ impl Connection {
         match (then, answer) {
             (Then::Proven(client), answer) => {
                 let who = match answer {
-                    Ok(Answered::Proven(who)) => who,
-                    _ => Err("the server is stopping"),
+                    Ok(Answered::Proven(who)) => Some(who),
+                    _ => None,
                 };
                 self.proven(client, who, cx)?;
             }

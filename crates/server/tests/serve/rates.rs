@@ -12,8 +12,9 @@ use crate::server::Server;
 fn http(server: &Server, method: &str, path: &str, body: &str) -> String {
     let mut socket = TcpStream::connect(server.address_of("http")).expect("it listens");
     let length = body.len();
-    let request =
-        format!("{method} {path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
+    );
     socket.write_all(request.as_bytes()).expect("it listens");
     let mut answer = String::new();
     socket.read_to_string(&mut answer).expect("an answer");

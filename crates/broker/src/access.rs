@@ -64,7 +64,7 @@ impl Broker {
         }
         if state.may_take_less() && self.is_excessive(asked.topic.0) {
             let state = self.topic_at(asked.topic.0);
-            let (topic, policy) = (state.name.to_string(), state.policy.backlog_quota.policy);
+            let (topic, policy) = (state.name.to_string(), state.blocking_action());
             return Err(RequestError::BacklogQuota { topic, policy });
         }
         let state = self.topic_at(asked.topic.0);

@@ -451,7 +451,13 @@ impl Broker {
     /// Carries out a request whose topic is not busy.
     pub(crate) fn carry_out(&mut self, id: RequestId, request: Request) -> Answer {
         match request {
-            Request::OpenTopic { name, durability } => self.open_topic(id, name, durability),
+            Request::OpenTopic { name, durability } => self.open_topic(id, name, durability, []),
+            Request::CreateTopic {
+                name,
+                durability,
+                subscriptions,
+            } => self.open_topic(id, name, durability, subscriptions),
+            Request::SetAgeQuota { topic, quota } => self.set_age_quota(topic, quota),
             Request::DeleteTopic { name } => self.delete_topic(id, &name),
             Request::OpenProducer(asked) => self.open_producer(id, *asked),
             Request::CloseProducer { producer } => {

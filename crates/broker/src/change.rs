@@ -14,8 +14,8 @@ use crate::copy::CopyHead;
 use crate::meta::{NEXT_KEY_PREFIX, Queue, TOPIC_PREFIX, durability_name};
 use crate::terminate::End;
 use crate::{
-    Broker, Effect, Letter, MetaDone, OpenProducer, Policy, Reply, Request, RequestError,
-    RequestId, Subscribe, SubscriptionRecord, TopicId, TopicRecord,
+    Broker, Effect, InitialPosition, Letter, MetaDone, OpenProducer, Policy, Reply, Request,
+    RequestError, RequestId, Subscribe, SubscriptionRecord, TopicId, TopicRecord,
 };
 
 /// Where changes of the engine itself wait, in the place of a topic's name.
@@ -29,6 +29,7 @@ pub(crate) enum Change {
         name: String,
         key: u64,
         durability: Durability,
+        subscriptions: Vec<SubscriptionRecord>,
     },
     /// The topic is not there any more, nor is anything of it.
     DeleteTopic(TopicId),
@@ -81,6 +82,7 @@ impl Broker {
     fn waits_for(&self, request: &Request) -> Option<String> {
         match request {
             Request::OpenTopic { name, .. }
+            | Request::CreateTopic { name, .. }
             | Request::FindTopic { name }
             | Request::DeleteTopic { name } => {
                 return self.meta.is_busy(name).then(|| name.clone());
@@ -191,7 +193,15 @@ impl Broker {
                 name,
                 key,
                 durability,
-            } => Reply::Topic(TopicId(self.insert_topic(name, key, durability))),
+                subscriptions,
+            } => {
+                let topic = TopicId(self.insert_topic(name, key, durability));
+                for sub in subscriptions {
+                    let id = (topic, SubKey(sub.key));
+                    self.create_subscription(id, &sub.name, InitialPosition::Earliest, true);
+                }
+                Reply::Topic(topic)
+            }
             Change::DeleteTopic(topic) => {
                 self.remove_topic(topic.0);
                 Reply::Done

@@ -4,7 +4,7 @@ use pelton_storage::Durability;
 
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
-use crate::{Broker, Policy, Reply, RequestError, RequestId, SkipTo, TopicId};
+use crate::{BacklogQuota, Broker, Policy, Reply, RequestError, RequestId, SkipTo, TopicId};
 
 /// Entries that one request does away with at most: others have their turn too.
 const SKIP_ENTRIES_MAX: u64 = 10_000;
@@ -18,6 +18,10 @@ pub struct FoundTopic {
     pub durability: Durability,
     /// What its subscriptions go by.
     pub policy: Policy,
+    /// The override set by [`crate::Request::SetAgeQuota`].
+    pub age_quota: Option<BacklogQuota>,
+    /// Names of its durable subscriptions.
+    pub subscriptions: Vec<String>,
 }
 
 impl Broker {
@@ -30,10 +34,14 @@ impl Broker {
             });
         };
         let topic = self.topic_at(index);
+        let subs = topic.subs.iter().map(|&sub| self.sub(sub));
+        let durable = subs.filter(|sub| sub.durable);
         Ok(Reply::Found(Box::new(FoundTopic {
             id: TopicId(index),
             durability: topic.durability,
             policy: Policy::clone(&topic.policy),
+            age_quota: topic.quota.age_override(),
+            subscriptions: durable.map(|sub| sub.name.to_string()).collect(),
         })))
     }
 

@@ -7,8 +7,9 @@ use pelton_storage::Durability;
 
 use crate::alarms::{Armed, Sleeper};
 use crate::broker::SubIndex;
+use crate::change::Answer;
 use crate::topic::Topic;
-use crate::{BacklogPolicy, Broker, Refusal};
+use crate::{BacklogPolicy, BacklogQuota, Broker, Refusal, Reply, TopicId};
 
 /// Entries of one subscription that one turn evicts; a later turn goes on.
 const EVICTED_MAX: u64 = 10_000;
@@ -29,6 +30,8 @@ pub(crate) struct Quota {
     pub(crate) armed: Armed,
     /// It is in the list of topics to evict from.
     evicts: bool,
+    /// An age limit with its own action, which replaces the age limit of the policy.
+    age_override: Option<BacklogQuota>,
 }
 
 impl Default for Quota {
@@ -39,6 +42,7 @@ impl Default for Quota {
             looks: true,
             armed: Armed::default(),
             evicts: false,
+            age_override: None,
         }
     }
 }
@@ -52,6 +56,10 @@ pub(crate) enum Excess {
 }
 
 impl Quota {
+    pub(crate) fn age_override(&self) -> Option<BacklogQuota> {
+        self.age_override
+    }
+
     /// It is in no list, and nothing is known for sure.
     pub(crate) fn look_again(&mut self) {
         (self.looks, self.evicts) = (true, false);
@@ -64,19 +72,56 @@ impl Topic {
         self.policy.backlog_quota.is_limited() && self.durability != Durability::NonPersistent
     }
 
+    fn age_quota(&self) -> BacklogQuota {
+        self.quota.age_override.unwrap_or(self.policy.backlog_quota)
+    }
+
+    /// The size and age limits whose action is selected; the others are unlimited.
+    fn limits_where(&self, selects: impl Fn(BacklogPolicy) -> bool) -> BacklogQuota {
+        let (size, age) = (self.policy.backlog_quota, self.age_quota());
+        let limit = |action, limit| if selects(action) { limit } else { -1 };
+        BacklogQuota {
+            limit_size: limit(size.policy, size.limit_size),
+            limit_time: limit(age.policy, age.limit_time),
+            ..size
+        }
+    }
+
+    fn evicting_limits(&self) -> BacklogQuota {
+        self.limits_where(|action| action == BacklogPolicy::ConsumerBacklogEviction)
+    }
+
+    fn blocking_limits(&self) -> BacklogQuota {
+        self.limits_where(|action| action != BacklogPolicy::ConsumerBacklogEviction)
+    }
+
+    /// The action of the limit that [`Broker::is_excessive`] found exceeded. Size takes precedence.
+    pub(crate) fn blocking_action(&self) -> BacklogPolicy {
+        match self.quota.bytes >= self.blocking_limits().bytes_max() {
+            true => self.policy.backlog_quota.policy,
+            false => self.age_quota().policy,
+        }
+    }
+
     /// Whether its backlog is kept small by acking the oldest entries.
     fn evicts(&self) -> bool {
-        let policy = self.policy.backlog_quota.policy;
-        self.is_limited() && policy == BacklogPolicy::ConsumerBacklogEviction
+        self.is_limited() && self.evicting_limits().is_limited()
     }
 
     /// Whether its backlog is kept small by taking less.
     pub(crate) fn may_take_less(&self) -> bool {
-        self.is_limited() && !self.evicts()
+        self.is_limited() && self.blocking_limits().is_limited()
     }
 }
 
 impl Broker {
+    pub(crate) fn set_age_quota(&mut self, topic: TopicId, quota: Option<BacklogQuota>) -> Answer {
+        self.find_topic(topic)?;
+        self.topic_mut(topic.0).quota.age_override = quota;
+        self.look_at_quota(topic.0);
+        Ok(Some(Reply::Done))
+    }
+
     /// The backlog may have grown in another way than by an entry, or the limits have changed.
     pub(crate) fn look_at_quota(&mut self, index: u32) {
         let topic = self.topic_mut(index);
@@ -90,18 +135,17 @@ impl Broker {
         if topic.durability.is_stored() && self.is_poisoned() {
             return Ok(()); // nothing is taken, and for a better reason
         }
-        let (limits, known) = (&topic.policy.backlog_quota, &topic.quota);
+        let (limits, known) = (topic.blocking_limits(), &topic.quota);
         let is_small = known.bytes < limits.bytes_max();
         if !topic.may_take_less()
             || is_small && !known.looks && self.now.wall_ms < known.young_until_ms
         {
             return Ok(());
         }
-        let policy = limits.policy;
         if !self.is_excessive(index) {
             return Ok(());
         }
-        Err(match policy {
+        Err(match self.topic_at(index).blocking_action() {
             BacklogPolicy::ProducerRequestHold => Excess::Holds,
             _ => Excess::Refused(Refusal::BacklogQuota),
         })
@@ -116,7 +160,7 @@ impl Broker {
             sub.durable.then(|| sub.window.floor())
         });
         let floor = floors.min().unwrap_or(end);
-        let limits = &topic.policy.backlog_quota;
+        let limits = topic.blocking_limits();
         let first = self.log.hints(topic.slot, floor);
         let old_at_ms = first.map_or(self.now.wall_ms, |first| first.publish_ms);
         let old_at_ms = old_at_ms.saturating_add(limits.age_max_ms());
@@ -133,14 +177,14 @@ impl Broker {
         let now_ms = self.now.wall_ms;
         let topic = self.topic_mut(index);
         topic.quota.bytes = topic.quota.bytes.saturating_add(bytes as u64);
-        let limits = &topic.policy.backlog_quota;
-        let (bytes_max, age_max_ms) = (limits.bytes_max(), limits.age_max_ms());
-        let old_at_ms = now_ms.saturating_add(age_max_ms);
+        let old_at_ms = now_ms.saturating_add(topic.blocking_limits().age_max_ms());
         topic.quota.young_until_ms = topic.quota.young_until_ms.min(old_at_ms);
         if !topic.evicts() {
             return;
         }
-        if topic.quota.bytes > bytes_max {
+        let limits = topic.evicting_limits();
+        let old_at_ms = now_ms.saturating_add(limits.age_max_ms());
+        if topic.quota.bytes > limits.bytes_max() {
             self.mark_evict(index);
         } else if old_at_ms < topic.quota.armed.at_ms() {
             self.arm_eviction(index, old_at_ms);
@@ -197,7 +241,7 @@ impl Broker {
     fn evict_of(&mut self, index: SubIndex) -> Evicted {
         let sub = self.sub(index);
         let (slot, floor) = (sub.slot, sub.window.floor());
-        let quota = &self.topic_at(sub.topic).policy.backlog_quota;
+        let quota = self.topic_at(sub.topic).evicting_limits();
         // What is done away with while a seek is on its way is not to be found behind its record.
         let end = match sub.seeks {
             0 => self.log.ready_end(slot),

@@ -1,5 +1,7 @@
 //! Requests: what clients ask of a shard's control lane, and what they are answered.
 
+use std::collections::BTreeSet;
+
 use pelton_flow::{Account, DispatchRate};
 use pelton_storage::{Durability, Position};
 
@@ -17,6 +19,16 @@ pub enum Request {
         name: String,
         /// Must match the durability an existing topic was made with.
         durability: Durability,
+    },
+    /// Like [`Request::OpenTopic`], but a new topic is created together with its subscriptions in one
+    /// metadata write, so neither a publish nor a crash can come between them.
+    CreateTopic {
+        /// Topic name, checked by [`crate::check_name`].
+        name: String,
+        /// Must match the durability of an existing topic.
+        durability: Durability,
+        /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
+        subscriptions: BTreeSet<String>,
     },
     /// A topic that exists; none is made.
     FindTopic {
@@ -115,6 +127,14 @@ pub enum Request {
         /// All of it.
         policy: Box<Policy>,
     },
+    /// Gives the backlog an age limit whose action differs from that of the policy's size limit. It
+    /// applies while the policy has a backlog quota, follows a move, and is not persisted.
+    SetAgeQuota {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Replaces the policy's age limit; `limit_size` is unused. `None` removes the override.
+        quota: Option<crate::BacklogQuota>,
+    },
     /// Gives one subscription a rate limit of its own instead of that of its topic's policy.
     SetSubscriptionRate {
         /// From [`Reply::Topic`].
@@ -174,10 +194,12 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
+            | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
             | Request::SetSubscriptionRate { topic, .. } => Some(*topic),
             Request::Explain { topic } => *topic,
             Request::OpenTopic { .. }
+            | Request::CreateTopic { .. }
             | Request::FindTopic { .. }
             | Request::DeleteTopic { .. }
             | Request::CloseProducer { .. }
@@ -207,6 +229,7 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
+            | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
             | Request::SetSubscriptionRate { topic, .. }
             | Request::Explain { topic: Some(topic) } => *topic = id,

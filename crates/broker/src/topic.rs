@@ -22,7 +22,8 @@ use crate::terminate::End;
 use crate::times::TopicTimes;
 use crate::unacked::Caps;
 use crate::{
-    Broker, Now, Policy, Reply, RequestError, RequestId, RestoreError, TopicId, TopicRecord,
+    Broker, Now, Policy, Reply, RequestError, RequestId, RestoreError, SubscriptionRecord, TopicId,
+    TopicRecord,
 };
 
 #[derive(Debug)]
@@ -192,6 +193,7 @@ impl Broker {
         id: RequestId,
         name: String,
         durability: Durability,
+        subscriptions: impl IntoIterator<Item = String>,
     ) -> Answer {
         check_name("topic", &name)?;
         if durability.is_stored() && !self.options.durable {
@@ -212,11 +214,17 @@ impl Broker {
             return Ok(Some(Reply::Topic(TopicId(index))));
         }
         let key = self.new_key();
-        let record = self.new_record(&name, key, durability);
+        let mut record = self.new_record(&name, key, durability);
+        for name in subscriptions {
+            check_name("subscription", &name)?;
+            let sub = SubscriptionRecord::new(&name, SubKey(self.new_key()));
+            record.subscriptions.push(sub);
+        }
         let change = Change::NewTopic {
             name,
             key,
             durability,
+            subscriptions: record.subscriptions.clone(),
         };
         if !durability.is_stored() {
             return self.make(id, change);

@@ -256,7 +256,10 @@ impl Shard {
     fn owner_elsewhere(&self, control: &Control) -> Option<u32> {
         let name = match control {
             Control::Request {
-                request: Request::OpenTopic { name, .. } | Request::DeleteTopic { name },
+                request:
+                    Request::OpenTopic { name, .. }
+                    | Request::CreateTopic { name, .. }
+                    | Request::DeleteTopic { name },
                 ..
             } => name,
             Control::Move(asked) => &asked.topic,
@@ -269,7 +272,10 @@ impl Shard {
     fn on_request(&mut self, mut request: Request, ports: Ports, reply: ReplyTo<Answer>, now: Now) {
         let opens = matches!(
             request,
-            Request::OpenTopic { .. } | Request::OpenProducer(_) | Request::Subscribe(_)
+            Request::OpenTopic { .. }
+                | Request::CreateTopic { .. }
+                | Request::OpenProducer(_)
+                | Request::Subscribe(_)
         );
         if opens && self.stop.is_some() {
             return; // Dropping the reply says it: the engine stops.

@@ -73,6 +73,7 @@ impl Subject<'_> {
         };
         match request {
             Request::OpenTopic { name, .. }
+            | Request::CreateTopic { name, .. }
             | Request::FindTopic { name }
             | Request::DeleteTopic { name } => Subject::Named(name),
             Request::CloseProducer { producer } => Subject::Producer(producer.slot),

@@ -22,6 +22,7 @@
 
 #[cfg(feature = "counting-alloc")]
 pub mod alloc;
+pub mod logging;
 
 mod affinity;
 mod cgroup;

@@ -1,0 +1,269 @@
+//! Non-blocking, rate-limited logging through `tracing`.
+//!
+//! A subscriber may block, so shards never call one. [`log!`](crate::log) queues the message and
+//! the thread `pelton-log` emits it, with the target `pelton`. That thread starts with the first
+//! message that has a subscriber.
+//!
+//! Each call site may queue [`BURST`] messages per [`WINDOW`]; the rest are counted and reported in
+//! one line. Only the log thread renews these budgets, so the queue stays bounded while a
+//! subscriber blocks, and a flood from one site never displaces a message from another.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+pub use tracing::Level;
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, dispatcher};
+
+use crate::{cpus_allowed, spawn_named};
+
+/// Messages that one call site may log per [`WINDOW`].
+pub const BURST: u64 = 100;
+/// The period of the rate limit.
+pub const WINDOW: Duration = Duration::from_secs(1);
+/// Longer messages are truncated, because they may quote a client's text.
+const MESSAGE_BYTES_MAX: usize = 8 << 10;
+
+/// `None` if the thread could not be started.
+static QUEUE: OnceLock<Option<Sender<Command>>> = OnceLock::new();
+static SUPPRESSED: AtomicU64 = AtomicU64::new(0);
+
+/// Logs a message without blocking: `log!(WARN, "accept_failed", "accept failed: {error}")`.
+///
+/// The second argument is the stable `event` field. Control characters in the message are escaped.
+#[macro_export]
+macro_rules! log {
+    ($level:ident, $event:literal, $($message:tt)+) => {{
+        static SITE: $crate::logging::Site =
+            $crate::logging::Site::new($crate::logging::Level::$level, $event);
+        SITE.log(None, format_args!($($message)+));
+    }};
+}
+
+/// A source of log messages with its own rate limit.
+#[derive(Debug)]
+pub struct Site {
+    level: Level,
+    event: &'static str,
+    /// Messages in the current window, including suppressed ones.
+    attempts: AtomicU64,
+}
+
+struct Record {
+    site: &'static Site,
+    /// The subscriber of the thread that logged.
+    dispatch: Dispatch,
+    shard: Option<u32>,
+    message: String,
+}
+
+enum Command {
+    Log(Record),
+    /// The sender is dropped once all earlier records are emitted.
+    Flush(Sender<()>),
+}
+
+impl Site {
+    /// Creates a site whose messages carry the field `event`.
+    #[must_use]
+    pub const fn new(level: Level, event: &'static str) -> Site {
+        Site {
+            level,
+            event,
+            attempts: AtomicU64::new(0),
+        }
+    }
+
+    /// Queues a message, unless it is filtered out or over the rate limit.
+    #[cold]
+    pub fn log(&'static self, shard: Option<u32>, message: fmt::Arguments<'_>) {
+        if self.level > LevelFilter::current() {
+            return;
+        }
+        let dispatch = dispatcher::get_default(Dispatch::clone);
+        if dispatch.is::<NoSubscriber>() {
+            return;
+        }
+        match QUEUE.get_or_init(start) {
+            Some(queue) if self.attempts.fetch_add(1, Ordering::Relaxed) < BURST => {
+                let message = escape(&message.to_string());
+                let _ = queue.send(Command::Log(Record {
+                    site: self,
+                    dispatch,
+                    shard,
+                    message,
+                }));
+            }
+            _ => {
+                SUPPRESSED.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+/// Returns how many messages the rate limit has dropped in this process.
+#[must_use]
+pub fn suppressed() -> u64 {
+    SUPPRESSED.load(Ordering::Relaxed)
+}
+
+/// Waits until all queued messages are emitted, for at most `timeout`.
+pub fn flush(timeout: Duration) {
+    if let Some(Some(queue)) = QUEUE.get() {
+        let (done, wait) = bounded(0);
+        let _ = queue.send(Command::Flush(done));
+        let _ = wait.recv_timeout(timeout);
+    }
+}
+
+fn start() -> Option<Sender<Command>> {
+    let (queue, commands) = unbounded();
+    let cpus = *cpus_allowed();
+    let thread = spawn_named("pelton-log", move || {
+        // A thread started by a pinned shard inherits that shard's CPU.
+        let _ = cpus.apply();
+        for first in &commands {
+            run_window(first, &commands);
+        }
+    });
+    thread.ok().map(|_| queue)
+}
+
+/// Emits records until the window is over and the queue is empty, then renews the budgets.
+fn run_window(first: Command, commands: &Receiver<Command>) {
+    let mut end = Instant::now() + WINDOW;
+    let mut first_per_site: Vec<Record> = Vec::new();
+    let mut flushes = Vec::new();
+    let mut next = Some(first);
+    while let Some(command) = next {
+        match command {
+            Command::Log(record) => {
+                record.emit(None);
+                if !first_per_site
+                    .iter()
+                    .any(|seen| std::ptr::eq(seen.site, record.site))
+                {
+                    first_per_site.push(record);
+                }
+            }
+            Command::Flush(done) => {
+                flushes.push(done);
+                end = Instant::now();
+            }
+        }
+        next = commands.recv_deadline(end).ok();
+    }
+    for record in first_per_site {
+        let attempts = record.site.attempts.swap(0, Ordering::Relaxed);
+        if let count @ 1.. = attempts.saturating_sub(BURST) {
+            let message = format!("suppressed {count} similar messages");
+            Record {
+                shard: None,
+                message,
+                ..record
+            }
+            .emit(Some(count));
+        }
+    }
+    drop(flushes);
+}
+
+impl Record {
+    fn emit(&self, suppressed: Option<u64>) {
+        let (event, shard, message) = (self.site.event, self.shard, &self.message);
+        // `tracing` needs the level as a constant.
+        macro_rules! emit {
+            ($level:ident) => {
+                tracing::event!(target: "pelton", Level::$level, event, shard, suppressed, "{message}")
+            };
+        }
+        let emit = || match self.site.level {
+            Level::ERROR => emit!(ERROR),
+            Level::WARN => emit!(WARN),
+            Level::INFO => emit!(INFO),
+            _ => emit!(DEBUG),
+        };
+        // A subscriber that panics loses one message, not all later ones.
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            dispatcher::with_default(&self.dispatch, emit)
+        }));
+    }
+}
+
+/// Escapes whatever could start a new line, control a terminal or reorder the displayed text.
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if escaped.len() >= MESSAGE_BYTES_MAX {
+            return escaped + "... (truncated)";
+        }
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::field::Field;
+    use tracing::{Event, Metadata, Subscriber, span};
+
+    use super::*;
+
+    /// Blocks in every event until the test receives its message.
+    struct Blocking(Sender<String>);
+
+    impl Subscriber for Blocking {
+        fn event(&self, event: &Event<'_>) {
+            event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+                if field.name() == "message" {
+                    self.0.send(format!("{value:?}")).unwrap();
+                }
+            });
+        }
+        fn enabled(&self, _: &Metadata<'_>) -> bool {
+            true
+        }
+        fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+            span::Id::from_u64(1)
+        }
+        fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+        fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+        fn enter(&self, _: &span::Id) {}
+        fn exit(&self, _: &span::Id) {}
+    }
+
+    #[test]
+    fn a_blocked_subscriber_blocks_no_caller_and_a_flood_hides_no_other_event() {
+        let (sender, lines) = bounded(0);
+        let _default = tracing::subscriber::set_default(Blocking(sender));
+        let flood = |n: u64| log!(WARN, "flood", "{n}");
+        (0..BURST + 5_000).for_each(flood);
+        log!(ERROR, "rare", "rare\n");
+        flush(Duration::ZERO);
+        let next = || lines.recv_timeout(Duration::from_secs(60)).unwrap();
+        (0..BURST).for_each(|n| assert_eq!(next(), n.to_string()));
+        assert_eq!(next(), "rare\\n");
+        assert_eq!(next(), "suppressed 5000 similar messages");
+        assert_eq!(suppressed(), 5_000);
+        flood(7);
+        assert_eq!(next(), "7", "the budget is renewed");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_long_messages_truncated() {
+        assert_eq!(
+            escape("é\r\n\x1b[2J\u{9b}\u{202e}"),
+            r"é\r\n\u{1b}[2J\u{9b}\u{202e}"
+        );
+        assert!(escape(&"é".repeat(1 << 20)).len() < MESSAGE_BYTES_MAX + 20);
+    }
+}

@@ -11,6 +11,7 @@ mod attachments;
 mod cases;
 mod chunks;
 mod client;
+mod compat;
 mod driven;
 mod faults;
 mod hostile;

@@ -1,0 +1,239 @@
+"""Prints a Rust module that compiles only while crate `pelton` keeps its public API.
+
+Run once per release, at its commit (written for rustdoc JSON format 57, Rust 1.95):
+
+    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Zunstable-options --output-format json' cargo doc --no-deps --lib
+    python3 generate.py target/doc > release_COMMIT.rs
+"""
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+# Stands for a type that users can receive but cannot name.
+UNNAMED = re.compile(r"«[^»]*»")
+# Unstable traits, and `Drop`, which is an implementation detail.
+IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone", "Drop"}
+PRELUDE = {
+    *("Option", "Result", "Vec", "String", "Box", "Send", "Sync", "Unpin", "Clone", "Copy", "Default", "Eq", "Ord"),
+    *("PartialEq", "PartialOrd", "From", "Into", "AsRef", "Iterator", "IntoIterator", "Future", "Fn", "FnMut"),
+}
+
+items: dict[str, Any] = {}
+names: dict[str, str] = {}
+numbers = count()
+
+
+def load(file: Path) -> None:
+    """Adds a crate's items, with ids replaced by paths so that they are valid across crates."""
+    crate = json.loads(file.read_text())
+
+    def key(number: Any) -> str:
+        entry = crate["paths"].get(str(number))
+        return f"{entry['kind']} {'::'.join(entry['path'])}" if entry else f"{file.stem} {number}"
+
+    def rewrite(node: Any, field: str = "") -> Any:
+        if isinstance(node, dict):
+            return {name: rewrite(value, name) for name, value in node.items()}
+        if isinstance(node, list):
+            return [rewrite(value, field) for value in node]
+        is_id = isinstance(node, int) and field in ("id", "items", "impls", "fields", "variants", "tuple")
+        return key(node) if is_id else node
+
+    items.update({key(n): rewrite(item) for n, item in crate["index"].items() if item["crate_id"] == 0})
+
+
+def tagged(node: Any) -> tuple[str, Any]:
+    return (node, None) if isinstance(node, str) else next(iter(node.items()))
+
+
+def exports(module: str, prefix: str) -> Iterator[tuple[str, str]]:
+    for child in items[module]["inner"]["module"]["items"]:
+        target = items[child]["inner"].get("use", items[child])
+        if target["id"].startswith("module "):
+            yield from exports(target["id"], f"{prefix}::{target['name']}")
+        else:
+            yield f"{prefix}::{target['name']}", target["id"]
+
+
+def angled(parts: list[str]) -> str:
+    return f"<{', '.join(parts)}>" if parts else ""
+
+
+def path(node: Any) -> str:
+    parts = node["id"].split()[1].split("::")
+    if node["id"] in names:
+        name = names[node["id"]]
+    elif parts[0] in ("core", "alloc", "std"):
+        name = parts[-1] if parts[-1] in PRELUDE and parts[1] not in ("io", "fmt") else f"std::{parts[1]}::{parts[-1]}"
+    elif parts[0].startswith("serde"):
+        name = f"serde::{parts[-1]}"
+    else:
+        return f"«{node['id']}»"
+    if not node["args"]:
+        return name
+    kind, args = tagged(node["args"])
+    if kind == "parenthesized":
+        output = f" -> {rust(args['output'])}" if args["output"] else ""
+        return f"{name}({', '.join(map(rust, args['inputs']))}){output}"
+    bound = [f"{it['name']} = {rust(it['binding']['equality'])}" for it in args["constraints"]]
+    return name + angled([*map(rust, args["args"]), *bound])
+
+
+def rust(node: Any) -> str:
+    """Renders a type, a generic argument or a bound."""
+    match tagged(node):
+        case "primitive" | "generic" | "lifetime" | "outlives", name:
+            return name
+        case "type", it:
+            return rust(it)
+        case "resolved_path", it:
+            return path(it)
+        case "trait_bound", it:
+            return path(it["trait"])
+        case "borrowed_ref", it:
+            lifetime = f"{it['lifetime']} " if it["lifetime"] else ""
+            return f"&{lifetime}{'mut ' * it['is_mutable']}{rust(it['type'])}"
+        case "slice", it:
+            return f"[{rust(it)}]"
+        case "array", it:
+            return f"[{rust(it['type'])}; {it['len']}]"
+        case "tuple", it:
+            return f"({', '.join(map(rust, it))})"
+        case "impl_trait", it:
+            return "impl " + " + ".join(map(rust, it))
+        case "dyn_trait", it:
+            return "dyn " + " + ".join(path(bound["trait"]) for bound in it["traits"])
+        case "qualified_path", it:
+            return f"{rust(it['self_type'])}::{it['name']}"
+        case "use", it:
+            return f"use<{', '.join(tagged(name)[1] for name in it)}>"
+    raise ValueError(f"unsupported: {node}")
+
+
+def check(generics: list[Any], arguments: str, body: str, output: str = "", qualifier: str = "") -> None:
+    """Prints one function. It is type-checked and never called."""
+    parameters, clauses = ["'s"] * ("&'s " in arguments), []
+    for each in generics:
+        for parameter in each["params"]:
+            kind, it = tagged(parameter["kind"])
+            if kind == "const":
+                parameters.append(f"const {parameter['name']}: {rust(it['type'])}")
+            elif not it.get("is_synthetic"):
+                parameters.append(parameter["name"])
+                clauses += [f"{parameter['name']}: {rust(bound)}" for bound in it.get("bounds", [])]
+        for _, it in map(tagged, each["where_predicates"]):
+            clauses += [f"{rust(it['type'])}: {rust(bound)}" for bound in it["bounds"]]
+    parameters.sort(key=lambda name: name[0] != "'")
+    tail = f" -> {output}" * bool(output) + f" where {', '.join(clauses)}" * bool(clauses)
+    line = f"{qualifier}fn _{next(numbers)}{angled(parameters)}({arguments}){tail} {{ {body} }}"
+    print(UNNAMED.sub("_", line))
+
+
+def inspect(reference: str, kind: str) -> str:
+    """Returns statements that check the type of a value or, if it cannot be named, its fields."""
+    statements = f"let _: *const {kind} = {reference}; "
+    found = re.fullmatch(r"(Vec<|Option<)?«(struct [^»]*)»>?", kind)
+    if found:
+        value = f"{reference}.iter().next().unwrap()" if found[1] else reference
+        for key in items[found[2]]["inner"]["struct"]["kind"].get("plain", {}).get("fields", []):
+            statements += inspect(f"(&{value}.{items[key]['name']})", rust(items[key]["inner"]["struct_field"]))
+    return statements
+
+
+def function(callee: str, it: Any, outer: list[Any], owner: str = "") -> None:
+    def resolved(node: Any) -> str:
+        return re.sub(r"\bSelf\b", owner, rust(node))
+
+    output = resolved(it["sig"]["output"]) if it["sig"]["output"] else ""
+    declared, passed = [], []
+    for index, (name, node) in enumerate(it["sig"]["inputs"]):
+        kind = resolved(node)
+        if name == "self" and re.match("&(?!')", kind) and re.search("&(?!')|'_", output):
+            # A free function has no elision rule for `self`.
+            kind = f"&'s {kind[1:]}"
+            output = re.sub("&(?!')", "&'s ", output).replace("'_", "'s")
+        if UNNAMED.search(kind):
+            passed.append(f"any::<{kind}>()")
+        else:
+            declared.append(f"a{index}: {kind}")
+            passed.append(f"a{index}")
+    body = f"{callee}({', '.join(passed)})" + ".await" * it["header"]["is_async"]
+    if UNNAMED.search(output):
+        body, output = inspect(f"(&{body})", output), ""
+    qualifier = "const " * it["header"]["is_const"] + "async " * it["header"]["is_async"]
+    check([*outer, it["generics"]], ", ".join(declared), body, output, qualifier)
+
+
+def pattern(name: str, item: Any) -> str:
+    """Returns a match arm that names every field and its type, without `..` where the type permits that."""
+    kind, it = tagged(tagged(item["inner"])[1]["kind"])
+    if it is None:
+        return f"{name} => {{}}"
+    ids = it if kind == "tuple" else it["fields"] + [None] * it["has_stripped_fields"]
+    fields = [items[field] for field in ids if field]
+    bound = [f"{field['name']}: f{n}" for n, field in enumerate(fields)]
+    bound += [".."] * (None in ids or "non_exhaustive" in item["attrs"])
+    types = "".join(inspect(f"f{n}", rust(field["inner"]["struct_field"])) for n, field in enumerate(fields))
+    return f"{name} {{ {', '.join(bound)} }} => {{ {types}}}"
+
+
+def data_type(name: str, item: Any) -> None:
+    kind, it = tagged(item["inner"])
+    if kind == "struct":
+        arms = [pattern(name, item)]
+    else:
+        arms = [pattern(f"{name}::{items[variant]['name']}", items[variant]) for variant in it["variants"]]
+        arms += ["_ => {}"] * ("non_exhaustive" in item["attrs"])
+    own = name + angled([parameter["name"] for parameter in it["generics"]["params"]])
+    check([it["generics"]], f"it: &{own}", "match it {" + "".join(f"\n    {arm}" for arm in arms) + "\n}")
+    traits: dict[tuple[str, str], list[str]] = {}
+    for block in (items[key]["inner"]["impl"] for key in it["impls"]):
+        if block["blanket_impl"] or block["is_negative"]:
+            continue
+        owner = rust(block["for"])
+        members = [(items[key]["name"], *tagged(items[key]["inner"])) for key in block["items"]]
+        if not block["trait"]:
+            for member, kind, inner in members:
+                if kind == "function":
+                    function(f"{name}::{member}", inner, [block["generics"]], owner)
+                else:
+                    check([], "", f"let _: {rust(inner['type'])} = {name}::{member};".replace("Self", owner))
+        elif block["trait"]["id"].split("::")[-1] not in IGNORED_TRAITS:
+            types = [f"{member} = {rust(inner['type'])}" for member, kind, inner in members if kind == "assoc_type"]
+            bound = (path(block["trait"]) + angled(types)).replace("><", ", ")
+            if not UNNAMED.search(bound + owner):
+                traits.setdefault((owner, json.dumps(block["generics"])), []).append(bound)
+    for (owner, generics), bounds in traits.items():
+        check([json.loads(generics)], f"it: {owner}", "it", "impl " + " + ".join(bounds))
+
+
+def main() -> None:
+    for file in Path(sys.argv[1]).glob("pelton*.json"):
+        load(file)
+    public = sorted(exports("module pelton", "pelton"))
+    for name, key in public:
+        names.setdefault(key, name)
+    print("// @generated by generate.py. Do not edit: an error here is a break of the public API.\n\nuse super::any;")
+    for name, key in public:
+        print(f"\nuse {name} as _;")
+        match tagged(items[key]["inner"]):
+            case "struct" | "enum", _:
+                data_type(name, items[key])
+            case "function", it:
+                function(name, it, [])
+            case "constant", it:
+                check([], "", name, rust(it["type"]).replace("&", "&'static "), "const ")
+            case "type_alias", it:
+                own = name + angled([parameter["name"] for parameter in it["generics"]["params"]])
+                check([it["generics"]], f"it: {own}", f"let _: {rust(it['type'])} = it;")
+            case other, _:
+                raise ValueError(f"unsupported: {other} {name}")
+
+
+if __name__ == "__main__":
+    main()

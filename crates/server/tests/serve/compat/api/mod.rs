@@ -1,0 +1,18 @@
+//! Programs written against release 19aa724 still compile. The check is that this module builds.
+#![allow(
+    clippy::all,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    deprecated,
+    mismatched_lifetime_syntaxes,
+    unused,
+    reason = "frozen code that is type-checked and never run"
+)]
+
+#[rustfmt::skip]
+mod release_19aa724;
+
+/// Stands for an argument whose type the crate does not export.
+const fn any<T>() -> T {
+    panic!("never called")
+}

@@ -1,0 +1,173 @@
+//! The binary still has every flag, configuration key, route, metric and JSON key of 19aa724.
+//!
+//! The interface is observed as a set of lines, which must include the frozen ones.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use pelton_wire::commands::SubType;
+use serde_json::Value;
+
+use super::{NAMESPACE, TOPICS, serve};
+use crate::server::Server;
+
+type Facts = BTreeSet<String>;
+
+#[test]
+fn the_interface_is_a_superset_of_the_released_one() {
+    let today = observe();
+    let frozen = include_str!("19aa724/interface.txt").lines();
+    let missing: Vec<_> = frozen.filter(|line| !today.contains(*line)).collect();
+    assert!(missing.is_empty(), "missing:\n{}", missing.join("\n"));
+}
+
+pub(super) fn observe() -> Facts {
+    let mut facts = Facts::new();
+    flags("", &mut facts);
+    let config = run("serve --print-config");
+    let keys = config.lines().map(|line| line.trim_start_matches("# "));
+    let keys = keys.filter_map(|line| line.split_once(" = ").or(line.split_once(" is not set")));
+    facts.extend(keys.map(|(key, _)| format!("config {key}")));
+    routes(&mut facts);
+    reports(&mut facts);
+    facts
+}
+
+fn run(arguments: &str) -> String {
+    let output = Command::new(crate::binary())
+        .args(arguments.split_whitespace())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "pelton {arguments}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Reads flags, their defaults and their possible values from the help of a command and its subcommands.
+fn flags(command: &str, facts: &mut Facts) {
+    facts.insert(format!("pelton{command}"));
+    let help = run(&format!("{command} -h"));
+    let (mut section, mut flag) = ("", "");
+    for line in help.lines() {
+        let mut words = line.split_whitespace();
+        if !line.starts_with(' ') {
+            (section, flag) = (line, "ARGUMENT");
+        } else if section == "Commands:" {
+            if let Some(name) = words.next().filter(|name| *name != "help") {
+                flags(&format!("{command} {name}"), facts);
+            }
+        } else {
+            for word in words.take_while(|word| word.starts_with('-')) {
+                flag = word.trim_end_matches(',');
+                facts.insert(format!("pelton{command} {flag}"));
+            }
+            for (marker, kind) in [("[default: ", "default"), ("[possible values: ", "takes")] {
+                let list = line
+                    .split_once(marker)
+                    .and_then(|(_, it)| it.split(']').next());
+                let values = list.into_iter().flat_map(|list| list.split(", "));
+                facts.extend(values.map(|value| format!("pelton{command} {flag} {kind} {value}")));
+            }
+        }
+    }
+}
+
+fn reports(facts: &mut Facts) {
+    for command in [
+        "bench rtt --duration 0.05 --json -",
+        "bench flow --scene debt --json",
+        "simulate S0 --json FILE",
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("report.json");
+        let printed = run(&command.replace("FILE", file.to_str().unwrap()));
+        let report = std::fs::read_to_string(file).unwrap_or(printed);
+        let report = serde_json::from_str(&report).expect(command);
+        let mut found = Facts::new();
+        shape("$", &report, &mut found);
+        // Keys only: which values are null depends on the host.
+        let keys = found.iter().filter(|line| !line.contains(' '));
+        facts.extend(keys.map(|key| format!("pelton {command} {key}")));
+    }
+}
+
+fn routes(facts: &mut Facts) {
+    let data = tempfile::tempdir().unwrap();
+    let server = serve(data.path());
+    let mut client = server.backlog(SubType::KeyShared, 4);
+    client.flow(2, 2);
+    let ids = [(); 2].map(|()| client.receive_id());
+    client.ack(2, ids[1]);
+    server.ask("PUT", &format!("{TOPICS}/p/partitions"), "1");
+    client
+        .subscribe("p-partition-0", "s", SubType::Failover, 3)
+        .unwrap();
+    client.produce("p-partition-0", 4, "p").unwrap();
+    for line in include_str!("requests.txt").lines() {
+        request(&server, line, facts);
+    }
+    let policies = server.get(&format!("{NAMESPACE}/policies?applied=true"));
+    for (name, value) in policies.as_object().unwrap() {
+        let body = if value.is_null() {
+            "{}".to_owned()
+        } else {
+            value.to_string()
+        };
+        for scope in ["{N}", "{T}/idle"] {
+            request(&server, &format!("POST {scope}/{name} {body}"), facts);
+            request(&server, &format!("GET {scope}/{name}"), facts);
+            request(&server, &format!("DELETE {scope}/{name}"), facts);
+        }
+    }
+}
+
+/// Sends `METHOD PATH [BODY]` and records the status and the shape of the response.
+fn request(server: &Server, line: &str, facts: &mut Facts) {
+    let mut parts = line.splitn(3, ' ');
+    let [method, route, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let path = route.replace("{N}", NAMESPACE).replace("{T}", TOPICS);
+    let (status, response) = server.http(method, &path, body);
+    facts.insert(format!("{method} {route} {status}"));
+    if route.starts_with("/metrics") {
+        metrics(&response, facts);
+    } else if let Ok(json) = serde_json::from_str(&response) {
+        shape(&format!("{method} {route} $"), &json, facts);
+    }
+}
+
+/// Records the path and type of every value. A null may later become a value of any type.
+fn shape(path: &str, value: &Value, facts: &mut Facts) {
+    let kind = match value {
+        Value::Null => return,
+        Value::Bool(_) => "bool",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(items) => {
+            items
+                .iter()
+                .for_each(|item| shape(&format!("{path}[]"), item, facts));
+            "array"
+        }
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                facts.insert(format!("{path}.{key}"));
+                shape(&format!("{path}.{key}"), field, facts);
+            }
+            "object"
+        }
+    };
+    facts.insert(format!("{path} {kind}"));
+}
+
+fn metrics(page: &str, facts: &mut Facts) {
+    for line in page.lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            facts.insert(format!("metric {name_and_type}"));
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
+        {
+            let labels = labels
+                .split("\",")
+                .filter_map(|label| label.split_once('='));
+            facts.extend(labels.map(|(label, _)| format!("metric {name} label {label}")));
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Compatibility with release 19aa724: its data directories and the interface of its binary.
+
+mod api;
+mod generate;
+mod interface;
+mod library_data;
+mod server_data;
+
+use std::path::Path;
+use std::process::Command;
+
+use pelton::{Builder, Durability, Engine, Topic};
+use tempfile::TempDir;
+
+use crate::server::Server;
+
+const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
+const TOPICS: &str = "/admin/v2/persistent/public/default";
+
+/// Delivery time of the messages that must still be delayed whenever the tests run.
+const YEAR_2200_MS: u64 = 7_258_118_400_000;
+
+/// Unpacks a copy of a frozen data directory.
+fn unpack(name: &str) -> TempDir {
+    let frozen = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/compat/19aa724");
+    let copy = tempfile::tempdir().unwrap();
+    let archive = frozen.join(format!("{name}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive).current_dir(&copy);
+    assert!(tar.status().expect("tar is installed").success());
+    copy
+}
+
+fn library(data: &Path) -> Builder {
+    Engine::builder(data).shards(2).segment_bytes(64 << 10)
+}
+
+fn open(engine: &Engine, name: &str) -> Topic {
+    let durability = match name {
+        "written" => Durability::Written,
+        _ => Durability::Synced,
+    };
+    engine.topic(name).durability(durability).open().unwrap()
+}
+
+fn serve(data: &Path) -> Server {
+    let data = format!("--data={}", data.display());
+    Server::start(&[
+        &data,
+        "--shards=2",
+        "--balance=false",
+        "--durability=synced",
+    ])
+}
+
+fn stop(mut server: Server) {
+    server.terminate();
+    assert!(server.child.wait().unwrap().success());
+}
+
+/// A payload of 10 kB, so that a few of them fill a segment.
+fn large(number: u64) -> String {
+    format!("{number:05}").repeat(2_000)
+}

@@ -51,6 +51,7 @@ mod hgrm;
 mod html;
 mod report;
 mod table;
+pub mod text;
 pub mod units;
 
 pub use bench::Watch;

@@ -1,10 +1,13 @@
 //! A file of real events: one JSON object a line, sent as it stands.
 
-use std::{collections::BTreeMap, fs, ops::Range, path::Path};
+use std::{collections::BTreeMap, ops::Range, path::Path};
 
 use serde_json::{Map, Value};
 
-use crate::LoadError;
+use crate::{
+    LoadError,
+    text::{self, TextError},
+};
 
 /// Lines of a file, their keys and their arrival times.
 #[derive(Debug)]
@@ -41,7 +44,7 @@ struct Event {
 
 impl Events {
     /// Reads a file. Each line must be a JSON object, blank ones are left out and counted; lines may end
-    /// with LF or CR LF, the last one with neither. `key` names a field whose value (text or number) is
+    /// in any way that [`text::read`] accepts. `key` names a field whose value (text or number) is
     /// the line's key. `time_ms`, on every line or on none, is the arrival time in milliseconds.
     ///
     /// # Errors
@@ -53,31 +56,24 @@ impl Events {
             why,
             remedy,
         };
-        let bytes = fs::read(path).map_err(|error| {
-            let remedy = "give --input a readable file with one JSON object a line";
+        let text = text::read(path).map_err(|error| {
+            let remedy = match error {
+                TextError::Io(_) => "give --input a readable file with one JSON object a line",
+                TextError::Encoding { .. } => "save the file as UTF-8",
+            };
             refuse((error.to_string(), remedy))
-        })?;
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = valid.iter().filter(|&&byte| byte == b'\n').count() + 1;
-            refuse((format!("line {line} is not UTF-8"), CORRECT))
         })?;
         Events::parse(text, key).map_err(refuse)
     }
 
     fn parse(text: String, key: Option<&str>) -> Result<Events, Refusal> {
-        if text.starts_with('\u{feff}') {
-            let why = "line 1 begins with a byte order mark".into();
-            return Err((why, "save it as UTF-8 without one"));
-        }
         let mut lines = Vec::new();
         let mut ids: BTreeMap<String, u32> = BTreeMap::new();
         let mut keys = Vec::new();
         let mut times = Times::default();
         let (mut start, mut blank) = (0, 0);
         for (number, line) in (1..).zip(text.split_inclusive('\n')) {
-            let ended = line.strip_suffix('\n').unwrap_or(line);
-            let content = ended.strip_suffix('\r').unwrap_or(ended);
+            let content = line.strip_suffix('\n').unwrap_or(line);
             let bytes = start..start + content.len();
             start += line.len();
             if content.trim().is_empty() {
@@ -254,10 +250,12 @@ fn set_offsets(lines: &mut [Event], times_ms: &[u64]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn parse(text: &str, key: Option<&str>) -> Result<Events, String> {
-        Events::parse(text.to_owned(), key).map_err(|(why, _)| why)
+        Events::parse(text::decode_lossy(text.as_bytes()), key).map_err(|(why, _)| why)
     }
 
     #[test]
@@ -291,7 +289,6 @@ mod tests {
 
     #[test]
     fn what_cannot_be_replayed_is_refused_with_the_line() {
-        assert!(parse("\u{feff}{}", None).unwrap_err().starts_with("line 1"));
         assert!(parse("", None).unwrap_err().contains("no lines"));
         let error = parse("{}\nnot json\n", None).unwrap_err();
         assert!(error.starts_with("line 2 is not a JSON object"), "{error}");

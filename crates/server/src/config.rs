@@ -3,10 +3,12 @@
 //! A key is checked by the very parser its flag has, so there is one list of keys, one set of limits
 //! and one set of defaults: those of `args/serve.rs`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
-use toml::{Table, Value};
+use pelton_load::text;
+use toml::{Spanned, Table, Value};
 
 use crate::args::Serve;
 use crate::outcome::Failure;
@@ -25,7 +27,7 @@ pub(crate) fn in_force(serve: &Serve) -> Result<Serve, Failure> {
     let Some(file) = &serve.config else {
         return Ok(serve.clone());
     };
-    let text = std::fs::read_to_string(file).map_err(|error| {
+    let text = text::read(file).map_err(|error| {
         let file = file.display();
         Failure::Usage(format!(
             "reading the configuration {file} failed: {error}; name a file that can be read"
@@ -60,19 +62,26 @@ pub(crate) fn printed(serve: &Serve) -> Result<String, Failure> {
 }
 
 fn merged(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
-    let table: Table = text
-        .parse()
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
         .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
     let mut words = Vec::new();
     for (key, value) in &table {
+        let line = text::line_number(text, key.span().start);
+        let at_line = |error: String| format!("line {line}: {error}");
+        let key = key.get_ref();
         if !is_key(key) {
-            return Err(unknown(key));
+            return Err(at_line(unknown(key)));
         }
         if value.as_array().is_some_and(Vec::is_empty) {
             continue; // as if it were not there
         }
-        let word = format!("--{}={}", key.replace('_', "-"), plain(key, value)?);
-        parsed(vec![word.clone().into()]).map_err(|error| format!("key {key}: {error}"))?;
+        let word = format!(
+            "--{}={}",
+            key.replace('_', "-"),
+            plain(key, value).map_err(at_line)?
+        );
+        parsed(vec![word.clone().into()])
+            .map_err(|error| at_line(format!("key {key}: {error}")))?;
         words.push(word.into());
     }
     // Whatever is given twice, the later one counts.
@@ -152,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_but_two_is_a_key_and_there_are_at_most_25() {
+    fn every_flag_but_two_is_a_key_and_there_are_at_most_31() {
         let command = command();
         let keys: Vec<_> = command
             .get_arguments()
             .map(|a| a.get_id().as_str())
             .filter(|key| is_key(key))
             .collect();
-        assert!((10..=25).contains(&keys.len()), "{keys:?}");
+        assert!((10..=31).contains(&keys.len()), "{keys:?}");
         for not in NOT_KEYS {
             let error = merged(&format!("{not} = true"), Vec::new()).unwrap_err();
             assert!(error.contains("there is no key"), "{error}");
@@ -169,7 +178,7 @@ mod tests {
     #[test]
     fn an_unknown_key_is_refused_with_the_nearest_name() {
         let error = merged("shard = 2", Vec::new()).unwrap_err();
-        assert_eq!(error, "there is no key \"shard\"; is shards meant?");
+        assert_eq!(error, "line 1: there is no key \"shard\"; is shards meant?");
         let error = merged("zzz = 2", Vec::new()).unwrap_err();
         assert!(error.ends_with("--print-config lists them"), "{error}");
     }

@@ -1,6 +1,7 @@
 //! `pelton explain`: asks a server why subscriptions get nothing now.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty};
@@ -61,16 +62,7 @@ pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
             utf8_percent_encode(name, NON_ALPHANUMERIC)
         );
     }
-    let token = asked
-        .token
-        .as_ref()
-        .map(std::fs::read_to_string)
-        .transpose();
-    let token = token.map_err(|error| {
-        Failure::Error(format!(
-            "reading the token failed: {error}; name its file with --token"
-        ))
-    })?;
+    let token = asked.token.as_deref().map(read_token).transpose()?;
     let (status, text) = fetch(&asked.url, &path, token.as_deref()).map_err(|error| {
         Failure::Error(format!(
             "asking {} failed: {error}; name the http:// address that `pelton serve` prints with --url",
@@ -90,6 +82,30 @@ pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
         ))
     })?;
     print(&told(&answer))
+}
+
+/// Reads a file that contains one token.
+fn read_token(path: &Path) -> Result<String, Failure> {
+    let fail = |reason: String| {
+        let path = path.display();
+        Failure::Error(format!(
+            "reading the token from {path} failed: {reason}; give --token a file with one token"
+        ))
+    };
+    let text = pelton_load::text::read(path).map_err(|error| fail(error.to_string()))?;
+    let mut token = "";
+    for (line, number) in text
+        .lines()
+        .map(str::trim)
+        .zip(1..)
+        .filter(|(line, _)| !line.is_empty())
+    {
+        if !token.is_empty() || !line.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(fail(format!("unexpected text on line {number}")));
+        }
+        token = line;
+    }
+    Ok(token.to_owned())
 }
 
 fn refused(url: &str, status: StatusCode, body: &str) -> Failure {
@@ -147,7 +163,7 @@ async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCo
         .map_err(io::Error::other)?;
     let mut request = Request::get(path).header(HOST, authority.as_str());
     if let Some(token) = token {
-        request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
     }
     let request = request
         .body(Empty::<Bytes>::new())

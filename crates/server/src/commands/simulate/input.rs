@@ -1,8 +1,9 @@
 //! A user's own loads: a TOML file, checked before anything is played.
 
-use std::{fs, ops::Range, path::Path};
+use std::{ops::Range, path::Path};
 
 use pelton_balance::simulate::{LoadChanges, Scenario};
+use pelton_load::text;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -60,7 +61,7 @@ struct Wrong {
 
 /// Reads and checks the file.
 pub(super) fn read(path: &Path) -> Result<Scenario, Failure> {
-    let text = fs::read_to_string(path).map_err(|error| {
+    let text = text::read(path).map_err(|error| {
         Failure::Error(format!(
             "reading {} failed: {error}; name a TOML file with loads, see pelton simulate --help",
             path.display()
@@ -68,7 +69,7 @@ pub(super) fn read(path: &Path) -> Result<Scenario, Failure> {
     })?;
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     parse(&text, &name).map_err(|wrong| {
-        let line = wrong.at.map_or(1, |at| line_of(&text, at.start));
+        let line = wrong.at.map_or(1, |at| text::line_number(&text, at.start));
         Failure::Usage(format!(
             "reading {} failed: line {line}: {}; {}",
             path.display(),
@@ -76,11 +77,6 @@ pub(super) fn read(path: &Path) -> Result<Scenario, Failure> {
             wrong.remedy
         ))
     })
-}
-
-fn line_of(text: &str, at: usize) -> usize {
-    let before = text.as_bytes().iter().take(at);
-    before.filter(|byte| **byte == b'\n').count() + 1
 }
 
 fn parse(text: &str, name: &str) -> Result<Scenario, Wrong> {
@@ -283,7 +279,10 @@ mod tests {
         ];
         for (text, line, what) in table {
             let wrong = parse(text, "x").expect_err(text);
-            let found = wrong.at.clone().map_or(1, |at| line_of(text, at.start));
+            let found = wrong
+                .at
+                .clone()
+                .map_or(1, |at| text::line_number(text, at.start));
             assert_eq!(found, line, "{text:?}: {wrong:?}");
             assert!(wrong.what.contains(what), "{text:?}: {wrong:?}");
             assert!(!wrong.what.contains('\n'), "{text:?}: {wrong:?}");

@@ -1,4 +1,4 @@
-//! Who may ask for what: the same roles and rights as for clients of the protocol. Source: wire spec 7.7.
+//! Authenticates and authorizes admin requests, with the same roles and rights as the Pulsar protocol.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,34 +14,33 @@ use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::ask::{awaited, record};
 use super::route::{Asked, segments};
-use crate::security::{Credentials, Principal, Right};
+use crate::security::{AuthError, Credentials, Principal, Right};
 use crate::serve::Ask;
 
-/// Where a request comes from.
+/// The client of an admin connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
-    /// It came inside TLS.
     pub(super) is_tls: bool,
-    /// The common name in its certificate, if it showed one.
+    /// The common name of its verified certificate, if any.
     pub(super) common_name: Option<String>,
 }
 
-/// What a request asks of whoever makes it.
+/// The access level that a route requires.
 #[derive(Debug, PartialEq, Eq)]
-enum Need {
-    Nothing,
-    /// Any role that is proven.
-    Role,
+enum Access {
+    Public,
+    Authenticated,
     /// One of the rights for a namespace, `tenant/name`.
     Right(&'static [Right], String),
     Superuser,
 }
 
-/// Whether a request may be answered.
+/// Authorizes a request. Returns the caller's role if the response must be limited to the
+/// namespaces in which that role has a right.
 ///
 /// # Errors
-/// Nobody knows who asks (401), or who it is may not (403).
+/// 401 if authentication fails, 403 if the caller lacks permission.
 pub(super) async fn authorize(
     state: &State,
     head: &Parts,
@@ -49,44 +48,56 @@ pub(super) async fn authorize(
 ) -> Result<Option<String>, Failure> {
     let security = &state.shared.security;
     if security.tls().is_some() && !peer.is_tls && !peer.address.ip().is_loopback() {
-        return Err(Failure::forbidden(
-            "from another host this is answered over https:// alone",
-        ));
+        return Err(Failure::forbidden("remote clients must use https://"));
     }
     let path = segments(head.uri.path())?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    let need = need_of(&head.method, &path);
-    if need == Need::Nothing || !security.requires_auth() {
+    let access = required_access(&head.method, &path);
+    if access == Access::Public || !security.requires_auth() {
         return Ok(None);
     }
-    let who = who_asks(state, head, peer).await?;
-    match need {
-        Need::Right(any_of, namespace) => {
-            state.shared.check(Some(&who), any_of, &namespace)?;
+    let principal = authenticate(state, head, peer).await?;
+    if security.is_superuser(Some(&principal)) {
+        return Ok(None);
+    }
+    match access {
+        Access::Public | Access::Authenticated => Ok(security
+            .options()
+            .restrict_metrics
+            .then_some(principal.role)),
+        Access::Right(any_of, namespace) => {
+            state.shared.check(Some(&principal), any_of, &namespace)?;
             Ok(None)
         }
-        Need::Superuser if !security.is_superuser(Some(&who)) => Err(Failure::forbidden(format!(
-            "role {:?} is none of --superuser-roles",
-            who.role
+        Access::Superuser => Err(Failure::forbidden(format!(
+            "role {:?} is not in --superuser-roles",
+            principal.role
         ))),
-        _ => Ok(None),
     }
 }
 
-/// What is not named here is for superusers.
-fn need_of(method: &Method, path: &[&str]) -> Need {
-    let reads = method == Method::GET;
-    let of = |tenant, name| format!("{tenant}/{name}");
+/// Routes that are not listed require a superuser.
+fn required_access(method: &Method, path: &[&str]) -> Access {
+    let is_read = method == Method::GET;
+    let in_namespace = |tenant, name| format!("{tenant}/{name}");
     match *path {
-        // Probes ask without credentials, and hear "ok".
-        ["admin", "v2", "brokers", "health" | "ready"] => Need::Nothing,
-        [] | ["metrics"] | ["pelton", ..] if reads => Need::Role,
-        ["admin", "v2", "brokers" | "clusters" | "tenants", ..] if reads => Need::Role,
-        ["admin", "v2", "namespaces", _] if reads => Need::Role,
-        // What clients ask that look topics up over HTTP.
+        // Health probes carry no credentials.
+        ["admin", "v2", "brokers", "health" | "ready"] => Access::Public,
+        [] | ["metrics"] | ["pelton", ..] if is_read => Access::Authenticated,
+        ["admin", "v2", "brokers" | "clusters" | "tenants", ..] if is_read => Access::Authenticated,
+        ["admin", "v2", "namespaces", _] if is_read => Access::Authenticated,
+        // Clients that use HTTP lookup need these routes.
         ["admin", "v2", "namespaces", tenant, name, "topics"]
         | ["admin", "v2", "schemas", tenant, name, ..]
         | ["admin", "v2", "persistent" | "non-persistent", tenant, name]
+        | [
+            "admin",
+            "v2",
+            "persistent" | "non-persistent",
+            tenant,
+            name,
+            "partitioned",
+        ]
         | [
             "admin",
             "v2",
@@ -97,11 +108,11 @@ fn need_of(method: &Method, path: &[&str]) -> Need {
             "partitions",
         ]
         | ["lookup", "v2", "topic", _, tenant, name, _]
-            if reads =>
+            if is_read =>
         {
-            Need::Right(Right::ANY, of(tenant, name))
+            Access::Right(Right::ANY, in_namespace(tenant, name))
         }
-        ["admin", "v2", "namespaces", tenant, name, ..]
+        ["admin", "v2", "namespaces" | "schemas", tenant, name, ..]
         | [
             "admin",
             "v2",
@@ -110,60 +121,66 @@ fn need_of(method: &Method, path: &[&str]) -> Need {
             name,
             _,
             ..,
-        ] => Need::Right(&[Right::Admin], of(tenant, name)),
-        _ => Need::Superuser,
+        ] => Access::Right(&[Right::Admin], in_namespace(tenant, name)),
+        _ => Access::Superuser,
     }
 }
 
-async fn who_asks(state: &State, head: &Parts, peer: &Peer) -> Result<Principal, Failure> {
-    let proof = proof_of(head, peer).map_err(Failure::unauthorized)?;
-    match state.shared.security.authenticate(proof) {
-        Some(from) => awaited(from).await?.map_err(Failure::unauthorized),
-        None => Err(Failure::broken("nobody checks who asks")),
+async fn authenticate(state: &State, head: &Parts, peer: &Peer) -> Result<Principal, Failure> {
+    let unauthorized = |error: AuthError| Failure::unauthorized(&error.to_string());
+    let credentials = credentials(head, peer).map_err(unauthorized)?;
+    match state.shared.security.authenticate(credentials) {
+        Some(reply) => awaited(reply).await?.map_err(unauthorized),
+        None => Err(Failure::broken("authentication is not enabled")),
     }
 }
 
-fn proof_of(head: &Parts, peer: &Peer) -> Result<Credentials, &'static str> {
+/// An `Authorization` header takes precedence over a client certificate.
+fn credentials(head: &Parts, peer: &Peer) -> Result<Credentials, AuthError> {
     let Some(header) = head.headers.get(AUTHORIZATION) else {
         let name = peer.common_name.clone();
         return name
             .map(Credentials::Certificate)
-            .ok_or("give a token, a password or a certificate");
+            .ok_or(AuthError::MissingCredentials);
     };
-    let header = header.to_str().ok().and_then(|text| text.split_once(' '));
-    match header {
+    let header = str::from_utf8(header.as_bytes()).unwrap_or_default();
+    match header.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
             Ok(Credentials::Token(token.trim().into()))
         }
-        Some((scheme, text)) if scheme.eq_ignore_ascii_case("basic") => {
-            let decoded = STANDARD.decode(text.trim());
-            decoded
-                .map(Credentials::Password)
-                .map_err(|_| "the password is not base64")
-        }
-        _ => Err("give a token (Bearer) or a password (Basic)"),
+        Some((scheme, encoded)) if scheme.eq_ignore_ascii_case("basic") => STANDARD
+            .decode(encoded.trim())
+            .map(Credentials::Password)
+            .map_err(|_| AuthError::MalformedHeader),
+        _ => Err(AuthError::MalformedHeader),
     }
 }
 
-/// Who may do what in a namespace. Source: wire spec 10.
+/// Lists, grants or revokes rights in a namespace.
 pub(super) async fn permissions(
     state: &State,
-    asked: &Asked<'_>,
+    request: &Asked<'_>,
     namespace: &str,
     role: &[&str],
 ) -> Answered {
     Namespace::parse(namespace).map_err(|error| Failure::bad(error.to_string()))?;
-    let rights: BTreeSet<Right> = match (asked.method.as_str(), role) {
-        ("GET", []) => return Ok(Answer::json(&state.shared.records.rights().of(namespace))),
-        ("POST" | "PUT", [_]) => serde_json::from_slice(asked.body).map_err(|error| {
+    let rights: BTreeSet<Right> = match (request.method.as_str(), role) {
+        ("GET", []) => {
+            return Ok(Answer::json(
+                &state.shared.records.rights().grants(namespace),
+            ));
+        }
+        ("POST" | "PUT", [_]) => serde_json::from_slice(request.body).map_err(|error| {
             let example = r#"["produce", "consume", "admin"]"#;
             Failure::bad(format!(
-                "the rights are not a list such as {example}: {error}"
+                "expected a list of rights such as {example}: {error}"
             ))
         })?,
         ("DELETE", [_]) => BTreeSet::new(),
         (method, _) => {
-            let reason = format!("{method} is not offered here: GET all, POST and DELETE a role's");
+            let reason = format!(
+                "{method} is not allowed; use GET permissions, or POST or DELETE permissions/ROLE"
+            );
             return Err(Failure::not_allowed(reason));
         }
     };
@@ -181,40 +198,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_changes_something_needs_more_than_who_looks() {
-        let need = |method, path: &str| {
+    fn writes_require_more_access_than_reads() {
+        let access = |method, path: &str| {
             let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-            need_of(&method, &path)
+            required_access(&method, &path)
         };
-        let of = |rights| Need::Right(rights, "a/b".into());
+        let in_namespace = |rights| Access::Right(rights, "a/b".into());
         let (get, post, delete) = (Method::GET, Method::POST, Method::DELETE);
-        assert_eq!(need(get.clone(), "admin/v2/brokers/health"), Need::Nothing);
-        assert_eq!(need(get.clone(), "metrics"), Need::Role);
-        assert_eq!(need(get.clone(), ""), Need::Role);
-        assert_eq!(need(post.clone(), ""), Need::Superuser);
+        assert_eq!(
+            access(get.clone(), "admin/v2/brokers/health"),
+            Access::Public
+        );
+        assert_eq!(access(get.clone(), "metrics"), Access::Authenticated);
+        assert_eq!(access(get.clone(), ""), Access::Authenticated);
+        assert_eq!(access(post.clone(), ""), Access::Superuser);
         let topic = "admin/v2/persistent/a/b/t";
         assert_eq!(
-            need(get.clone(), &format!("{topic}/partitions")),
-            of(Right::ANY)
+            access(get.clone(), &format!("{topic}/partitions")),
+            in_namespace(Right::ANY)
         );
         assert_eq!(
-            need(post.clone(), &format!("{topic}/partitions")),
-            of(&[Right::Admin])
+            access(post.clone(), &format!("{topic}/partitions")),
+            in_namespace(&[Right::Admin])
         );
         assert_eq!(
-            need(get.clone(), &format!("{topic}/stats")),
-            of(&[Right::Admin])
+            access(get.clone(), &format!("{topic}/stats")),
+            in_namespace(&[Right::Admin])
         );
-        assert_eq!(need(delete.clone(), topic), of(&[Right::Admin]));
+        assert_eq!(access(delete.clone(), topic), in_namespace(&[Right::Admin]));
         assert_eq!(
-            need(get.clone(), "lookup/v2/topic/persistent/a/b/t"),
-            of(Right::ANY)
+            access(get.clone(), "lookup/v2/topic/persistent/a/b/t"),
+            in_namespace(Right::ANY)
         );
         assert_eq!(
-            need(post.clone(), "admin/v2/namespaces/a/b/permissions/r"),
-            of(&[Right::Admin])
+            access(post.clone(), "admin/v2/namespaces/a/b/permissions/r"),
+            in_namespace(&[Right::Admin])
         );
-        assert_eq!(need(delete, "admin/v2/tenants/a"), Need::Superuser);
-        assert_eq!(need(get, "something/new"), Need::Superuser);
+        let schema = "admin/v2/schemas/a/b/t/schema";
+        assert_eq!(access(get.clone(), schema), in_namespace(Right::ANY));
+        assert_eq!(access(post, schema), in_namespace(&[Right::Admin]));
+        assert_eq!(access(delete, "admin/v2/tenants/a"), Access::Superuser);
+        assert_eq!(access(get, "something/new"), Access::Superuser);
     }
 }

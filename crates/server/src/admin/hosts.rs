@@ -1,39 +1,115 @@
-//! Checks the `Host` and `Origin` headers of admin requests.
+//! Checks `Host` and `Origin`, so that a web page cannot use the admin port through a browser.
+//!
+//! A cross-site request has an `Origin` that differs from its `Host`. With DNS rebinding the two
+//! agree, because the page's own name now resolves to this server, and a GET has no `Origin` at
+//! all. Only a list of known host names stops that.
 
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 
+use hyper::Uri;
 use hyper::header::{HOST, ORIGIN};
 use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
 
 use super::answer::Failure;
 use crate::serve::Shared;
 
+/// The hosts and origins that the admin interface accepts.
 #[derive(Debug)]
-pub(super) struct HostPolicy;
+pub(super) struct HostPolicy {
+    /// The entries of `--allowed-hosts`.
+    allowed: Vec<String>,
+    /// The host that lookups return to clients.
+    advertised: Option<String>,
+    /// True if listening on loopback is the port's only protection. Other ports are reached under
+    /// names that the server cannot know, so they check `Host` only with `--allowed-hosts`.
+    relies_on_loopback: bool,
+}
 
 impl HostPolicy {
-    pub(super) fn new(_listener: &TcpListener, _shared: &Shared) -> HostPolicy {
-        HostPolicy
+    pub(super) fn new(listener: &TcpListener, shared: &Shared) -> HostPolicy {
+        let address = listener.local_addr().ok();
+        let is_loopback = address.is_none_or(|address| address.ip().to_canonical().is_loopback());
+        let url = shared.urls[0].parse::<Uri>().ok();
+        HostPolicy {
+            allowed: shared.security.options().allowed_hosts.clone(),
+            advertised: url.and_then(|url| host_name(url.host()?)),
+            relies_on_loopback: is_loopback && !shared.security.requires_auth(),
+        }
     }
 
-    pub(super) fn check(&self, head: &Parts, _is_tls: bool) -> Result<(), Failure> {
-        match is_of_another_page(head) {
-            true => Err(Failure::forbidden(
-                "a page of another origin may ask nothing here",
-            )),
-            false => Ok(()),
+    /// Fails with 403 for an unknown host or a foreign origin. Browsers always send `Host`, so a
+    /// request without one, such as an HTTP/1.0 health probe, passes.
+    pub(super) fn check(&self, head: &Parts, is_tls: bool) -> Result<(), Failure> {
+        let header = |name| Some(String::from_utf8_lossy(head.headers.get(name)?.as_bytes()));
+        let host = header(HOST);
+        let (kind, value) = if let Some(host) = &host
+            && !self.allows_host(host, is_tls)
+        {
+            ("host", host.clone())
+        } else if let Some(origin) = header(ORIGIN)
+            && !self.allows_origin(&origin, host.as_deref())
+        {
+            ("origin", origin)
+        } else {
+            return Ok(());
+        };
+        Err(Failure::forbidden(format!(
+            "{kind} {value:?} is not allowed; if it names this server or its proxy, add it to --allowed-hosts"
+        )))
+    }
+
+    /// Ignores the port, which tunnels and port mappings change.
+    fn allows_host(&self, host: &str, is_tls: bool) -> bool {
+        // Over TLS the browser has already matched the name against the server's certificate.
+        let enforced = !self.allowed.is_empty() || (self.relies_on_loopback && !is_tls);
+        if !enforced || self.allowed.iter().any(|entry| entry == "*") {
+            return true;
         }
+        host_name(host).is_some_and(|name| {
+            // Browsers resolve IP literals and localhost names without DNS.
+            name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+                || name.rsplit('.').next() == Some("localhost")
+                || self.advertised.as_ref() == Some(&name)
+                || self
+                    .allowed
+                    .iter()
+                    .filter_map(|entry| host_name(entry))
+                    .any(|entry| entry == name)
+        })
+    }
+
+    /// A listed origin passes even if a proxy rewrote `Host`. Here the port counts, because another
+    /// port on the same host is another application.
+    fn allows_origin(&self, origin: &str, host: Option<&str>) -> bool {
+        origin.split_once("://").is_some_and(|(_, authority)| {
+            let mut known = self.allowed.iter().map(String::as_str).chain(host);
+            known.any(|known| known.eq_ignore_ascii_case(authority))
+        })
     }
 }
 
-/// A page somewhere else, shown in the browser of somebody who can reach this: it does not decide
-/// what is skipped or deleted here.
-fn is_of_another_page(head: &Parts) -> bool {
-    let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    match (text(ORIGIN), text(HOST)) {
-        (None, _) => false,
-        (Some(origin), host) => {
-            host.is_none() || origin.split_once("://").map(|(_, host)| host) != host
+/// The host of `host[:port]`, in lower case and without a trailing dot.
+fn host_name(authority: &str) -> Option<String> {
+    let authority: Authority = authority.parse().ok()?;
+    Some(authority.host().trim_end_matches('.').to_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_and_public_ports_check_the_host_only_with_a_list() {
+        for (relies_on_loopback, is_tls) in [(false, false), (true, true)] {
+            let mut policy = HostPolicy {
+                allowed: Vec::new(),
+                advertised: None,
+                relies_on_loopback,
+            };
+            assert!(policy.allows_host("other.test", is_tls));
+            policy.allowed.push("proxy.test".into());
+            assert!(!policy.allows_host("other.test", is_tls));
         }
     }
 }

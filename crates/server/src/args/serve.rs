@@ -57,6 +57,15 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     pub(crate) admin: SocketAddr,
 
+    /// Comma-separated names of the admin interface or its proxies, besides localhost, IP addresses and
+    /// --advertised-host; * allows any. If unset, only an unauthenticated loopback port refuses other names
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = allowed_host)]
+    pub(crate) allowed_hosts: Vec<String>,
+
+    /// Limits /metrics, /pelton/*, the page and lists to the namespaces in which the caller's role has a right
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) restrict_metrics: bool,
+
     /// Shards, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
     pub(crate) shards: usize,
@@ -125,6 +134,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "FILE")]
     pub(crate) token_public_key: Option<PathBuf>,
 
+    /// Accepts only tokens whose audience (aud) contains this value
+    #[arg(long, value_name = "AUDIENCE", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) token_audience: Option<String>,
+
+    /// Accepts only tokens with this issuer (iss)
+    #[arg(long, value_name = "ISSUER", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) token_issuer: Option<String>,
+
     /// Passwords, a line `user:hash` each, as `htpasswd -B` makes them; a user is a role
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
@@ -142,6 +159,25 @@ fn host(text: &str) -> Result<String, String> {
         Ok(address) => Ok(format!("[{address}]")),
         Err(_) if !text.is_empty() && text.bytes().all(is_of_name) => Ok(text.to_owned()),
         Err(_) => Err("give a name or an IP address without a port: each shard has its own".into()),
+    }
+}
+
+fn allowed_host(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let with_port = || {
+        let (name, port) = text.rsplit_once(':')?;
+        Some(format!(
+            "{}:{}",
+            host(name).ok()?,
+            port.parse::<u16>().ok()?
+        ))
+    };
+    match text {
+        "*" => Ok(text.to_owned()),
+        _ => host(text)
+            .ok()
+            .or_else(with_port)
+            .ok_or_else(|| "expected HOST, HOST:PORT or *, without a scheme or path".into()),
     }
 }
 
@@ -173,6 +209,16 @@ fn message_bytes(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn allowed_hosts_are_hosts_with_an_optional_port() {
+        for text in ["*", "a.test", "a.test:1", "[::1]:1"] {
+            assert_eq!(allowed_host(text).as_deref(), Ok(text));
+        }
+        for text in ["", "*.test", "http://a.test", "a.test/", "a.test:x"] {
+            assert!(allowed_host(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_host_is_a_name_or_an_address_and_nothing_more() {

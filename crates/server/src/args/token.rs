@@ -31,5 +31,11 @@ pub(crate) enum TokenCommand {
         /// It holds for so long; without it for ever
         #[arg(long, value_name = "S", value_parser = at_least_1, allow_negative_numbers = true)]
         seconds: Option<u64>,
+        /// The token's audience (aud), for a server with --token-audience
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        audience: Option<String>,
+        /// The token's issuer (iss), for a server with --token-issuer
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        issuer: Option<String>,
     },
 }

@@ -10,7 +10,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::args::TokenCommand;
 use crate::outcome::{Failure, print};
-use crate::security::{read_secret, signed_token};
+use crate::security::{NewToken, read_secret};
 
 /// As many as the digest of HS256 has.
 const SECRET_BYTES: usize = 32;
@@ -27,12 +27,20 @@ pub(crate) fn run(asked: &TokenCommand) -> Result<(), Failure> {
             secret,
             role,
             seconds,
+            audience,
+            issuer,
         } => {
-            let secret = read_secret(secret).map_err(Failure::Error)?;
+            let secret = read_secret(secret).map_err(Failure::error)?;
             // Rounded up: it holds for no less than was asked for.
             let now_s = Clock::new().wall_ms().div_ceil(1_000);
             let exp = seconds.map(|seconds| now_s.saturating_add(seconds));
-            print(&(signed_token(&secret, role, exp) + "\n"))
+            let token = NewToken {
+                exp,
+                sub: role,
+                aud: audience.as_deref(),
+                iss: issuer.as_deref(),
+            };
+            print(&(token.sign(&secret).map_err(Failure::error)? + "\n"))
         }
     }
 }

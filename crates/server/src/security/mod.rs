@@ -1,126 +1,132 @@
-//! Who somebody is, and what he may do: TLS, credentials, rights.
+//! TLS, authentication and authorization, shared by the Pulsar protocol and the admin interface.
 //!
-//! The same for clients of the protocol and for the admin interface. Whoever the configuration gives no
-//! way to prove a role with is asked for none, and may do everything. Source: wire spec 7.
+//! If no authentication method is configured, every client is a superuser.
 
-mod der;
+mod authenticator;
+mod credentials;
+mod error;
+mod files;
+mod jwt_provider;
 mod passwords;
-mod prover;
 mod rights;
 mod tls;
 mod token;
+mod x509;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use pelton_shard::{Clock, ReplyFrom};
 use rustls::ServerConfig;
 
-pub(crate) use prover::{AuthError, AuthResult, Credentials, Principal};
+pub(crate) use credentials::{AuthResult, Credentials, Principal};
+pub(crate) use error::AuthError;
 pub(crate) use rights::{Right, Rights};
-pub(crate) use tls::common_name;
-pub(crate) use token::{read_secret, signed_token};
+pub(crate) use token::{NewToken, read_secret};
+pub(crate) use x509::common_name;
 
-use prover::{Keys, Prover};
+use authenticator::{Authenticator, Methods};
+use error::ConfigError;
 
-/// Among the superusers: whoever proves any role.
-const ANYBODY: &str = "*";
+/// Matches every authenticated role in the list of superusers.
+const ANY_ROLE: &str = "*";
 
-/// Files that say who may come in, and how; all may be missing.
+/// TLS and access control settings. The default enables neither TLS nor authentication.
 #[derive(Clone, Debug, Default)]
 pub struct SecurityOptions {
-    /// The server's certificate and those up to its authority, PEM.
+    /// The server's certificate chain, PEM.
     pub tls_cert: Option<PathBuf>,
-    /// The private key of that certificate, PEM.
+    /// The server's private key, PEM.
     pub tls_key: Option<PathBuf>,
-    /// Authorities of clients' certificates, PEM: then TLS asks for one, and its common name is a role.
+    /// CA certificates, PEM. If set, TLS requires a client certificate, whose common name is the role.
     pub tls_client_ca: Option<PathBuf>,
-    /// What tokens are signed with, byte by byte.
+    /// The HMAC secret that verifies tokens, as raw bytes.
     pub token_secret: Option<PathBuf>,
-    /// The public half of what tokens are signed with, PEM or DER.
+    /// The public key that verifies tokens, PEM or DER.
     pub token_public_key: Option<PathBuf>,
-    /// Lines of `user:hash`; a user is a role.
+    /// If set, a token's `aud` claim must contain this value.
+    pub token_audience: Option<String>,
+    /// If set, a token's `iss` claim must be this value.
+    pub token_issuer: Option<String>,
+    /// Lines of `user:hash`. The user name is the role.
     pub password_file: Option<PathBuf>,
-    /// Roles that may do everything; `*` is every role.
+    /// Roles with every permission; `*` matches any role.
     pub superuser_roles: Vec<String>,
+    /// Additional names of the admin interface, as `host` or `host:port`; `*` allows any host.
+    pub allowed_hosts: Vec<String>,
+    /// Limits metrics, diagnostics and lists to the namespaces in which the caller has a right.
+    pub restrict_metrics: bool,
 }
 
-/// What of it is in force.
+/// The loaded security configuration.
 #[derive(Debug)]
 pub(crate) struct Security {
     options: SecurityOptions,
     tls: Option<ArcSwap<ServerConfig>>,
-    /// Nobody is asked who he is without one.
-    prover: Option<Prover>,
+    /// `None` if authentication is disabled.
+    authenticator: Option<Authenticator>,
 }
 
 impl Security {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// One line: which file cannot be used and why, or what is missing.
-    pub(crate) fn start(options: SecurityOptions, clock: Clock) -> Result<Security, String> {
-        let tls = tls::configured(&options)?;
-        let keys = Keys::read(&options)?;
-        if keys.is_some() && options.superuser_roles.is_empty() {
-            return Err("clients are to prove who they are, and nobody could give them a right: name who may do everything with --superuser-roles, or * for all of them".into());
-        }
-        let prover = keys.map(|keys| Prover::start(keys, clock)).transpose();
+    /// Loads the configured files and starts the authentication thread, if one is needed.
+    pub(crate) fn start(options: SecurityOptions, clock: Clock) -> Result<Security, ConfigError> {
+        let tls = tls::server_config(&options)?;
+        let authenticator = match Methods::load(&options)? {
+            Some(_) if options.superuser_roles.is_empty() => return Err(ConfigError::NoSuperuser),
+            Some(methods) => {
+                Some(Authenticator::start(methods, clock).map_err(ConfigError::Thread)?)
+            }
+            None if options.restrict_metrics => return Err(ConfigError::NoAuthentication),
+            None => None,
+        };
         Ok(Security {
             tls: tls.map(ArcSwap::from_pointee),
-            prover: prover.map_err(|error| format!("starting a thread failed: {error}"))?,
+            authenticator,
             options,
         })
     }
 
-    /// Reads the files again. What is connected stays.
-    ///
-    /// # Errors
-    /// As for [`Security::start`]; then everything is as it was.
-    pub(crate) fn reload(&self) -> Result<(), String> {
-        let tls = tls::configured(&self.options)?;
-        let keys = Keys::read(&self.options)?;
-        if let (Some(old), Some(new)) = (&self.tls, tls) {
-            old.store(Arc::new(new));
+    /// Reloads the files without affecting open connections. On error nothing changes.
+    pub(crate) fn reload(&self) -> Result<(), ConfigError> {
+        let tls = tls::server_config(&self.options)?;
+        let methods = Methods::load(&self.options)?;
+        if let (Some(current), Some(new)) = (&self.tls, tls) {
+            current.store(Arc::new(new));
         }
-        if let (Some(prover), Some(keys)) = (&self.prover, keys) {
-            prover.replace(keys);
+        if let (Some(authenticator), Some(methods)) = (&self.authenticator, methods) {
+            authenticator.reload(methods);
         }
         Ok(())
     }
 
-    /// For a connection that begins; `None` if there is no certificate.
+    pub(crate) fn options(&self) -> &SecurityOptions {
+        &self.options
+    }
+
+    /// The configuration for a new connection, or `None` if TLS is disabled.
     pub(crate) fn tls(&self) -> Option<Arc<ServerConfig>> {
         self.tls.as_ref().map(ArcSwap::load_full)
     }
 
-    /// Whether clients have to prove who they are.
     pub(crate) fn requires_auth(&self) -> bool {
-        self.prover.is_some()
+        self.authenticator.is_some()
     }
 
-    /// Whether passwords are among what proves a role.
     pub(crate) fn accepts_passwords(&self) -> bool {
         self.options.password_file.is_some()
     }
 
-    /// Has a proof checked; `None` if nobody is asked for one.
-    pub(crate) fn authenticate(&self, proof: Credentials) -> Option<ReplyFrom<AuthResult>> {
-        self.prover.as_ref().map(|prover| prover.prove(proof))
+    /// Queues credentials for verification. Returns `None` if authentication is disabled.
+    pub(crate) fn authenticate(&self, credentials: Credentials) -> Option<ReplyFrom<AuthResult>> {
+        Some(self.authenticator.as_ref()?.authenticate(credentials))
     }
 
-    /// Whether somebody may do everything.
-    pub(crate) fn is_superuser(&self, who: Option<&Principal>) -> bool {
-        let named = |role: &str| self.options.superuser_roles.iter().any(|one| one == role);
-        !self.requires_auth() || who.is_some_and(|who| named(ANYBODY) || named(&who.role))
+    pub(crate) fn is_superuser(&self, principal: Option<&Principal>) -> bool {
+        let mut roles = self.options.superuser_roles.iter();
+        !self.requires_auth()
+            || principal.is_some_and(|principal| {
+                roles.any(|role| role == ANY_ROLE || *role == principal.role)
+            })
     }
-}
-
-/// A file of the configuration, whole.
-fn read(path: &Path, what: &str) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| {
-        let path = path.display();
-        format!("reading the {what} {path} failed: {error}; name a file that can be read")
-    })
 }

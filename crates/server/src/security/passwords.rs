@@ -1,58 +1,73 @@
-//! Users and the hashes of their passwords, as `htpasswd -B` and `openssl passwd -6` make them.
+//! Password files, with hashes from `htpasswd -B` or `openssl passwd -6`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use sha_crypt::{PasswordVerifier as _, ShaCrypt};
+use pelton_load::text::{self, TextError};
+use sha_crypt::{Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
 
-use super::read;
+use super::error::FileError;
 
-/// Hashes by user. Source of the forms: crypt(5).
-#[derive(Clone, Default)]
+/// Password hashes by user name.
+#[derive(Default)]
 pub(super) struct Passwords(BTreeMap<String, String>);
 
 impl Passwords {
-    pub(super) fn read(path: &Path) -> Result<Passwords, String> {
-        let text = String::from_utf8_lossy(&read(path, "password file")?).into_owned();
-        Passwords::parse(&text).map_err(|line| {
-            let path = path.display();
-            format!("line {line} of {path} is not user:hash with bcrypt or SHA-crypt: make it with `htpasswd -B`")
-        })
-    }
-
-    /// # Errors
-    /// The number of a line that is something else.
-    fn parse(text: &str) -> Result<Passwords, usize> {
+    /// Rejects any entry that could never match, so that its user is not silently locked out.
+    /// If a user has several entries, the last one wins.
+    pub(super) fn parse(bytes: &[u8]) -> Result<Passwords, FileError> {
         let mut users = BTreeMap::new();
-        for (line, number) in text.lines().map(str::trim).zip(1..) {
-            if line.is_empty() || line.starts_with('#') {
+        for (entry, line) in text::decode_lossy(bytes).lines().map(str::trim).zip(1..) {
+            if entry.is_empty() || entry.starts_with('#') {
                 continue;
             }
-            let (user, hash) = line.split_once(':').ok_or(number)?;
-            let known = ["$2a$", "$2b$", "$2y$", "$5$", "$6$"];
-            if user.is_empty() || !known.iter().any(|form| hash.starts_with(form)) {
-                return Err(number);
+            if entry.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+                return Err(TextError::Encoding { line }.into());
             }
+            let (user, hash) = entry
+                .split_once(':')
+                .filter(|(user, hash)| is_valid_user(user) && is_valid_hash(hash))
+                .ok_or(FileError::PasswordLine(line))?;
             users.insert(user.to_owned(), hash.to_owned());
         }
         Ok(Passwords(users))
     }
 
-    /// The user of `user:password`, if that is so. Takes as long for a user that there is not.
-    pub(super) fn verified(&self, text: &[u8]) -> Option<String> {
-        let (user, password) = str::from_utf8(text).ok()?.split_once(':')?;
-        let hash = self.0.get(user);
-        let fits = fits(password, hash.or_else(|| self.0.values().next())?);
-        (fits && hash.is_some()).then(|| user.to_owned())
+    /// Hashes the password even for an unknown user, so timing does not reveal which users exist.
+    pub(super) fn verify(&self, user: &str, password: &str) -> bool {
+        let own_hash = self.0.get(user);
+        let hash = own_hash.or_else(|| self.0.values().next());
+        hash.is_some_and(|hash| matches_hash(password, hash)) && own_hash.is_some()
     }
 }
 
-fn fits(password: &str, hash: &str) -> bool {
-    match hash.starts_with("$2") {
-        true => bcrypt::verify(password, hash).unwrap_or(false),
-        false => ShaCrypt::default()
+fn is_valid_user(user: &str) -> bool {
+    !user.is_empty() && !user.ends_with(char::is_whitespace)
+}
+
+/// Checks the syntax given in crypt(5), without the cost of hashing.
+fn is_valid_hash(hash: &str) -> bool {
+    match hash.split('$').collect::<Vec<_>>()[..] {
+        ["", "2a" | "2b" | "2y", _, _] => hash
+            .parse::<bcrypt::HashParts>()
+            .is_ok_and(|parts| (4..=31).contains(&parts.get_cost())),
+        ["", id, ref rounds @ .., _salt, digest] => {
+            matches!(
+                (id, rounds.len(), digest.len()),
+                ("5", 0 | 1, 43) | ("6", 0 | 1, 86)
+            ) && rounds.iter().all(|rounds| rounds.parse::<Params>().is_ok())
+                && PasswordHashRef::new(hash).is_ok()
+        }
+        _ => false,
+    }
+}
+
+fn matches_hash(password: &str, hash: &str) -> bool {
+    if hash.starts_with("$2") {
+        bcrypt::verify(password, hash).unwrap_or(false)
+    } else {
+        ShaCrypt::default()
             .verify_password(password.as_bytes(), hash)
-            .is_ok(),
+            .is_ok()
     }
 }
 
@@ -66,27 +81,44 @@ mod tests {
 a:$6$abcdefgh$ltjgWl6579NluT/Vi1nwEvcil.G5Nbc4NiXZaNGStk8PSwGfQv72N2CKPPrVACtLtip/cZ/1GM/O6IND4WQhG.
 b:$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.
 c:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW
+d:$5$rounds=1000$abcdefgh$XIppta5rT8zJUu4vAOKQXrwq9uY4Ijlz6VjyOmkx5i4
 ";
 
     #[test]
-    fn users_are_known_by_the_hashes_that_others_made() {
-        let users = Passwords::parse(FILE).expect("three users");
-        for user in ["a", "b", "c"] {
-            let verified = |password| users.verified(format!("{user}:{password}").as_bytes());
-            assert_eq!(verified("secret").as_deref(), Some(user));
-            assert_eq!(verified("Secret"), None);
-            assert_eq!(verified(""), None);
+    fn verifies_hashes_from_other_tools() {
+        let users = Passwords::parse(FILE.as_bytes()).unwrap();
+        for user in ["a", "b", "c", "d"] {
+            assert!(users.verify(user, "secret"));
+            assert!(!users.verify(user, "Secret"));
+            assert!(!users.verify(user, ""));
         }
-        for nobody in ["d:secret", "a", "", ":secret"] {
-            assert_eq!(users.verified(nobody.as_bytes()), None, "{nobody}");
+        assert!(!users.verify("unknown", "secret"));
+        assert!(!users.verify("", "secret"));
+    }
+
+    #[test]
+    fn malformed_entries_are_reported_with_their_line() {
+        let mut entries = ["a:secret", "a:$apr1$x$y", "no colon"]
+            .map(String::from)
+            .to_vec();
+        for valid in FILE.lines().skip(2) {
+            entries.extend([
+                valid[1..].to_owned(),
+                valid[..valid.len() - 1].to_owned(),
+                valid.repeat(2),
+                valid.replace(':', " :"),
+                format!("{valid} # comment"),
+            ]);
+        }
+        for entry in entries {
+            let parsed = Passwords::parse(format!("\n\n{entry}").as_bytes());
+            assert!(matches!(parsed, Err(FileError::PasswordLine(3))), "{entry}");
         }
     }
 
     #[test]
-    fn what_is_no_hash_is_told_by_its_line() {
-        let line = |text| Passwords::parse(text).err();
-        assert_eq!(line("\n\na:secret"), Some(3), "a password in the clear");
-        assert_eq!(line("a:$apr1$x$y"), Some(1), "MD5");
-        assert_eq!(line("no colon"), Some(1));
+    fn only_comments_may_use_a_legacy_encoding() {
+        let error = Passwords::parse(b"# Ren\xe9\nren\xe9:x").err().unwrap();
+        assert_eq!(error.to_string(), "line 2 is not UTF-8 text");
     }
 }

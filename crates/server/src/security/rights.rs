@@ -1,4 +1,4 @@
-//! What roles may do in which namespace. Source: wire spec 7.6.
+//! Access rights of roles, by namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,35 +6,35 @@ use std::io;
 use pelton_shard::{Kv, KvWrite};
 use serde::{Deserialize, Serialize};
 
-/// Of keys in the server's store; behind it the namespace.
+/// Keys in the server's store are this prefix followed by the namespace.
 const KEY_PREFIX: &str = "permissions/";
 
-/// One thing that a role may do with all topics of a namespace.
+/// An access right that applies to every topic in a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Right {
     Produce,
     Consume,
-    /// Make, change and delete topics, and say who may do what.
+    /// Create, configure and delete topics, and grant rights.
     Admin,
 }
 
 impl Right {
-    /// Whoever has one of them may know where topics are.
+    /// Any right is enough to list and look up topics.
     pub(crate) const ANY: &[Right] = &[Right::Produce, Right::Consume, Right::Admin];
 }
 
 /// Rights by role.
-pub(crate) type Granted = BTreeMap<String, BTreeSet<Right>>;
+pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 
-/// The same by namespace, `tenant/name`.
+/// Grants by namespace (`tenant/name`).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rights(BTreeMap<String, Granted>);
+pub(crate) struct Rights(BTreeMap<String, Grants>);
 
 impl Rights {
-    pub(crate) fn load(kept: &[(String, Vec<u8>)]) -> io::Result<Rights> {
+    pub(crate) fn load(stored: &[(String, Vec<u8>)]) -> io::Result<Rights> {
         let mut namespaces = BTreeMap::new();
-        for (key, value) in kept {
+        for (key, value) in stored {
             if let Some(namespace) = key.strip_prefix(KEY_PREFIX) {
                 namespaces.insert(namespace.to_owned(), serde_json::from_slice(value)?);
             }
@@ -42,17 +42,17 @@ impl Rights {
         Ok(Rights(namespaces))
     }
 
-    /// Whether a role has one of the rights.
+    /// Whether a role has at least one of the rights.
     pub(crate) fn has(&self, role: &str, any_of: &[Right], namespace: &str) -> bool {
         let granted = self.0.get(namespace).and_then(|roles| roles.get(role));
         granted.is_some_and(|rights| any_of.iter().any(|right| rights.contains(right)))
     }
 
-    pub(crate) fn of(&self, namespace: &str) -> Granted {
+    pub(crate) fn grants(&self, namespace: &str) -> Grants {
         self.0.get(namespace).cloned().unwrap_or_default()
     }
 
-    /// Gives a role these rights in a namespace, and no others.
+    /// Replaces a role's rights in a namespace. An empty set revokes them all.
     pub(crate) fn grant(
         &mut self,
         store: Option<&Kv>,
@@ -60,7 +60,7 @@ impl Rights {
         role: String,
         rights: BTreeSet<Right>,
     ) -> io::Result<()> {
-        let mut granted = self.of(namespace);
+        let mut granted = self.grants(namespace);
         match rights.is_empty() {
             true => granted.remove(&role),
             false => granted.insert(role, rights),
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_is_of_one_role_in_one_namespace_after_a_restart_too() {
+    fn rights_are_per_role_and_namespace_and_persist() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = Kv::open(&dir.path().join("server.redb")).expect("a store");
         let mut rights = Rights::default();
@@ -90,16 +90,16 @@ mod tests {
             let given = given.iter().copied().collect();
             rights
                 .grant(Some(&store), "a/b", role.into(), given)
-                .expect("it is kept");
+                .expect("store the grant");
         };
         grant("writer", &[Right::Produce, Right::Consume]);
         grant("writer", &[Right::Produce]);
         grant("reader", &[Right::Consume]);
-        let kept = Rights::load(&store.load().expect("readable")).expect("readable");
-        assert!(kept.has("writer", &[Right::Consume, Right::Produce], "a/b"));
-        assert!(!kept.has("writer", &[Right::Consume, Right::Admin], "a/b"));
-        assert!(!kept.has("writer", Right::ANY, "a/c"));
-        assert!(!kept.has("nobody", Right::ANY, "a/b"));
+        let stored = Rights::load(&store.load().expect("readable")).expect("readable");
+        assert!(stored.has("writer", &[Right::Consume, Right::Produce], "a/b"));
+        assert!(!stored.has("writer", &[Right::Consume, Right::Admin], "a/b"));
+        assert!(!stored.has("writer", Right::ANY, "a/c"));
+        assert!(!stored.has("nobody", Right::ANY, "a/b"));
         grant("writer", &[]);
         grant("reader", &[]);
         assert!(!rights.has("reader", Right::ANY, "a/b"));

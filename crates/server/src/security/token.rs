@@ -1,166 +1,216 @@
-//! JSON web tokens: a role, and until when it holds, signed. Source: RFC 7515, RFC 7519.
+//! Creates and verifies JSON Web Tokens (RFC 7519). The subject is the role.
 
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::{hmac, signature};
-use rustls::pki_types::SubjectPublicKeyInfoDer;
-use rustls::pki_types::pem::PemObject as _;
-use serde::Deserialize;
+use jsonwebtoken::errors::{Error, ErrorKind};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use pelton_load::text;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
-use super::der::{BIT_STRING, Elements, OBJECT_ID, SEQUENCE};
-use super::prover::Principal;
-use super::read;
+use super::credentials::{AuthResult, Principal};
+use super::error::{AuthError, ConfigError, FileError};
+use super::{SecurityOptions, files, jwt_provider, x509};
 
-/// Shorter secrets can be found by trying. Source: RFC 7518, 3.2.
+/// The minimum for HS256 in RFC 7518, section 3.2.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// 1.2.840.113549.1.1.1
-const RSA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
-/// 1.2.840.10045.2.1, and the curve 1.2.840.10045.3.1.7
-const ELLIPTIC: [u8; 7] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
-const P256: [u8; 8] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
-
-/// What signatures are checked with. A kind has algorithms of its own, whatever a token says: so nobody
-/// signs with a public key as if it were the secret.
-#[derive(Clone)]
-pub(super) enum Key {
-    Secret(Vec<u8>),
-    Rsa(Vec<u8>),
-    P256(Vec<u8>),
+/// Reads an HMAC secret as raw bytes, the format of `pulsar tokens create-secret-key`.
+pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    files::load(path, |secret| match secret.len() {
+        len @ ..SECRET_BYTES_MIN => Err(FileError::ShortSecret {
+            len,
+            min: SECRET_BYTES_MIN,
+        }),
+        _ => Ok(secret.to_vec()),
+    })
 }
 
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-    /// Extensions that whoever checks has to know: we know none.
-    crit: Option<serde_json::Value>,
+/// The keys that a secret file can stand for: its exact bytes and, if it is text, that text with
+/// and without a final newline. An issuer's copy of a text secret often differs in these respects.
+fn secret_keys(secret: &[u8]) -> Vec<DecodingKey> {
+    let text = text::decode(secret).unwrap_or_default();
+    let line = text.trim_end();
+    let terminated = format!("{line}\n");
+    let mut forms = vec![secret];
+    if line.len() >= SECRET_BYTES_MIN {
+        forms.extend([line.as_bytes(), terminated.as_bytes()]);
+    }
+    forms
+        .into_iter()
+        .flat_map(DecodingKey::from_secret)
+        .collect()
 }
 
-/// Seconds since 1970; another type than a number makes a token invalid.
+/// The claims of a token to be signed.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct NewToken<'a> {
+    /// Unix seconds; `None` never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) exp: Option<u64>,
+    pub(crate) sub: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) aud: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) iss: Option<&'a str>,
+}
+
+impl NewToken<'_> {
+    /// Signs the claims with HS256.
+    pub(crate) fn sign(&self, secret: &[u8]) -> Result<String, Error> {
+        jwt_provider::install();
+        let header = Header {
+            typ: None,
+            ..Header::new(Algorithm::HS256)
+        };
+        jsonwebtoken::encode(&header, self, &EncodingKey::from_secret(secret)?)
+    }
+}
+
+/// The claims of a received token. Times are Unix seconds.
 #[derive(Deserialize)]
 struct Claims {
+    #[serde(default)]
     sub: String,
     exp: Option<f64>,
     nbf: Option<f64>,
 }
 
-/// Every byte of the file counts, as `pulsar tokens create-secret-key` writes it.
-pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
-    match read(path, "token secret")? {
-        secret if secret.len() >= SECRET_BYTES_MIN => Ok(secret),
-        secret => Err(format!(
-            "the token secret {} has {} bytes, which can be guessed: use {SECRET_BYTES_MIN} or more, as `pelton token secret` makes",
-            path.display(),
-            secret.len()
-        )),
-    }
-}
-
-impl Key {
-    /// PEM, or DER as `pulsar tokens create-key-pair` writes it.
-    pub(super) fn public(path: &Path) -> Result<Key, String> {
-        let bytes = read(path, "token public key")?;
-        let info = match SubjectPublicKeyInfoDer::from_pem_slice(&bytes) {
-            Ok(info) => info.to_vec(),
-            Err(_) => bytes,
-        };
-        public_of(&info).ok_or_else(|| {
-            let path = path.display();
-            format!("{path} is no public key for tokens: give one for RS256, or for ES256 (P-256), as PEM or DER")
-        })
-    }
-
-    fn has_signed(&self, algorithm: &str, message: &[u8], mark: &[u8]) -> bool {
-        let by_secret = |secret: &[u8], digest| {
-            hmac::verify(&hmac::Key::new(digest, secret), message, mark).is_ok()
-        };
-        let by_public = |key: &[u8], algorithm| {
-            signature::UnparsedPublicKey::new(algorithm, key)
-                .verify(message, mark)
-                .is_ok()
-        };
-        match (self, algorithm) {
-            (Key::Secret(secret), "HS256") => by_secret(secret, hmac::HMAC_SHA256),
-            (Key::Secret(secret), "HS384") => by_secret(secret, hmac::HMAC_SHA384),
-            (Key::Secret(secret), "HS512") => by_secret(secret, hmac::HMAC_SHA512),
-            (Key::Rsa(key), "RS256") => by_public(key, &signature::RSA_PKCS1_2048_8192_SHA256),
-            (Key::P256(key), "ES256") => by_public(key, &signature::ECDSA_P256_SHA256_FIXED),
-            _ => false,
+impl Claims {
+    fn into_principal(self, now_ms: u64) -> AuthResult {
+        let to_ms = |seconds: f64| (seconds * 1e3) as u64;
+        let expires_ms = self.exp.map(to_ms);
+        if self.nbf.is_some_and(|nbf| to_ms(nbf) > now_ms) {
+            Err(AuthError::NotYetValid)
+        } else if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+            Err(AuthError::Expired)
+        } else if self.sub.is_empty() {
+            Err(AuthError::MissingSubject)
+        } else {
+            Ok(Principal {
+                role: self.sub,
+                expires_ms,
+            })
         }
     }
 }
 
-fn public_of(info: &[u8]) -> Option<Key> {
-    let mut info = Elements(Elements(info).expect(SEQUENCE)?);
-    let mut algorithm = Elements(info.expect(SEQUENCE)?);
-    // The first byte says how many bits at the end are unused.
-    let key = info.expect(BIT_STRING)?.strip_prefix(&[0])?.to_vec();
-    match algorithm.expect(OBJECT_ID)? {
-        id if id == RSA => Some(Key::Rsa(key)),
-        id if id == ELLIPTIC && algorithm.expect(OBJECT_ID)? == P256 => Some(Key::P256(key)),
-        _ => None,
+/// The trusted keys, each with the checks that its tokens must pass.
+pub(super) struct TokenVerifier(Vec<(DecodingKey, Validation)>);
+
+impl TokenVerifier {
+    pub(super) fn load(options: &SecurityOptions) -> Result<TokenVerifier, ConfigError> {
+        let mut keys = Vec::new();
+        if let Some(path) = &options.token_secret {
+            keys.extend(secret_keys(&read_secret(path)?));
+        }
+        if let Some(path) = &options.token_public_key {
+            keys.push(files::load(path, x509::public_key)?);
+        }
+        let (audience, issuer) = (
+            options.token_audience.as_deref(),
+            options.token_issuer.as_deref(),
+        );
+        if keys.is_empty() && audience.or(issuer).is_some() {
+            return Err(ConfigError::NoTokenKey);
+        }
+        Ok(TokenVerifier::new(keys, audience, issuer))
+    }
+
+    fn new(keys: Vec<DecodingKey>, audience: Option<&str>, issuer: Option<&str>) -> TokenVerifier {
+        jwt_provider::install();
+        let keys = keys.into_iter().map(|key| {
+            let mut validation = Validation::new_for_family(key.family());
+            // `exp` is optional, and is checked with the clock that also expires connections.
+            validation.required_spec_claims.clear();
+            validation.validate_exp = false;
+            validation.validate_aud = audience.is_some();
+            if let Some(audience) = audience {
+                validation.set_audience(&[audience]);
+                validation.required_spec_claims.insert("aud".into());
+            }
+            if let Some(issuer) = issuer {
+                validation.set_issuer(&[issuer]);
+                validation.required_spec_claims.insert("iss".into());
+            }
+            (key, validation)
+        });
+        TokenVerifier(keys.collect())
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    pub(super) fn verify(&self, token: &[u8], now_ms: u64) -> AuthResult {
+        // Clients send token files verbatim, with any byte order mark and line ending.
+        let token = text::decode(token).map_err(|_| AuthError::MalformedToken)?;
+        for (key, validation) in &self.0 {
+            match decode(token.trim(), key, validation) {
+                Err(AuthError::InvalidSignature) => {}
+                claims => return claims?.into_principal(now_ms),
+            }
+        }
+        Err(AuthError::InvalidSignature)
     }
 }
 
-/// Who a token names, if one of the keys has signed it and it holds now.
-///
-/// # Errors
-/// What is wrong with it.
-pub(super) fn verified(token: &[u8], keys: &[Key], now_ms: u64) -> Result<Principal, &'static str> {
-    let malformed = "it is no JSON web token";
-    let token = str::from_utf8(token).map_err(|_| malformed)?.trim_end();
-    let (signed, mark) = token.rsplit_once('.').ok_or(malformed)?;
-    let (header, claims) = signed.split_once('.').ok_or(malformed)?;
-    let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
-    let header: Header = serde_json::from_slice(&decoded(header)?).map_err(|_| malformed)?;
-    let mark = decoded(mark)?;
-    let has_signed = |key: &Key| key.has_signed(&header.alg, signed.as_bytes(), &mark);
-    if header.crit.is_some() || !keys.iter().any(has_signed) {
-        return Err("no key of the server has signed the token");
-    }
-    let claims: Claims = serde_json::from_slice(&decoded(claims)?)
-        .map_err(|_| "the token names no subject, or times that are no numbers")?;
-    let unix_ms = |seconds: f64| (seconds * 1e3) as u64;
-    if claims.nbf.is_some_and(|from| unix_ms(from) > now_ms) {
-        return Err("the token does not hold yet");
-    }
-    let expires_ms = claims.exp.map(unix_ms);
-    if expires_ms.is_some_and(|until_ms| until_ms <= now_ms) {
-        return Err("the token has expired");
-    }
-    match claims.sub.is_empty() {
-        true => Err("the token names nobody"),
-        false => Ok(Principal {
-            role: claims.sub,
-            expires_ms,
-        }),
+fn decode(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, AuthError> {
+    match jsonwebtoken::decode(token, key, validation).map_err(auth_error) {
+        Ok(decoded) if decoded.header.crit.is_some() => Err(AuthError::MalformedToken),
+        Ok(decoded) => Ok(decoded.claims),
+        Err(AuthError::MalformedToken) if validation.required_spec_claims.is_empty() => {
+            decode_nonstandard(token, key).map_err(auth_error)
+        }
+        Err(error) => Err(error),
     }
 }
 
-/// A token for a role, signed with a secret; it holds until `exp`, seconds since 1970, or for ever.
-pub(crate) fn signed_token(secret: &[u8], role: &str, exp: Option<u64>) -> String {
-    let mut claims = serde_json::json!({ "sub": role });
-    if let Some(exp) = exp {
-        claims["exp"] = exp.into();
+/// Accepts a correctly signed token whose unused fields have nonstandard types, such as a numeric
+/// `kid`, which `jsonwebtoken::decode` rejects. Does not check the audience or the issuer.
+fn decode_nonstandard(token: &str, key: &DecodingKey) -> Result<Claims, Error> {
+    #[derive(Deserialize)]
+    struct MinimalHeader {
+        alg: Algorithm,
+        crit: Option<IgnoredAny>,
     }
-    let encoded = |part: &[u8]| URL_SAFE_NO_PAD.encode(part);
-    let header = encoded(br#"{"alg":"HS256"}"#);
-    let signed = format!("{header}.{}", encoded(claims.to_string().as_bytes()));
-    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-    let mark = hmac::sign(&key, signed.as_bytes());
-    format!("{signed}.{}", encoded(mark.as_ref()))
+    let (message, signature) = token.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
+    let (header, _) = message.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
+    let header = URL_SAFE_NO_PAD
+        .decode(header)
+        .map_err(|_| ErrorKind::InvalidToken)?;
+    let MinimalHeader { alg, crit: None } = serde_json::from_slice(&header)? else {
+        return Err(ErrorKind::InvalidToken.into());
+    };
+    if !jsonwebtoken::crypto::verify(signature, message.as_bytes(), key, alg)? {
+        return Err(ErrorKind::InvalidSignature.into());
+    }
+    jsonwebtoken::dangerous::insecure_decode_claims(token)
+}
+
+fn auth_error(error: Error) -> AuthError {
+    match error.into_kind() {
+        ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => AuthError::InvalidSignature,
+        ErrorKind::InvalidAudience => AuthError::WrongAudience,
+        ErrorKind::InvalidIssuer => AuthError::WrongIssuer,
+        ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => AuthError::WrongAudience,
+        ErrorKind::MissingRequiredClaim(claim) if claim == "iss" => AuthError::WrongIssuer,
+        _ => AuthError::MalformedToken,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use ring::hmac;
+
     use super::*;
 
     const SECRET: &[u8] = b"thirty-two bytes or more of a secret";
     const NOW_MS: u64 = 1_700_000_000_000;
 
-    // Made by `openssl genpkey` and `openssl dgst -sha256 -sign`.
+    // Created with `openssl genpkey` and `openssl dgst -sha256 -sign`.
     const RSA_PUBLIC: &str = "-----BEGIN PUBLIC KEY-----
 MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEAunT8F2sEfGnI5Zlw2E2/
 uNHc/ukOX9UZzpMZeRxBfOIG5luhcjaPV1onCoAEg9YWf5ZsZE3yuc6wGun9NNVx
@@ -180,94 +230,152 @@ MwIDAQAB
     const P256_TOKEN: &str = "eyJhbGciOiAiRVMyNTYifQ.eyJzdWIiOiJlIn0.\
         8mlakIod4nIkYmlPPczrbSTckD7rCGVZlEdTaz7qDOj7bt8uNAkJWffNjsN93pViaEpZyxoDMyQfsu0iYUEbyw";
 
-    fn who(token: &str, keys: &[Key]) -> Result<String, &'static str> {
-        verified(token.as_bytes(), keys, NOW_MS).map(|who| who.role)
+    const STANDARD_HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
+    const NONSTANDARD_HEADER: &str = r#"{"alg":"HS256","kid":1}"#;
+    const CLAIMS: &str = r#"{"sub":"r"}"#;
+
+    fn role(token: &str, keys: &[DecodingKey]) -> Result<String, AuthError> {
+        let verifier = TokenVerifier::new(keys.to_vec(), None, None);
+        Ok(verifier.verify(token.as_bytes(), NOW_MS)?.role)
     }
 
-    /// Any claims under any header, signed with the secret.
-    fn signed(header: &str, claims: &str) -> String {
-        let encoded = |part: &[u8]| URL_SAFE_NO_PAD.encode(part);
-        let signed = format!(
-            "{}.{}",
-            encoded(header.as_bytes()),
-            encoded(claims.as_bytes())
-        );
-        let mark = hmac::sign(
-            &hmac::Key::new(hmac::HMAC_SHA256, SECRET),
-            signed.as_bytes(),
-        );
-        format!("{signed}.{}", encoded(mark.as_ref()))
+    fn sign_with(digest: hmac::Algorithm, header: &str, claims: &str) -> String {
+        let message = [header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part))
+            .join(".");
+        let signature = hmac::sign(&hmac::Key::new(digest, SECRET), message.as_bytes());
+        format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
+    }
+
+    fn sign(header: &str, claims: &str) -> String {
+        sign_with(hmac::HMAC_SHA256, header, claims)
     }
 
     #[test]
-    fn tokens_that_others_signed_name_their_role() {
-        let dir = tempfile::tempdir().expect("a directory");
+    fn verifies_every_supported_algorithm_and_key_format() {
         let der = base64::engine::general_purpose::STANDARD
             .decode(P256_PUBLIC)
-            .expect("base64");
-        let files = [("rsa.pem", RSA_PUBLIC.as_bytes()), ("p256.der", &der)];
-        let keys = files.map(|(name, bytes)| {
-            let path = dir.path().join(name);
-            std::fs::write(&path, bytes).expect("it is written");
-            Key::public(&path).expect("a key")
-        });
-        assert_eq!(who(RSA_TOKEN, &keys), Ok("r".into()));
-        assert_eq!(who(P256_TOKEN, &keys), Ok("e".into()));
-        assert!(who(P256_TOKEN, &keys[..1]).is_err());
-        let changed = RSA_TOKEN.replace("eyJzdWIiOiJyIn0", "eyJzdWIiOiJlIn0");
-        assert!(who(&changed, &keys).is_err());
-    }
-
-    #[test]
-    fn a_public_key_is_never_taken_for_a_secret_nor_a_token_without_a_signature() {
-        let public = Key::Rsa(SECRET.to_vec());
-        let token = signed_token(SECRET, "r", None);
-        assert_eq!(who(&token, &[Key::Secret(SECRET.to_vec())]), Ok("r".into()));
-        assert!(who(&token, &[public]).is_err());
-        let (signed, _) = token.rsplit_once('.').expect("three parts");
-        let none = signed.replace(
-            "eyJhbGciOiJIUzI1NiJ9",
-            &URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#),
-        );
-        assert_ne!(none, signed);
-        for unsigned in [
-            format!("{signed}."),
-            format!("{none}."),
-            none,
-            String::new(),
+            .unwrap();
+        let keys = [RSA_PUBLIC.as_bytes(), &der].map(|key| x509::public_key(key).unwrap());
+        assert_eq!(role(RSA_TOKEN, &keys), Ok("r".into()));
+        assert_eq!(role(P256_TOKEN, &keys), Ok("e".into()));
+        assert!(role(P256_TOKEN, &keys[..1]).is_err());
+        let tampered = RSA_TOKEN.replace("eyJzdWIiOiJyIn0", "eyJzdWIiOiJlIn0");
+        assert_eq!(role(&tampered, &keys), Err(AuthError::InvalidSignature));
+        let long_form_with_newline = [&[0x30, 0x81], &der[1..], b"\n"].concat();
+        let key = x509::public_key(&long_form_with_newline).unwrap();
+        assert_eq!(role(P256_TOKEN, &[key]), Ok("e".into()));
+        for (digest, header) in [
+            (hmac::HMAC_SHA384, r#"{"alg":"HS384"}"#),
+            (hmac::HMAC_SHA512, r#"{"alg":"HS512"}"#),
         ] {
-            assert!(
-                who(&unsigned, &[Key::Secret(SECRET.to_vec())]).is_err(),
-                "{unsigned}"
-            );
+            let token = sign_with(digest, header, CLAIMS);
+            assert_eq!(role(&token, &secret_keys(SECRET)), Ok("r".into()));
         }
     }
 
     #[test]
-    fn a_token_holds_from_nbf_until_exp_and_only_if_both_are_numbers() {
-        let keys = [Key::Secret(SECRET.to_vec())];
-        let claims = |claims: &str| who(&signed(r#"{"alg":"HS256","typ":"JWT"}"#, claims), &keys);
+    fn rejects_algorithm_confusion_missing_signatures_and_critical_extensions() {
+        let keys = secret_keys(SECRET);
+        for header in [STANDARD_HEADER, NONSTANDARD_HEADER] {
+            let token = sign(header, CLAIMS);
+            assert_eq!(role(&token, &keys), Ok("r".into()));
+            assert!(role(&token, &[DecodingKey::from_rsa_der(SECRET)]).is_err());
+            assert!(role(&token, &secret_keys(&SECRET[1..])).is_err());
+            for token in [token, sign(&header.replace("HS256", "none"), CLAIMS)] {
+                let (message, _) = token.rsplit_once('.').unwrap();
+                for unsigned in [&format!("{message}."), message, ""] {
+                    assert!(role(unsigned, &keys).is_err(), "{unsigned}");
+                }
+            }
+            for b64 in [true, false] {
+                let header = header.replace('}', &format!(r#","crit":["b64"],"b64":{b64}}}"#));
+                assert_eq!(
+                    role(&sign(&header, CLAIMS), &keys),
+                    Err(AuthError::MalformedToken)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn validates_times_and_subject() {
+        for (claims, error) in [
+            (r#"{"sub":"r","nbf":1700000000,"exp":1700000000.5}"#, None),
+            (
+                r#"{"sub":"r","nbf":-1,"exp":null,"aud":"x","iss":{"a":1}}"#,
+                None,
+            ),
+            (r#"{"sub":"r","exp":1700000000}"#, Some(AuthError::Expired)),
+            (r#"{"sub":"r","exp":-1}"#, Some(AuthError::Expired)),
+            (
+                r#"{"sub":"r","exp":"1800000000"}"#,
+                Some(AuthError::MalformedToken),
+            ),
+            (
+                r#"{"sub":"r","nbf":1700000001}"#,
+                Some(AuthError::NotYetValid),
+            ),
+            (r#"{"sub":""}"#, Some(AuthError::MissingSubject)),
+            (r#"{"exp":1800000000}"#, Some(AuthError::MissingSubject)),
+        ] {
+            for header in [STANDARD_HEADER, NONSTANDARD_HEADER] {
+                assert_eq!(
+                    role(&sign(header, claims), &secret_keys(SECRET)).err(),
+                    error,
+                    "{claims}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn validates_audience_and_issuer() {
+        let verifier = TokenVerifier::new(secret_keys(SECRET), Some("a"), Some("i"));
+        for (claims, error) in [
+            (r#"{"sub":"r","aud":"a","iss":"i"}"#, None),
+            (r#"{"sub":"r","aud":["b","a"],"iss":"i"}"#, None),
+            (
+                r#"{"sub":"r","aud":[],"iss":"i"}"#,
+                Some(AuthError::WrongAudience),
+            ),
+            (
+                r#"{"sub":"r","aud":1,"iss":"i"}"#,
+                Some(AuthError::WrongAudience),
+            ),
+            (r#"{"sub":"r","iss":"i"}"#, Some(AuthError::WrongAudience)),
+            (
+                r#"{"sub":"r","aud":"a","iss":"j"}"#,
+                Some(AuthError::WrongIssuer),
+            ),
+            (r#"{"sub":"r","aud":"a"}"#, Some(AuthError::WrongIssuer)),
+        ] {
+            let verify = |header| verifier.verify(sign(header, claims).as_bytes(), NOW_MS);
+            assert_eq!(verify(STANDARD_HEADER).err(), error, "{claims}");
+            assert_eq!(verify(NONSTANDARD_HEADER), Err(AuthError::MalformedToken));
+        }
+    }
+
+    #[test]
+    fn created_tokens_carry_their_expiry() {
+        let claims = NewToken {
+            sub: "r",
+            exp: Some(1_800_000_000),
+            ..NewToken::default()
+        };
+        let token = claims.sign(SECRET).unwrap();
         assert_eq!(
-            claims(r#"{"sub":"r","nbf":1700000000,"exp":1700000000.5}"#),
-            Ok("r".into())
+            token,
+            sign(r#"{"alg":"HS256"}"#, r#"{"exp":1800000000,"sub":"r"}"#)
         );
-        for bad in [
-            r#"{"sub":"r","exp":1700000000}"#,
-            r#"{"sub":"r","exp":-1}"#,
-            r#"{"sub":"r","exp":"1800000000"}"#,
-            r#"{"sub":"r","nbf":1700000001}"#,
-            r#"{"sub":""}"#,
-            r#"{"exp":1800000000}"#,
-        ] {
-            assert!(claims(bad).is_err(), "{bad}");
-        }
-        let critical = signed(
-            r#"{"alg":"HS256","crit":["b64"],"b64":false}"#,
-            r#"{"sub":"r"}"#,
-        );
-        assert!(who(&critical, &keys).is_err());
-        let until = signed_token(SECRET, "r", Some(1_800_000_000));
-        let found = verified(until.as_bytes(), &keys, NOW_MS).expect("it holds");
-        assert_eq!(found.expires_ms, Some(1_800_000_000_000));
+        let verifier = TokenVerifier::new(secret_keys(SECRET), None, None);
+        let principal = verifier.verify(token.as_bytes(), NOW_MS).unwrap();
+        assert_eq!(principal.expires_ms, Some(1_800_000_000_000));
+    }
+
+    #[test]
+    fn binary_and_short_text_secrets_are_used_only_verbatim() {
+        assert_eq!(secret_keys(&[0x80; 32]).len(), 1);
+        assert_eq!(secret_keys(format!("{:32}", "short").as_bytes()).len(), 1);
     }
 }

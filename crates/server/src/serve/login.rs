@@ -8,7 +8,7 @@ use super::context::{Context, count};
 use super::refusal::Refusal;
 use super::topic::Named;
 use super::waiting::{Then, Waiting};
-use crate::security::{AuthResult, Credentials, Principal, Right};
+use crate::security::{AuthError, AuthResult, Credentials, Principal, Right};
 
 const SERVER_VERSION: &str = concat!("Pelton ", env!("CARGO_PKG_VERSION"));
 
@@ -120,7 +120,7 @@ impl Connection {
         who: Option<AuthResult>,
         cx: &mut Context,
     ) -> Result<(), End> {
-        let who = who.unwrap_or(Err("the server is stopping"));
+        let who = who.unwrap_or(Err(AuthError::ShuttingDown));
         let who = who.map_err(|why| self.turn_away(why, cx))?;
         if let Some(mut client) = client {
             client.who = Some(who);
@@ -132,7 +132,7 @@ impl Connection {
         };
         // What it has opened was allowed to the one it was.
         if known.who.as_ref().is_some_and(|old| old.role != who.role) {
-            return Err(self.turn_away("the new credentials are of another role", cx));
+            return Err(self.turn_away(AuthError::RoleChanged, cx));
         }
         (known.who, known.asked_ns) = (Some(who), None);
         Ok(())
@@ -149,7 +149,7 @@ impl Connection {
     }
 
     /// The last it hears, as far as it takes it now.
-    fn turn_away(&mut self, why: &'static str, cx: &Context) -> End {
+    fn turn_away(&mut self, why: AuthError, cx: &Context) -> End {
         count(&cx.shared.counters.unproven);
         self.out.push(Error {
             request_id: NO_ID,

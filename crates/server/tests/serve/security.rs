@@ -1,9 +1,12 @@
-//! Who may come in, and what he may do (wire spec 7): TLS, tokens, passwords, certificates, rights.
+//! TLS, authentication and authorization.
+
+mod files;
+mod hosts;
 
 use std::io::Read as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command as Process;
+use std::process::{Command as Process, Stdio};
 use std::sync::Arc;
 
 use pelton_wire::commands::{
@@ -19,7 +22,7 @@ use tempfile::TempDir;
 use crate::client::Client;
 use crate::server::{PATIENCE, Server};
 
-/// An authority, and a directory for what it certifies.
+/// A certificate authority, with a directory for the files it issues.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
@@ -36,15 +39,17 @@ impl Authority {
         }
     }
 
-    /// A certificate for a host and a role: its file and that of its key.
-    fn certify(&self, name: &str) -> (PathBuf, PathBuf) {
+    /// Issues a certificate for localhost with a common name. Returns the certificate and key files.
+    fn issue(&self, name: &str) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::new(["localhost".into()]).expect("a name");
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("it is signed");
+        let certificate = params
+            .signed_by(&key, &self.issuer)
+            .expect("sign the certificate");
         let write = |file: String, text: String| {
             let path = self.dir.path().join(file);
-            std::fs::write(&path, text).expect("it is written");
+            std::fs::write(&path, text).expect("write the file");
             path
         };
         let cert = write(format!("{name}.pem"), certificate.pem());
@@ -53,28 +58,28 @@ impl Authority {
 
     fn file(&self) -> PathBuf {
         let path = self.dir.path().join("authority.pem");
-        std::fs::write(&path, self.issuer.pem()).expect("it is written");
+        std::fs::write(&path, self.issuer.pem()).expect("write the file");
         path
     }
 
-    /// A session that trusts it, and shows a certificate if there is one.
-    fn session(&self, own: Option<&(PathBuf, PathBuf)>) -> ClientConnection {
+    /// A TLS session that trusts this authority, with an optional client certificate.
+    fn session(&self, identity: Option<&(PathBuf, PathBuf)>) -> ClientConnection {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).expect("a certificate");
-        #[expect(deprecated, reason = "the provider that the server has")]
+        #[expect(deprecated, reason = "the server uses this provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("there are some")
+            .expect("default protocol versions")
             .with_root_certificates(roots);
-        let config = match own {
+        let config = match identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let cert = CertificateDer::from_pem_file(cert).expect("a certificate");
                 let key = PrivateKeyDer::from_pem_file(key).expect("a key");
                 builder
                     .with_client_auth_cert(vec![cert], key)
-                    .expect("they fit")
+                    .expect("a matching key")
             }
         };
         let name = "localhost".try_into().expect("a name");
@@ -83,37 +88,37 @@ impl Authority {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a path of ours")
+    path.to_str().expect("a UTF-8 path")
 }
 
-/// What `pelton token` prints.
+/// Runs `pelton token` and returns its output.
 fn token(args: &[&str]) -> String {
     let pelton = crate::binary();
-    let made = Process::new(pelton)
+    let output = Process::new(pelton)
         .arg("token")
         .args(args)
         .output()
-        .expect("it runs");
+        .expect("run pelton");
     assert!(
-        made.status.success(),
+        output.status.success(),
         "{args:?}: {}",
-        String::from_utf8_lossy(&made.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
-    String::from_utf8(made.stdout)
+    String::from_utf8(output.stdout)
         .expect("text")
         .trim()
         .to_owned()
 }
 
-/// A server that wants tokens, and what makes them.
-struct Guarded {
+/// A server that requires tokens, and its signing secret.
+struct TokenServer {
     server: Server,
     secret: PathBuf,
     _dir: TempDir,
 }
 
-impl Guarded {
-    fn start() -> Guarded {
+impl TokenServer {
+    fn start(extra_flags: &[&str]) -> TokenServer {
         let dir = tempfile::tempdir().expect("a directory");
         let secret = dir.path().join("secret");
         token(&["secret", text(&secret)]);
@@ -123,45 +128,49 @@ impl Guarded {
             "--superuser-roles",
             "root,other",
         ];
-        Guarded {
-            server: Server::start(&flags),
+        TokenServer {
+            server: Server::start(&[&flags, extra_flags].concat()),
             secret,
             _dir: dir,
         }
     }
 
     fn token(&self, role: &str) -> String {
-        token(&["create", "--secret", text(&self.secret), "--role", role])
+        self.token_with(role, &[])
     }
 
-    fn token_for(&self, role: &str, seconds: &str) -> String {
-        let secret = text(&self.secret);
-        token(&[
-            "create",
-            "--secret",
-            secret,
-            "--role",
-            role,
-            "--seconds",
-            seconds,
-        ])
+    fn token_with(&self, role: &str, flags: &[&str]) -> String {
+        token(
+            &[
+                &["create", "--secret", text(&self.secret), "--role", role],
+                flags,
+            ]
+            .concat(),
+        )
     }
 
     fn client(&self, role: &str) -> Client {
         let mut client = Client::stranger(&self.server);
-        client.send(shown("token", self.token(role).as_bytes()));
-        client.is_let_in();
+        client.send(connect_with("token", self.token(role).as_bytes()));
+        client.expect_connected();
         client
     }
 
-    fn ask(&self, method: &str, path: &str, authorization: &str, body: &str) -> u16 {
-        let mut socket = TcpStream::connect(self.server.address_of("http")).expect("it listens");
-        http(&mut socket, method, path, authorization, body)
+    fn request(&self, method: &str, path: &str, authorization: &str, body: &str) -> (u16, String) {
+        // A port that requires authentication accepts any host name.
+        let headers = [("host", "broker.test"), ("authorization", authorization)];
+        http(
+            &mut admin_socket(&self.server),
+            method,
+            path,
+            &headers,
+            body,
+        )
     }
 }
 
 /// CONNECT with credentials.
-fn shown<'a>(method: &'a str, data: &'a [u8]) -> Connect<'a> {
+fn connect_with<'a>(method: &'a str, data: &'a [u8]) -> Connect<'a> {
     Connect {
         client_version: "raw",
         protocol_version: Some(20),
@@ -171,34 +180,66 @@ fn shown<'a>(method: &'a str, data: &'a [u8]) -> Connect<'a> {
     }
 }
 
-/// The status of an answer.
+/// Sends one request and returns the status and body. Headers with an empty value are omitted.
 fn http(
     socket: &mut (impl std::io::Read + std::io::Write),
     method: &str,
     path: &str,
-    authorization: &str,
+    headers: &[(&str, &str)],
     body: &str,
-) -> u16 {
-    let length = body.len();
-    let proof = match authorization {
-        "" => String::new(),
-        _ => format!("authorization: {authorization}\r\n"),
-    };
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: x\r\n{proof}content-length: {length}\r\n\r\n{body}"
-    );
-    socket.write_all(head.as_bytes()).expect("it listens");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).expect("an answer");
-    let status = answer
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok());
-    status.unwrap_or_else(|| panic!("{answer:?}"))
+) -> (u16, String) {
+    let mut request = format!("{method} {path} HTTP/1.1\r\n");
+    for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
+        request += &format!("{name}: {value}\r\n");
+    }
+    request += &format!("content-length: {}\r\n\r\n{body}", body.len());
+    socket
+        .write_all(request.as_bytes())
+        .expect("send the request");
+    let mut response = String::new();
+    socket
+        .read_to_string(&mut response)
+        .expect("read the response");
+    let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
+    (head[9..12].parse().expect("a status"), body.to_owned())
+}
+
+fn admin_socket(server: &Server) -> TcpStream {
+    let socket = TcpStream::connect(server.address_of("http")).expect("connect to the admin port");
+    socket
+        .set_read_timeout(Some(PATIENCE))
+        .expect("set a timeout");
+    socket
+}
+
+/// Runs a server that must refuse to start, and returns its error output.
+fn startup_error(flags: &[&str]) -> String {
+    let data = tempfile::tempdir().expect("a directory");
+    let mut child = Process::new(crate::binary())
+        .args(["serve", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"])
+        .args(["--listen-tls", "127.0.0.1:0", "--data", text(data.path())])
+        .args(flags)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("run pelton");
+    // Only a server that has started writes to stdout.
+    if child
+        .stdout
+        .take()
+        .expect("a pipe")
+        .read_exact(&mut [0])
+        .is_ok()
+    {
+        child.kill().expect("kill the server");
+    }
+    let output = child.wait_with_output().expect("wait for the server");
+    assert_eq!(output.status.code(), Some(1), "{flags:?}");
+    String::from_utf8(output.stderr).expect("text")
 }
 
 impl Client {
-    fn is_let_in(&mut self) {
+    fn expect_connected(&mut self) {
         self.expect("CONNECTED", |command| match command {
             Command::Connected(_) => Some(()),
             Command::Error(error) => panic!("{error:?}"),
@@ -206,9 +247,9 @@ impl Client {
         });
     }
 
-    /// It hears why, and then nothing.
-    fn is_turned_away(&mut self) -> String {
-        let why = self.expect("why", |command| match command {
+    /// Expects an authentication error followed by a disconnect. Returns the message.
+    fn expect_auth_error(&mut self) -> String {
+        let reason = self.expect("ERROR", |command| match command {
             Command::Error(error) => {
                 assert_eq!(
                     (error.request_id, error.error),
@@ -216,18 +257,18 @@ impl Client {
                 );
                 Some(error.message.to_owned())
             }
-            Command::Connected(_) => panic!("it was let in"),
+            Command::Connected(_) => panic!("the client was accepted"),
             _ => None,
         });
         self.is_closed();
-        why
+        reason
     }
 }
 
 #[test]
-fn tls_carries_messages_of_any_size_and_a_new_certificate_is_taken_without_a_restart() {
+fn tls_carries_large_messages_and_reloads_certificates() {
     let (old, new) = (Authority::new(), Authority::new());
-    let (cert, key) = old.certify("server");
+    let (cert, key) = old.issue("server");
     let server = Server::start(&[
         "--listen-tls",
         "127.0.0.1:0",
@@ -269,17 +310,17 @@ fn tls_carries_messages_of_any_size_and_a_new_certificate_is_taken_without_a_res
         assert!(client.receive() == payload, "{bytes} bytes");
     }
 
-    let (other_cert, other_key) = new.certify("server");
-    std::fs::copy(&other_cert, &cert).expect("it is replaced");
+    let (other_cert, other_key) = new.issue("server");
+    std::fs::copy(&other_cert, &cert).expect("replace the file");
     server.reload();
     server.says(&["nothing was changed", "belong together"]);
-    std::fs::copy(&other_key, &key).expect("it is replaced");
+    std::fs::copy(&other_key, &key).expect("replace the file");
     server.reload();
     server.says(&["read again"]);
     let mut late = Client::at(address, Some(new.session(None)));
     late.connect();
     client.ping();
-    // Who speaks no TLS there hears nothing, and nobody else notices.
+    // A plaintext client on the TLS port is disconnected without affecting others.
     let mut plain = Client::at(address, None);
     plain.send(Connect::default());
     server.says(&[&plain.peer(), "closed"]);
@@ -287,10 +328,10 @@ fn tls_carries_messages_of_any_size_and_a_new_certificate_is_taken_without_a_res
 }
 
 #[test]
-fn a_consumer_that_reads_nothing_costs_no_more_with_tls() {
+fn stalled_tls_consumer_uses_bounded_memory() {
     const MESSAGES: u64 = 400;
     let authority = Authority::new();
-    let (cert, key) = authority.certify("server");
+    let (cert, key) = authority.issue("server");
     let server = Server::start(&[
         "--listen-tls",
         "127.0.0.1:0",
@@ -312,7 +353,7 @@ fn a_consumer_that_reads_nothing_costs_no_more_with_tls() {
     }
     let before_kib = server.memory_kib();
     slow.flow(1, 1_000_000);
-    // It is served before the producer is: both are of one shard.
+    // Both clients use one shard, so this receipt shows that the FLOW was processed.
     producer.publish(1, MESSAGES, &payload);
     producer.receipt(MESSAGES);
     let grown_kib = server.memory_kib().saturating_sub(before_kib);
@@ -327,140 +368,148 @@ fn a_consumer_that_reads_nothing_costs_no_more_with_tls() {
 }
 
 #[test]
-fn a_client_comes_in_with_a_token_that_is_signed_and_holds() {
-    let guarded = Guarded::start();
-    let good = guarded.token("root");
+fn connect_requires_valid_credentials() {
+    let fixture = TokenServer::start(&[]);
+    let good = fixture.token("root");
     let (signed, _) = good.rsplit_once('.').expect("three parts");
     let forged = format!("{signed}.AAAA");
-    for (method, data, why) in [
+    for (method, data, reason) in [
         ("token", forged.as_str(), "signed"),
-        ("token", "", "no JSON web token"),
+        ("token", "", "malformed JWT"),
         ("basic", "root:root", "password"),
         ("tls", "", "certificate"),
-        ("none", "", "wants to know who it is"),
+        ("none", "", "authentication required"),
     ] {
-        let mut client = Client::stranger(&guarded.server);
-        client.send(shown(method, data.as_bytes()));
-        let told = client.is_turned_away();
-        assert!(told.contains(why), "{method}: {told}");
-        let line = guarded.server.says(&[&client.peer(), "nobody known"]);
+        let mut client = Client::stranger(&fixture.server);
+        client.send(connect_with(method, data.as_bytes()));
+        let message = client.expect_auth_error();
+        assert!(message.contains(reason), "{method}: {message}");
+        let line = fixture.server.says(&[&client.peer(), reason]);
         assert!(data.is_empty() || !line.contains(data), "{line}");
     }
-    // What comes behind CONNECT waits for who it is.
-    let mut eager = Client::stranger(&guarded.server);
-    eager.send(shown("token", good.as_bytes()));
+    // Commands pipelined after CONNECT wait for authentication.
+    let mut eager = Client::stranger(&fixture.server);
+    eager.send(connect_with("token", good.as_bytes()));
     eager.send(Producer {
         topic: "t",
         producer_id: 1,
         request_id: 1,
         ..Producer::default()
     });
-    eager.is_let_in();
+    eager.expect_connected();
     assert_eq!(eager.answer(1), Ok(()));
 }
 
 #[test]
-fn whoever_guesses_is_soon_not_listened_to() {
-    let guarded = Guarded::start();
-    let mut known = guarded.client("root");
-    let mut turned_away = 0;
-    // Each wave takes much less than a second, after which the count begins again.
+fn repeated_authentication_failures_are_throttled() {
+    let fixture = TokenServer::start(&[]);
+    let mut known = fixture.client("root");
+    let mut rejected = 0;
+    // The failure count resets every second, so failures are sent in bursts.
     for _ in 0..100 {
-        let mut wave: Vec<Client> = (0..40).map(|_| Client::stranger(&guarded.server)).collect();
+        let mut wave: Vec<Client> = (0..40).map(|_| Client::stranger(&fixture.server)).collect();
         wave.iter_mut()
-            .for_each(|client| client.send(shown("token", b"guess")));
+            .for_each(|client| client.send(connect_with("token", b"guess")));
         wave.iter_mut().for_each(Client::is_closed);
-        turned_away += wave.len();
-        let mut late = Client::stranger(&guarded.server);
+        rejected += wave.len();
+        let mut late = Client::stranger(&fixture.server);
         if !late.is_answered() {
-            println!("not listened to after {turned_away}");
+            println!("throttled after {rejected}");
             known.ping();
             return;
         }
     }
-    panic!("{turned_away} guesses were listened to");
+    panic!("{rejected} failures were not throttled");
 }
 
 #[test]
-fn a_role_does_what_it_was_granted_and_nothing_else() {
-    let guarded = Guarded::start();
-    let (mut root, mut writer) = (guarded.client("root"), guarded.client("writer"));
+fn roles_are_limited_to_their_granted_rights() {
+    let fixture = TokenServer::start(&[]);
+    let (mut root, mut writer) = (fixture.client("root"), fixture.client("writer"));
     let denied = |done: Result<(), String>| {
-        let why = done.expect_err("it has no right");
-        assert!(why.starts_with("Authorization"), "{why}");
+        let reason = done.expect_err("the role lacks the right");
+        assert!(reason.starts_with("Authorization"), "{reason}");
     };
     denied(writer.produce("t", 1, "p"));
     assert_eq!(root.produce("t", 1, "root"), Ok(()));
-    let bearer = |role| format!("Bearer {}", guarded.token(role));
+    let bearer = |role| format!("Bearer {}", fixture.token(role));
     let (root, writer_bearer) = (bearer("root"), bearer("writer"));
     let permissions = "/admin/v2/namespaces/public/default/permissions";
-    let of_writer = format!("{permissions}/writer");
-    let ask = |method, path: &str, who: &str, body| guarded.ask(method, path, who, body);
-    assert_eq!(ask("POST", &of_writer, &writer_bearer, r#"["admin"]"#), 403);
-    assert_eq!(ask("POST", &of_writer, "Bearer x", r#"["admin"]"#), 401);
-    assert_eq!(ask("POST", &of_writer, &root, r#"["fly"]"#), 412);
-    assert_eq!(ask("POST", &of_writer, &root, r#"["produce"]"#), 204);
+    let writer_path = format!("{permissions}/writer");
+    let status = |method, path: &str, auth: &str, body| fixture.request(method, path, auth, body).0;
+    assert_eq!(
+        status("POST", &writer_path, &writer_bearer, r#"["admin"]"#),
+        403
+    );
+    assert_eq!(
+        status("POST", &writer_path, "Bearer x", r#"["admin"]"#),
+        401
+    );
+    assert_eq!(status("POST", &writer_path, &root, r#"["fly"]"#), 412);
+    assert_eq!(status("POST", &writer_path, &root, r#"["produce"]"#), 204);
     assert_eq!(writer.produce("t", 2, "p"), Ok(()));
     denied(writer.subscribe("t", "s", SubType::Shared, 3));
     denied(writer.produce("other/place/t", 4, "p"));
-    // Over HTTP it may see where topics are, and not change them.
+    // The produce right allows HTTP lookups but not statistics.
     let topic = "/admin/v2/persistent/public/default/t";
     assert_eq!(
-        ask("GET", &format!("{topic}/partitions"), &writer_bearer, ""),
+        status("GET", &format!("{topic}/partitions"), &writer_bearer, ""),
         200
     );
     assert_eq!(
-        ask("GET", &format!("{topic}/stats"), &writer_bearer, ""),
+        status("GET", &format!("{topic}/stats"), &writer_bearer, ""),
         403
     );
-    assert_eq!(ask("GET", "/metrics", &writer_bearer, ""), 200);
-    assert_eq!(ask("GET", "/metrics", "", ""), 401);
-    assert_eq!(ask("GET", "/admin/v2/brokers/health", "", ""), 200);
-    assert_eq!(ask("POST", &of_writer, &root, r#"["consume"]"#), 204);
+    assert_eq!(status("GET", "/metrics", &writer_bearer, ""), 200);
+    assert_eq!(status("GET", "/metrics", "", ""), 401);
+    assert_eq!(status("GET", "/admin/v2/brokers/health", "", ""), 200);
+    assert_eq!(status("POST", &writer_path, &root, r#"["consume"]"#), 204);
     assert_eq!(writer.subscribe("t", "s", SubType::Shared, 6), Ok(()));
     writer.close_consumer(6);
-    assert_eq!(ask("POST", &of_writer, &root, r#"["admin"]"#), 204);
+    assert_eq!(status("POST", &writer_path, &root, r#"["admin"]"#), 204);
     assert_eq!(
-        ask("GET", &format!("{topic}/stats"), &writer_bearer, ""),
+        status("GET", &format!("{topic}/stats"), &writer_bearer, ""),
         200
     );
     denied(writer.produce("t", 5, "p"));
     let late = writer.try_ack(6, pelton_wire::commands::AckType::Individual, &[(1, 0)]);
     assert_eq!(late, Some(pelton_wire::ServerError::Authorization));
-    assert_eq!(ask("DELETE", &of_writer, &writer_bearer, ""), 204);
-    assert_eq!(ask("GET", permissions, &writer_bearer, ""), 403);
+    assert_eq!(status("DELETE", &writer_path, &writer_bearer, ""), 204);
+    assert_eq!(status("GET", permissions, &writer_bearer, ""), 403);
 }
 
 #[test]
-fn credentials_that_expire_are_renewed_or_end_the_connection() {
-    let guarded = Guarded::start();
-    let short = guarded.token_for("root", "3");
+fn expired_credentials_are_refreshed_or_close_the_connection() {
+    let fixture = TokenServer::start(&[]);
+    let short = fixture.token_with("root", &["--seconds", "3"]);
     let connect = |renews| Connect {
         feature_flags: Some(FeatureFlags {
             supports_auth_refresh: Some(renews),
             ..FeatureFlags::default()
         }),
-        ..shown("token", short.as_bytes())
+        ..connect_with("token", short.as_bytes())
     };
     let mut clients = [true, true, false].map(|renews| {
-        let mut client = Client::stranger(&guarded.server);
+        let mut client = Client::stranger(&fixture.server);
         client.send(connect(renews));
-        client.is_let_in();
+        client.expect_connected();
         client
     });
     let [same, other, silent] = &mut clients;
-    let new = [guarded.token("root"), guarded.token("other")];
+    let new = [fixture.token("root"), fixture.token("other")];
     for (client, token) in [&mut *same, &mut *other].into_iter().zip(&new) {
-        let is_asked = |command: Command<'_>| match command {
-            Command::AuthChallenge(asked) => {
-                let challenge = asked.challenge.expect("Java needs it");
+        let is_challenge = |command: Command<'_>| match command {
+            Command::AuthChallenge(request) => {
+                let challenge = request
+                    .challenge
+                    .expect("the Java client requires a challenge");
                 assert_eq!(challenge.auth_method_name, Some("token"));
                 assert!(challenge.auth_data.is_some_and(|data| !data.0.is_empty()));
                 Some(())
             }
             _ => None,
         };
-        client.expect("AUTH_CHALLENGE", is_asked);
+        client.expect("AUTH_CHALLENGE", is_challenge);
         client.send(AuthResponse {
             response: Some(AuthData {
                 auth_method_name: Some("token"),
@@ -469,17 +518,17 @@ fn credentials_that_expire_are_renewed_or_end_the_connection() {
             ..AuthResponse::default()
         });
     }
-    assert!(other.is_turned_away().contains("another role"));
+    assert!(other.expect_auth_error().contains("another role"));
     silent.is_closed();
-    guarded.server.says(&[&silent.peer(), "expired"]);
+    fixture.server.says(&[&silent.peer(), "expired"]);
     same.ping();
 }
 
 #[test]
-fn a_certificate_is_a_role_on_both_ports() {
+fn client_certificates_authenticate_on_both_ports() {
     let authority = Authority::new();
-    let (cert, key) = authority.certify("server");
-    let (client, ca) = (authority.certify("operator"), authority.file());
+    let (cert, key) = authority.issue("server");
+    let (client, ca) = (authority.issue("operator"), authority.file());
     let server = Server::start(&[
         "--listen-tls",
         "127.0.0.1:0",
@@ -494,74 +543,143 @@ fn a_certificate_is_a_role_on_both_ports() {
     ]);
     let address = server.address_of("pulsar+ssl");
     let mut known = Client::at(address, Some(authority.session(Some(&client))));
-    known.send(shown("tls", b""));
-    known.is_let_in();
+    known.send(connect_with("tls", b""));
+    known.expect_connected();
     assert_eq!(known.produce("t", 1, "p"), Ok(()));
     let without = Client::at(address, Some(authority.session(None)));
     let peer = without.peer();
     drop_after_handshake(without);
     server.says(&[&peer, "closed"]);
 
-    let ask = |session: &mut ClientConnection, path| {
-        let mut socket = TcpStream::connect(server.address_of("http")).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    let status = |session: &mut ClientConnection, path| {
+        let mut socket = admin_socket(&server);
         http(
             &mut rustls::Stream::new(session, &mut socket),
             "GET",
             path,
-            "",
+            &[("host", "localhost")],
             "",
         )
+        .0
     };
     let topic = "/admin/v2/persistent/public/default/t/stats";
-    assert_eq!(ask(&mut authority.session(Some(&client)), topic), 200);
-    let mut stranger = authority.certify("stranger");
-    assert_eq!(ask(&mut authority.session(Some(&stranger)), topic), 403);
+    assert_eq!(status(&mut authority.session(Some(&client)), topic), 200);
+    let mut stranger = authority.issue("stranger");
+    assert_eq!(status(&mut authority.session(Some(&stranger)), topic), 403);
     let other = Authority::new();
-    stranger = other.certify("operator");
+    stranger = other.issue("operator");
     let mut forged = authority.session(Some(&stranger));
-    let mut socket = TcpStream::connect(address).expect("it listens");
-    let ended = forged
+    let mut socket = TcpStream::connect(address).expect("connect");
+    let result = forged
         .complete_io(&mut socket)
         .and_then(|_| forged.complete_io(&mut socket));
-    assert!(ended.is_err(), "a certificate of another authority");
+    assert!(result.is_err(), "a certificate of another authority");
 }
 
-/// Says something, which begins the handshake, and reads until that has failed.
+/// Starts the TLS handshake by sending a command, then reads until the connection fails.
 fn drop_after_handshake(mut client: Client) {
-    client.send(shown("tls", b""));
+    client.send(connect_with("tls", b""));
     let mut rest = Vec::new();
     let _ = client.stream.read_to_end(&mut rest);
 }
 
 #[test]
-fn a_server_that_nobody_could_use_does_not_start() {
+fn invalid_security_configuration_fails_at_startup() {
     let dir = tempfile::tempdir().expect("a directory");
     let secret = dir.path().join("secret");
     token(&["secret", text(&secret)]);
-    let start = |flags: &[&str]| {
-        let mut pelton = Process::new(crate::binary());
-        pelton.args([
-            "serve",
-            "--listen",
-            "127.0.0.1:0",
-            "--admin",
-            "127.0.0.1:0",
-            "--data",
-        ]);
-        let ended = pelton
-            .arg(dir.path().join("data"))
-            .args(flags)
-            .output()
-            .expect("it runs");
-        assert_eq!(ended.status.code(), Some(1), "{flags:?}");
-        String::from_utf8(ended.stderr).expect("text")
-    };
-    let said = start(&["--token-secret", text(&secret)]);
-    assert!(said.contains("--superuser-roles"), "{said}");
-    let said = start(&["--tls-cert", text(&secret)]);
-    assert!(said.contains("--tls-key"), "{said}");
-    std::fs::write(&secret, "short").expect("it is written");
-    let said = start(&["--token-secret", text(&secret), "--superuser-roles", "*"]);
-    assert!(said.contains("can be guessed"), "{said}");
+    let stderr = startup_error(&["--token-secret", text(&secret)]);
+    assert!(stderr.contains("--superuser-roles"), "{stderr}");
+    let stderr = startup_error(&["--tls-cert", text(&secret)]);
+    assert!(stderr.contains("--tls-key"), "{stderr}");
+    for flag in [
+        "--token-audience=a",
+        "--token-issuer=i",
+        "--restrict-metrics",
+    ] {
+        let stderr = startup_error(&[flag]);
+        assert!(stderr.contains("--token-secret"), "{stderr}");
+    }
+    std::fs::write(&secret, "short").expect("write the file");
+    let stderr = startup_error(&["--token-secret", text(&secret), "--superuser-roles", "*"]);
+    assert!(stderr.contains("can be guessed"), "{stderr}");
+}
+
+#[test]
+fn audience_and_issuer_are_checked_only_when_configured() {
+    let strict = TokenServer::start(&["--token-audience=a", "--token-issuer=i"]);
+    let default = TokenServer::start(&[]);
+    for (flags, bad_claim) in [
+        (&["--audience=a", "--issuer=i"][..], None),
+        (&["--audience=b", "--issuer=i"], Some("(aud)")),
+        (&["--audience=a", "--issuer=j"], Some("(iss)")),
+        (&["--issuer=i"], Some("(aud)")),
+        (&["--audience=a"], Some("(iss)")),
+    ] {
+        for (fixture, bad_claim) in [(&strict, bad_claim), (&default, None)] {
+            let token = fixture.token_with("root", flags);
+            let (status, _) = fixture.request("GET", "/metrics", &format!("Bearer {token}"), "");
+            assert_eq!(status, bad_claim.map_or(200, |_| 401), "{flags:?}");
+            let mut client = Client::stranger(&fixture.server);
+            client.send(connect_with("token", token.as_bytes()));
+            match bad_claim {
+                Some(claim) => assert!(client.expect_auth_error().contains(claim)),
+                None => client.expect_connected(),
+            }
+        }
+    }
+}
+
+#[test]
+fn restrict_metrics_hides_other_namespaces() {
+    for restricted in [true, false] {
+        let fixture = TokenServer::start(&[&format!("--restrict-metrics={restricted}")]);
+        let [root, reader] =
+            ["root", "reader"].map(|role| format!("Bearer {}", fixture.token(role)));
+        let mut client = fixture.client("root");
+        for (topic, id) in ["acme/granted/t", "acme/hidden/t", "hidden/ns/t"]
+            .into_iter()
+            .zip(1..)
+        {
+            assert_eq!(
+                client.subscribe(topic, "s", SubType::Shared, 10 + id),
+                Ok(())
+            );
+            assert_eq!(client.produce(topic, id, "p"), Ok(()));
+            client.publish(id, 0, b"backlog");
+            client.receipt(0);
+        }
+        let partitioned = "/admin/v2/persistent/hidden/ns/p/partitions";
+        assert_eq!(fixture.request("PUT", partitioned, &root, "2").0, 204);
+        let grant = "/admin/v2/namespaces/acme/granted/permissions/reader";
+        assert_eq!(
+            fixture.request("POST", grant, &root, r#"["consume"]"#).0,
+            204
+        );
+        let get = |path: &str, auth: &str| fixture.request("GET", path, auth, "");
+        for path in [
+            "/metrics",
+            "/pelton/overview",
+            "/pelton/explain",
+            "/admin/v2/tenants",
+            "/admin/v2/namespaces/acme",
+        ] {
+            let (status, body) = get(path, &reader);
+            assert!(status == 200 && body.contains("acme"), "{path}: {body}");
+            assert_eq!(body.contains("hidden"), !restricted, "{path}: {body}");
+            assert!(get(path, &root).1.contains("hidden"), "{path}");
+        }
+        let statuses = ["granted/t", "hidden/t", "hidden/missing"]
+            .map(|topic| get(&format!("/pelton/explain?topic=acme/{topic}"), &reader).0);
+        assert_eq!(
+            statuses,
+            if restricted {
+                [200, 403, 403]
+            } else {
+                [200, 200, 404]
+            }
+        );
+        assert_eq!(fixture.request("DELETE", grant, &root, "").0, 204);
+        assert_eq!(get("/metrics", &reader).1.contains("acme"), !restricted);
+    }
 }

@@ -1,0 +1,96 @@
+//! Errors in the security configuration and in clients' credentials.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The security configuration cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("cannot load {}: {source}", path.display())]
+    File { path: PathBuf, source: FileError },
+    #[error("TLS requires both --tls-cert and --tls-key")]
+    IncompleteTls,
+    #[error(
+        "authentication is enabled but no role can grant permissions; set --superuser-roles (* for every role)"
+    )]
+    NoSuperuser,
+    #[error("--token-audience and --token-issuer require --token-secret or --token-public-key")]
+    NoTokenKey,
+    #[error(
+        "--restrict-metrics requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
+    )]
+    NoAuthentication,
+    #[error("cannot start the authentication thread: {0}")]
+    Thread(#[source] io::Error),
+}
+
+/// A key, certificate or password file is unusable. Messages never quote the file's contents.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Text(#[from] pelton_load::text::TextError),
+    #[error(
+        "line {0} is not user:hash with a valid bcrypt or SHA-crypt hash; create it with `htpasswd -B`"
+    )]
+    PasswordLine(usize),
+    #[error("the PEM section that starts on line {0} is malformed or incomplete")]
+    PemSection(usize),
+    #[error("it contains no {0} in PEM format")]
+    MissingPem(&'static str),
+    #[error(
+        "a token secret of {len} bytes can be guessed; use at least {min}, or run `pelton token secret`"
+    )]
+    ShortSecret { len: usize, min: usize },
+    #[error("expected an RSA or P-256 public key (SubjectPublicKeyInfo) in PEM or DER format")]
+    UnsupportedPublicKey,
+    #[error("{0}; check that the certificate and key are valid and belong together")]
+    KeyPair(#[source] rustls::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    ClientVerifier(#[from] rustls::server::VerifierBuilderError),
+}
+
+impl FileError {
+    pub(super) fn in_file(self, path: &Path) -> ConfigError {
+        ConfigError::File {
+            path: path.to_owned(),
+            source: self,
+        }
+    }
+}
+
+/// Credentials were rejected. The message is sent to the client and logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AuthError {
+    #[error("authentication required: use a token, a password or a client certificate")]
+    MissingCredentials,
+    #[error("malformed Authorization header: expected Bearer or Basic credentials")]
+    MalformedHeader,
+    #[error("unknown user or wrong password")]
+    WrongPassword,
+    #[error("no client certificate with a common name was presented")]
+    MissingCertificate,
+    #[error("client certificate authentication is not enabled")]
+    CertificatesDisabled,
+    #[error("malformed JWT")]
+    MalformedToken,
+    #[error("token is not signed by a trusted key")]
+    InvalidSignature,
+    #[error("token has no subject (sub)")]
+    MissingSubject,
+    #[error("token is not valid yet (nbf)")]
+    NotYetValid,
+    #[error("token has expired (exp)")]
+    Expired,
+    #[error("token has a missing or wrong audience (aud)")]
+    WrongAudience,
+    #[error("token has a missing or wrong issuer (iss)")]
+    WrongIssuer,
+    #[error("the refreshed credentials belong to another role")]
+    RoleChanged,
+    #[error("the server is stopping")]
+    ShuttingDown,
+}

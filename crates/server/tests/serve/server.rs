@@ -21,7 +21,7 @@ pub(crate) struct Server {
     /// Its line when it was ready: all its URLs.
     ready: String,
     /// What it says on stderr.
-    said: Receiver<String>,
+    pub(crate) said: Receiver<String>,
     pub(crate) out: Receiver<String>,
     _data: tempfile::TempDir,
 }

@@ -151,7 +151,7 @@ fn shed_hitcount_hits_belong_to_the_shard_though_its_partner_changes() {
     for pattern in [rounds(&cold), rounds(&hot)] {
         assert_eq!(acts(&policy("avg"), &pattern), [8]);
         assert_eq!(acts(&policy("pair-fill"), &pattern), [8]);
-        assert_eq!(acts(&policy("avg-pair-keyed"), &pattern), []);
+        assert!(acts(&policy("avg-pair-keyed"), &pattern).is_empty());
     }
     // The partner of that round is the other end.
     let (mut state, policy) = (State::default(), policy("pair-fill"));

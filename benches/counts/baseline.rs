@@ -1,7 +1,7 @@
 //! Instruction counts that the benches beside it are held to.
 //!
 //! A count above its baseline by more than [`SLACK_PERCENT`] fails. A new baseline is a commit that
-//! says why. Counted by callgrind with the toolchain of `rust-toolchain.toml`, profile `bench`.
+//! says why. Counted by callgrind with Rust 1.95, profile `bench`.
 
 use gungraun::{Callgrind, EventKind, LibraryBenchmarkConfig};
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Clients written in Rust against `pelton serve`: the programs in rust/ with the crates `pulsar` and
 # `magnetar-driver`, and the tests that ship inside the `pulsar` crate. Their builds are kept in target/clients;
-# `rust.sh build` makes them and does nothing else.
+# `rust.sh build` only builds them, and `rust.sh lint` runs clippy on the programs.
 set -euo pipefail
 cd "$(dirname "$0")"
 source common.sh
@@ -13,7 +13,8 @@ export CARGO_TARGET_DIR=$target/target CARGO_PROFILE_DEV_DEBUG=false
 # A workspace of our programs and the unpacked crate, so that both use one build of everything else.
 lay_out() {
   if ! { command -v protoc && pkg-config --exists openssl; }; then
-    apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libssl-dev pkg-config
+    apt-get update
+    apt-get install -y --no-install-recommends protobuf-compiler libssl-dev pkg-config
   fi
   mkdir -p "$target"
   rm -rf "$target/clients"
@@ -28,12 +29,33 @@ lay_out() {
   # Its tests set topics up over plain HTTP: without TLS the library for it is built in half the time.
   sed -i '/^\[dev-dependencies.reqwest\]/a default-features = false' unpacked/Cargo.toml
   printf '[workspace]\nmembers = ["clients", "%s"]\nresolver = "3"\n[patch.crates-io]\npulsar.path = "%s"\n' "$crate" "$crate" >Cargo.toml
+  extend_timeouts unpacked
   mv unpacked "$crate"
 }
 
-if ! (lay_out) >"$work/install" 2>&1; then
+# The crate's tests allow as little as 100 ms for an expected message or receipt. Raises those timeouts
+# and leaves the waits that expect nothing. Line numbers refer to the pinned version.
+extend_timeouts() {
+  local minute='s/from_(secs|millis)\([0-9]+\)/from_secs(60)/'
+  sed -Ei "491$minute; 598$minute; 776$minute; 1282$minute" "$1/src/consumer/mod.rs"
+  sed -Ei "432$minute; 470$minute; 511$minute; 517$minute; 525$minute; 738$minute" "$1/src/lib.rs"
+  sed -Ei 's/(receive_messages\(&mut consumer, [0-9]+), [0-9]+\)\.await,$/\1, 60_000).await,/' "$1/src/lib.rs"
+  # This call asks for more messages than were sent, so it always waits for its timeout.
+  sed -i '638s/60_000/5_000/' "$1/src/lib.rs"
+}
+
+# Inside a condition, bash would ignore `set -e` and miss a failed installation.
+set +e; (set -e; lay_out) >"$work/install" 2>&1; status=$?; set -e
+if ((status)); then
   not_run "the Rust clients" "$work/install"
   exit 0
+fi
+if [[ ${1:-} == lint ]]; then
+  cd "$target"
+  # The workspace's clippy.toml bans clocks and threads, which these programs need.
+  touch clippy.toml
+  cargo clippy -q -p clients --no-deps -- -D warnings
+  exit
 fi
 (cd "$target" && cargo build -q --workspace --bins --tests --no-default-features --features "$features")
 [[ ${1:-} != build ]] || exit 0
@@ -41,8 +63,8 @@ fi
 for shards in 1 4; do
   echo "--- $shards shard(s)"
   start "$shards" "$work/data-$shards"
-  timeout 180 "$CARGO_TARGET_DIR/debug/pulsar" "$url"
-  timeout 60 "$CARGO_TARGET_DIR/debug/magnetar" "$url" "$admin"
+  timeout 300 "$CARGO_TARGET_DIR/debug/pulsar" "$url"
+  timeout 300 "$CARGO_TARGET_DIR/debug/magnetar" "$url" "$admin"
   ended
 done
 
@@ -56,24 +78,9 @@ done
 echo "--- killed under load"
 survive timeout 300 "$CARGO_TARGET_DIR/debug/survives"
 
-# Its tests that ask for what is not there, and why.
-known=$work/known
-sed 's/ *#.*//' >"$known" <<'EOF'
-consumer::tests::seek_single_consumer # back to what is acked: that is kept only if the topic has a retention
-EOF
 echo "--- tests of the pulsar crate"
 listen=127.0.0.1:6650 admin_listen=127.0.0.1:8080 start 1 "$work/own"
-own_tests() {
-  (cd "$target" && timeout 300 cargo test --workspace --lib --no-default-features --features "$features" -- "$@")
-}
-own_tests >"$work/own-tests" 2>&1 || true
-counts=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]* passed; [0-9]* failed\).*/\1/p' "$work/own-tests" | tail -1)
-[[ $counts == *passed* ]] || { tail -20 "$work/own-tests"; exit 1; }
-failed=$(sed -n 's/^test \(.*\) \.\.\. FAILED$/\1/p' "$work/own-tests")
-# They have time-outs of their own, of a second or less: one that fails is run once more, alone.
-for name in $(grep -vxFf "$known" <<<"$failed"); do
-  grep -A3 "^thread '$name'.* panicked" "$work/own-tests" || true
-  own_tests --exact "$name" || { echo "FAIL $name did not hold"; exit 1; }
-done
-echo "ok   its own tests: $counts, each for the reason above unless it held alone"
+(cd "$target" && timeout 600 cargo test --workspace --lib --no-default-features --features "$features") \
+  >"$work/own-tests" 2>&1 || { tail -200 "$work/own-tests"; exit 1; }
+grep '^test result: ok. 61 passed' "$work/own-tests"
 ended

@@ -109,7 +109,7 @@ impl Sent {
         let mut consumer = subscribe(&engine);
         let mut seen: Vec<u64> = Vec::new();
         while seen.len() < self.receipted.len() || seen.last() < self.receipted.last() {
-            let delivery = consumer.recv_timeout(Duration::from_secs(10));
+            let delivery = consumer.recv_timeout(DEADLINE);
             let delivery = delivery.expect("the consumer lives");
             let delivery = delivery.unwrap_or_else(|| panic!("after {seen:?}: {self:?}"));
             seen.push(number(delivery.payload()).expect("an intact payload"));
@@ -172,7 +172,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
     let disk = match LoopDisk::new() {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => return crate::skip::skip("mount", why),
     };
     let (root, dir) = (disk.path().to_owned(), disk.path().join("data"));
     in_time("a full disk", move || {
@@ -200,7 +200,7 @@ fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
             check_text(&error, &["make space"]);
         }
         drop((producer, consumer));
-        let report = engine.shutdown(Duration::from_secs(10));
+        let report = engine.shutdown(DEADLINE);
         println!("{report}");
         assert!(report.clean, "{report}");
         drop(engine);
@@ -229,7 +229,7 @@ fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
         };
         receipt.wait().expect("it is stored");
         assert!(balloon.exists(), "acks made the room");
-        assert!(engine.shutdown(Duration::from_secs(10)).clean);
+        assert!(engine.shutdown(DEADLINE).clean);
     });
 }
 
@@ -237,7 +237,7 @@ fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
 fn a_read_only_disk_is_refused_and_unchanged() {
     let disk = match LoopDisk::new() {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => return crate::skip::skip("mount", why),
     };
     let dir = disk.path().join("data");
     let engine = open(&dir);
@@ -285,7 +285,7 @@ fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
     }
     check_refused(&engine.topic(TOPIC).open().expect("its metadata is known"));
     drop(consumer);
-    let report = engine.shutdown(Duration::from_secs(10));
+    let report = engine.shutdown(DEADLINE);
     println!("{report}");
     assert!(!report.clean && report.running.is_empty(), "{report}");
 }
@@ -352,7 +352,7 @@ fn a_sync_that_fails_poisons_the_log() {
     for durability in [Durability::Synced, Durability::Written] {
         let disk = match LoopDisk::thin(40 << 20) {
             Ok(disk) => disk,
-            Err(why) => return println!("skipped: {why}"),
+            Err(why) => return crate::skip::skip("mount", why),
         };
         let dir = disk.path().join("data");
         let sent = in_time("a failing sync", move || sync_fails(&dir, durability));
@@ -383,7 +383,7 @@ fn sync_fails(dir: &Path, durability: Durability) -> Sent {
 fn a_flush_ends_after_a_disk_was_full_and_is_not() {
     let disk = match Tmpfs::new(12 << 20) {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => return crate::skip::skip("mount", why),
     };
     let root = disk.path().to_owned();
     in_time("a flush", move || {

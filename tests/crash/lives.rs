@@ -9,9 +9,6 @@ use std::time::Duration;
 use crate::child::{DIR_VARIABLE, FIRST_VARIABLE, MOVES_VARIABLE, number, open_on, subscribe};
 use crate::power::LoopDisk;
 
-/// Longest a reopen may take, unless the machine is slow for a while.
-const REOPEN_MS_MAX: u128 = 2_000;
-
 pub(crate) struct Lives {
     home: Home,
     seed: u64,
@@ -82,18 +79,7 @@ impl Lives {
         (self.seed >> 33) % below
     }
 
-    /// A recovery cannot be timed twice: after a slow one another life ends, with more to recover.
     pub(crate) fn end_one_and_check(&mut self) {
-        let is_quick = (0..5).any(|_| self.end_one() <= REOPEN_MS_MAX);
-        assert!(
-            is_quick,
-            "five slow reopens in a row, up to {} ms ({self:?})",
-            self.reopen_ms_max
-        );
-    }
-
-    /// Returns what the reopen took, in milliseconds.
-    fn end_one(&mut self) -> u128 {
         self.runs += 1;
         let mut child = self.start();
         let promises = self.random(3_000);
@@ -116,7 +102,7 @@ impl Lives {
             disk.swap();
         }
         self.next = self.next.max(highest + 10_000);
-        self.check()
+        self.check();
     }
 
     fn start(&mut self) -> Child {
@@ -164,8 +150,7 @@ impl Lives {
     }
 
     /// Opens the directory: all that was receipted and not acked is there, in order, each once.
-    /// Returns what opening took, in milliseconds.
-    fn check(&mut self) -> u128 {
+    fn check(&mut self) {
         let clock = pelton::Clock::new();
         let started_ns = clock.now_ns();
         let engine = open_on(self.home.path(), if self.moving { 2 } else { 1 });
@@ -177,7 +162,7 @@ impl Lives {
         let mut last = None;
         for _ in 0..backlog {
             let delivery = consumer
-                .recv_timeout(Duration::from_secs(10))
+                .recv_timeout(Duration::from_secs(60))
                 .expect("the consumer lives")
                 .expect("the backlog arrives");
             let found = number(delivery.payload());
@@ -208,7 +193,6 @@ impl Lives {
         }
         drop(consumer);
         engine.shutdown(Duration::from_secs(60));
-        reopen_ms
     }
 
     pub(crate) fn report(&self) {

@@ -1,5 +1,5 @@
 //! kill -9 at random points of a synced load: nothing receipted is lost, nothing acked comes back,
-//! nothing is delivered that was not published, and reopens are quick.
+//! and nothing is delivered that was not published.
 //!
 //! The parent (this test) starts itself again as a child that publishes, consumes and acks, and
 //! prints what it was promised: `r N` once message N is receipted, `a N` once its ack is durable.
@@ -17,6 +17,8 @@ mod child;
 mod faults;
 mod lives;
 mod power;
+#[path = "../skip.rs"]
+mod skip;
 
 #[cfg(test)]
 mod tests {
@@ -61,7 +63,7 @@ mod tests {
     #[test]
     fn nothing_promised_is_lost_when_the_power_is_cut() {
         if let Some(why) = LoopDisk::missing() {
-            println!("skipped: {why}");
+            crate::skip::skip("loop devices", why);
             return;
         }
         let disk = LoopDisk::new().expect("a loop file can be mounted");

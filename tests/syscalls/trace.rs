@@ -21,8 +21,8 @@ pub(crate) fn mark() {
 }
 
 /// In the child: does `work` once it is traced, and gives nothing. In the parent: the calls between
-/// each pair of marks, or nothing and a line that says why they cannot be counted.
-pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Vec<Calls>> {
+/// the two marks, or nothing if tracing is not permitted.
+pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Calls> {
     if std::env::var(CHILD).is_ok_and(|child| child == test) {
         let read = std::io::stdin().read_exact(&mut [0]);
         read.expect("the parent says when");
@@ -30,9 +30,13 @@ pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Vec<Calls>> {
         return None;
     }
     match count(test) {
-        Ok(rounds) => Some(rounds),
+        Ok(mut rounds) => {
+            let calls = rounds.pop().expect("the child set its marks");
+            println!("{test}: {calls}");
+            Some(calls)
+        }
         Err(why) => {
-            println!("skipped: {why}");
+            crate::skip::skip("ptrace", why);
             None
         }
     }

@@ -4,6 +4,8 @@
 mod arrows;
 mod cases;
 mod lex;
+mod mutants;
+mod skips;
 mod source;
 
 use std::{

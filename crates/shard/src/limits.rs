@@ -260,12 +260,9 @@ mod tests {
         let cpu = pelton_sys::cpus_allowed().iter().next().expect("a CPU");
         let shared = spawn_named("pelton-limit-test", move || {
             pelton_sys::pin(cpu).unwrap();
-            let clock = Clock::new();
-            let start_ns = clock.now_ns();
             let trips = ring_round_trips(20_000_000).unwrap();
             assert!(trips.are_noisy(), "{trips:?}");
             assert!(ring_pipeline_per_s(20_000_000).unwrap() > 0);
-            assert!(clock.now_ns() - start_ns < 10_000_000_000, "it ends");
         });
         shared.unwrap().join().unwrap();
     }

@@ -12,7 +12,7 @@ use pelton::{
 };
 
 /// Longer than anything here takes on a busy machine; reached only by a failure.
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// An engine in memory.
 pub(crate) fn memory() -> Engine {

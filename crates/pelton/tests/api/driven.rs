@@ -158,8 +158,11 @@ fn a_future_woken_by_another_thread_wakes_the_driver() {
             waker.wake();
         }
     });
-    let _ = driver.run_until(engine.begin_stats()).unwrap();
-    for _ in 0..50 {
+    let deadline_ns = engine.clock().now_ns() + crate::common::LONG.as_nanos() as u64;
+    let mut wakes = 0;
+    // Only wake-ups that arrive during a sleep are counted.
+    while wakes <= 10 {
+        assert!(engine.clock().now_ns() < deadline_ns, "{wakes} wake-ups");
         let mut polls = 0;
         driver.run_until(std::future::poll_fn(|context| {
             polls += 1;
@@ -170,12 +173,11 @@ fn a_future_woken_by_another_thread_wakes_the_driver() {
                 Poll::Ready(())
             }
         }));
+        let stats = driver.run_until(engine.begin_stats()).unwrap();
+        wakes += stats.merged().counters.get(pelton::metrics::Counter::Wakes);
     }
     drop(ask);
     waker_thread.join().unwrap();
-    let stats = driver.run_until(engine.begin_stats()).unwrap();
-    let wakes = stats.merged().counters.get(pelton::metrics::Counter::Wakes);
-    assert!(wakes > 10, "{wakes} of 50 wake-ups ended a sleep");
 }
 
 #[test]

@@ -412,7 +412,7 @@ fn a_read_only_directory_is_refused_and_unchanged() {
             match ReadOnly::mount(&path) {
                 Ok(mounted) => Some(mounted),
                 Err(why) => {
-                    println!("skipped: mode bits do not stop root, who may not mount: {why}");
+                    crate::skip::skip("mount", why);
                     return;
                 }
             }

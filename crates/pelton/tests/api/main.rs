@@ -6,6 +6,8 @@
 
 mod common;
 mod scene;
+#[path = "../../../../tests/skip.rs"]
+mod skip;
 
 mod asynchronous;
 mod balance;

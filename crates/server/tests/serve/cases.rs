@@ -206,8 +206,9 @@ fn conn_half_open_is_ended_after_two_intervals_whatever_is_sent_to_it() {
         assert_eq!(gone.receive(), sequence.to_be_bytes());
         gone.send(Pong {}); // however long these take
     }
-    // From here on nothing comes of it. Two others: one sends PING and answers none, one answers only.
+    // This PONG is its last frame. Two others: one sends PING and answers none, one answers only.
     let since = Instant::now();
+    gone.send(Pong {});
     let mut asking = Client::connected(&server);
     let mut answering = Client::connected(&server);
     let mut newcomer = Client::connected(&server);

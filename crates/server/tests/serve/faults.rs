@@ -3,12 +3,17 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use pelton_shard::{Clock, EngineOptions, Idle};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Ack, AckType, Command, SubType};
 use pelton_wire::{MessageId, Values};
 
 use crate::client::Client;
 use crate::server::{PATIENCE, Server};
+use crate::turns::serving;
+
+/// How long a draining server waits for acks.
+const FAREWELL: Duration = Duration::from_millis(150);
 
 #[test]
 fn accepting_goes_on_after_descriptors_have_run_out() {
@@ -32,15 +37,49 @@ fn accepting_goes_on_after_descriptors_have_run_out() {
 }
 
 #[test]
-fn a_server_that_ends_gives_what_it_owes_tells_its_clients_and_hears_their_acks() {
-    assert!((0..20).any(|_| ends_in_order()), "no ack is ever heard");
+fn a_draining_server_accepts_acks_until_its_grace_period_ends() {
+    let (clock, hands) = Clock::manual();
+    let options = EngineOptions {
+        clock,
+        idle: Idle::Park,
+        ..EngineOptions::default()
+    };
+    let runtime = pelton_shard::open(options).expect("an engine");
+    let (log, _lines) = crossbeam_channel::unbounded();
+    let server = pelton_server::Server::start(&runtime, &serving(), log).expect("a server");
+    let mut client = Client::at(server.urls()[0].trim_start_matches("pulsar://"), None);
+    client.connect();
+    assert!(ack_after_close(&mut client, || server.drain()));
+    hands.set_ns(FAREWELL.as_nanos() as u64);
+    client.is_closed();
 }
 
-/// False if the server waited as long as it promises and the ack had not come: this thread may be held up.
-fn ends_in_order() -> bool {
-    const FAREWELL: Duration = Duration::from_millis(150);
+#[test]
+fn sigterm_notifies_clients_waits_for_acks_and_exits_cleanly() {
     let mut server = Server::start(&["--durability", "synced"]);
     let mut client = Client::connected(&server);
+    let mut since = Instant::now();
+    let acked = ack_after_close(&mut client, || {
+        since = Instant::now();
+        server.terminate();
+    });
+    // This thread may be descheduled for the whole grace period.
+    assert!(
+        acked || since.elapsed() >= FAREWELL,
+        "it did not wait for acks"
+    );
+    client.is_closed();
+    let clean = server
+        .out
+        .recv_timeout(PATIENCE)
+        .expect("it says how it ended");
+    assert!(clean.starts_with("clean shutdown"), "{clean}");
+    assert!(server.child.wait().expect("it ends").success());
+}
+
+/// Receives a message, calls `stop`, and acks once the server has closed the consumer.
+/// Returns false if the connection closed before the ack was answered.
+fn ack_after_close(client: &mut Client, stop: impl FnOnce()) -> bool {
     assert_eq!(client.subscribe("end", "s", SubType::Exclusive, 1), Ok(()));
     client.flow(1, 1_000);
     assert_eq!(client.produce("end", 2, "p"), Ok(()));
@@ -55,8 +94,7 @@ fn ends_in_order() -> bool {
         }
         _ => None,
     });
-    let since = Instant::now();
-    server.terminate();
+    stop();
     let (mut receipts, mut closed_consumer, mut closed_producer) = (0, false, false);
     client.expect("both closes", |command| {
         match command {
@@ -86,16 +124,8 @@ fn ends_in_order() -> bool {
         _ => None,
     });
     let Some(refused) = refused else {
-        assert!(since.elapsed() >= FAREWELL, "it did not wait for acks");
         return false;
     };
     assert_eq!(refused, None, "an ack behind the close counts");
-    client.is_closed();
-    let clean = server
-        .out
-        .recv_timeout(PATIENCE)
-        .expect("it says how it ended");
-    assert!(clean.starts_with("clean shutdown"), "{clean}");
-    assert!(server.child.wait().expect("it ends").success());
     true
 }

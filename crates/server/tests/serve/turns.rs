@@ -10,6 +10,19 @@ use pelton_wire::commands::{Command, Connect, Ping};
 use crate::client::Client;
 use crate::server::PATIENCE;
 
+/// Options for an in-process server with in-memory topics.
+pub(crate) fn serving() -> Serving {
+    Serving {
+        addresses: vec!["127.0.0.1:0".parse().expect("an address")],
+        tls_addresses: Vec::new(),
+        security: SecurityOptions::default(),
+        advertised_host: None,
+        durability: Durability::Memory,
+        limits: Limits::default(),
+        default_partitions: 0,
+    }
+}
+
 /// Takes turns until there is nothing to do.
 fn rest(driver: &mut Driver) -> Work {
     loop {
@@ -39,15 +52,7 @@ fn is_there(driver: &mut Driver, clock: &Clock, mut resting: Work) -> bool {
 #[test]
 fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
     let (runtime, mut driver) = open_driven(EngineOptions::default()).expect("an engine");
-    let serving = Serving {
-        addresses: vec!["127.0.0.1:0".parse().expect("an address")],
-        tls_addresses: Vec::new(),
-        security: SecurityOptions::default(),
-        advertised_host: None,
-        durability: Durability::Memory,
-        limits: Limits::default(),
-        default_partitions: 0,
-    };
+    let serving = serving();
     let (log, _said) = crossbeam_channel::unbounded();
     let server = thread::scope(|scope| {
         let starting = scope.spawn(|| Server::start(&runtime, &serving, log));

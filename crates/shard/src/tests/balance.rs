@@ -53,28 +53,26 @@ fn with_load<T>(topics: usize, look: impl FnOnce(&Runtime, &[String]) -> T) -> T
     found
 }
 
-/// Of a second in which both shards answered and the first was busy: not one that the publisher missed.
-fn outlook(runtime: &Runtime) -> Outlook {
-    let balancer = runtime.balancer().unwrap();
-    for _ in 0..30 {
+/// Waits for a sample in which the first shard is busy, the second is idle and `ready` holds.
+fn outlook(runtime: &Runtime, ready: impl Fn(&Outlook) -> bool) -> Outlook {
+    let (balancer, clock) = (runtime.balancer().unwrap(), runtime.clock());
+    let start_ns = clock.now_ns();
+    while u128::from(clock.now_ns() - start_ns) < PATIENCE.as_nanos() {
         let found = balancer.look().wait_timeout(PATIENCE);
         let found = found.expect("an answer").expect("in time");
         match found.shards[..] {
-            [Some(busy), Some(idle)] if busy > idle + 80.0 => return found,
+            [Some(busy), Some(idle)] if busy > idle + 80.0 && ready(&found) => return found,
             _ => println!("{found:?}"),
         }
     }
-    panic!("the first shard is never seen busy beside an idle one");
+    panic!("the expected load sample never arrived");
 }
 
 #[test]
 fn topics_of_a_busy_shard_are_planned_to_leave_for_an_idle_one_but_those_that_are_pinned() {
     with_load(4, |runtime, names| {
         // A stall is booked to the topic whose handler it hits, which may then look too large to move.
-        let found = (0..5)
-            .map(|_| outlook(runtime))
-            .find(|found| !found.moves.is_empty());
-        let found = found.expect("a plan");
+        let found = outlook(runtime, |found| !found.moves.is_empty());
         let busy = found.shards[0].unwrap();
         for planned in &found.moves {
             assert!(names.contains(&planned.topic));
@@ -83,14 +81,14 @@ fn topics_of_a_busy_shard_are_planned_to_leave_for_an_idle_one_but_those_that_ar
         }
         let balancer = runtime.balancer().unwrap();
         names.iter().for_each(|name| balancer.pin(name, true));
-        assert_eq!(outlook(runtime).moves, []);
+        assert_eq!(outlook(runtime, |_| true).moves, []);
     });
 }
 
 #[test]
 fn a_lone_hot_topic_is_named_where_somebody_asks_why() {
     with_load(1, |runtime, names| {
-        let found = outlook(runtime);
+        let found = outlook(runtime, |_| true);
         assert_eq!(found.moves, [], "that would only hand the load on");
         let [spot] = &found.hot[..] else {
             panic!("{found:?}")

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Longer than anything here takes, short enough to end a hang.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One shard in memory, small, that parks at once: two CPUs are shared by many tests.
 pub(super) fn options() -> EngineOptions {

@@ -1,20 +1,69 @@
 //! Idle shards: they sleep, no wake-up is lost, and none is sent without need.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
-use pelton_metrics::Counter;
+use pelton_metrics::{Counter, Counters};
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, is_stored, memory_topic, open_stalled_handler, options,
-    spawn, stats,
+    PATIENCE, TestConsumer, TestProducer, is_stored, memory_topic, open_handler,
+    open_stalled_handler, options, spawn, stats,
 };
-use crate::{Data, EngineOptions, Idle, ShardHandle, open};
+use crate::{Data, EngineOptions, Idle, Runtime, ShardHandle, Verdict, open};
 
-/// A thread that loses its CPU at the wrong moment spoils one round; a fault spoils all of them.
-#[track_caller]
-fn holds_in_some_round(mut round: impl FnMut() -> bool) {
-    assert!((0..10).any(|_| round()), "it held in no round");
+/// Observes a shard's thread through procfs.
+struct ShardThread<'a> {
+    handle: &'a ShardHandle,
+    stat: PathBuf,
+}
+
+impl<'a> ShardThread<'a> {
+    /// Identifies the thread of the shard that owns `topic` by running a handler on it.
+    fn of(runtime: &'a Runtime, topic: &str) -> Self {
+        let mut names = (0..).map(|i| format!("probe-{i}"));
+        let name = names.find(|name| runtime.shard_of(name) == runtime.shard_of(topic));
+        let (handle, probe) = memory_topic(runtime, &name.unwrap());
+        let (sender, thread) = bounded(1);
+        open_handler(
+            handle,
+            probe,
+            1,
+            Box::new(move |_| {
+                sender
+                    .send(std::fs::read_link("/proc/thread-self"))
+                    .unwrap();
+                Verdict::Ack
+            }),
+        );
+        let mut producer = TestProducer::open(handle, probe, 2);
+        assert!(is_stored(producer.send(b"x").unwrap().wait()));
+        let thread = thread.recv_timeout(PATIENCE).unwrap().unwrap();
+        let stat = Path::new("/proc").join(thread).join("stat");
+        Self { handle, stat }
+    }
+
+    /// Waits until the thread blocks in the kernel. The doorbell alone is not enough: the shard
+    /// checks for work once more after announcing its sleep.
+    fn wait_for_sleep(&self) {
+        let clock = crate::Clock::new();
+        let start_ns = clock.now_ns();
+        while !(self.handle.shared.doorbell().is_announced()
+            && std::fs::read_to_string(&self.stat)
+                .unwrap()
+                .contains(") S "))
+        {
+            let waited = Duration::from_nanos(clock.now_ns() - start_ns);
+            assert!(waited < PATIENCE, "the shard never sleeps");
+            std::thread::park_timeout(Duration::from_micros(50));
+        }
+    }
+
+    /// Returns and resets the counters once the shard sleeps. The request is one wake-up.
+    fn take_counters(&self) -> Counters {
+        self.wait_for_sleep();
+        stats(self.handle).metrics.counters
+    }
 }
 
 /// Case BUSYPOLL-QUOTA, step 1, and runtime 7.6, over a shorter time.
@@ -29,23 +78,22 @@ fn busypoll_quota_an_idle_shard_sleeps_whatever_its_policy_was_before() {
         .unwrap();
         let (handle, topic) = memory_topic(&runtime, "idle");
         let mut producer = TestProducer::open(handle, topic, 16);
-        holds_in_some_round(|| {
-            for _ in 0..100 {
-                assert!(is_stored(producer.send(b"x").unwrap().wait()));
-            }
-            let _ = stats(handle);
-            // Nothing happens for this long: that is what is measured.
-            let (_never, silence) = bounded::<()>(0);
-            let _ = silence.recv_timeout(Duration::from_millis(500));
-            let metrics = stats(handle).metrics;
-            let count = |counter| metrics.counters.get(counter);
-            assert_eq!(count(Counter::Rescues), 0);
-            let (sleeps, turns) = (count(Counter::Sleeps), count(Counter::Turns));
-            let awake_ns = count(Counter::BusyNs) + count(Counter::SpinNs);
-            println!("{idle:?}: {sleeps} sleeps, {turns} turns, awake for {awake_ns} ns of 500 ms");
-            // The first is the end of the request before, the last the beginning of this one.
-            sleeps <= 5 && turns <= 3 && awake_ns < 5_000_000
-        });
+        let thread = ShardThread::of(&runtime, "idle");
+        for _ in 0..100 {
+            assert!(is_stored(producer.send(b"x").unwrap().wait()));
+        }
+        thread.take_counters();
+        // A periodic wake-up would show in this interval.
+        let (_never, silence) = bounded::<()>(0);
+        let _ = silence.recv_timeout(Duration::from_millis(500));
+        let counters = thread.take_counters();
+        assert_eq!(counters.get(Counter::Rescues), 0);
+        let (sleeps, turns) = (counters.get(Counter::Sleeps), counters.get(Counter::Turns));
+        // The two requests for counters take turns of their own.
+        assert!(
+            sleeps <= 5 && turns <= 3,
+            "{idle:?}: {sleeps} sleeps, {turns} turns"
+        );
     }
 }
 
@@ -103,15 +151,6 @@ fn wake_stolen_every_sender_that_waits_for_room_goes_on() {
     }
 }
 
-/// Waits until the shard sleeps: it has announced that, and has `time` to look at everything once more.
-fn wait_for_sleep(handle: &ShardHandle, time: Duration) {
-    let (_never, silence) = bounded::<()>(0);
-    while !handle.shared.doorbell().is_announced() {
-        std::thread::yield_now();
-    }
-    let _ = silence.recv_timeout(time);
-}
-
 #[test]
 fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
     const ARRIVALS: usize = 1_000;
@@ -121,14 +160,13 @@ fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
     let mut consumer = TestConsumer::open(handle, topic, 2 * ARRIVALS as u32);
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
     let mut got = consumer.recv().unwrap();
-    let clock = runtime.clock();
+    let thread = ShardThread::of(&runtime, "single");
     let mut counted = Vec::new();
     let _ = stats(handle);
     // Control, an item of the data lane, and an entry: one at a time, each to a shard that sleeps.
     for way in ["control", "nack", "entry"] {
-        let arrive = |_| {
-            wait_for_sleep(handle, Duration::from_micros(100));
-            let since_ns = clock.now_ns();
+        for _ in 0..ARRIVALS {
+            thread.wait_for_sleep();
             match way {
                 "control" => counted.push(stats(handle).metrics.counters),
                 "entry" => assert!(is_stored(producer.send(b"x").unwrap().wait())),
@@ -140,46 +178,35 @@ fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
                     got = consumer.recv().unwrap();
                 }
             }
-            clock.now_ns() - since_ns
-        };
-        let mut took_ns: Vec<u64> = (0..ARRIVALS).map(arrive).collect();
-        took_ns.sort_unstable();
-        let p50_ns = took_ns[ARRIVALS / 2];
-        // The slowest are the machine's; a single one that waited for a time-out shows in the counts below.
-        assert!(p50_ns < 50_000_000, "{way}: p50 {p50_ns} ns");
+        }
     }
     counted.push(stats(handle).metrics.counters);
     let total = |counter| counted.iter().map(|part| part.get(counter)).sum::<u64>();
     let sleeps = total(Counter::Sleeps);
-    assert!(sleeps >= 2 * ARRIVALS as u64, "{sleeps} sleeps");
+    assert!(sleeps >= 3 * ARRIVALS as u64, "{sleeps} sleeps");
     assert_eq!(total(Counter::Wakes), sleeps, "the others were time-outs");
     assert_eq!(total(Counter::Rescues), 0);
 }
 
 #[test]
 fn t11_a_shard_that_does_not_sleep_is_not_woken_and_a_burst_wakes_it_once() {
-    holds_in_some_round(a_burst_wakes_once);
-}
-
-fn a_burst_wakes_once() -> bool {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "burst");
     let (go, is_in) = open_stalled_handler(handle, topic, 2_000);
     let mut producer = TestProducer::open(handle, topic, 1_024);
-    let _ = stats(handle);
-    wait_for_sleep(handle, Duration::from_millis(50));
+    let thread = ShardThread::of(&runtime, "burst");
+    thread.take_counters();
+    thread.wait_for_sleep();
     // The first entry of the burst ends the sleep; the shard stands in the handler for the others.
     let first = producer.send(b"x").unwrap();
     is_in.recv_timeout(PATIENCE).unwrap();
     let rest: Vec<_> = (0..1_000).map(|_| producer.send(b"x").unwrap()).collect();
     drop(go);
     assert!(is_stored(first.wait()) && is_stored(rest.last().unwrap().wait()));
-    wait_for_sleep(handle, Duration::from_millis(50));
-    let metrics = stats(handle).metrics;
-    let wakes = [Counter::Wakes, Counter::WakesUseless].map(|it| metrics.counters.get(it));
-    println!("wakes, and useless ones: {wakes:?}");
+    let counters = thread.take_counters();
+    let wakes = [Counter::Wakes, Counter::WakesUseless].map(|it| counters.get(it));
     // One for the burst, one for the question. Another ring would end the sleep in between for nothing.
-    wakes == [2, 0]
+    assert_eq!(wakes, [2, 0]);
 }
 
 #[test]

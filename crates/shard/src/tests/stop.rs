@@ -17,8 +17,6 @@ use crate::{
     Verdict, open,
 };
 
-const FIVE_S: Duration = Duration::from_secs(5);
-
 fn refused(state: ReceiptState) -> bool {
     state == ReceiptState::Refused(Refusal::Closed)
 }
@@ -66,7 +64,7 @@ fn shutdown_hang_a_stop_ends_while_producers_push_in_a_loop_and_every_receipt_is
     for _ in 0..4 {
         first.recv_timeout(PATIENCE).unwrap();
     }
-    let report = runtime.shutdown(FIVE_S, false);
+    let report = runtime.shutdown(PATIENCE, false);
     assert!(
         report.clean && report.waited && report.took_ns < 5_000_000_000,
         "{report:?}"
@@ -109,7 +107,7 @@ fn shutdown_hang_a_producer_blocked_on_a_full_ring_is_told() {
         receipts.iter().map(TestReceipt::wait).collect::<Vec<_>>()
     });
     is_blocked.recv_timeout(PATIENCE).unwrap();
-    let report = runtime.shutdown(FIVE_S, false);
+    let report = runtime.shutdown(PATIENCE, false);
     assert!(
         report.clean,
         "a stop does not wait for consumers: {report:?}"
@@ -133,7 +131,7 @@ fn shutdown_hang_within_a_millisecond_of_the_start_and_before_anything_was_attac
             ..options()
         })
         .unwrap();
-        let report = runtime.shutdown(FIVE_S, false);
+        let report = runtime.shutdown(PATIENCE, false);
         assert!(report.clean, "{report:?}");
         assert_eq!(report.shards.len(), shards);
     }
@@ -152,7 +150,7 @@ fn shutdown_hang_twice_and_from_two_threads_gives_one_report() {
     let threads: Vec<_> = (0..2)
         .map(|_| {
             let runtime = Arc::clone(&runtime);
-            spawn(move || runtime.shutdown(FIVE_S, false))
+            spawn(move || runtime.shutdown(PATIENCE, false))
         })
         .collect();
     let reports: Vec<_> = threads
@@ -178,7 +176,7 @@ fn shutdown_hang_dropping_the_engine_inside_a_handler_does_not_wait_for_itself()
         4,
         Box::new(move |_| {
             if let Ok(runtime) = take.recv_timeout(PATIENCE) {
-                let report = runtime.shutdown(FIVE_S, false);
+                let report = runtime.shutdown(PATIENCE, false);
                 told.send(report.waited).unwrap();
                 drop(runtime);
             }
@@ -219,7 +217,7 @@ fn shutdown_hang_a_handler_that_blocks_is_named_and_the_stop_returns_all_the_sam
     let report = runtime.shutdown(Duration::from_millis(10), false);
     assert_eq!((report.running.as_slice(), report.clean), (&[0][..], false));
     drop(go);
-    let report = runtime.shutdown(FIVE_S, false);
+    let report = runtime.shutdown(PATIENCE, false);
     assert!(
         report.running.is_empty() && runtime.is_stopped(),
         "{report:?}"
@@ -236,9 +234,9 @@ fn an_abort_refuses_what_is_queued_and_says_how_much() {
     is_in.recv_timeout(PATIENCE).unwrap();
     // The shard stands still inside the handler, so these stay in the ring.
     let queued: Vec<_> = (0..64).map(|_| producer.send(b"x").unwrap()).collect();
-    runtime.start_shutdown(FIVE_S, true);
+    runtime.start_shutdown(PATIENCE, true);
     drop(go);
-    let report = runtime.shutdown(FIVE_S, true);
+    let report = runtime.shutdown(PATIENCE, true);
     assert!(!report.clean);
     assert_eq!(report.shards[0].refused_entries, 64);
     let states: Vec<_> = queued.iter().map(TestReceipt::wait).collect();
@@ -255,9 +253,9 @@ fn a_drain_takes_what_is_queued_when_it_starts() {
     producer.send(b"first").unwrap();
     is_in.recv_timeout(PATIENCE).unwrap();
     let queued: Vec<_> = (0..128).map(|_| producer.send(b"x").unwrap()).collect();
-    runtime.start_shutdown(FIVE_S, false);
+    runtime.start_shutdown(PATIENCE, false);
     drop(go);
-    let report = runtime.shutdown(FIVE_S, false);
+    let report = runtime.shutdown(PATIENCE, false);
     assert!(report.clean, "{report:?}");
     assert!(queued.iter().all(|receipt| is_stored(receipt.wait())));
     assert_eq!(report.shards[0].refused_entries, 0);
@@ -271,7 +269,7 @@ fn after_a_stop_every_call_says_closed() {
     let mut producer = TestProducer::open(&handle, topic, 4);
     let mut consumer = TestConsumer::open(&handle, topic, 4);
     assert!(is_stored(producer.send(b"left over").unwrap().wait()));
-    runtime.shutdown(FIVE_S, false);
+    runtime.shutdown(PATIENCE, false);
     assert!(producer.try_send(b"x").is_none());
     assert_eq!(
         consumer.recv().unwrap().body,

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{World, on_every_driver, pattern, read, ring_plan, task};
 use crate::fault::{Fault, Faults, Random, script_enters, script_writes};
@@ -105,7 +105,7 @@ fn a_refused_way_of_reading_is_not_tried_again_on_that_file() {
         world.file(1, &pattern(4096), true);
         let mode = |world: &World| world.disk.file(FileId(1)).expect("open").io_mode();
         if mode(&world) != IoMode::Direct {
-            eprintln!("skipped: no O_DIRECT in {}", world.dir.path().display());
+            super::skip("O_DIRECT", world.dir.path().display());
             return;
         }
         for expected in [IoMode::DontCache, IoMode::Buffered] {
@@ -297,21 +297,15 @@ fn uring_submit_error_uaf_the_table_keeps_the_memory_until_the_end() {
 }
 
 #[test]
-fn uring_submit_error_uaf_a_drop_waits_for_what_is_in_flight() {
+fn uring_submit_error_uaf_shutdown_waits_for_what_is_in_flight() {
     on_every_driver(|mut world| {
         world.file(1, &pattern(1 << 20), true);
         for user in 0..100 {
             world.submit(user, read(1, user % 16 * 65_536, 65_536, true));
         }
         world.disk.enter();
-        let name = world.name;
-        let start = Instant::now();
-        drop(world);
-        assert!(
-            start.elapsed() < Duration::from_secs(5),
-            "{name}: {:?}",
-            start.elapsed()
-        );
+        let end = world.disk.shutdown(super::PATIENCE, drop);
+        assert_eq!((end.completed, end.leaked), (100, 0), "{}", world.name);
     });
 }
 

@@ -3,6 +3,8 @@
 mod cases;
 mod disk;
 mod seccomp;
+#[path = "../../../../tests/skip.rs"]
+mod skip;
 mod tasks;
 mod uring;
 
@@ -11,13 +13,14 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use self::skip::skip;
 use crate::{
     Access, Completion, Disk, DiskChoice, DiskPlan, FileId, FileTask, Fill, IoPool, Memory, Op,
     Poller,
 };
 
 /// Nothing a test waits for takes longer on a machine that works.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A shard's part of this crate: its poller, its disk, a folder.
 pub(super) struct World {
@@ -42,7 +45,7 @@ pub(super) fn plans() -> Vec<(&'static str, DiskPlan)> {
             plans.push(("ring", plan.clone()));
             plans.push(("ring at step 3", plan.from_step(3)));
         }
-        Err(error) => eprintln!("skipped on the ring: {error}"),
+        Err(error) => skip("io_uring", error),
     }
     plans
 }
@@ -50,7 +53,7 @@ pub(super) fn plans() -> Vec<(&'static str, DiskPlan)> {
 /// The ring alone, or `None` with a line that says why.
 pub(super) fn ring_plan() -> Option<DiskPlan> {
     DiskPlan::decide(DiskChoice::Uring, 1)
-        .inspect_err(|error| eprintln!("skipped: {error}"))
+        .inspect_err(|error| skip("io_uring", error))
         .ok()
 }
 

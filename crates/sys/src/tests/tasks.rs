@@ -102,7 +102,7 @@ fn a_full_disk_gets_back_what_a_failed_create_took() {
     let path = dir.path().to_owned();
     let test = move || {
         if let Err(error) = mount_small(&path) {
-            eprintln!("skipped: mounting is not allowed here ({error})");
+            super::skip("mount", error);
             return;
         }
         for fill in [Fill::Zeros { bytes_per_s: 0 }, Fill::Allocate] {

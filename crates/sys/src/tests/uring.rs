@@ -176,7 +176,7 @@ fn a_restricted_ring_refuses_other_opcodes() {
     let mut uring =
         crate::uring::Uring::new(&plan.uring_options(), &poller.notifier()).expect("a ring");
     if !uring.restricted() {
-        eprintln!("skipped: this kernel takes no restrictions");
+        super::skip("io_uring restrictions", "not supported by this kernel");
         return;
     }
     let fd = io_uring::types::Fd(poller.notifier().raw_fd());

@@ -1,0 +1,21 @@
+//! Keeps the mutant list in step with the source between runs of `tests/mutants.sh`.
+
+use crate::{expect_none, read, root};
+
+#[test]
+fn every_mutant_matches_its_source_exactly_once() {
+    let list = read(root().join("tests/mutants/core.txt")).text;
+    let mut lines = list.lines();
+    let (mut count, mut findings) = (0, Vec::new());
+    while let Some(name) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) {
+        let [file, old, new] = [(); 3].map(|()| lines.next().expect("four lines per mutant"));
+        assert_ne!(old, new, "{name} changes nothing");
+        let matches = read(root().join(file)).text.matches(old).count();
+        if matches != 1 {
+            findings.push(format!("{name}: {matches} matches in {file}"));
+        }
+        count += 1;
+    }
+    assert!(count > 50, "only {count} mutants found");
+    expect_none(&findings, "update tests/mutants/core.txt:");
+}

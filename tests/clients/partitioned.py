@@ -118,6 +118,32 @@ def regex(client):
     assert sorted(map(int, data(receive(consumer, 12)))) == [*range(6), *range(10, 16)]
 
 
+def raised(client):
+    """A subscription receives what is sent to partitions that were added while it had no consumer."""
+    topic = name("raised")
+    assert ask("PUT", topic, "1") == (204, None)
+    client.subscribe(topic, "s").close()
+    assert ask("POST", topic, "4") == (204, None)
+    producer = client.create_producer(topic)
+    assert {producer.send(b"%d" % i).partition() for i in range(100)} == {0, 1, 2, 3}
+    assert sorted(map(int, data(receive(client.subscribe(topic, "s"), 100)))) == list(range(100))
+
+
+def unused_partitions_match_patterns(client):
+    """With lookups over the binary protocol and over HTTP."""
+    topic = name("unused")
+    assert ask("PUT", topic, "4") == (204, None)
+    over_http = pulsar.Client(ADMIN, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
+    pattern = re.compile(f"persistent://public/default/{topic}.*")
+    consumers = [over_http.subscribe(pattern, "http"), client.subscribe(pattern, "binary")]
+    producer = client.create_producer(topic)
+    for i in range(12):
+        producer.send(b"%d" % i)
+    for consumer in consumers:
+        assert sorted(map(int, data(receive(consumer, 12)))) == list(range(12))
+    over_http.close()
+
+
 def kept(client):
     consumer = client.subscribe("kept", "s", ConsumerType.Shared)
     if WHEN == "before":
@@ -130,6 +156,6 @@ def kept(client):
     consumer.close()
 
 
-BEFORE = [operators, round_robin, keys, failover, one_partition, regex, kept]
+BEFORE = [operators, round_robin, keys, failover, one_partition, regex, raised, unused_partitions_match_patterns, kept]
 
 run(BEFORE if WHEN == "before" else [kept], URL, sys.argv[4:])

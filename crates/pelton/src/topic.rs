@@ -1,7 +1,10 @@
 //! Topics and subscriptions: where producers and consumers come from.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+
+use pelton_shard::broker::check_name;
 
 use crate::consumer::SubscribeBuilder;
 use crate::error::{DeleteError, PauseError, PolicyError, RateError, TerminateError, TopicError};
@@ -84,7 +87,8 @@ impl TopicBuilder {
     }
 
     /// Opens so many topics, `<name>-partition-0` and on, as [`TopicBuilder::open`] does. Their number
-    /// may grow from one call to the next; keys then change their partitions.
+    /// may grow from one call to the next; keys then change their partitions. A new partition is created
+    /// atomically with every durable subscription of the existing ones, at the earliest position.
     ///
     /// # Errors
     /// [`TopicError::Refused`] for none, or fewer than there are: the others would never be read. Else
@@ -97,24 +101,41 @@ impl TopicBuilder {
             limits,
         } = self;
         let name_of = |number| format!("{name}-partition-{number}");
-        let beyond = name_of(partitions);
-        let (asked, shard) = (
-            (settings.engine_id, settings.waiting),
-            settings.owners.of(&beyond),
-        );
-        let find = Request::FindTopic { name: beyond };
-        let has_more = ask(asked, shard, find, Ports::None, |answer| {
-            matches!(answer, Ok(Ok(_)))
-        });
-        let Ok(has_more) = has_more.wait() else {
-            return Err(TopicError::WouldBlock { name });
+        // The last name is the longest, so an invalid name is refused before anything is created.
+        if let Err(error) = check_name("topic", &name_of(partitions.saturating_sub(1))) {
+            return Err(topic_refused(name, Ok(Err(error))));
+        }
+        let find = |number| {
+            let partition = name_of(number);
+            let (asked, shard) = (
+                (settings.engine_id, settings.waiting),
+                settings.owners.of(&partition),
+            );
+            let request = Request::FindTopic { name: partition };
+            let found = ask(asked, shard, request, Ports::None, |answer| match answer {
+                Ok(Ok(Reply::Found(found))) => Some(found.subscriptions),
+                _ => None,
+            });
+            found
+                .wait()
+                .map_err(|_| TopicError::WouldBlock { name: name.clone() })
         };
-        if has_more || partitions == 0 {
+        if find(partitions)?.is_some() || partitions == 0 {
             let why = format!("{partitions} partitions are too few; ask for all it has, or more");
             return Err(TopicError::Refused { name, why });
         }
+        let mut subscriptions = BTreeSet::new();
+        for number in 0..partitions {
+            subscriptions.extend(find(number)?.unwrap_or_default());
+        }
         let open = |number| {
-            TopicBuilder::new(name_of(number), durability, settings.clone(), limits).open()
+            let builder = TopicBuilder::new(name_of(number), durability, settings.clone(), limits);
+            let opened = builder.begin_with(subscriptions.clone()).wait();
+            opened.unwrap_or_else(|_| {
+                Err(TopicError::WouldBlock {
+                    name: name_of(number),
+                })
+            })
         };
         let partitions = (0..partitions).map(open).collect::<Result<_, _>>()?;
         Ok(PartitionedTopic { partitions })
@@ -122,6 +143,11 @@ impl TopicBuilder {
 
     /// As [`TopicBuilder::open`], to be waited for, awaited or driven.
     pub fn begin(self) -> Pending<Result<Topic, TopicError>> {
+        self.begin_with(BTreeSet::new())
+    }
+
+    /// Opens the topic; a new one is created with `subscriptions`.
+    fn begin_with(self, subscriptions: BTreeSet<String>) -> Pending<Result<Topic, TopicError>> {
         let TopicBuilder {
             name,
             durability,
@@ -132,9 +158,10 @@ impl TopicBuilder {
             true => limits.stored,
             false => limits.memory,
         };
-        let request = Request::OpenTopic {
+        let request = Request::CreateTopic {
             name: name.clone(),
             durability,
+            subscriptions,
         };
         let asked = (settings.engine_id, settings.waiting);
         let shard = settings.owners.of(&name).clone();

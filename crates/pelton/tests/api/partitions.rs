@@ -55,6 +55,38 @@ fn partitions_may_become_more_and_never_fewer() {
     }
 }
 
+#[test]
+fn new_partitions_inherit_durable_subscriptions() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::builder(dir.path()).open().unwrap();
+    let topic = engine.topic("t").open_partitioned(1).unwrap();
+    drop(topic.subscribe("s", |it| it).unwrap());
+    let topic = engine.topic("t").open_partitioned(4).unwrap();
+    let mut producer = topic.producer(|it| it).unwrap();
+    for n in 0..100 {
+        producer.send_message(Message::new(&[n])).unwrap();
+    }
+    producer.flush().unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut received = Vec::new();
+    for _ in 0..100 {
+        let (_, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        received.push(delivery.payload()[0]);
+        delivery.ack();
+    }
+    received.sort_unstable();
+    assert_eq!(received, Vec::from_iter(0..100));
+}
+
+#[test]
+fn a_name_too_long_for_the_last_partition_creates_nothing() {
+    let (engine, name) = (memory(), "t".repeat(500));
+    let refused = engine.topic(&name).open_partitioned(11);
+    assert!(matches!(refused, Err(TopicError::InvalidName { .. })));
+    // Refused if any second partition had been left behind.
+    engine.topic(&name).open_partitioned(1).unwrap();
+}
+
 fn for_all(rate: DispatchRate) -> Policy {
     Policy {
         dispatch_rate: DispatchRate {

@@ -2,7 +2,7 @@
 
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use pelton_shard::NoReply;
 use pelton_shard::broker::RequestError;
@@ -18,6 +18,8 @@ pub(super) struct Answer {
     status: StatusCode,
     content_type: &'static str,
     body: Bytes,
+    /// The `Allow` header of a 405.
+    allow: &'static str,
 }
 
 /// Why a request failed.
@@ -25,6 +27,7 @@ pub(super) struct Answer {
 pub(super) struct Failure {
     status: StatusCode,
     reason: String,
+    allow: &'static str,
 }
 
 pub(super) type Answered = Result<Answer, Failure>;
@@ -36,6 +39,7 @@ impl Answer {
             status: StatusCode::NO_CONTENT,
             content_type: "",
             body: Bytes::new(),
+            allow: "",
         }
     }
 
@@ -49,6 +53,7 @@ impl Answer {
             status: StatusCode::OK,
             content_type,
             body: body.into(),
+            allow: "",
         }
     }
 
@@ -58,6 +63,7 @@ impl Answer {
             status,
             content_type: "application/json",
             body: body.into(),
+            allow: "",
         }
     }
 }
@@ -93,6 +99,23 @@ impl Failure {
         Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason)
     }
 
+    /// The route exists, but only for the methods in `allow`.
+    pub(super) fn wrong_method(method: &str, allow: &'static str) -> Failure {
+        Failure {
+            allow,
+            ..Failure::not_allowed(format!("method {method} is not allowed here; use {allow}"))
+        }
+    }
+
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    /// The server cannot do it now.
+    pub(super) fn unavailable(reason: impl Into<String>) -> Failure {
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+    }
+
     /// Who asks has asked too much.
     pub(super) fn too_many(quota: ControlQuota) -> Failure {
         Failure::new(StatusCode::TOO_MANY_REQUESTS, quota.to_string())
@@ -105,14 +128,21 @@ impl Failure {
 
     fn new(status: StatusCode, reason: impl Into<String>) -> Failure {
         let reason = reason.into();
-        Failure { status, reason }
+        Failure {
+            status,
+            reason,
+            allow: "",
+        }
     }
 }
 
 impl From<Failure> for Answer {
     fn from(failure: Failure) -> Answer {
         let reason = serde_json::json!({ "reason": failure.reason });
-        Answer::json_with(failure.status, &reason)
+        Answer {
+            allow: failure.allow,
+            ..Answer::json_with(failure.status, &reason)
+        }
     }
 }
 
@@ -123,6 +153,11 @@ impl From<Answer> for Response<Full<Bytes>> {
         if !answer.content_type.is_empty() {
             let value = HeaderValue::from_static(answer.content_type);
             response.headers_mut().insert(CONTENT_TYPE, value);
+        }
+        if answer.status == StatusCode::METHOD_NOT_ALLOWED {
+            response
+                .headers_mut()
+                .insert(ALLOW, HeaderValue::from_static(answer.allow));
         }
         response
     }
@@ -144,9 +179,13 @@ impl From<RequestError> for Failure {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Failure {
         match refusal.code {
-            ServerError::TopicNotFound => Failure::not_found(refusal.text),
+            ServerError::IncompatibleSchema => Failure::exists(refusal.text),
+            ServerError::ServiceNotReady => Failure::unavailable(refusal.text),
+            ServerError::TopicNotFound | ServerError::SubscriptionNotFound => {
+                Failure::not_found(refusal.text)
+            }
             ServerError::Authorization => Failure::forbidden(refusal.text),
-            ServerError::Metadata => Failure::broken(refusal.text),
+            ServerError::Metadata | ServerError::Persistence => Failure::broken(refusal.text),
             _ => Failure::bad(refusal.text),
         }
     }

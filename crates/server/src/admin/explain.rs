@@ -11,7 +11,11 @@ use crate::serve::Named;
 
 pub(super) async fn answer(state: &State, asked: &Asked<'_>) -> Answered {
     let Some(topic) = asked.of_query("topic") else {
-        return explained(state, &state.explanations().await?);
+        let mut all = state.explanations().await?;
+        if let Some(name) = asked.of_query("subscription") {
+            all.retain(|one| one.subscription == name);
+        }
+        return explained(state, &all);
     };
     let named = Named::parse(&topic).map_err(|refusal| Failure::bad(refusal.text))?;
     state.require_visible(&named.name)?;

@@ -8,14 +8,18 @@ mod access;
 mod answer;
 mod ask;
 mod collector;
+mod contract;
+mod delete;
 mod explain;
 mod hosts;
 mod metrics;
 mod overview;
 mod partitions;
 mod policies;
+mod position;
 mod rates;
 mod route;
+mod schemas;
 mod stats;
 mod topics;
 mod visibility;
@@ -195,6 +199,8 @@ async fn converse(state: &State, socket: impl Read + Write + Unpin, peer: &Peer)
         .header_read_timeout(HEAD_MAX)
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(false)
+        // Otherwise a client that disconnects cancels its request between two steps.
+        .half_close(true)
         .serve_connection(socket, service);
     let _ = connection.await;
 }

@@ -2,53 +2,78 @@
 
 use std::collections::BTreeSet;
 
-use pelton_wire::{TopicName, partition_name};
-use serde_json::json;
+use pelton_shard::broker::InitialPosition;
+use serde_json::{Value, json};
 
 use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
+use super::delete;
 use super::route::Asked;
-use super::topics::On;
-use crate::serve::{Ask, Named, Record};
+use super::topics::{On, refuse_properties};
+use crate::serve::{Ask, Operation, Record};
 
 /// `{T}/partitions`.
 pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
     let has = count(on).await?;
     let name = &on.named.name;
     match asked.method.as_str() {
-        "GET" => {
-            if has == 0 && asked.of_query("checkAllowAutoCreation").is_none() {
-                let _exists = on.topic().await?;
-            }
-            Ok(Answer::json(&json!({ "partitions": has })))
-        }
-        "PUT" if has > 0 => Err(Failure::exists(format!(
-            "topic {name:?} has {has} partitions"
-        ))),
         "PUT" => {
-            if on.topic().await.is_ok() {
-                return Err(Failure::exists(format!(
-                    "topic {name:?} exists and has no partitions"
-                )));
-            }
-            grow(on, asked.body).await
+            on.operate(Operation::CreatePartitioned(parse_count(asked.body)?))
+                .await
         }
         "POST" | "DELETE" if has == 0 => Err(none(name)),
-        "POST" => grow(on, asked.body).await,
-        "DELETE" => delete(on, has, asked.is_forced()).await,
-        method => Err(Failure::not_allowed(format!(
-            "{method} of partitions is not offered"
-        ))),
+        "POST" => on.operate(Operation::Grow(parse_count(asked.body)?)).await,
+        "DELETE" => delete::topic(on, has, asked).await,
+        _ => {
+            let partitions = match (has, asked.flag("checkAllowAutoCreation", false)?) {
+                (0, true) => auto_create(on).await?,
+                (0, false) => on.topic().await.map(|_| 0)?,
+                _ => has,
+            };
+            Ok(Answer::json(&json!({ "partitions": partitions })))
+        }
     }
 }
 
+/// Applies `--default-partitions` for a client that looks topics up over HTTP.
+async fn auto_create(on: &On<'_>) -> Result<u32, Failure> {
+    let (named, partitions) = (on.named.clone(), on.state.shared.default_partitions);
+    // Clients probe the system namespace to learn whether there are transactions.
+    if partitions > 0 && named.namespace() != "pulsar/system" {
+        record(on.state, Ask::Partition { named, partitions }).await?;
+    }
+    count(on).await
+}
+
+/// Creates a subscription on every partition that lacks it.
+pub(super) async fn subscribe(on: &On<'_>, name: &str, initial: InitialPosition) -> Answered {
+    let earliest = initial == InitialPosition::Earliest;
+    if !earliest && initial != InitialPosition::Latest {
+        return Err(Failure::bad(
+            "a message id belongs to one partition: subscribe to that partition",
+        ));
+    }
+    let (partitions, all) = (names(on).await?, on.state.stats().await?);
+    let topics = all.iter().flat_map(|shard| &shard.broker.topics);
+    let mut subscriptions = topics
+        .filter(|it| partitions.contains(&it.name))
+        .flat_map(|it| &it.subscriptions);
+    if subscriptions.any(|it| it.name == name && !it.durable) {
+        return Err(Failure::exists(format!(
+            "a non-durable subscription {name:?} exists"
+        )));
+    }
+    let name = name.to_owned();
+    on.operate(Operation::Subscribe { name, earliest }).await
+}
+
 /// `{T}/partitioned-stats`.
-pub(super) async fn stats(on: &On<'_>) -> Answered {
+pub(super) async fn stats(on: &On<'_>, asked: &Asked<'_>) -> Answered {
     let names = names(on).await?;
     if names.is_empty() {
         return Err(none(&on.named.name));
     }
-    super::stats::of_partitions(on.state, &names).await
+    super::stats::of_partitions(on.state, &names, asked).await
 }
 
 fn none(name: &str) -> Failure {
@@ -63,11 +88,10 @@ pub(super) async fn count(on: &On<'_>) -> Result<u32, Failure> {
     }
 }
 
-/// Of its partitions, if it has any. Those that no client has used yet are on no shard.
+/// The names of the topic's partitions.
 pub(super) async fn names(on: &On<'_>) -> Result<BTreeSet<String>, Failure> {
-    let topic = TopicName::parse(&on.named.name).map_err(|_| none(&on.named.name))?;
-    let numbers = 0..count(on).await?;
-    Ok(numbers.map(|n| partition_name(topic, n)).collect())
+    let partitions = on.named.partitions(0..count(on).await?);
+    Ok(partitions.into_iter().map(|it| it.name).collect())
 }
 
 /// What to do instead, if there are only partitions of that name.
@@ -82,31 +106,17 @@ pub(super) async fn instead(on: &On<'_>) -> Result<Option<String>, Failure> {
     )))
 }
 
-/// The body is a number, or a number as text: clients send both.
-async fn grow(on: &On<'_>, body: &[u8]) -> Answered {
-    let text = String::from_utf8_lossy(body);
-    let partitions = text.trim().trim_matches('"').parse();
-    let partitions = partitions.map_err(|_| {
-        Failure::bad(format!(
-            "{text:?} is no number of partitions: give one, as 3"
-        ))
-    })?;
-    let named = on.named.clone();
-    record(on.state, Ask::Partition { named, partitions }).await?;
-    Ok(Answer::done())
-}
-
-/// All of them, up to one that is in use unless it is forced.
-async fn delete(on: &On<'_>, partitions: u32, is_forced: bool) -> Answered {
-    let topic = TopicName::parse(&on.named.name).map_err(|_| none(&on.named.name))?;
-    for partition in 0..partitions {
-        let named = Named::parse(&partition_name(topic, partition))?;
-        let one = On { named, ..*on };
-        if one.topic().await.is_ok() {
-            one.delete(is_forced).await?;
-        }
+/// Clients send `3`, `"3"` or `{"partitions": 3, "properties": null}`.
+fn parse_count(body: &[u8]) -> Result<u32, Failure> {
+    let mut text = String::from_utf8_lossy(body);
+    if let Ok(metadata @ Value::Object(_)) = serde_json::from_slice(body) {
+        refuse_properties(&metadata["properties"])?;
+        text = metadata["partitions"].to_string().into();
     }
-    let named = on.named.clone();
-    record(on.state, Ask::Unpartition { named }).await?;
-    Ok(Answer::done())
+    let count = text.trim().trim_matches('"').parse();
+    count.map_err(|_| {
+        Failure::bad(format!(
+            "invalid partition count {text:?}: expected a number such as 3"
+        ))
+    })
 }

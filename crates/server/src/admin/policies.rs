@@ -9,11 +9,10 @@ use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
 use super::{State, rates};
-use crate::serve::{Ask, PARTS, Part, Record};
+use crate::serve::{Ask, PARTS, Part, QUOTA_POLICY, Quotas, Record};
 
-/// The backlog quota under the name of its kind.
+/// The backlog quotas by type.
 const QUOTA_MAP: &str = "backlogQuotaMap";
-const QUOTA_KIND: &str = "destination_storage";
 
 /// In place of the name of a part: all of them.
 const ALL: &str = "policies";
@@ -26,6 +25,8 @@ pub(super) struct Scope<'a> {
     pub(super) state: &'a State,
     /// A namespace, or a topic in full.
     pub(super) name: &'a str,
+    /// The partitioned topic if `name` is a partition, or else `name`.
+    pub(super) parent: &'a str,
     pub(super) namespace: &'a str,
     /// As its shard has it, if it is one topic.
     pub(super) in_force: Option<Policy>,
@@ -35,17 +36,19 @@ pub(super) fn is_known(name: &str) -> bool {
     name == ALL || part(name).is_some()
 }
 
-/// For who has given a name that no part has.
-pub(super) fn hint(name: &str) -> String {
+/// A 404 that suggests the closest policy name.
+pub(super) fn unknown(name: &str) -> Failure {
     let alike = |part: &&Part| (strsim::jaro_winkler(part.name, name) * 1e6) as u64;
     let nearest = PARTS.iter().max_by_key(alike).map_or("", |part| part.name);
-    format!("the nearest policy is {nearest}, and {ALL}?applied=true lists all")
+    Failure::not_found(format!(
+        "there is no route or policy {name:?}; the nearest policy is {nearest}, and {ALL}?applied=true lists all"
+    ))
 }
 
 /// Some have another name where it is of a namespace.
 fn part(name: &str) -> Option<&'static Part> {
     Part::named(match name {
-        QUOTA_MAP => "backlogQuota",
+        QUOTA_MAP => QUOTA_POLICY,
         "deduplication" | "brokerDeduplicationEnabled" => "deduplicationEnabled",
         "maxUnackedMessagesPerConsumer" => "maxUnackedMessagesOnConsumer",
         "maxUnackedMessagesPerSubscription" => "maxUnackedMessagesOnSubscription",
@@ -63,6 +66,7 @@ pub(super) async fn of_namespace(
     let scope = Scope {
         state,
         name: &namespace,
+        parent: &namespace,
         namespace: &namespace,
         in_force: None,
     };
@@ -98,12 +102,13 @@ impl Scope<'_> {
         if name == ALL {
             return self.all(asked).await;
         }
-        let unknown = || Failure::not_found(format!("there is no policy {name:?}; {}", hint(name)));
-        let part = part(name).ok_or_else(unknown)?;
+        let part = part(name).ok_or_else(|| unknown(name))?;
+        if part.name == QUOTA_POLICY {
+            return self.answer_quota(name, part, asked).await;
+        }
         let value = match asked.method.as_str() {
             "GET" => {
                 return Ok(match self.get(part, asked).await? {
-                    Some(value) if name == QUOTA_MAP => Answer::json(&json!({ QUOTA_KIND: value })),
                     Some(value) => Answer::json(&value),
                     None => Answer::done(),
                 });
@@ -117,12 +122,53 @@ impl Scope<'_> {
         Ok(Answer::done())
     }
 
-    async fn all(&self, asked: &Asked<'_>) -> Answered {
-        if asked.method != "GET" {
-            return Err(Failure::not_allowed(
-                "each policy is set under its own name",
-            ));
+    async fn answer_quota(&self, name: &str, part: &'static Part, asked: &Asked<'_>) -> Answered {
+        let only = asked
+            .of_query("backlogQuotaType")
+            .filter(|it| !it.is_empty());
+        let only = serde_json::from_value(json!(only))
+            .map_err(|error| Failure::bad(format!("invalid backlogQuotaType: {error}")))?;
+        let quotas = match asked.method.as_str() {
+            "GET" => {
+                let quotas = self.quotas(part, asked).await?;
+                return Ok(match quotas.get(only) {
+                    Some(_) if name == QUOTA_MAP => Answer::json(&quotas.for_display()),
+                    Some(quota) => Answer::json(&quota),
+                    None => Answer::done(),
+                });
+            }
+            "DELETE" => Quotas::default(),
+            _ if name == QUOTA_MAP => Quotas::parse_map(value_of(name, asked)?)?,
+            _ => Quotas::parse(value_of(name, asked)?, only)?,
+        };
+        let scope = self.name.to_owned();
+        record(
+            self.state,
+            Ask::SetQuotas {
+                scope,
+                only,
+                quotas,
+            },
+        )
+        .await?;
+        Ok(Answer::done())
+    }
+
+    async fn quotas(&self, part: &'static Part, asked: &Asked<'_>) -> Result<Quotas, Failure> {
+        let mut quotas = Quotas::stored(self.set_for(self.name, part).await?)?;
+        if asked.flag("applied", false)? {
+            for outer in [self.parent, self.namespace] {
+                quotas = quotas.or(Quotas::stored(self.set_for(outer, part).await?)?);
+            }
+            if quotas.is_empty() {
+                let in_force = self.in_force.as_ref().map(|policy| policy.backlog_quota);
+                quotas = Quotas::untyped(in_force.unwrap_or_default());
+            }
         }
+        Ok(quotas)
+    }
+
+    async fn all(&self, asked: &Asked<'_>) -> Answered {
         let mut all = Map::new();
         for part in PARTS {
             let value = self.get(part, asked).await?;
@@ -133,7 +179,14 @@ impl Scope<'_> {
 
     /// What is set here, or what is in force where nothing nearer is set.
     async fn get(&self, part: &'static Part, asked: &Asked<'_>) -> Result<Option<Value>, Failure> {
-        if asked.of_query("applied").as_deref() != Some("true") {
+        if part.name == QUOTA_POLICY {
+            return Ok(self
+                .quotas(part, asked)
+                .await?
+                .get(None)
+                .map(|quota| json!(quota)));
+        }
+        if !asked.flag("applied", false)? {
             return self.set_for(self.name, part).await;
         }
         if let Some(policy) = &self.in_force {
@@ -158,12 +211,13 @@ fn value_of(name: &str, asked: &Asked<'_>) -> Result<Value, Failure> {
     let plain = asked.of_query(name);
     let text = match &plain {
         Some(value) if asked.body.is_empty() => value.as_bytes(),
+        Some(value) if value.as_bytes() != asked.body.trim_ascii() => {
+            return Err(Failure::bad(format!(
+                "the query and the body give different values for {name}"
+            )));
+        }
         _ => asked.body,
     };
-    let value: Value = serde_json::from_slice(text)
-        .map_err(|error| Failure::bad(format!("the value of {name} is not valid: {error}")))?;
-    Ok(match name {
-        QUOTA_MAP => value.get(QUOTA_KIND).cloned().unwrap_or(json!({})),
-        _ => value,
-    })
+    serde_json::from_slice(text)
+        .map_err(|error| Failure::bad(format!("the value of {name} is not valid: {error}")))
 }

@@ -21,7 +21,10 @@ pub(super) async fn of_subscription(on: &On<'_>, name: &str, asked: &Asked<'_>) 
             let found = found.ok_or_else(|| {
                 Failure::not_found(format!("the topic has no subscription {name:?}"))
             })?;
-            return Ok(shown(found.dispatch_rate));
+            let inherited = asked
+                .flag("applied", false)?
+                .then_some(topic.found.policy.subscription_dispatch_rate);
+            return Ok(shown(found.dispatch_rate.or(inherited)));
         }
         "POST" | "PUT" => Some(rate_of(asked)?),
         "DELETE" => None,
@@ -42,7 +45,8 @@ pub(super) async fn of_server(state: &State, asked: &Asked<'_>) -> Answered {
         "GET" => {
             let all = state.stats().await?;
             let rate = all[0].broker.dispatch_rate;
-            return Ok(shown((rate != DispatchRate::default()).then_some(rate)));
+            let is_shown = asked.flag("applied", false)? || rate != DispatchRate::default();
+            return Ok(shown(is_shown.then_some(rate)));
         }
         "POST" | "PUT" => rate_of(asked)?,
         "DELETE" => DispatchRate::default(),

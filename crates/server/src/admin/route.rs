@@ -9,12 +9,13 @@ use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 use super::answer::{Answer, Answered, Failure};
-use super::topics::{self, On};
-use super::{State, access, explain, metrics, overview, policies, rates};
-use crate::serve::Named;
+use super::ask::record;
+use super::topics::On;
+use super::{State, access, contract, explain, metrics, overview, policies, rates, schemas};
+use crate::serve::{Ask, Named, Record};
 
 /// The one cluster there is.
-const CLUSTER: &str = "pelton";
+pub(super) const CLUSTER: &str = "pelton";
 
 /// The path that a page in a browser shows.
 const PAGE: &str = include_str!("page.html");
@@ -23,12 +24,19 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
     let path = segments(head.uri.path())?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let asked = Asked {
-        method: &head.method,
+        // hyper leaves out the body of a response to HEAD.
+        method: if head.method == Method::HEAD {
+            &Method::GET
+        } else {
+            &head.method
+        },
+        path: head.uri.path(),
         query: head.uri.query().unwrap_or_default(),
         body,
     };
+    contract::check(&path, &asked)?;
     match *path {
-        [] => asked.get(|| Answer::text("text/html; charset=utf-8", PAGE)),
+        [] => Ok(Answer::text("text/html; charset=utf-8", PAGE)),
         ["metrics"] => metrics::page(state, &asked).await,
         ["pelton", "overview"] => overview::answer(state).await,
         ["pelton", "explain"] => explain::answer(state, &asked).await,
@@ -37,21 +45,21 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
         ["admin", "v2", "brokers", "configuration", ref row @ ..] => {
             policies::of_server(state, &asked, row).await
         }
-        ["admin", "v2", "brokers", CLUSTER] => asked.get(|| Answer::json(&[host(state)])),
-        ["admin", "v2", "clusters"] => asked.get(|| Answer::json(&[CLUSTER])),
+        ["admin", "v2", "brokers", CLUSTER] => Ok(Answer::json(&[host(state)])),
+        ["admin", "v2", "clusters"] => Ok(Answer::json(&[CLUSTER])),
         ["admin", "v2", "clusters", CLUSTER] => {
             let url = &state.shared.urls[0];
-            asked.get(|| Answer::json(&json!({ "brokerServiceUrl": url })))
+            Ok(Answer::json(&json!({ "brokerServiceUrl": url })))
         }
         ["admin", "v2", "tenants"] => tenants(state).await,
         ["admin", "v2", "tenants", tenant] => {
             let _known = namespaces(state, tenant).await?;
             let known = json!({ "adminRoles": [], "allowedClusters": [CLUSTER] });
-            asked.get(|| Answer::json(&known))
+            Ok(Answer::json(&known))
         }
         ["admin", "v2", "namespaces", tenant] => {
             let known = namespaces(state, tenant).await?;
-            asked.get(|| Answer::json(&known))
+            Ok(Answer::json(&known))
         }
         [
             "admin",
@@ -69,15 +77,30 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
             let domain = match asked.of_query("mode").as_deref() {
                 None | Some("PERSISTENT") => Some(Domain::Persistent),
                 Some("NON_PERSISTENT") => Some(Domain::NonPersistent),
-                _ => None,
+                Some("ALL") => None,
+                Some(mode) => {
+                    return Err(Failure::bad(format!(
+                        "mode {mode:?} is not PERSISTENT, NON_PERSISTENT or ALL"
+                    )));
+                }
             };
-            topics_of(state, tenant, name, domain).await
+            Ok(topics_of(&names(state).await?, tenant, name, domain))
         }
         ["admin", "v2", "namespaces", tenant, name, policy] => {
             policies::of_namespace(state, format!("{tenant}/{name}"), policy, &asked).await
         }
-        ["admin", "v2", domain, tenant, name] if asked.is_get() => {
-            topics_of(state, tenant, name, Some(domain_of(domain)?)).await
+        ["admin", "v2", domain, tenant, name] => Ok(topics_of(
+            &names(state).await?,
+            tenant,
+            name,
+            Some(domain_of(domain)?),
+        )),
+        ["admin", "v2", domain, tenant, name, "partitioned"] if asked.method == Method::GET => {
+            let names = match record(state, Ask::PartitionedTopics).await? {
+                Record::Names(names) => names,
+                _ => Vec::new(),
+            };
+            Ok(topics_of(&names, tenant, name, Some(domain_of(domain)?)))
         }
         [
             "admin",
@@ -89,8 +112,8 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
             "schema",
             ref version @ ..,
         ] => {
-            let named = named("persistent", tenant, namespace, local)?;
-            topics::schema(state, &named, version).await
+            let named = resolve(state, &asked, ["persistent", tenant, namespace, local]).await?;
+            schemas::answer(state, named, version, &asked).await
         }
         [
             "admin",
@@ -101,30 +124,20 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
             local,
             ref row @ ..,
         ] => {
-            let named = named(domain, tenant, namespace, local)?;
+            let named = resolve(state, &asked, [domain, tenant, namespace, local]).await?;
             let on = On { state, named };
             on.answer(&asked, row).await
         }
         ["lookup", "v2", "topic", domain, tenant, namespace, local] => {
-            let named = named(domain, tenant, namespace, local)?;
+            let named = resolve(state, &asked, [domain, tenant, namespace, local]).await?;
             let shard = state.owner(&named.name).index();
             let url = &state.shared.urls[shard as usize];
             let (empty, tls) = ("", state.shared.tls_url_of(&named.name).unwrap_or_default());
-            asked.get(|| {
-                Answer::json(&json!({
-                    "brokerUrl": url, "nativeUrl": url, "brokerUrlTls": tls,
-                    "httpUrl": empty, "httpUrlTls": empty,
-                }))
-            })
+            Ok(Answer::json(&json!({
+                "brokerUrl": url, "nativeUrl": url, "brokerUrlTls": tls,
+                "httpUrl": empty, "httpUrlTls": empty,
+            })))
         }
-        [
-            "admin",
-            "v3" | "v2",
-            "functions" | "packages" | "transactions" | "worker",
-            ..,
-        ] => Err(Failure::not_allowed(
-            "this server has no functions, packages or transactions",
-        )),
         _ => Err(Failure::not_found(format!(
             "there is nothing at {}",
             head.uri.path()
@@ -132,45 +145,52 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
     }
 }
 
-/// A request, its path apart.
+/// The parts of a request that handlers read.
 #[derive(Debug)]
 pub(super) struct Asked<'a> {
     pub(super) method: &'a Method,
+    path: &'a str,
     query: &'a str,
     pub(super) body: &'a [u8],
 }
 
 impl Asked<'_> {
-    fn is_get(&self) -> bool {
-        self.method == Method::GET
-    }
-
-    /// Answers a GET, and nothing else.
-    fn get(&self, answer: impl FnOnce() -> Answer) -> Answered {
-        match self.is_get() {
-            true => Ok(answer()),
-            false => Err(Failure::not_allowed(format!(
-                "{} is not offered here, GET is",
-                self.method
-            ))),
-        }
-    }
-
-    /// Whether what is in use is to go all the same.
-    pub(super) fn is_forced(&self) -> bool {
-        self.of_query("force").as_deref() == Some("true")
-    }
-
-    /// A value of the query, decoded.
-    pub(super) fn of_query(&self, key: &str) -> Option<Cow<'_, str>> {
-        let pairs = self
-            .query
+    /// The query parameters, with decoded values.
+    pub(super) fn parameters(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
+        self.query
             .split('&')
-            .filter_map(|pair| pair.split_once('='));
-        pairs
-            .filter(|&(name, _)| name == key)
-            .map(|(_, value)| percent_decode_str(value).decode_utf8_lossy())
-            .next()
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| {
+                let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+                (name, percent_decode_str(value).decode_utf8_lossy())
+            })
+    }
+
+    /// The decoded value of a query parameter.
+    pub(super) fn of_query(&self, key: &str) -> Option<Cow<'_, str>> {
+        self.parameters().find(|it| it.0 == key).map(|it| it.1)
+    }
+
+    /// A boolean query parameter, in any letter case.
+    pub(super) fn flag(&self, key: &str, default: bool) -> Result<bool, Failure> {
+        self.of_query(key).map_or(Ok(default), |value| {
+            let parsed = value.to_ascii_lowercase().parse();
+            parsed.map_err(|_| {
+                Failure::bad(format!(
+                    "parameter {key} must be true or false, not {value:?}"
+                ))
+            })
+        })
+    }
+
+    /// The other reading of a path segment with an unescaped `+`, which Java's client sends for a space.
+    pub(super) fn form_decoded(&self, segment: &str) -> Option<String> {
+        let decode = |raw: &str| percent_decode_str(raw).decode_utf8_lossy().into_owned();
+        let raw = self
+            .path
+            .split('/')
+            .find(|raw| raw.contains('+') && decode(raw) == segment)?;
+        Some(decode(&raw.replace('+', " ")))
     }
 }
 
@@ -199,10 +219,25 @@ fn domain_of(text: &str) -> Result<Domain, Failure> {
     }
 }
 
-fn named(domain: &str, tenant: &str, namespace: &str, local: &str) -> Result<Named, Failure> {
+/// The topic that a path names. A `+` is read as a space if only that topic exists.
+async fn resolve(
+    state: &State,
+    asked: &Asked<'_>,
+    [domain, tenant, namespace, local]: [&str; 4],
+) -> Result<Named, Failure> {
     let domain = domain_of(domain)?.as_str();
-    let name = format!("{domain}://{tenant}/{namespace}/{local}");
-    Named::parse(&name).map_err(|refusal| Failure::bad(refusal.text))
+    let on = |local: &str| {
+        Named::parse(&format!("{domain}://{tenant}/{namespace}/{local}"))
+            .map(|named| On { state, named })
+    };
+    let literal = on(local)?;
+    if let Some(spaced) = asked.form_decoded(local) {
+        let spaced = on(&spaced)?;
+        if !literal.exists().await? && spaced.exists().await? {
+            return Ok(spaced.named);
+        }
+    }
+    Ok(literal.named)
 }
 
 /// Whether every shard takes turns. None is asked, so that no load delays the answer.
@@ -263,13 +298,12 @@ async fn namespaces(state: &State, tenant: &str) -> Result<Vec<String>, Failure>
     }
 }
 
-async fn topics_of(state: &State, tenant: &str, name: &str, domain: Option<Domain>) -> Answered {
-    let names = names(state).await?;
+fn topics_of(names: &[String], tenant: &str, name: &str, domain: Option<Domain>) -> Answer {
     let wanted = names.iter().filter(|full| {
         TopicName::parse(full).is_ok_and(|parsed| {
             let of = parsed.namespace;
             (of.tenant, of.name) == (tenant, name) && domain.is_none_or(|one| one == parsed.domain)
         })
     });
-    Ok(Answer::json(&wanted.collect::<Vec<_>>()))
+    Answer::json(&wanted.collect::<Vec<_>>())
 }

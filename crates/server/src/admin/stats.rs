@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::collector::Collector;
+use super::route::Asked;
 use crate::serve::Held;
 
 /// A count that is shown as a rate: its name in JSON, its name and help on `/metrics` if it is there.
@@ -58,25 +59,46 @@ pub(super) fn find<'a>(
 }
 
 /// `{T}/stats`.
-pub(super) async fn of_topic(state: &State, name: &str) -> Answered {
+pub(super) async fn of_topic(state: &State, name: &str, asked: &Asked<'_>) -> Answered {
     let _exists = state.topic(name).await?;
     let all = state.stats_with_rates().await?;
     let explanations = state.explanations().await?;
-    Ok(Answer::json(
-        &topic(state, find(&all, name)?, &explanations).await?,
-    ))
+    let stats = topic(state, find(&all, name)?, &explanations).await?;
+    Ok(Answer::json(&without_excluded(stats, asked)?))
 }
 
-/// `{T}/partitioned-stats`: field-wise sums, and each partition that a client has used.
-pub(super) async fn of_partitions(state: &State, names: &BTreeSet<String>) -> Answered {
+/// Empties the lists of clients that the request excludes.
+fn without_excluded(mut stats: Value, asked: &Asked<'_>) -> Result<Value, Failure> {
+    if asked.flag("excludePublishers", false)? {
+        stats["publishers"] = json!([]);
+    }
+    if asked.flag("excludeConsumers", false)?
+        && let Some(subscriptions) = stats["subscriptions"].as_object_mut()
+    {
+        for subscription in subscriptions.values_mut() {
+            subscription["consumers"] = json!([]);
+        }
+    }
+    Ok(stats)
+}
+
+/// `{T}/partitioned-stats`: field-wise sums, and each partition.
+pub(super) async fn of_partitions(
+    state: &State,
+    names: &BTreeSet<String>,
+    asked: &Asked<'_>,
+) -> Answered {
     let all = state.stats_with_rates().await?;
     let explanations = state.explanations().await?;
     let (mut whole, mut partitions) =
         (json!({ "publishers": [], "subscriptions": {} }), Map::new());
     for found in names.iter().filter_map(|name| find(&all, name).ok()) {
-        let one = topic(state, found, &explanations).await?;
+        let one = without_excluded(topic(state, found, &explanations).await?, asked)?;
         add("", &mut whole, &one);
         partitions.insert(found.1.name.clone(), one);
+    }
+    if !asked.flag("perPartition", true)? {
+        partitions.clear();
     }
     whole["metadata"] = json!({ "partitions": names.len() });
     whole["partitions"] = partitions.into();

@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 
 use pelton_shard::Ports;
-use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, Reply, Request, SeekTo, SkipTo};
-use serde::Deserialize;
-use serde_json::json;
+use serde_json::Value;
 
 use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
-use super::{State, explain, partitions, policies, rates, stats};
-use crate::serve::{Ask, Demanded, Named, Record, Stored, made_subscription};
+use super::{State, delete, explain, partitions, policies, position, rates, stats};
+use crate::serve::{Ask, Demanded, Named, Operation, Record, made_subscription};
 
 /// One topic, whether it exists or not.
 #[derive(Debug)]
@@ -23,9 +21,26 @@ pub(super) struct On<'a> {
 
 impl On<'_> {
     pub(super) async fn answer(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
+        let mut row = row.to_vec();
+        let spaced;
+        // A `+` in a subscription name is read as a space if only that subscription exists.
+        if let ["subscription", name, ..] | [name, "dispatchRate"] = &mut row[..]
+            && let Some(decoded) = asked.form_decoded(name)
+        {
+            spaced = decoded;
+            let existing = self.subscriptions().await?;
+            if !existing.contains(*name) && existing.contains(&spaced) {
+                *name = &spaced;
+            }
+        }
+        let row = &row[..];
         match (asked.method.as_str(), row) {
+            ("PUT", ["subscription", name]) => self.subscribe(name, asked.body).await,
+            ("DELETE", ["subscription", name]) => {
+                delete::subscription(self, name, asked.flag("force", false)?).await
+            }
             (_, ["partitions"]) => partitions::answer(self, asked).await,
-            ("GET", ["partitioned-stats"]) => partitions::stats(self).await,
+            ("GET", ["partitioned-stats"]) => partitions::stats(self, asked).await,
             ("GET", ["subscriptions"]) => Ok(Answer::json(&self.subscriptions().await?)),
             (_, [policy]) if policies::is_known(policy) => self.policy(policy, asked).await,
             (method, _) => match partitions::instead(self).await? {
@@ -39,28 +54,23 @@ impl On<'_> {
     /// What cannot be asked of all partitions at once.
     async fn answer_of_one(&self, asked: &Asked<'_>, row: &[&str]) -> Answered {
         match (asked.method.as_str(), row) {
-            ("PUT", []) => self.create().await,
-            ("DELETE", []) => self.delete(asked.is_forced()).await,
-            ("GET", ["stats"]) => stats::of_topic(self.state, &self.named.name).await,
+            ("PUT", []) => self.create(asked.body).await,
+            ("DELETE", []) => delete::topic(self, 0, asked).await,
+            ("GET", ["stats"]) => stats::of_topic(self.state, &self.named.name, asked).await,
             ("GET", ["internalStats"]) => stats::internal(self.state, &self.named.name).await,
             ("GET", ["subscription", name, "explain"]) => {
                 explain::of_subscription(self, name).await
             }
             ("POST", ["terminate"]) => self.terminate().await,
             ("PUT", ["unload"]) => self.unload().await,
-            ("PUT", ["subscription", name]) => self.subscribe(name, asked.body).await,
-            ("DELETE", ["subscription", name]) => self.unsubscribe(name, asked.is_forced()).await,
+            // The second form also reaches a subscription that is named "subscription".
+            (_, [name, "dispatchRate"] | ["subscription", name, "dispatchRate"]) => {
+                rates::of_subscription(self, name, asked).await
+            }
             ("POST", ["subscription", name, row @ ..]) => self.change(name, row, asked.body).await,
             ("POST", ["all_subscription", "expireMessages", seconds]) => {
                 self.expire_all(number(seconds)?).await
             }
-            (_, [subscription, "dispatchRate"]) => {
-                rates::of_subscription(self, subscription, asked).await
-            }
-            (method, [name]) => Err(Failure::not_found(format!(
-                "{method} of {name:?} is not offered for a topic; {}",
-                policies::hint(name)
-            ))),
             (method, row) => Err(Failure::not_found(format!(
                 "{method} of {:?} is not offered for a topic",
                 row.join("/")
@@ -72,42 +82,25 @@ impl On<'_> {
         self.state.topic(&self.named.name).await
     }
 
-    async fn create(&self) -> Answered {
-        let name = &self.named.name;
-        if self.topic().await.is_ok() {
-            return Err(Failure::exists(format!("topic {name:?} exists")));
-        }
-        let durability = self.state.shared.durability_of(&self.named);
-        let request = Request::OpenTopic {
-            name: name.clone(),
-            durability,
-        };
-        let _topic = ask(self.state.owner(name), request, Ports::None).await?;
-        let named = self.named.clone();
-        record(self.state, Ask::Govern { named }).await?;
-        Ok(Answer::done())
+    pub(super) async fn exists(&self) -> Result<bool, Failure> {
+        Ok(partitions::count(self).await? > 0 || self.topic().await.is_ok())
     }
 
-    pub(super) async fn delete(&self, is_forced: bool) -> Answered {
-        let (name, shared) = (self.named.name.clone(), &self.state.shared);
-        let _bar = is_forced.then(|| shared.bar(&name, None));
-        if is_forced {
-            let consumers = shared.consumers.of_topic(&name);
-            self.state.demand(consumers, Demanded::End).await?;
-            // Before the producers: one that waits for room in the backlog cannot end.
-            let all = self.state.stats().await?;
-            let subscriptions = &stats::find(&all, &name)?.1.subscriptions;
-            for subscription in subscriptions.iter().filter(|sub| sub.durable) {
-                self.unsubscribe(&subscription.name, false).await?;
-            }
-            let producers = shared.producers.of_topic(&name);
-            self.state.demand(producers, Demanded::End).await?;
-        }
-        let shard = self.state.owner(&name);
-        ask(shard, Request::DeleteTopic { name }, Ports::None).await?;
+    pub(super) async fn operate(&self, operation: Operation) -> Answered {
         let named = self.named.clone();
-        record(self.state, Ask::Deleted { named }).await?;
-        Ok(Answer::done())
+        let subject = match &operation {
+            Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
+            _ => format!("topic {:?}", named.name),
+        };
+        match record(self.state, Ask::Operate { named, operation }).await? {
+            Record::Exists => Err(Failure::exists(format!("{subject} exists"))),
+            _ => Ok(Answer::done()),
+        }
+    }
+
+    async fn create(&self, body: &[u8]) -> Answered {
+        refuse_properties(&serde_json::from_slice(body).unwrap_or_default())?;
+        self.operate(Operation::Create).await
     }
 
     async fn terminate(&self) -> Answered {
@@ -149,12 +142,15 @@ impl On<'_> {
 
     /// Makes one that is kept, as a consumer would that leaves at once.
     async fn subscribe(&self, name: &str, body: &[u8]) -> Answered {
-        let topic = self.topic().await?;
-        let initial = match start_of(body)? {
-            Start::Earliest => InitialPosition::Earliest,
-            Start::Latest => InitialPosition::Latest,
-            Start::Id(id) => InitialPosition::At(id.position()?),
+        let SeekTo::Start(initial) = position::parse(body, &self.named)? else {
+            return Err(Failure::bad(
+                "a subscription cannot start at a batchIndex: create it, then use resetcursor",
+            ));
         };
+        if partitions::count(self).await? > 0 {
+            return partitions::subscribe(self, name, initial).await;
+        }
+        let topic = self.topic().await?;
         let all = self.state.stats().await?;
         let (_, stats) = stats::find(&all, &self.named.name)?;
         if stats.subscriptions.iter().any(|sub| sub.name == name) {
@@ -170,22 +166,6 @@ impl On<'_> {
             }
             other => Err(unexpected(&other)),
         }
-    }
-
-    async fn unsubscribe(&self, name: &str, is_forced: bool) -> Answered {
-        let shared = &self.state.shared;
-        let _bar = is_forced.then(|| shared.bar(&self.named.name, Some(name)));
-        if is_forced {
-            let consumers = shared.consumers.of(&self.named.name, name);
-            self.state.demand(consumers, Demanded::End).await?;
-        }
-        let topic = self.topic().await?;
-        let request = Request::Unsubscribe {
-            topic: topic.id(),
-            subscription: name.to_owned(),
-        };
-        topic.ask(request).await?;
-        Ok(Answer::done())
     }
 
     /// What moves a subscription.
@@ -209,17 +189,13 @@ impl On<'_> {
             ["expireMessages", seconds] => self.expire(&topic, name, number(seconds)?).await,
             ["resetcursor", unix_ms] => {
                 let unix_ms = number(unix_ms)?;
-                self.seek(&topic, name, InitialPosition::Since(unix_ms))
+                self.seek(&topic, name, InitialPosition::Since(unix_ms).into())
                     .await
             }
-            ["resetcursor"] => match start_of(body)? {
-                Start::Earliest => self.seek(&topic, name, InitialPosition::Earliest).await,
-                Start::Latest => self.seek(&topic, name, InitialPosition::Latest).await,
-                Start::Id(id) => {
-                    let at = InitialPosition::At(id.position()?);
-                    self.seek(&topic, name, at).await
-                }
-            },
+            ["resetcursor"] => {
+                self.seek(&topic, name, position::parse(body, &self.named)?)
+                    .await
+            }
             _ => Err(Failure::not_found(format!(
                 "{:?} is not offered for a subscription",
                 row.join("/")
@@ -265,11 +241,11 @@ impl On<'_> {
         Ok(Answer::done())
     }
 
-    async fn seek(&self, topic: &Topic<'_>, name: &str, start: InitialPosition) -> Answered {
+    async fn seek(&self, topic: &Topic<'_>, name: &str, to: SeekTo) -> Answered {
         let request = Request::Seek {
             topic: topic.id(),
             subscription: name.to_owned(),
-            to: SeekTo::Start(start),
+            to,
         };
         topic.ask(request).await?;
         Ok(Answer::done())
@@ -283,6 +259,7 @@ impl On<'_> {
         let scope = policies::Scope {
             state: self.state,
             name: &self.named.name,
+            parent: &self.named.parent,
             namespace: self.named.namespace(),
             in_force,
         };
@@ -290,96 +267,13 @@ impl On<'_> {
     }
 }
 
-/// The last schema of a topic, or that of one version.
-pub(super) async fn schema(state: &State, named: &Named, version: &[&str]) -> Answered {
-    let version = match version {
-        [] => None,
-        [version] => Some(number(version)?),
-        _ => {
-            return Err(Failure::not_found(
-                "a schema has a version, and nothing else",
-            ));
-        }
-    };
-    let named = named.clone();
-    let asked = record(state, Ask::Schema { named, version }).await?;
-    let Record::Schema(Some(found)) = asked else {
-        return Err(Failure::not_found("the topic has no such schema"));
-    };
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let properties = found.schema.properties.iter();
-    let properties: serde_json::Map<String, serde_json::Value> = properties
-        .map(|(key, value)| (text(key), text(value).into()))
-        .collect();
-    Ok(Answer::json(&json!({
-        "version": found.version,
-        "type": type_name(&found.schema),
-        "timestamp": 0,
-        "data": text(&found.schema.data),
-        "properties": properties,
-    })))
-}
-
-/// `ProtobufNative` as `PROTOBUF_NATIVE`.
-fn type_name(schema: &Stored) -> String {
-    let mut name = String::new();
-    for letter in format!("{:?}", schema.schema_type()).chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.push(letter.to_ascii_uppercase());
-    }
-    name
-}
-
-/// A body that names a place in a topic.
-enum Start {
-    Earliest,
-    Latest,
-    Id(MessageId),
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct MessageId {
-    ledger_id: i64,
-    entry_id: i64,
-}
-
-impl MessageId {
-    fn position(&self) -> Result<Position, Failure> {
-        match (self.ledger_id.try_into(), self.entry_id.try_into()) {
-            (Ok(ledger), Ok(entry)) => Ok(Position { ledger, entry }),
-            _ => Err(Failure::bad(
-                "a message id has a ledgerId and an entryId of 0 or more",
-            )),
-        }
-    }
-}
-
-fn start_of(body: &[u8]) -> Result<Start, Failure> {
-    if body.is_empty() {
-        return Ok(Start::Latest);
-    }
-    if let Ok(word) = serde_json::from_slice::<String>(body) {
-        return match &*word {
-            "earliest" => Ok(Start::Earliest),
-            "latest" => Ok(Start::Latest),
-            _ => Err(Failure::bad(format!(
-                "{word:?} is no place in a topic: \"earliest\", \"latest\" and message ids are"
-            ))),
-        };
-    }
-    let id: MessageId = serde_json::from_slice(body).map_err(|error| {
-        Failure::bad(format!(
-            "the body is no message id ({{\"ledgerId\":..,\"entryId\":..}}): {error}"
-        ))
-    })?;
-    // As clients write the two ends of a topic.
-    match (id.ledger_id, id.entry_id) {
-        (-1, -1) => Ok(Start::Earliest),
-        (i64::MAX, i64::MAX) => Ok(Start::Latest),
-        _ => Ok(Start::Id(id)),
+/// Refuses a non-empty map of topic or subscription properties, which would otherwise be dropped.
+pub(super) fn refuse_properties(properties: &Value) -> Result<(), Failure> {
+    match properties.as_object() {
+        Some(map) if !map.is_empty() => Err(Failure::bad(
+            "properties of topics and subscriptions are not supported",
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ use pelton_shard::broker::keys::KeyRange;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{
     ConsumerId, InitialPosition, KeyShared, Reply, Request, SeekTo, Subscribe, SubscriptionKind,
-    TopicId,
+    TopicId, check_name,
 };
 use pelton_shard::rings::spsc;
 use pelton_shard::{ConsumerSignal, Ports};
@@ -118,10 +118,19 @@ impl Connection {
         if schema.is_none() && exists.is_some() && !cx.shared.records.any_partitioned() {
             return self.consumer_admitted(opening, durability, cx);
         }
-        let ask = Ask::Admit {
-            named: opening.named.clone(),
-            exists: exists.is_some(),
-            schema,
+        let (named, exists) = (opening.named.clone(), exists.is_some());
+        // The first schema decides what producers may send, so consuming alone does not allow setting it.
+        let ask = match self.check(&[Right::Produce, Right::Admin], named.namespace(), cx) {
+            Ok(()) => Ask::Admit {
+                named,
+                exists,
+                schema,
+            },
+            Err(_) => Ask::AdmitReadOnly {
+                named,
+                exists,
+                schema,
+            },
         };
         let then = Then::ConsumerAdmitted(Box::new((opening, durability)));
         self.ask_record(ask, then, cx);
@@ -140,10 +149,7 @@ impl Connection {
             SubType::Failover => SubscriptionKind::Failover,
             SubType::KeyShared => SubscriptionKind::KeyShared,
         };
-        if asked.subscription.is_empty() {
-            return Err(Refusal::not_allowed("the subscription name is empty"));
-        }
-        check_length("subscription", asked.subscription)?;
+        check_name("subscription", asked.subscription)?;
         check_length("consumer", asked.name().unwrap_or(""))?;
         if asked.read_compacted() && !(named.persistent && kind.is_single()) {
             return Err(Refusal::not_allowed(

@@ -24,6 +24,7 @@ mod parts;
 mod policies;
 mod produce;
 mod producer;
+mod quotas;
 mod records;
 mod refusal;
 mod schemas;
@@ -44,13 +45,14 @@ use pelton_shard::{
     Clock, Control, Kv, MakeResident, PushError, Resident, Runtime, SERVER_FILE, reply,
 };
 
-pub(crate) use claims::Held;
+pub(crate) use claims::{Claim, Held};
 pub use context::Limits;
 pub(crate) use context::{Counters, Shared};
 pub(crate) use demand::Demanded;
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use parts::{PARTS, Part};
-pub(crate) use records::{Ask, Record};
+pub(crate) use quotas::{QUOTA_POLICY, Quotas};
+pub(crate) use records::{Ask, Operation, Record};
 pub(crate) use refusal::Refusal;
 pub(crate) use schemas::Stored;
 pub(crate) use topic::{Named, made_subscription};
@@ -139,7 +141,7 @@ impl Server {
             plain: (urls, plain),
             tls: (tls_urls, tls),
         } = entrances;
-        let records = records(runtime).map_err(|error| no_records(&error))?;
+        let records = records(runtime, serving.durability).map_err(|error| no_records(&error))?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
@@ -257,10 +259,10 @@ fn host_name() -> String {
     }
 }
 
-fn records(runtime: &Runtime) -> io::Result<Records> {
+fn records(runtime: &Runtime, durability: Durability) -> io::Result<Records> {
     let path = runtime.dir().map(|dir| dir.join(SERVER_FILE));
     let store = path.map(|path| Kv::open(&path)).transpose()?;
-    Records::start(store, runtime)
+    Records::start(store, runtime, durability)
 }
 
 fn no_records(error: &io::Error) -> String {

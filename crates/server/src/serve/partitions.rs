@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use pelton_shard::broker::check_name;
 use pelton_shard::{Kv, KvWrite};
 use pelton_wire::{ServerError, TopicName, partition_name};
 
@@ -42,12 +43,27 @@ impl Partitions {
         self.0.get(topic).copied().unwrap_or(0)
     }
 
+    /// The names of all partitioned topics.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    /// Whether `named` is a declared partition.
+    pub(crate) fn contains(&self, named: &Named) -> bool {
+        named
+            .partition
+            .is_some_and(|number| number.cast_unsigned() < self.of(&named.parent))
+    }
+
     /// The names of all partitions.
     pub(crate) fn each(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(|(topic, &partitions)| {
             let name = TopicName::parse(topic).ok();
             let names = name.map(|name| (0..partitions).map(move |n| partition_name(name, n)));
-            names.into_iter().flatten()
+            names
+                .into_iter()
+                .flatten()
+                .filter(|name| check_name("topic", name).is_ok())
         })
     }
 
@@ -66,10 +82,7 @@ impl Partitions {
             Some(_) => self.of(&named.parent),
             None => 0,
         };
-        let is_one = named
-            .partition
-            .is_some_and(|number| number.cast_unsigned() < partitions);
-        match is_one || (exists && partitions == 0) {
+        match self.contains(named) || (exists && partitions == 0) {
             true => Ok(()),
             false => {
                 let text = match partitions {
@@ -81,13 +94,8 @@ impl Partitions {
         }
     }
 
-    /// Gives a topic so many partitions; never fewer than it has.
-    pub(crate) fn grow(
-        &mut self,
-        store: Option<&Kv>,
-        named: &Named,
-        partitions: u32,
-    ) -> Result<u32, Refusal> {
+    /// Checks that a topic may have this many partitions.
+    pub(crate) fn check_growth(&self, named: &Named, partitions: u32) -> Result<(), Refusal> {
         let (name, has) = (&named.name, self.of(&named.name));
         if named.partition.is_some() {
             let text = format!("topic {name} is a partition: it has none");
@@ -99,6 +107,24 @@ impl Partitions {
                 has.max(1)
             )));
         }
+        let suffix = format!("-partition-{}", partitions - 1);
+        check_name("topic", &format!("{name}{suffix}")).map_err(|error| {
+            Refusal::new(
+                ServerError::InvalidTopicName,
+                format!("with the suffix {suffix}, {error}"),
+            )
+        })
+    }
+
+    /// Stores a new partition count, which is never lower than the current one.
+    pub(crate) fn grow(
+        &mut self,
+        store: Option<&Kv>,
+        named: &Named,
+        partitions: u32,
+    ) -> Result<u32, Refusal> {
+        self.check_growth(named, partitions)?;
+        let (name, has) = (&named.name, self.of(&named.name));
         if let Some(store) = store
             && partitions > has
         {

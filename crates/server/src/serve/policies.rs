@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::broker::{DeadLetter, Policy, Reply, Request, RequestError};
-use pelton_shard::{Answer, Clock, Kv, KvWrite, Ports, ReplyFrom, Router, Runtime, ShardHandle};
+use pelton_shard::broker::{DeadLetter, Policy, Reply, Request};
+use pelton_shard::{Clock, Kv, KvWrite, Router, Runtime};
 use serde_json::{Value, json};
 
 use super::lookup::STILL_NS;
 use super::parts::{PARTS, Part};
-use super::records::not_kept;
+use super::quotas::{QUOTA_POLICY, QuotaType, Quotas};
+use super::records::{Shards, not_kept, unfinished};
 use super::refusal::Refusal;
 use super::topic::Named;
-use super::waiting::send;
 
 /// Of keys in the server's store; behind it the scope.
 const KEY_PREFIX: &str = "policies/";
@@ -32,7 +32,9 @@ pub(crate) struct Policies {
     scopes: BTreeMap<String, Values>,
     /// Of the server as a whole, in messages (rule D106).
     pub(crate) unacked_limit: Option<u64>,
-    shards: Vec<ShardHandle>,
+    /// Scopes with a stored change that has not reached all of their topics.
+    pending: BTreeSet<String>,
+    shards: Shards,
     router: Router,
     clock: Clock,
 }
@@ -51,7 +53,8 @@ impl Policies {
             unacked_limit: limit
                 .map(|(_, value)| serde_json::from_slice(value))
                 .transpose()?,
-            shards: runtime.handles().to_vec(),
+            pending: BTreeSet::new(),
+            shards: Shards::new(runtime),
             router: runtime.router(),
             clock: runtime.clock(),
         })
@@ -59,6 +62,20 @@ impl Policies {
 
     pub(crate) fn any(&self) -> bool {
         !self.scopes.is_empty()
+    }
+
+    pub(crate) fn has(&self, scope: &str) -> bool {
+        self.scopes.contains_key(scope)
+    }
+
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(crate) fn sends_dead_letters_to(&self, topic: &Named) -> bool {
+        self.scopes.iter().any(|(scope, values)| {
+            matches!(values.get("deadLetter"), Some(Some(policy)) if is_dead_letter_target(scope, policy, topic))
+        })
     }
 
     pub(crate) fn get(&self, scope: &str, part: &Part) -> Option<Value> {
@@ -79,13 +96,69 @@ impl Policies {
             .transpose()?;
         let namespace = topic.as_ref().map_or(scope, Named::namespace);
         let whole = value.map(|value| part.whole(value, namespace));
+        self.put(store, scope, part.name, whole.transpose()?)
+    }
+
+    /// Replaces one type of backlog quota, or both.
+    pub(crate) fn set_quotas(
+        &mut self,
+        store: Option<&Kv>,
+        scope: &str,
+        only: Option<QuotaType>,
+        new: Quotas,
+    ) -> Result<(), Refusal> {
+        let quotas = self
+            .quotas(&[scope])?
+            .unwrap_or_default()
+            .replace(only, new);
+        self.put(
+            store,
+            scope,
+            QUOTA_POLICY,
+            (!quotas.is_empty()).then(|| json!(quotas)),
+        )
+    }
+
+    /// Each type from the first scope that sets it; `None` if no scope ever had a quota.
+    fn quotas(&self, scopes: &[&str]) -> Result<Option<Quotas>, Refusal> {
+        let mut quotas: Option<Quotas> = None;
+        for value in scopes
+            .iter()
+            .filter_map(|&scope| self.scopes.get(scope)?.get(QUOTA_POLICY))
+        {
+            quotas = Some(
+                quotas
+                    .unwrap_or_default()
+                    .or(Quotas::stored(value.clone())?),
+            );
+        }
+        Ok(quotas)
+    }
+
+    fn put(
+        &mut self,
+        store: Option<&Kv>,
+        scope: &str,
+        name: &str,
+        value: Option<Value>,
+    ) -> Result<(), Refusal> {
         let mut values = self.scopes.get(scope).cloned().unwrap_or_default();
-        values.insert(part.name.to_owned(), whole.transpose()?);
+        values.insert(name.to_owned(), value);
         keep(store, scope, Some(&values))?;
         self.scopes.insert(scope.to_owned(), values);
-        let mut topics = self.topics()?;
-        topics.retain(|named| scopes_of(named).contains(&scope));
-        self.govern(&topics)
+        self.pending.insert(scope.to_owned());
+        self.apply_pending().map_err(|refusal| unfinished(&refusal))
+    }
+
+    /// Applies stored changes to the topics of their scopes.
+    pub(crate) fn apply_pending(&mut self) -> Result<(), Refusal> {
+        if self.has_pending() {
+            let mut topics = self.topics()?;
+            topics.retain(|named| scopes_of(named).iter().any(|&it| self.pending.contains(it)));
+            self.govern(&topics)?;
+            self.pending.clear();
+        }
+        Ok(())
     }
 
     /// The same of the server's limit.
@@ -109,14 +182,9 @@ impl Policies {
     }
 
     fn limit_shards(&self, messages: u64) -> Result<(), Refusal> {
-        for shard in &self.shards {
-            answer(send(
-                shard,
-                Request::SetUnackedLimit { messages },
-                Ports::None,
-            ))?;
-        }
-        Ok(())
+        self.shards
+            .broadcast(|| Request::SetUnackedLimit { messages })
+            .map(drop)
     }
 
     /// A topic was deleted: the next one of its name has nothing of it.
@@ -130,30 +198,27 @@ impl Policies {
 
     /// Has those of the topics that exist go by what is set. Shards are asked about all at once.
     pub(crate) fn govern(&self, topics: &[Named]) -> Result<(), Refusal> {
-        let find = |named: &Named| {
-            let name = named.name.clone();
-            self.ask(named, Request::FindTopic { name })
-        };
-        let asked: Vec<_> = topics.iter().map(find).collect();
         let mut changes = Vec::new();
-        for (named, from) in topics.iter().zip(asked) {
-            let Some(Reply::Found(found)) = answer(from)? else {
-                continue;
-            };
-            let policy = Box::new(self.policy_of(named, found.policy.clone())?);
+        for (named, found) in self.shards.find(topics)? {
+            let topic = found.id;
+            let mut policy = Box::new(self.policy_of(named, found.policy.clone())?);
+            let mut quota = None;
+            if let Some(quotas) = self.quotas(&scopes_of(named))? {
+                (policy.backlog_quota, quota) = quotas.for_engine();
+            }
             if *policy != found.policy {
-                let topic = found.id;
-                changes.push(self.ask(named, Request::SetPolicy { topic, policy }));
+                changes.push((named, Request::SetPolicy { topic, policy }));
+            }
+            if quota != found.age_quota {
+                changes.push((named, Request::SetAgeQuota { topic, quota }));
             }
         }
-        changes
-            .into_iter()
-            .try_for_each(|from| answer(from).map(drop))
+        self.shards.run(changes).map(drop)
     }
 
     /// Parts that nobody has ever set here stay as they are.
     fn policy_of(&self, named: &Named, mut policy: Policy) -> Result<Policy, Refusal> {
-        for part in PARTS {
+        for part in PARTS.iter().filter(|part| part.name != QUOTA_POLICY) {
             let said = scopes_of(named).map(|scope| self.scopes.get(scope)?.get(part.name));
             if said.iter().any(Option::is_some) {
                 let nearest = said.into_iter().flatten().find_map(Clone::clone);
@@ -175,9 +240,8 @@ impl Policies {
         let until_ns = self.clock.now_ns() + STILL_NS;
         while self.clock.now_ns() < until_ns {
             let moves = self.router.moves();
-            for shard in &self.shards {
-                if let Some(Reply::Stats(stats)) = answer(send(shard, Request::Stats, Ports::None))?
-                {
+            for reply in self.shards.broadcast(|| Request::Stats)? {
+                if let Reply::Stats(stats) = reply {
                     names.extend(stats.topics.into_iter().map(|topic| topic.name));
                 }
             }
@@ -186,13 +250,8 @@ impl Policies {
             }
         }
         Err(Refusal::not_ready(
-            "topics are moving, and do not go by the policy yet; set it again",
+            "topics cannot be listed while they are moving",
         ))
-    }
-
-    fn ask(&self, named: &Named, request: Request) -> ReplyFrom<Answer> {
-        let owner = &self.shards[self.router.shard_of(&named.name) as usize];
-        send(owner, request, Ports::None)
     }
 }
 
@@ -201,13 +260,14 @@ fn scopes_of(named: &Named) -> [&str; 3] {
     [&named.name, &named.parent, named.namespace()]
 }
 
-/// Waits for it; none if its topic was deleted meanwhile.
-fn answer(from: ReplyFrom<Answer>) -> Result<Option<Reply>, Refusal> {
-    match from.wait() {
-        Ok(Err(RequestError::NotFound { .. })) => Ok(None),
-        Ok(answer) => Ok(Some(answer?)),
-        Err(_) => Err(Refusal::not_ready("the server is stopping")),
+/// Whether a `deadLetter` policy of `scope` can write to `topic`, by name or by default.
+pub(super) fn is_dead_letter_target(scope: &str, policy: &Value, topic: &Named) -> bool {
+    if let Some(name) = policy["topic"].as_str() {
+        return Named::parse(name).is_ok_and(|it| it == *topic);
     }
+    let is_source = |source: Named| topic.name.starts_with(&format!("{}-", source.parent));
+    topic.has_dead_letter_suffix()
+        && (scope == topic.namespace() || Named::parse(scope).is_ok_and(is_source))
 }
 
 fn keep(store: Option<&Kv>, scope: &str, values: Option<&Values>) -> Result<(), Refusal> {

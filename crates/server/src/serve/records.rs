@@ -3,30 +3,45 @@
 //!
 //! Any shard asks for any topic. Without a directory what it says is gone with the process.
 
+mod intents;
+mod lifecycle;
+mod shards;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, Sender, never, select, tick, unbounded};
+use pelton_shard::broker::check_name;
+use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Kv, ReplyFrom, ReplyTo, Runtime, reply, spawn_named};
 use pelton_wire::ServerError;
 use serde_json::Value;
 
 use super::partitions::Partitions;
 use super::parts::Part;
-use super::policies::Policies;
+use super::policies::{Policies, is_dead_letter_target};
+use super::quotas::{QuotaType, Quotas};
 use super::refusal::Refusal;
 use super::schemas::{Found, Schemas, Stored};
 use super::topic::Named;
 use crate::security::{Right, Rights};
 
+use intents::Intents;
+pub(crate) use lifecycle::Operation;
+pub(super) use shards::Shards;
+
+/// How often a committed change is retried after one of its steps failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A way to the thread that keeps them. Cheap to clone; never blocks.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     asks: Sender<(Ask, ReplyTo<Answer>)>,
-    /// Some topic has partitions: until then nobody is asked about them.
+    /// Set while a topic has partitions or an unfinished operation. Until then clients need no admission.
     any_partitioned: Arc<AtomicBool>,
     /// The same of policies.
     any_policies: Arc<AtomicBool>,
@@ -47,16 +62,26 @@ pub(crate) enum Ask {
         exists: bool,
         schema: Option<Stored>,
     },
+    /// Like `Admit`, for a client that may not change the schema: its own is only checked.
+    AdmitReadOnly {
+        named: Named,
+        exists: bool,
+        schema: Option<Stored>,
+    },
+    /// Deletes the current schema; `purge` also erases all earlier versions.
+    DeleteSchema { named: Named, purge: bool },
     /// The version of a schema, made if it is new.
     Register { named: Named, schema: Stored },
     /// The last schema, or one version.
     Schema { named: Named, version: Option<u64> },
     /// How many partitions a topic has; 0: it has none.
     Partitions { named: Named },
-    /// Gives a topic partitions, or more of them.
+    /// Creates a missing topic with the default partition count, and returns the count it has.
     Partition { named: Named, partitions: u32 },
-    /// A topic has partitions no more.
-    Unpartition { named: Named },
+    /// Creates or deletes a topic, its partitions or their subscriptions.
+    Operate { named: Named, operation: Operation },
+    /// The names of all partitioned topics.
+    PartitionedTopics,
     /// Every partition there is.
     EachPartition,
     /// What is set of a part of the policy, for a namespace or a topic.
@@ -73,8 +98,12 @@ pub(crate) enum Ask {
     SetUnackedLimit(Option<u64>),
     /// Has a topic that may be new go by what is set for it.
     Govern { named: Named },
-    /// A topic was deleted.
-    Deleted { named: Named },
+    /// Replaces one type of backlog quota, or both.
+    SetQuotas {
+        scope: String,
+        only: Option<QuotaType>,
+        quotas: Quotas,
+    },
     /// Gives a role these rights in a namespace, and no others.
     Grant {
         namespace: String,
@@ -92,6 +121,8 @@ pub(crate) enum Record {
     Partitions(u32),
     Names(Vec<String>),
     Policy(Option<Value>),
+    /// What was to be created already exists.
+    Exists,
     Done,
 }
 
@@ -100,7 +131,11 @@ impl Records {
     ///
     /// # Errors
     /// The store cannot be read, or the kernel gives no thread.
-    pub(crate) fn start(store: Option<Kv>, runtime: &Runtime) -> io::Result<Records> {
+    pub(crate) fn start(
+        store: Option<Kv>,
+        runtime: &Runtime,
+        durability: Durability,
+    ) -> io::Result<Records> {
         let kept = match &store {
             Some(store) => store.load()?,
             None => Vec::new(),
@@ -114,6 +149,9 @@ impl Records {
             .map_err(|refusal| io::Error::other(refusal.text))?;
         let any_policies = Arc::new(AtomicBool::new(policies.any()));
         let mut keeper = Keeper {
+            intents: Intents::load(&kept)?,
+            shards: Shards::new(runtime),
+            durability,
             policies,
             any_policies: Arc::clone(&any_policies),
             schemas: Schemas::load(&kept)?,
@@ -122,6 +160,9 @@ impl Records {
             any_partitioned: Arc::clone(&any_partitioned),
             rights: Arc::clone(&rights),
         };
+        keeper.retry();
+        keeper.repair_all();
+        keeper.update_admission();
         let (asks, asked) = unbounded();
         spawn_named("pelton-records", move || keeper.run(&asked))?;
         Ok(Records {
@@ -156,6 +197,10 @@ impl Records {
 }
 
 struct Keeper {
+    intents: Intents,
+    shards: Shards,
+    /// The durability of new persistent topics.
+    durability: Durability,
     policies: Policies,
     any_policies: Arc<AtomicBool>,
     schemas: Schemas,
@@ -167,8 +212,37 @@ struct Keeper {
 
 impl Keeper {
     fn run(&mut self, asked: &Receiver<(Ask, ReplyTo<Answer>)>) {
-        for (ask, to) in asked {
-            to.send(self.answer(ask));
+        let (retries, idle) = (tick(RETRY_INTERVAL), never());
+        loop {
+            let has_work = !self.intents.is_empty() || self.policies.has_pending();
+            select! {
+                recv(asked) -> next => match next {
+                    Ok((ask, to)) => to.send(self.answer(ask)),
+                    Err(_) => return,
+                },
+                recv(if has_work { &retries } else { &idle }) -> _ => self.retry(),
+            }
+            self.update_admission();
+        }
+    }
+
+    fn update_admission(&self) {
+        let is_needed = self.partitions.any() || !self.intents.is_empty();
+        self.any_partitioned.store(is_needed, Ordering::Release);
+    }
+
+    /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
+    fn check_dead_letter(&self, scope: &str, policy: &Value) -> Result<(), Refusal> {
+        if let Some(Ok(named)) = policy["topic"].as_str().map(Named::parse) {
+            return self.partitions.admit(&named, true);
+        }
+        let mut partitioned = self.partitions.topics().flat_map(|name| Named::parse(name));
+        match partitioned.find(|topic| is_dead_letter_target(scope, policy, topic)) {
+            Some(topic) => Err(Refusal::not_allowed(format!(
+                "the default dead-letter topic {:?} has partitions: name another topic in deadLetter",
+                topic.name
+            ))),
+            None => Ok(()),
         }
     }
 
@@ -180,11 +254,27 @@ impl Keeper {
                 exists,
                 schema,
             } => {
-                self.partitions.admit(&named, exists)?;
+                self.admit(&named, exists)?;
                 let version = schema.map(|schema| self.schemas.register(store, &named, schema));
                 Ok(Record::Version(version.transpose()?))
             }
+            Ask::AdmitReadOnly {
+                named,
+                exists,
+                schema,
+            } => {
+                self.admit(&named, exists)?;
+                let version = schema.map_or(Ok(None), |schema| self.schemas.check(&named, &schema));
+                version.map(Record::Version)
+            }
+            Ask::DeleteSchema { named, purge } => Ok(Record::Version(match purge {
+                true => self.schemas.purge(store, &named.parent)?,
+                false => self.schemas.delete(store, &named.parent)?,
+            })),
             Ask::Register { named, schema } => {
+                if self.partitions.of(&named.name) == 0 {
+                    check_name("topic", &named.name)?;
+                }
                 let version = self.schemas.register(store, &named, schema)?;
                 Ok(Record::Version(Some(version)))
             }
@@ -192,26 +282,16 @@ impl Keeper {
                 Ok(Record::Schema(self.schemas.find(&named.parent, version)))
             }
             Ask::Partitions { named } => Ok(Record::Partitions(self.partitions.of(&named.name))),
-            Ask::Partition { named, partitions } => {
-                let made = self.partitions.grow(store, &named, partitions)?;
-                self.any_partitioned.store(true, Ordering::Release);
-                Ok(Record::Partitions(made))
-            }
-            Ask::Unpartition { named } => {
-                self.partitions.forget(store, &named)?;
-                self.policies.forget(store, &named.name)?;
-                (self.any_partitioned).store(self.partitions.any(), Ordering::Release);
-                Ok(Record::Partitions(0))
+            Ask::Partition { named, partitions } => self.auto_partition(&named, partitions),
+            Ask::Operate { named, operation } => self.operate(&named, operation),
+            Ask::PartitionedTopics => {
+                Ok(Record::Names(self.partitions.topics().cloned().collect()))
             }
             Ask::EachPartition => Ok(Record::Names(self.partitions.each().collect())),
             Ask::Policy { scope, part } => Ok(Record::Policy(self.policies.get(&scope, part))),
             Ask::SetPolicy { scope, part, value } => {
-                let letters = value.as_ref().filter(|_| part.name == "deadLetter");
-                if let Some(Ok(named)) = letters
-                    .and_then(|it| it["topic"].as_str())
-                    .map(Named::parse)
-                {
-                    self.partitions.admit(&named, true)?; // or nobody could read them
+                if let Some(policy) = value.as_ref().filter(|_| part.name == "deadLetter") {
+                    self.check_dead_letter(&scope, policy)?;
                 }
                 // Before topics are listed: one that is made later asks for itself.
                 self.any_policies.store(true, Ordering::Release);
@@ -224,8 +304,13 @@ impl Keeper {
                 Ok(Record::Done)
             }
             Ask::Govern { named } => self.policies.govern(&[named]).map(|()| Record::Done),
-            Ask::Deleted { named } => {
-                self.policies.forget(store, &named.name)?;
+            Ask::SetQuotas {
+                scope,
+                only,
+                quotas,
+            } => {
+                self.any_policies.store(true, Ordering::Release);
+                self.policies.set_quotas(store, &scope, only, quotas)?;
                 Ok(Record::Done)
             }
             Ask::Grant {
@@ -247,4 +332,12 @@ impl Keeper {
 pub(crate) fn not_kept(what: &str, error: &io::Error) -> Refusal {
     let text = format!("keeping the {what} failed: {error}; make the data directory writable");
     Refusal::new(ServerError::Metadata, text)
+}
+
+/// A step of a committed change failed.
+pub(super) fn unfinished(cause: &Refusal) -> Refusal {
+    Refusal::not_ready(format!(
+        "a change is committed but unfinished, and the server keeps retrying it: {}",
+        cause.text
+    ))
 }

@@ -30,7 +30,7 @@ pub(crate) struct Found {
 pub(crate) struct Stored {
     pub(crate) name: String,
     /// Its number in the protocol.
-    type_number: i32,
+    pub(crate) type_number: i32,
     pub(crate) data: Vec<u8>,
     pub(crate) properties: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -53,14 +53,15 @@ impl Stored {
     }
 }
 
-/// All versions of all topics, in order.
+/// All versions of all topics, in order. `None` marks a deletion: earlier versions no longer constrain
+/// new ones, but keep their numbers, because stored messages refer to them.
 #[derive(Debug, Default)]
-pub(crate) struct Schemas(BTreeMap<String, Vec<Stored>>);
+pub(crate) struct Schemas(BTreeMap<String, Vec<Option<Stored>>>);
 
 impl Schemas {
     /// Keys rise by topic, then version.
     pub(crate) fn load(kept: &[(String, Vec<u8>)]) -> io::Result<Schemas> {
-        let mut topics: BTreeMap<String, Vec<Stored>> = BTreeMap::new();
+        let mut topics: BTreeMap<String, Vec<Option<Stored>>> = BTreeMap::new();
         for (key, value) in kept {
             let key = key.strip_prefix(KEY_PREFIX);
             if let Some((topic, _version)) = key.and_then(|key| key.rsplit_once('\n')) {
@@ -71,52 +72,114 @@ impl Schemas {
         Ok(Schemas(topics))
     }
 
-    /// The version of a schema, made if it is new.
+    pub(crate) fn has(&self, topic: &str) -> bool {
+        self.0.contains_key(topic)
+    }
+
+    /// Checks that a schema is compatible, and returns its version if it is already registered.
+    pub(crate) fn check(&self, named: &Named, schema: &Stored) -> Result<Option<u64>, Refusal> {
+        let versions = self.versions(&named.parent).iter().enumerate().rev();
+        for (version, old) in versions.map_while(|(version, old)| Some((version, old.as_ref()?))) {
+            if old.type_number != schema.type_number {
+                let (has, asked) = (old.schema_type(), schema.schema_type());
+                let text = format!("the topic has a schema of type {has:?}, not {asked:?}");
+                return Err(Refusal::new(ServerError::IncompatibleSchema, text));
+            }
+            if old.data == schema.data {
+                return Ok(Some(version as u64));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the version of a schema, registering it if it is new.
     pub(crate) fn register(
         &mut self,
         store: Option<&Kv>,
         named: &Named,
         schema: Stored,
     ) -> Result<u64, Refusal> {
-        let topic = &named.parent;
-        let known = self.0.get(topic).map_or(&[][..], Vec::as_slice);
-        let same = |old: &Stored| old.type_number == schema.type_number && old.data == schema.data;
-        if let Some(version) = known.iter().position(same) {
-            return Ok(version as u64);
+        match self.check(named, &schema)? {
+            Some(version) => Ok(version),
+            None => self.append(store, &named.parent, Some(schema)),
         }
-        if let Some(last) = known.last()
-            && last.type_number != schema.type_number
-        {
-            let (has, asked) = (last.schema_type(), schema.schema_type());
-            let text = format!("the topic has a schema of type {has:?}, not {asked:?}");
-            return Err(Refusal::new(ServerError::IncompatibleSchema, text));
-        }
-        let version = known.len();
-        if let Some(store) = store {
-            keep(store, topic, version, &schema).map_err(|error| not_kept("schema", &error))?;
-        }
-        self.0.entry(topic.clone()).or_default().push(schema);
-        Ok(version as u64)
     }
 
-    /// The last schema of a topic, or one version.
+    /// Deletes the current schema, and returns its version if there was one.
+    pub(crate) fn delete(
+        &mut self,
+        store: Option<&Kv>,
+        topic: &str,
+    ) -> Result<Option<u64>, Refusal> {
+        let current = self.find(topic, None).map(|found| found.version);
+        if current.is_some() {
+            self.append(store, topic, None)?;
+        }
+        Ok(current)
+    }
+
+    /// Erases every version in one transaction, and returns the last one if there was any.
+    pub(crate) fn purge(
+        &mut self,
+        store: Option<&Kv>,
+        topic: &str,
+    ) -> Result<Option<u64>, Refusal> {
+        let versions = self.versions(topic);
+        let last = versions.iter().rposition(Option::is_some);
+        write(
+            store,
+            topic,
+            (0..versions.len()).map(|version| (version, None)),
+        )?;
+        self.0.remove(topic);
+        Ok(last.map(|version| version as u64))
+    }
+
+    /// The current schema of a topic, or one version.
     pub(crate) fn find(&self, topic: &str, version: Option<u64>) -> Option<Found> {
-        let known = self.0.get(topic)?;
+        let known = self.versions(topic);
         let index = match version {
             Some(version) => usize::try_from(version).ok()?,
             None => known.len().checked_sub(1)?,
         };
         Some(Found {
             version: index as u64,
-            schema: known.get(index)?.clone(),
+            schema: known.get(index)?.clone()?,
         })
+    }
+
+    fn versions(&self, topic: &str) -> &[Option<Stored>] {
+        self.0.get(topic).map_or(&[], Vec::as_slice)
+    }
+
+    fn append(
+        &mut self,
+        store: Option<&Kv>,
+        topic: &str,
+        schema: Option<Stored>,
+    ) -> Result<u64, Refusal> {
+        let version = self.versions(topic).len();
+        let value = serde_json::to_vec(&schema).expect("a schema has no map keys");
+        write(store, topic, [(version, Some(value))])?;
+        self.0.entry(topic.to_owned()).or_default().push(schema);
+        Ok(version as u64)
     }
 }
 
-fn keep(store: &Kv, topic: &str, version: usize, schema: &Stored) -> io::Result<()> {
-    let value = Some(serde_json::to_vec(schema)?);
-    let key = format!("{KEY_PREFIX}{topic}\n{version:08}");
-    store.apply(&[KvWrite { key, value }])
+fn write(
+    store: Option<&Kv>,
+    topic: &str,
+    versions: impl IntoIterator<Item = (usize, Option<Vec<u8>>)>,
+) -> Result<(), Refusal> {
+    let writes: Vec<_> = versions
+        .into_iter()
+        .map(|(version, value)| KvWrite {
+            key: format!("{KEY_PREFIX}{topic}\n{version:08}"),
+            value,
+        })
+        .collect();
+    let written = store.map_or(Ok(()), |store| store.apply(&writes));
+    written.map_err(|error| not_kept("schema", &error))
 }
 
 #[cfg(test)]

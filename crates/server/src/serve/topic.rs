@@ -1,5 +1,6 @@
 //! A topic as a connection knows it.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -62,6 +63,30 @@ impl Named {
             partition: parsed.partition().map(u32::cast_signed),
             persistent: parsed.domain == Domain::Persistent,
         })
+    }
+
+    /// The partitions with these numbers. Their names are not validated.
+    pub(crate) fn partitions(&self, numbers: Range<u32>) -> Vec<Named> {
+        let partition = |number: u32| Named {
+            name: format!("{}-partition-{number}", self.name),
+            parent: self.name.clone(),
+            partition: Some(number.cast_signed()),
+            persistent: self.persistent,
+        };
+        numbers.map(partition).collect()
+    }
+
+    /// The topic itself if `count` is 0, or else its partitions.
+    pub(crate) fn or_partitions(&self, count: u32) -> Vec<Named> {
+        match count {
+            0 => vec![self.clone()],
+            _ => self.partitions(0..count),
+        }
+    }
+
+    /// Whether the name ends like the default name of a dead-letter topic.
+    pub(crate) fn has_dead_letter_suffix(&self) -> bool {
+        self.name.ends_with("-DLQ")
     }
 
     /// Where it is: `tenant/name`.

@@ -1,5 +1,12 @@
 //! The admin interface of a server, asked over HTTP as tools do.
 
+mod contract;
+mod fixture;
+mod lifecycle;
+mod names;
+mod quotas;
+mod schemas;
+
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -1,0 +1,75 @@
+//! Request bodies that name a position in a topic.
+
+use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{InitialPosition, SeekTo};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::answer::Failure;
+use super::topics::refuse_properties;
+use crate::serve::Named;
+
+/// Unknown fields are accepted, because clients serialize their message id classes whole.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct MessageId {
+    ledger_id: i64,
+    entry_id: i64,
+    #[serde(alias = "partitionedIndex")]
+    partition_index: Option<i32>,
+    batch_index: Option<i32>,
+    #[serde(alias = "isExcluded")]
+    excluded: Option<bool>,
+    #[serde(default)]
+    properties: Value,
+}
+
+/// Parses `"earliest"`, `"latest"` or a message id of `topic`. An empty body means latest.
+pub(super) fn parse(body: &[u8], topic: &Named) -> Result<SeekTo, Failure> {
+    if body.is_empty() {
+        return Ok(InitialPosition::Latest.into());
+    }
+    match serde_json::from_slice::<String>(body).as_deref() {
+        Ok("earliest") => return Ok(InitialPosition::Earliest.into()),
+        Ok("latest") => return Ok(InitialPosition::Latest.into()),
+        _ => {}
+    }
+    let id: MessageId = serde_json::from_slice(body).map_err(|error| {
+        Failure::bad(format!(
+            r#"expected "earliest", "latest" or {{"ledgerId":..,"entryId":..}}: {error}"#
+        ))
+    })?;
+    refuse_properties(&id.properties)?;
+    let mut position = match (id.ledger_id, id.entry_id) {
+        (-1, -1) => return Ok(InitialPosition::Earliest.into()),
+        (i64::MAX, i64::MAX) => return Ok(InitialPosition::Latest.into()),
+        (ledger @ 0.., entry @ 0..) => Position {
+            ledger: ledger.cast_unsigned(),
+            entry: entry.cast_unsigned(),
+        },
+        _ => {
+            return Err(Failure::bad(
+                "a message id has a ledgerId and an entryId of 0 or more",
+            ));
+        }
+    };
+    // Index 0 proves nothing: it is what Go sends for a field that was never set.
+    if let (Some(given @ 1..), Some(own)) = (id.partition_index, topic.partition)
+        && given != own
+    {
+        return Err(Failure::bad(format!(
+            "the message id belongs to partition {given}, not to partition {own}"
+        )));
+    }
+    let excluded = id.excluded.unwrap_or(false);
+    match id.batch_index {
+        Some(index @ 0..) if index > 0 || excluded => {
+            let index = index.cast_unsigned() + u32::from(excluded);
+            Ok(SeekTo::Message { position, index })
+        }
+        _ => {
+            position.entry += u64::from(excluded);
+            Ok(InitialPosition::At(position).into())
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! A durable server that can be killed and restarted, with shorthands for the default namespace.
+
+use pelton_shard::{Kv, KvWrite, SERVER_FILE};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::client::{Client, published};
+use crate::server::Server;
+
+pub(super) const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
+
+pub(super) struct Fixture {
+    pub(super) server: Server,
+    dir: TempDir,
+}
+
+impl Fixture {
+    pub(super) fn start() -> Fixture {
+        Fixture::open(tempfile::tempdir().unwrap())
+    }
+
+    fn open(dir: TempDir) -> Fixture {
+        let data = dir.path().to_str().unwrap();
+        let server = Server::start(&[
+            "--shards=2",
+            "--balance=false",
+            "--durability=synced",
+            "--data",
+            data,
+        ]);
+        Fixture { server, dir }
+    }
+
+    /// Kills the server, adds `records` to its store, and starts it again.
+    pub(super) fn restart(self, records: &[(&str, &str)]) -> Fixture {
+        drop(self.server);
+        for &(key, value) in records {
+            let store = Kv::open(&self.dir.path().join(SERVER_FILE)).unwrap();
+            store
+                .apply(&[KvWrite {
+                    key: key.into(),
+                    value: Some(value.into()),
+                }])
+                .unwrap();
+        }
+        Fixture::open(self.dir)
+    }
+
+    /// Sends `"METHOD path body"`. A relative path starts with a topic of the default namespace.
+    #[track_caller]
+    pub(super) fn expect(&self, status: u16, request: &str) -> Value {
+        let (method, rest) = request.split_once(' ').unwrap();
+        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
+        let prefix = if path.starts_with('/') {
+            ""
+        } else {
+            "/admin/v2/persistent/public/default/"
+        };
+        let (actual, text) = self.server.http(method, &format!("{prefix}{path}"), body);
+        assert_eq!(actual, status, "{request}: {text}");
+        serde_json::from_str(&text).unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, request: &str) {
+        self.expect(204, request);
+    }
+
+    #[track_caller]
+    pub(super) fn get(&self, path: &str) -> Value {
+        self.expect(200, &format!("GET {path}"))
+    }
+
+    pub(super) fn topic_count(&self) -> usize {
+        self.get("").as_array().unwrap().len()
+    }
+
+    /// The backlog of subscription `s`.
+    pub(super) fn backlog(&self, topic: &str) -> Value {
+        self.get(&format!("{topic}/stats"))["subscriptions"]["s"]["msgBacklog"].take()
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::connected(&self.server)
+    }
+
+    /// Creates subscription `s` over the wire and leaves it without consumers.
+    pub(super) fn subscribe(&self, topic: &str) {
+        self.consumer(topic).close_consumer(2);
+    }
+
+    /// A client whose consumer 2 is attached to subscription `s`.
+    pub(super) fn consumer(&self, topic: &str) -> Client {
+        let mut client = self.client();
+        client
+            .subscribe(topic, "s", pelton_wire::commands::SubType::Shared, 2)
+            .unwrap();
+        client
+    }
+
+    /// Publishes the payloads `[0]`, `[1]` and so on, and closes the producer.
+    pub(super) fn publish(&self, topic: &str, count: u8) {
+        let mut client = self.client();
+        client.produce(topic, 1, "p").unwrap();
+        let frames: Vec<_> = (0..count)
+            .flat_map(|n| published(1, n.into(), &[n]))
+            .collect();
+        client.write(&frames);
+        (0..count).for_each(|n| client.receipt(n.into()));
+        client.send(pelton_wire::commands::CloseProducer {
+            producer_id: 1,
+            ..Default::default()
+        });
+        client.answer(0).unwrap();
+    }
+}
+
+/// Polls until `condition` holds.
+#[track_caller]
+pub(super) fn wait_until(mut condition: impl FnMut() -> bool) {
+    let start = std::time::Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < crate::server::PATIENCE, "timed out");
+        std::thread::sleep(std::time::Duration::from_millis(2));
+    }
+}

@@ -1,0 +1,101 @@
+//! A name that one interface accepts works on all of them.
+
+use pelton_wire::commands::{Producer, SubType};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+
+use super::fixture::{Fixture, NAMESPACE};
+use crate::server::Server;
+
+#[test]
+fn unusual_names_work_over_http_and_the_wire() {
+    let (it, long) = (Fixture::start(), "n".repeat(484));
+    let mut client = it.client();
+    for name in [
+        "a b",
+        "a+b",
+        "a%2Fb",
+        "a/b",
+        "ü?#&=",
+        "..",
+        "subscription",
+        "dispatchRate",
+        "partitioned",
+        &long,
+    ] {
+        let local = name.replace('/', "_");
+        let [topic, sub] = [&local, name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
+        it.run(&format!("PUT {topic}"));
+        it.run(&format!("PUT {topic}/subscription/{sub}"));
+        client.subscribe(&local, name, SubType::Shared, 2).unwrap();
+        client.close_consumer(2);
+        assert_eq!(it.get(&format!("{topic}/subscriptions")), json!([name]));
+        it.run(&format!("DELETE {topic}/subscription/{sub}"));
+        it.run(&format!("DELETE {topic}"));
+    }
+    assert_eq!(it.topic_count(), 0);
+}
+
+#[test]
+fn a_plus_is_a_space_unless_the_literal_name_exists() {
+    let it = Fixture::start();
+    it.run("PUT t%20u");
+    it.run("PUT t+u/subscription/a%20b");
+    it.run("PUT t+u/subscription/a%2Bb");
+    it.run("DELETE t+u/subscription/a+b");
+    assert_eq!(it.get("t+u/subscriptions"), json!(["a b"]));
+    it.expect(404, "DELETE t+u/subscription/a%2Bb");
+    it.run("POST t+u/subscription/a+b/skip_all");
+}
+
+#[test]
+fn partitions_that_no_client_could_use_are_refused() {
+    let (it, name) = (Fixture::start(), "n".repeat(472));
+    it.run(&format!("PUT {name}/partitions 10"));
+    it.publish(&format!("{name}-partition-9"), 1);
+    it.expect(412, &format!("POST {name}/partitions 11"));
+    it.expect(412, "PUT a%0Ab/partitions 1");
+    it.run("PUT t-partition-5");
+    it.run("PUT t/partitions 2");
+    it.expect(404, "PUT t-partition-2");
+    it.publish("t-partition-5", 1);
+    // An older version accepted this count.
+    let it = it.restart(&[(
+        &format!("partitions/persistent://public/default/{name}"),
+        "11",
+    )]);
+    it.publish(&format!("{name}-partition-9"), 1);
+    it.run(&format!("DELETE {name}/partitions"));
+    assert_eq!(it.topic_count(), 3);
+}
+
+#[test]
+fn an_invalid_initial_subscription_is_refused() {
+    let it = Fixture::start();
+    let mut client = it.client();
+    client.send(Producer {
+        topic: "t",
+        initial_subscription_name: Some("s "),
+        ..Producer::default()
+    });
+    assert!(client.answer(0).unwrap_err().contains("subscription name"));
+}
+
+#[test]
+fn dead_letter_topics_never_get_partitions() {
+    let it = Fixture::start();
+    it.run("PUT t-s-DLQ/partitions 2");
+    it.expect(412, &format!("POST {NAMESPACE}/deadLetter {{}}"));
+    it.run("DELETE t-s-DLQ/partitions");
+    for (policy, topic) in [("{}", "t-s-DLQ"), (r#"{"topic":"dead"}"#, "dead")] {
+        it.run(&format!("POST {NAMESPACE}/deadLetter {policy}"));
+        it.expect(412, &format!("PUT {topic}/partitions 2"));
+    }
+    let server = Server::start(&["--default-partitions=3"]);
+    for (topic, count) in [("t", 3), ("t-s-DLQ", 0), (&"n".repeat(484), 0)] {
+        let path = format!(
+            "/admin/v2/persistent/public/default/{topic}/partitions?checkAllowAutoCreation=true"
+        );
+        assert_eq!(server.get(&path)["partitions"], count);
+    }
+}

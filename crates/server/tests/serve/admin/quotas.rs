@@ -1,0 +1,119 @@
+//! Size and age quotas.
+
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, NAMESPACE, wait_until};
+
+const SIZE: &str = "backlogQuota?backlogQuotaType=destination_storage";
+const AGE: &str = "backlogQuota?backlogQuotaType=message_age";
+const EVICT: &str = "consumer_backlog_eviction";
+
+fn quota(size: i64, seconds: i64, policy: &str) -> Value {
+    json!({ "limitSize": size, "limitTime": seconds, "policy": policy })
+}
+
+#[test]
+fn a_size_quota_ignores_limit_time() {
+    let it = Fixture::start();
+    it.subscribe("t");
+    it.run(&format!(
+        "POST {NAMESPACE}/{SIZE} {}",
+        quota(1 << 30, 0, EVICT)
+    ));
+    it.publish("t", 20);
+    assert_eq!(it.backlog("t"), 20);
+    it.run(&format!("POST t/{AGE} {}", quota(0, 3600, EVICT)));
+    it.publish("t", 20);
+    assert_eq!(it.backlog("t"), 40);
+}
+
+#[test]
+fn types_are_set_inherited_and_removed_independently() {
+    let it = Fixture::start();
+    it.run("PUT t");
+    let (size, age) = (
+        quota(1024, -1, "producer_request_hold"),
+        quota(-1, 60, EVICT),
+    );
+    let both = json!({ "destination_storage": size, "message_age": age });
+    let mut java = size.clone();
+    java["limit"] = json!(1024);
+    for (scope, removed, left) in [
+        (NAMESPACE, SIZE, "message_age"),
+        ("t", AGE, "destination_storage"),
+    ] {
+        it.run(&format!("POST {scope}/{SIZE} {java}"));
+        it.run(&format!("POST {scope}/{AGE} {age}"));
+        assert_eq!(it.get(&format!("{scope}/backlogQuotaMap")), both);
+        it.run(&format!("DELETE {scope}/{removed}"));
+        assert_eq!(
+            it.get(&format!("{scope}/backlogQuotaMap")),
+            json!({ left: both[left] })
+        );
+    }
+    it.expect(412, "DELETE t/backlogQuota?backlogQuotaType=age");
+    it.expect(412, &format!(r#"POST t/{AGE} {{"limitSize":1}}"#));
+    assert_eq!(it.restart(&[]).get("t/backlogQuotaMap?applied=true"), both);
+}
+
+#[test]
+fn each_type_keeps_its_action_after_a_restart_and_a_move() {
+    let it = Fixture::start();
+    let (refuse, hold) = ("producer_exception", "producer_request_hold");
+    let cases = [
+        ("old-evicts", (1 << 30, refuse), (0, EVICT), None),
+        ("large-evicts", (0, EVICT), (3600, refuse), None),
+        (
+            "old-refuses",
+            (1 << 30, EVICT),
+            (0, refuse),
+            Some("ExceededException"),
+        ),
+        (
+            "large-holds",
+            (1, hold),
+            (3600, EVICT),
+            Some("ExceededError"),
+        ),
+        (
+            "old-holds",
+            (1 << 30, refuse),
+            (0, hold),
+            Some("ExceededError"),
+        ),
+    ];
+    for (topic, size, age, _) in cases {
+        it.subscribe(topic);
+        it.run(&format!(
+            "POST {topic}/{SIZE} {}",
+            quota(size.0, -1, size.1)
+        ));
+        it.run(&format!("POST {topic}/{AGE} {}", quota(-1, age.0, age.1)));
+    }
+    let it = it.restart(&[]);
+    for (topic, _, _, refusal) in cases {
+        it.run(&format!("PUT {topic}/unload"));
+        it.publish(topic, 1);
+        if let Some(code) = refusal {
+            let error = it.client().produce(topic, 1, "p").unwrap_err();
+            assert!(error.contains(code), "{topic}: {error}");
+        }
+        wait_until(|| it.backlog(topic) == u8::from(refusal.is_some()));
+    }
+}
+
+#[test]
+fn quotas_stored_without_a_type_still_load() {
+    let stored = |seconds| json!({ "backlogQuota": quota(1 << 30, seconds, EVICT) }).to_string();
+    let it = Fixture::start().restart(&[
+        ("policies/public/default", &stored(60)),
+        ("policies/persistent://public/default/t", &stored(0)),
+    ]);
+    let path = format!("{NAMESPACE}/backlogQuota");
+    assert_eq!(it.get(&path), quota(1 << 30, 60, EVICT));
+    it.run(&format!("DELETE {NAMESPACE}/{SIZE}"));
+    assert_eq!(it.get(&path), quota(-1, 60, EVICT));
+    it.subscribe("t");
+    it.publish("t", 20);
+    assert_eq!(it.backlog("t"), 20);
+}

@@ -1,0 +1,125 @@
+//! Uploading and deleting schemas.
+
+use pelton_wire::commands::{Producer, SubType, Subscribe};
+use pelton_wire::{Schema, SchemaType};
+use serde_json::json;
+
+use super::fixture::Fixture;
+use crate::client::Client;
+
+const PATH: &str = "/admin/v2/schemas/public/default/t/schema";
+
+fn schema(schema_type: SchemaType) -> Option<Schema<'static>> {
+    Some(Schema {
+        schema_type,
+        ..Schema::default()
+    })
+}
+
+fn produce(client: &mut Client, topic: &str, schema_type: SchemaType) -> Result<(), String> {
+    client.send(Producer {
+        topic,
+        schema: schema(schema_type),
+        ..Producer::default()
+    });
+    client.answer(0)
+}
+
+fn upload(kind: &str, definition: &str) -> String {
+    format!(
+        "POST {PATH} {}",
+        json!({ "type": kind, "schema": definition, "properties": { "k": "v" } })
+    )
+}
+
+#[test]
+fn upload_and_deletion_take_effect() {
+    let it = Fixture::start();
+    for (version, definition) in [(0, r#""int""#), (1, r#""long""#), (0, r#""int""#)] {
+        assert_eq!(
+            it.expect(200, &upload("AVRO", definition))["version"]["version"],
+            version
+        );
+    }
+    it.expect(409, &upload("STRING", ""));
+    it.expect(412, &upload("AVRO", "{"));
+    it.expect(412, &upload("YAML", ""));
+    assert_eq!(it.get(PATH)["properties"]["k"], "v");
+    let error = produce(&mut it.client(), "t", SchemaType::String).unwrap_err();
+    assert!(error.contains("IncompatibleSchema"), "{error}");
+    assert_eq!(it.expect(200, &format!("DELETE {PATH}"))["version"], 1);
+
+    let it = it.restart(&[]);
+    it.expect(404, &format!("GET {PATH}"));
+    produce(&mut it.client(), "t", SchemaType::String).unwrap();
+    // Stored messages still name the old versions.
+    assert_eq!(it.get(&format!("{PATH}/0"))["data"], r#""int""#);
+    it.expect(200, &format!("DELETE {PATH}?force=true"));
+    let pair = r#"{"key":"","value":{"type":"int"}}"#;
+    it.expect(200, &upload("KEY_VALUE", pair));
+    assert_eq!(it.get(&format!("{PATH}/0"))["data"], pair);
+}
+
+#[test]
+fn a_schema_is_deleted_with_its_topic() {
+    let it = Fixture::start();
+    produce(&mut it.client(), "t", SchemaType::String).unwrap();
+    it.run("DELETE t?force=true&deleteSchema=false");
+    assert_eq!(it.get(PATH)["type"], "STRING");
+    it.run("PUT t");
+    it.run("DELETE t");
+    it.expect(404, &format!("GET {PATH}"));
+    it.run("PUT t/partitions 2");
+    produce(&mut it.client(), "t-partition-0", SchemaType::Int32).unwrap();
+    it.run("DELETE t-partition-0?force=true");
+    assert_eq!(it.get(PATH)["type"], "INT32");
+    it.run("DELETE t/partitions");
+    it.restart(&[]).expect(404, &format!("GET {PATH}"));
+}
+
+#[test]
+fn a_consume_only_role_cannot_set_a_schema() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, users) = (dir.path().join("data"), dir.path().join("users"));
+    let hash = bcrypt::hash("secret", 4).unwrap();
+    std::fs::write(&users, format!("consume:{hash}\nproduce:{hash}\n")).unwrap();
+    let flags = [
+        "--data",
+        data.to_str().unwrap(),
+        "--password-file",
+        users.to_str().unwrap(),
+        "--superuser-roles=produce",
+    ];
+    crate::server::Server::start(&flags[..2]).post(
+        "/admin/v2/namespaces/public/default/permissions/consume",
+        r#"["consume"]"#,
+    );
+    let server = crate::server::Server::start(&flags);
+    let [mut consumer, mut producer] = ["consume:secret", "produce:secret"].map(|credentials| {
+        let mut client = Client::stranger(&server);
+        client.send(pelton_wire::commands::Connect {
+            protocol_version: Some(20),
+            auth_method_name: Some("basic"),
+            auth_data: Some(pelton_wire::Secret(credentials.as_bytes())),
+            ..Default::default()
+        });
+        client.expect("CONNECTED", |it| {
+            matches!(it, pelton_wire::Command::Connected(_)).then_some(())
+        });
+        client
+    });
+    let mut subscribe = |consumer_id| {
+        consumer.send(Subscribe {
+            topic: "t",
+            subscription: "s",
+            sub_type: SubType::Shared,
+            consumer_id,
+            schema: schema(SchemaType::Int32),
+            ..Subscribe::default()
+        });
+        consumer.answer(0)
+    };
+    subscribe(1).unwrap();
+    produce(&mut producer, "t", SchemaType::String).unwrap();
+    assert!(subscribe(2).unwrap_err().contains("IncompatibleSchema"));
+}

@@ -94,6 +94,10 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 
+    /// Size of a log segment, bytes; each shard preallocates three
+    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
+    pub(crate) segment_bytes: u32,
+
     /// Largest message, bytes
     #[arg(long, value_name = "BYTES", default_value_t = pelton_wire::MESSAGE_BYTES_MAX, value_parser = message_bytes, allow_negative_numbers = true)]
     pub(crate) max_message_bytes: u32,
@@ -199,6 +203,13 @@ fn short_seconds(text: &str) -> Result<u64, String> {
 }
 
 /// What a segment and the protocol have room for, whatever is asked.
+fn segment_bytes(text: &str) -> Result<u32, String> {
+    match text.parse::<u32>() {
+        Ok(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
+        _ => Err("give a multiple of 4096 below 4294967296 (4 GiB)".into()),
+    }
+}
+
 fn message_bytes(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),

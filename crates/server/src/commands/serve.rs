@@ -47,7 +47,7 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
         shards: serve.shards,
         disk: serve.disk.into(),
         pin: serve.pin,
-        log: log_options(serve),
+        log: log_options(serve)?,
         unclaimed: UNCLAIMED,
         ..EngineOptions::default()
     })
@@ -125,12 +125,23 @@ const UNCLAIMED: Retention = Retention {
 /// What a stored message needs beside its own bytes: its metadata, and the framing of the log.
 const FRAMING_BYTES: u32 = 16 << 10;
 
-fn log_options(serve: &Serve) -> LogOptions {
-    LogOptions {
+fn log_options(serve: &Serve) -> Result<LogOptions, Failure> {
+    // An entry cannot span segments, and publishing leaves a quarter of one, up to 1 MiB, to acks.
+    let needed = (serve.max_message_bytes / 3 * 4 + 4 * FRAMING_BYTES)
+        .min(serve.max_message_bytes + (2 << 20))
+        .next_multiple_of(4_096);
+    if serve.segment_bytes < needed {
+        return Err(Failure::Usage(format!(
+            "--segment-bytes must be at least {needed} for --max-message-bytes {}",
+            serve.max_message_bytes
+        )));
+    }
+    Ok(LogOptions {
+        segment_bytes: serve.segment_bytes.into(),
         memory_backlog_bytes: serve.memory_backlog_bytes,
         entry_bytes_max: serve.max_message_bytes + FRAMING_BYTES,
         ..LogOptions::default()
-    }
+    })
 }
 
 fn serving(serve: &Serve) -> Serving {

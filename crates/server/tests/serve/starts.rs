@@ -56,3 +56,25 @@ fn too_few_shards_and_cut_records_have_remedies_that_work() {
     std::fs::remove_file(&path).expect("it is there");
     serve_once(data.path(), "2");
 }
+
+#[test]
+fn a_segment_must_hold_the_largest_message() {
+    let data = tempfile::tempdir().expect("a directory");
+    check_refused(
+        data.path(),
+        &["--segment-bytes=9999999"],
+        "multiple of 4096",
+    );
+    let limit = "--max-message-bytes=196608";
+    check_refused(
+        data.path(),
+        &[limit, "--segment-bytes=323584"],
+        "at least 327680",
+    );
+    let server = Server::start(&[limit, "--segment-bytes=327680", "--durability=synced"]);
+    let mut client = server.backlog(pelton_wire::commands::SubType::Exclusive, 0);
+    for sequence in 0..4 {
+        client.publish(1, sequence, &vec![7; 196_608]);
+        client.receipt(sequence);
+    }
+}

@@ -19,8 +19,7 @@ const KEYS_LISTED_MAX: usize = 16;
 
 impl Broker {
     /// Every subscription of the shard, or of one topic, that is not moving or has a consumer that is
-    /// not. One with a pass queued is moving. `of_shell` gives, for the name of a topic, the reasons
-    /// that only the shell knows.
+    /// not. `of_shell` gives, for the name of a topic, the reasons that only the shell knows.
     pub fn explain(
         &mut self,
         topic: Option<TopicId>,
@@ -42,11 +41,17 @@ impl Broker {
         of_shell: &impl Fn(&str) -> Vec<Reason>,
     ) -> Option<Explanation> {
         let sub = self.sub(index);
-        let mut reasons = if sub.wanted && sub.paused_ns.is_none() {
-            Vec::new()
-        } else {
-            self.reasons_of_all(sub)
-        };
+        // A queued pass is no sign of progress: every publish queues one.
+        let mut reasons = self.reasons_of_all(sub);
+        // Entries wait for their timers even while a newer entry is being stored or dispatched.
+        let is_index_full = |it: &Reason| matches!(it.why, Why::DelayedIndexFull { .. });
+        if !reasons.iter().any(is_index_full) {
+            for timer in self.timer_reasons(sub) {
+                if !reasons.contains(&timer) {
+                    reasons.push(timer);
+                }
+            }
+        }
         for (&slot, consumer) in sub.consumers.iter().zip(self.consumers_of(sub)) {
             reasons.extend(self.reason_of(sub, consumer).map(|reason| Reason {
                 consumer: Some(consumer.first_id(slot)),
@@ -148,26 +153,33 @@ impl Broker {
             let why = Why::AwaitDurable { position, age_us };
             return Some(self.since(sub.moved_ns.max(appended_ns), why));
         }
-        if let Some(due_ns) = sub.delays.next_due() {
-            let why = Why::RedeliveryDelay {
-                entries: sub.delays.len(),
-                next_due_unix_ms: self.wall_ms_at(due_ns),
-            };
-            return Some(self.since(sub.moved_ns.max(sub.delayed_ns), why));
-        }
-        if let Some(next_due_unix_ms) = sub.later.next_due() {
-            let entries = sub.later.len();
-            let why = Why::Delayed {
-                entries,
-                next_due_unix_ms,
-            };
-            return Some(self.since(sub.held_up_ns(), why));
+        if let Some(timer) = self.timer_reasons(sub).next() {
+            return Some(timer);
         }
         if sub.owed_entries() > 0 {
             return None; // they wait for their keys or owners
         }
         let position = self.log.position_before(sub.slot, ready_end);
         Some(self.since(sub.moved_ns, Why::CaughtUp { position }))
+    }
+
+    /// Entries that wait for a redelivery delay, then those that wait for their delivery time.
+    fn timer_reasons(&self, sub: &Subscription) -> impl Iterator<Item = Reason> {
+        let redelivery = sub.delays.next_due().map(|due_ns| {
+            let why = Why::RedeliveryDelay {
+                entries: sub.delays.len(),
+                next_due_unix_ms: self.wall_ms_at(due_ns),
+            };
+            self.since(sub.moved_ns.max(sub.delayed_ns), why)
+        });
+        let delayed = sub.later.next_due().map(|next_due_unix_ms| {
+            let why = Why::Delayed {
+                entries: sub.later.len(),
+                next_due_unix_ms,
+            };
+            self.since(sub.held_up_ns(), why)
+        });
+        redelivery.into_iter().chain(delayed)
     }
 
     /// The pass ended at this entry because it is not in memory, and the wake for that is armed.

@@ -505,3 +505,43 @@ fn reasons_read_as_the_specification_has_them() {
         serde_json::json!({"kind": "caught_up", "position": "3:9"})
     );
 }
+
+/// Checks that a reason stays listed between a publish and the dispatch that follows it.
+#[track_caller]
+fn assert_survives_a_publish(world: &mut World, kind: &str) {
+    let kind = kind.to_owned();
+    world.settle();
+    assert!(kinds(world).contains(&kind), "at rest");
+    world.publish(1, 1);
+    assert!(kinds(world).contains(&kind), "after the publish");
+    world.broker.want(crate::broker::SubIndex(0));
+    assert!(kinds(world).contains(&kind), "with a pass queued");
+}
+
+#[test]
+fn a_running_producer_does_not_hide_no_consumer() {
+    let mut world = world(SubscriptionKind::Shared);
+    let consumer = world.attach(0);
+    world.close(consumer);
+    assert_survives_a_publish(&mut world, "no_consumer");
+}
+
+#[test]
+fn a_running_producer_does_not_hide_an_unacked_cap() {
+    let mut world = world(SubscriptionKind::Shared);
+    world.wish.capped = true;
+    world.policy(Policy {
+        max_unacked_messages_per_subscription: 2,
+        ..Policy::default()
+    });
+    let consumer = world.attach(0);
+    world.publish(5, 1);
+    world.flow(consumer, 100);
+    assert_survives_a_publish(&mut world, "unacked_cap");
+}
+
+#[test]
+fn a_running_producer_does_not_hide_delayed_entries() {
+    assert_survives_a_publish(&mut delayed(&[900]).0, "delayed");
+    assert_survives_a_publish(&mut delayed(&[900, 800, 700]).0, "delayed_index_full");
+}

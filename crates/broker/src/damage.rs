@@ -1,6 +1,6 @@
 //! Damaged entries: passed over and shown until somebody acks them, or acked by policy (rule D6).
 
-use pelton_storage::Position;
+use pelton_storage::{Position, SegmentId};
 
 use crate::Broker;
 use crate::broker::SubIndex;
@@ -25,6 +25,15 @@ impl Subscription {
 }
 
 impl Broker {
+    /// Returns the topic name, file and byte offset of the next entry that failed verification.
+    /// Call it after each [`crate::Event::Disk`].
+    pub fn poll_damage(&mut self) -> Option<(&str, SegmentId, u32)> {
+        let (slot, segment, offset) = self.log.poll_damage()?;
+        let index = self.by_slot.get(slot.0 as usize);
+        let topic = index.and_then(|&index| self.topics.get(index as usize)?.as_ref());
+        Some((topic.map_or("", |topic| &topic.name), segment, offset))
+    }
+
     /// Acks the damaged entries of a subscription, if its policy says so.
     #[cold]
     pub(crate) fn skip_damaged(&mut self, index: SubIndex) {

@@ -120,6 +120,8 @@ pub struct Log {
     /// Somebody was told `NoBuffer` and waits for `Room`.
     pub(crate) starved_reads: bool,
     pub(crate) events: VecDeque<LogEvent>,
+    /// Damaged entries that [`Log::poll_damage`] has not returned yet.
+    pub(crate) damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Metas of the range being checked; kept for its memory.
     pub(crate) read_scratch: Vec<EntryMeta>,
     /// The durable half; `None` in a log without a disk.
@@ -163,6 +165,7 @@ impl Log {
             starved_appends: false,
             starved_reads: false,
             events: VecDeque::new(),
+            damage: VecDeque::new(),
             read_scratch: Vec::new(),
             store,
         }

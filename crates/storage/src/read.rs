@@ -8,7 +8,7 @@ use crate::commit::{Pending, Store};
 use crate::entry::{EntryMeta, TopicSlot, decode_entry};
 use crate::index::{Spot, Totals};
 use crate::log::{Fetch, Log, LogEvent};
-use crate::op::{DiskDone, DiskError, DiskOpKind};
+use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::segments::SegmentState;
 use crate::topic::{BlockRef, Live};
@@ -63,6 +63,12 @@ impl Log {
         }
         self.store = Some(store);
         fetch
+    }
+
+    /// Returns the topic, file and byte offset of the next entry that failed verification. Each
+    /// entry is returned once.
+    pub fn poll_damage(&mut self) -> Option<(TopicSlot, SegmentId, u32)> {
+        self.damage.pop_front()
     }
 
     /// Bytes of the read buffers in use, and how many there may be; or those of the reads in flight and
@@ -321,6 +327,9 @@ impl Log {
             if is_bad(meta) && live.failed.insert(ordinal) {
                 store.stats.entries_failed += 1;
                 let segment = store.segments.get_mut(plan.segment);
+                if let Some(spot) = live.index.get(ordinal) {
+                    self.damage.push_back((plan.slot, segment.id, spot.offset));
+                }
                 if !std::mem::replace(&mut segment.quarantined, true) {
                     self.events.push_back(LogEvent::Quarantined(segment.id));
                 }

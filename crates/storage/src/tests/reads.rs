@@ -85,6 +85,11 @@ fn a_flipped_bit_fails_that_entry_alone_and_quarantines_its_segment() {
     }
     assert!(world.events.contains(&LogEvent::Quarantined(segment)));
     assert_eq!(
+        world.log.poll_damage(),
+        Some((slot, segment, offset as u32))
+    );
+    assert_eq!(world.log.poll_damage(), None);
+    assert_eq!(
         world.log.fetch(slot, 7, 1, 0),
         Fetch::NotNeeded,
         "it is not read for ever"

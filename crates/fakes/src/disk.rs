@@ -34,9 +34,9 @@ struct InFlight {
 /// What goes wrong on a disk, once, at the next chance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A write fails; part of it is there.
+    /// A write fails, of a written or a synced topic; part of it may be stored.
     Write,
-    /// A write ends early.
+    /// A write ends early. The engine writes the rest.
     ShortWrite,
     /// A sync fails and forgets.
     Sync,
@@ -83,11 +83,13 @@ pub struct Disk {
 impl Disk {
     /// Something will go wrong, at the next chance for it; `chance` decides the details.
     pub fn fault(&mut self, fault: Fault, chance: u64) {
+        // Bounded per kind, so that faults that find no operation do not displace the others.
+        let queued = self.next.iter().filter(|next| next.0 == fault).count();
         match fault {
             Fault::Full => self.files_max = Some(self.files.len() + (chance % 2) as usize),
             Fault::ReadOutage => self.outage = 8 + chance % 8,
             Fault::Room => self.files_max = None,
-            fault if self.next.len() < 4 => self.next.push((fault, chance)),
+            fault if queued < 4 => self.next.push((fault, chance)),
             _ => {}
         }
     }
@@ -260,7 +262,7 @@ impl Disk {
                 segment, buffer, ..
             } => {
                 let len = buffer.len();
-                let result = self.end_sync(segment, pages).map(|_| len);
+                let result = self.end_commit(segment, pages).map(|_| len);
                 done(id, result, Some(buffer))
             }
             DiskOpKind::Read {
@@ -322,6 +324,29 @@ impl Disk {
             DiskOpKind::Forget { .. } => done(id, Ok(0), None),
             DiskOpKind::Write { .. } => unreachable!("writes are done at once"),
         }
+    }
+
+    /// A commit is a write and a sync in one operation, so the faults of both apply.
+    fn end_commit(
+        &mut self,
+        segment: SegmentId,
+        pages: Vec<(usize, Vec<u8>)>,
+    ) -> Result<usize, DiskError> {
+        let fault = self.take_fault(|fault| matches!(fault, Fault::Write | Fault::ShortWrite));
+        let (Some((Fault::Write, chance)), Some(file)) = (fault, self.files.get_mut(&segment))
+        else {
+            // The disk driver continues a short commit by itself.
+            return self.end_sync(segment, pages);
+        };
+        let mut sectors = chance as usize % (pages.len() * PAGE_BYTES / SECTOR + 1);
+        for (page, bytes) in pages {
+            let stored = sectors.min(bytes.len() / SECTOR);
+            sectors -= stored;
+            file.keep(page, &bytes[..stored * SECTOR]);
+            file.dirty.remove(&page);
+        }
+        self.harmed = true;
+        Err(error(DiskError::EIO, "write failed"))
     }
 
     fn end_sync(

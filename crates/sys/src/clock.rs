@@ -3,13 +3,22 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// A handle checks the counter against the kernel's clock whenever a reading differs from its last
+/// one above this many bits: every 17 ms, and at once after a larger jump in either direction.
+const CHECK_BITS: u32 = 24;
+/// How far the counter may be from the kernel's clock before it is corrected.
+const TOLERANCE_NS: u64 = 10_000;
 
 /// Nanoseconds since the process first asked, monotonic, the same origin for every clock.
 ///
 /// `quanta` reads the time stamp counter where it is invariant (11 ns; std takes 28) and the
 /// kernel's monotonic clock elsewhere (runtime 9.1). A handle never shows its thread a smaller value
 /// than before, also where the counters of two CPUs differ by some ticks: each thread clones its own.
+///
+/// A suspend or a VM migration may reset the counter or make it jump. The clock then continues from
+/// the kernel's monotonic clock.
 pub struct Clock {
     source: Source,
     /// What this handle showed last. Stored plainly, not by read-modify-write, which would cost as
@@ -25,7 +34,52 @@ enum Source {
 
 struct Origin {
     clock: quanta::Clock,
-    zero: u64,
+    started: Instant,
+    /// Added to the counter, wrapping, to give nanoseconds since `started`.
+    offset_ns: AtomicU64,
+}
+
+impl Origin {
+    fn new(clock: quanta::Clock) -> Origin {
+        let origin = Origin {
+            clock,
+            started: Instant::now(),
+            offset_ns: AtomicU64::new(0),
+        };
+        origin.read_checked();
+        origin
+    }
+
+    fn counter_ns(&self) -> u64 {
+        self.clock.delta_as_nanos(0, self.clock.raw())
+    }
+
+    fn read(&self, last_ns: u64) -> u64 {
+        let read = self
+            .counter_ns()
+            .wrapping_add(self.offset_ns.load(Ordering::Relaxed));
+        match (read ^ last_ns) >> CHECK_BITS {
+            0 => read,
+            _ => self.read_checked(),
+        }
+    }
+
+    /// Reads the counter between two reads of the kernel's clock, so that preemption is not
+    /// mistaken for a jump, and corrects the offset if they disagree.
+    #[cold]
+    fn read_checked(&self) -> u64 {
+        let before = nanos(self.started.elapsed());
+        let counter = self.counter_ns();
+        let after = nanos(self.started.elapsed());
+        let read = counter.wrapping_add(self.offset_ns.load(Ordering::Relaxed));
+        if (before.saturating_sub(TOLERANCE_NS)..=after + TOLERANCE_NS).contains(&read) {
+            return read;
+        }
+        // The earlier bound: a clock that lags catches up, while one that is ahead has to stall.
+        self.offset_ns
+            .store(before.wrapping_sub(counter), Ordering::Relaxed);
+        before
+    }
 }
 
 /// The hands of a clock that a test turns; see [`Clock::manual`].
@@ -40,11 +94,7 @@ impl Clock {
     #[must_use]
     pub fn new() -> Self {
         static ORIGIN: OnceLock<Origin> = OnceLock::new();
-        let origin = ORIGIN.get_or_init(|| {
-            let clock = quanta::Clock::new();
-            let zero = clock.raw();
-            Origin { clock, zero }
-        });
+        let origin = ORIGIN.get_or_init(|| Origin::new(quanta::Clock::new()));
         Self {
             source: Source::Real(origin),
             last_ns: AtomicU64::new(0),
@@ -67,11 +117,11 @@ impl Clock {
     /// Monotonic nanoseconds; never less than this handle answered its one thread before.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
+        let last = self.last_ns.load(Ordering::Relaxed);
         let read = match &self.source {
-            Source::Real(origin) => origin.clock.delta_as_nanos(origin.zero, origin.clock.raw()),
+            Source::Real(origin) => origin.read(last),
             Source::Manual(hands) => hands.monotonic_ns.load(Ordering::Relaxed),
         };
-        let last = self.last_ns.load(Ordering::Relaxed);
         let now = read.max(last);
         self.last_ns.store(now, Ordering::Relaxed);
         now
@@ -132,7 +182,29 @@ pub fn nanos(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::Clock;
+    use super::*;
+
+    #[test]
+    fn the_clock_follows_the_kernel_after_the_counter_is_reset_or_jumps() {
+        const DAY_NS: u64 = 86_400_000_000_000;
+        let (source, counter) = quanta::Clock::mock();
+        counter.increment(DAY_NS);
+        let origin: &Origin = Box::leak(Box::new(Origin::new(source)));
+        let clock = Clock {
+            source: Source::Real(origin),
+            last_ns: AtomicU64::new(0),
+        };
+        let kernel_ns = || nanos(origin.started.elapsed());
+        for value in [0, 9 * DAY_NS, 2 * DAY_NS] {
+            std::thread::sleep(Duration::from_millis(1));
+            counter.decrement(counter.value());
+            counter.increment(value);
+            let (before, now, after) = (kernel_ns(), clock.now_ns(), kernel_ns());
+            assert!((before..=after).contains(&now), "{before} {now} {after}");
+            counter.increment(500_u64);
+            assert!(clock.now_ns() > now, "frozen after a jump to {value}");
+        }
+    }
 
     /// Case CLOCK-BACKWARDS, the part of the clock: the monotonic source stumbles, the wall steps.
     #[test]

@@ -198,7 +198,7 @@ pub struct Options {
     pub batch: Option<usize>,
     /// Where the run makes its own directory; the current directory otherwise.
     pub dir: Option<PathBuf>,
-    /// Disk driver; the engine's own choice otherwise, which the environment's `DISK` decides.
+    /// Disk driver; the engine's own choice otherwise, which the environment's `PELTON_DISK` decides.
     pub disk: Option<DiskDriver>,
 }
 

@@ -55,8 +55,8 @@ impl Builder {
     }
 
     /// How the disk is driven: [`Disk::Auto`] (io_uring where it can be had, else threads that call
-    /// pread), `Uring` or `Pread`. By default what the environment variable `DISK` says (`auto`,
-    /// `uring`, `pread`), and `Auto` without it.
+    /// pread), `Uring` or `Pread`. By default what the environment variable `PELTON_DISK` says
+    /// (see [`Disk::from_env`]), and `Auto` without it.
     pub fn disk(mut self, disk: Disk) -> Builder {
         self.disk = Some(disk);
         self
@@ -197,8 +197,9 @@ impl Builder {
     fn decide(mut self) -> Result<(EngineOptions, Option<Idle>), OpenError> {
         self.options.disk = match self.disk {
             Some(disk) => disk,
-            None => Disk::from_env()
-                .map_err(|why| OpenError::Options(format!("environment variable DISK: {why}")))?,
+            None => Disk::from_env().map_err(|why| {
+                OpenError::Options(format!("environment variable PELTON_DISK: {why}"))
+            })?,
         };
         let bytes = self.options.log.entry_bytes_max;
         if bytes as usize <= MESSAGE_HEADER_BYTES {
@@ -347,6 +348,19 @@ impl Engine {
             engine_id, waiting, ..
         } = self.settings;
         stats::begin(engine_id, waiting, self.runtime.handles())
+    }
+
+    /// Returns the health and failure counts of each shard, by index. Never blocks.
+    ///
+    /// Failures are also logged through `tracing` with the target `pelton`. A separate thread calls
+    /// the subscriber, so a slow one delays no shard.
+    #[must_use]
+    pub fn health(&self) -> Vec<crate::ShardHealth> {
+        self.runtime
+            .handles()
+            .iter()
+            .map(|shard| shard.health())
+            .collect()
     }
 
     /// Why subscriptions and consumers get nothing now: each one that is not moving, with the reasons

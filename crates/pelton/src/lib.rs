@@ -202,7 +202,7 @@ pub use pelton_shard::broker::{
 pub use pelton_shard::metrics::{self, ShardMetrics};
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
 pub use pelton_shard::{
-    Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict, Fault, HostReport, HotSpot, Idle,
-    LongTurn, ManualClock, OpenError, Outlook, SHARDS_MAX, ShardReport, ShutdownReport, TopicMove,
-    TopicMoved, TurnWork, Work, host_report, inspect, limits,
+    Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict, FailureKind, Fault, HostReport,
+    HotSpot, Idle, LongTurn, ManualClock, OpenError, Outlook, SHARDS_MAX, ShardHealth, ShardReport,
+    ShutdownReport, TopicMove, TopicMoved, TurnWork, Unhealthy, Work, host_report, inspect, limits,
 };

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_broker::storage::{
@@ -18,6 +19,7 @@ use pelton_sys::{
     Shutdown,
 };
 
+use crate::health::Monitor;
 use crate::simulated::World;
 
 /// Segments are filled no faster than this, so that commits do not wait behind them (3.2).
@@ -54,6 +56,7 @@ struct Files {
     /// Folder of the segments.
     dir: PathBuf,
     kv: Kv,
+    monitor: Arc<Monitor>,
 }
 
 #[derive(Debug)]
@@ -107,8 +110,13 @@ impl DiskSide {
     }
 
     /// Over a disk in which every segment of `dir` is open already.
-    pub(crate) fn new(disk: Disk, dir: PathBuf, kv: Kv) -> DiskSide {
-        DiskSide::of(Some(Files { disk, dir, kv }))
+    pub(crate) fn new(disk: Disk, dir: PathBuf, kv: Kv, monitor: Arc<Monitor>) -> DiskSide {
+        DiskSide::of(Some(Files {
+            disk,
+            dir,
+            kv,
+            monitor,
+        }))
     }
 
     /// Of a simulated engine.
@@ -280,6 +288,9 @@ impl DiskSide {
                 }),
             ),
         };
+        if matches!(kind, Kind::Commit(_) | Kind::Sync(_)) {
+            files.monitor.set_sync_began(Some(now_ns));
+        }
         if matches!(kind, Kind::Make(_) | Kind::Task) {
             counters.increment(Counter::DiskTasks);
         }
@@ -451,9 +462,13 @@ impl DiskSide {
         shutdown
     }
 
-    fn disk_error(&self, what: &str, segment: SegmentId, error: &io::Error) -> DiskError {
+    pub(crate) fn path_of(&self, segment: SegmentId) -> PathBuf {
         let dir = self.files.as_ref().map(|files| files.dir.as_path());
-        let path = dir.unwrap_or(Path::new("")).join(segment.to_string());
+        dir.unwrap_or(Path::new("")).join(segment.to_string())
+    }
+
+    fn disk_error(&self, what: &str, segment: SegmentId, error: &io::Error) -> DiskError {
+        let path = self.path_of(segment);
         error_of(error, format!("{what} {}: {error}", path.display()))
     }
 
@@ -523,7 +538,12 @@ impl DiskSide {
         self.free.push(user as u32);
         let took_ns = now_ns.saturating_sub(submitted_ns);
         match kind {
-            Kind::Commit(_) | Kind::Sync(_) => metrics.sync.record(took_ns),
+            Kind::Commit(_) | Kind::Sync(_) => {
+                metrics.sync.record(took_ns);
+                if let Some(files) = &self.files {
+                    files.monitor.set_sync_began(None);
+                }
+            }
             Kind::Read(_) => metrics.read.record(took_ns),
             _ => {}
         }
@@ -646,7 +666,7 @@ mod tests {
         let poller = pelton_sys::Poller::new().unwrap();
         let disk = Disk::open(&plan, &pool, &poller.notifier()).unwrap();
         let kv = Kv::open(&dir.path().join("kv")).unwrap();
-        let mut side = DiskSide::new(disk, dir.path().to_owned(), kv);
+        let mut side = DiskSide::new(disk, dir.path().to_owned(), kv, Arc::default());
         let segment = SegmentId(7); // which nobody has opened
         let ops = [
             ("sync", DiskOpKind::Sync { segment }),

@@ -148,6 +148,7 @@ impl Driven {
         let before = ON_SHARD_THREAD.replace(true);
         let work = shard.turn();
         ON_SHARD_THREAD.set(before);
+        shard.shared.suspend_heartbeat();
         if shard.is_stopped() {
             self.end();
         }

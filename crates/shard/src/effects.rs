@@ -8,6 +8,7 @@ use pelton_broker::{
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
+use crate::health::FailureKind;
 use crate::inbox::LaneLevels;
 use crate::mesh::PeerData;
 use crate::places::Place;
@@ -112,6 +113,7 @@ impl Shard {
 
     fn set_log_state(&mut self, state: LogState) {
         let why = self.disk.no_segment();
+        self.shared.monitor.set_log_state(&state, why);
         self.inbox.producers.set_log_state(state, why.is_some());
         let note = why.map(|why| format!("no segment can be made: {why}"));
         if note.is_some() && self.notes.last() != note.as_ref() {
@@ -159,6 +161,8 @@ impl Shard {
             if std::mem::take(&mut verdicts.panicked) {
                 let note =
                     format!("the handler of consumer {consumer:?} panicked and was detached");
+                let monitor = &self.shared.monitor;
+                monitor.report(FailureKind::HandlerPanicked, format_args!("{note}"));
                 self.notes.push(note);
                 self.detach(consumer, now);
             }
@@ -380,6 +384,7 @@ impl Shard {
         counters.add(Counter::WatchdogRescues, faults.rescues);
         if let Some(name) = faults.last_rescued {
             let note = format!("subscription {name} stood still for no reason and was woken");
+            pelton_sys::log!(WARN, "watchdog_rescue", "{note}");
             if !self.notes.contains(&note) {
                 self.notes.push(note);
             }

@@ -249,6 +249,7 @@ impl Shard {
         if self.disk.world().is_some() {
             return self.pass_time(deadline_ns, at_most_ns);
         }
+        self.shared.suspend_heartbeat();
         self.shared.doorbell().announce();
         self.disk.arm_sleep();
         let timeout_ns = self.timeout_ns(deadline_ns, at_most_ns);

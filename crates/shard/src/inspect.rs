@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use pelton_broker::storage::{
     TopicSlot,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
-use pelton_sys::{Kv, SegmentFile};
+use pelton_sys::{Kv, SegmentFile, private_file};
 
 use crate::disk::{error_of, shard_dir};
 use crate::error::OpenError;
@@ -208,9 +208,13 @@ impl Names {
         let number = COPIES.fetch_add(1, Ordering::Relaxed);
         let name = format!("pelton-inspect-{}-{number}.redb", std::process::id());
         let copy = std::env::temp_dir().join(name);
+        let _ = fs::remove_file(&copy); // left by a killed process with the same ID
         // Bytes alone: a copy of a file that is read only would be so too.
         let pairs = fs::read(&from)
-            .and_then(|bytes| fs::write(&copy, bytes))
+            .and_then(|bytes| {
+                let mut file = private_file().write(true).create_new(true).open(&copy)?;
+                file.write_all(&bytes)
+            })
             .and_then(|()| Kv::open(&copy))
             .and_then(|kv| kv.load())
             .map_err(|error| {

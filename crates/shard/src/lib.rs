@@ -17,6 +17,7 @@
 //! | `moves.rs`, `copying.rs`, `parcel.rs`, `follow.rs`, `places.rs`, `slots.rs` | topics that move to another shard while they are in use |
 //! | `idle.rs`, `watch.rs`, `levels.rs`, `load.rs` | spin, look again, park; busy time, long turns; lanes that stand still; load by topic |
 //! | `spawn.rs`, `plan.rs`, `start.rs`, `runtime.rs`, `driver.rs`, `stop.rs`, `error.rs` | open, recover, run, stop; why an open failed |
+//! | `health.rs` | failure counts and health, readable from any thread |
 //! | `simulated.rs` | clock, disk and metadata of an engine whose world is made from a seed |
 //! | `balancer.rs` | asks shards for their load, plans which topics should live elsewhere |
 //! | `inspect.rs`, `limits.rs` | a directory read-only; what this machine can do at best |
@@ -43,6 +44,7 @@ mod routes;
 mod slots;
 mod watched;
 
+mod health;
 mod idle;
 mod levels;
 mod load;
@@ -69,6 +71,7 @@ mod tests;
 pub use balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use driver::Driver;
 pub use error::OpenError;
+pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use idle::Idle;
 pub use inbox::LaneLevels;
 pub use load::{ShardLoad, unit_of};

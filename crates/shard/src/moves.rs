@@ -470,7 +470,9 @@ impl Shard {
                 topic, to, reply, ..
             } = leaving.asked.request;
             let why = why.to_owned();
-            reply.send(Err(MoveError::Refused { topic, to, why }));
+            let error = MoveError::Refused { topic, to, why };
+            pelton_sys::log!(WARN, "move_failed", "{error}");
+            reply.send(Err(error));
         }
     }
 

@@ -9,11 +9,13 @@ use std::thread::{JoinHandle, ThreadId};
 use pelton_broker::storage::Options as LogOptions;
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{
-    Clock, DirLock, DiskPlan, IoPool, Kv, LOCK_FILE, SpinInput, SpinVerdict, cpus_allowed,
-    pool_threads, quota, raise_open_files, spin_verdict, sync_dir,
+    Backend, Clock, DirLock, DiskChoice, DiskPlan, IoPool, Kv, LOCK_FILE, SpinInput, SpinVerdict,
+    cpus_allowed, create_private_dir, pool_threads, quota, raise_open_files, spin_verdict,
+    sync_dir,
 };
 
 use crate::error::OpenError;
+use crate::health::FailureKind;
 use crate::mesh::mesh;
 use crate::port::{ShardHandle, Shared};
 use crate::reached;
@@ -42,6 +44,8 @@ pub(crate) struct Plan {
     is_simulated: bool,
     shareds: Vec<Arc<Shared>>,
     notes: Vec<String>,
+    /// Failures that affect every shard.
+    failures: Vec<(FailureKind, String)>,
 }
 
 /// What shards share and the last of them lets go of.
@@ -102,11 +106,18 @@ impl Plan {
             quota_milli_cpus: quota().map(|quota| quota.milli_cpus),
         });
         let mut notes = vec![format!("spinning: {verdict}")];
+        let mut failures = Vec::new();
+        if let Some(OnDisk { plan, .. }) = &on_disk
+            && (options.disk, plan.backend()) == (DiskChoice::Auto, Backend::Pread)
+        {
+            let message = format!("io_uring is unavailable, using the {}", plan.report());
+            failures.push((FailureKind::IoUringFallback, message));
+        }
         if options.pin && allowed < options.shards {
             let shards = options.shards;
-            notes.push(format!(
-                "not pinned: {shards} shards on {allowed} allowed CPUs"
-            ));
+            let note = format!("not pinned: {shards} shards on {allowed} allowed CPUs");
+            failures.push((FailureKind::PinFailed, note.clone()));
+            notes.push(note);
             options.pin = false;
         }
         Ok(Plan {
@@ -121,6 +132,7 @@ impl Plan {
             is_simulated: world.is_some(),
             shareds: Vec::new(),
             notes,
+            failures,
         })
     }
 
@@ -130,6 +142,9 @@ impl Plan {
         let mut lanes = Vec::new();
         for index in 0..options.shards {
             let (shared, receiver) = Shared::new(index as u32, options.shards, slots);
+            for (kind, message) in &self.failures {
+                shared.monitor.report(*kind, format_args!("{message}"));
+            }
             self.shareds.push(shared);
             lanes.push(receiver);
         }
@@ -232,7 +247,7 @@ fn take_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> {
         move |source| OpenError::Directory { path, source }
     };
     if !dir.exists() {
-        fs::create_dir_all(dir).map_err(failed(dir))?;
+        create_private_dir(dir).map_err(failed(dir))?;
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync_dir(parent.unwrap_or(Path::new("."))).map_err(failed(dir))?;
     }
@@ -248,7 +263,7 @@ fn take_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> {
     for index in 0..shards {
         let shard = crate::disk::shard_dir(dir, index as u32);
         if !shard.exists() {
-            fs::create_dir(&shard).map_err(failed(&shard))?;
+            create_private_dir(&shard).map_err(failed(&shard))?;
         }
     }
     sync_dir(dir).map_err(failed(dir))?;

@@ -21,6 +21,7 @@ use pelton_rings::{
 };
 use pelton_sys::{Clock, Notifier};
 
+use crate::health::Monitor;
 use crate::inbox::LaneLevels;
 use crate::load::ShardLoad;
 use crate::resident::MakeResident;
@@ -456,7 +457,7 @@ impl ShardHandle {
     pub(crate) fn is_alive_at(&self, now_ns: u64) -> bool {
         let beat_ns = self.shared.heartbeat_ns.load(Ordering::Relaxed);
         let is_fresh = now_ns.saturating_sub(beat_ns) <= ALIVE_NS;
-        !self.is_closed() && (is_fresh || self.shared.doorbell().is_announced())
+        !self.is_closed() && is_fresh
     }
 
     /// Whether the shard has ended. Rings of handles that were attached to it are closed then.
@@ -554,6 +555,7 @@ pub(crate) struct Shared {
     /// Set by the shard's thread before the engine is given out.
     pub(crate) notifier: OnceLock<Notifier>,
     pub(crate) stop: StopFlag,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 impl Shared {
@@ -580,8 +582,16 @@ impl Shared {
             mesh: [ReadyWords::new(shards), ReadyWords::new(shards)],
             notifier: OnceLock::new(),
             stop: StopFlag::default(),
+            monitor: Arc::new(Monitor::new(index)),
         };
+        shared.suspend_heartbeat();
         (Arc::new(shared), lanes)
+    }
+
+    /// Marks the shard as alive until its next turn. Otherwise it would look stalled between a
+    /// wake-up and that turn.
+    pub(crate) fn suspend_heartbeat(&self) {
+        self.heartbeat_ns.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Asks the shard to stop, and wakes it.

@@ -53,6 +53,7 @@ impl Shard {
         let made = contained(|| (make.0)(sockets))
             .unwrap_or_else(|| Err(io::Error::other("it panicked while it was made")))?;
         self.resident = Some(made);
+        self.shared.monitor.set_listener_lost(false);
         Ok(())
     }
 
@@ -74,6 +75,7 @@ impl Shard {
             Some(items) => work.resident += items,
             None => {
                 self.notes.push("the resident panicked and is gone".into());
+                self.shared.monitor.set_listener_lost(true);
                 self.resident = None;
             }
         }

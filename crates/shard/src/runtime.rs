@@ -19,6 +19,8 @@ use crate::stop::ShardReport;
 
 /// What a shard may take longer than its deadline: it shuts its disk down and closes its handles.
 const END_GRACE: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for queued log messages.
+const LOG_GRACE: Duration = Duration::from_millis(200);
 /// How long a dropped engine waits.
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -261,6 +263,11 @@ impl Runtime {
         }
         report.clean &= report.running.is_empty() && report.panicked.is_empty();
         report.took_ns = self.clock.now_ns() - started_ns;
+        if !report.clean && !abort {
+            pelton_sys::log!(ERROR, "unclean_shutdown", "{report}");
+        }
+        // The process may exit next.
+        pelton_sys::logging::flush(LOG_GRACE);
         if !report.running.is_empty() {
             return report; // Their threads cannot be joined; a later call may find them ended.
         }

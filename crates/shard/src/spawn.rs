@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -15,6 +16,7 @@ use pelton_sys::{Clock, DiskChoice, spawn_named};
 
 use crate::driver::{Driven, Driver};
 use crate::error::OpenError;
+use crate::health::FailureKind;
 use crate::idle::Idle;
 use crate::plan::{Plan, Resources};
 use crate::port::ON_SHARD_THREAD;
@@ -206,7 +208,15 @@ fn run_shard(
     drop(built);
     // An error: another shard could not be built, and the engine is not opened.
     if start.recv().is_ok() {
-        shard.run();
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| shard.run())) {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref().copied()).unwrap_or("unknown");
+            shard.shared.monitor.report(
+                FailureKind::ShardDied,
+                format_args!("the shard panicked and has stopped: {text}"),
+            );
+            resume_unwind(panic);
+        }
         end_shard(shard, report);
     }
     // Whoever waits for the end finds the directory free.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{
-    Log, Options as LogOptions, Recovered, Repair, SegmentId, SegmentInfo,
+    Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
 use pelton_broker::{Broker, Now, Options as BrokerOptions, Retention};
 use pelton_sys::{
@@ -19,6 +19,7 @@ use pelton_sys::{
 use crate::consumers::{Consumers, Verdicts};
 use crate::disk::{DiskSide, error_of, shard_dir};
 use crate::error::OpenError;
+use crate::health::{FailureKind, Monitor};
 use crate::idle::{Idle, Sleeper};
 use crate::inbox::Inbox;
 use crate::levels::Levels;
@@ -74,10 +75,15 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
         source,
     };
     let mut notes = std::mem::take(&mut seed.notes);
+    let monitor = Arc::clone(&seed.shared.monitor);
     if let Some(cpu) = seed.cpu {
         match pin(cpu) {
             Ok(()) => notes.push(format!("shard {index} is pinned to CPU {cpu}")),
-            Err(error) => notes.push(format!("shard {index} is not pinned to CPU {cpu}: {error}")),
+            Err(error) => {
+                let note = format!("shard {index} is not pinned to CPU {cpu}: {error}");
+                monitor.report(FailureKind::PinFailed, format_args!("{note}"));
+                notes.push(note);
+            }
         }
     }
     let poller = Poller::new().map_err(start)?;
@@ -102,6 +108,7 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
                 ..
             } = recover(&dir, seed.log.clone())?;
             notes.push(format!("shard {index} recovered: {report:?}"));
+            report_recovery(&monitor, &dir, &report);
             if report.end != reached {
                 reached::store(kv, index, report.end).map_err(OpenError::Metadata)?;
             }
@@ -113,7 +120,7 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
             let now = Now { mono_ns, wall_ms };
             let mut broker = Broker::new(log, options);
             broker.restore(&seed.records, &cursors, now)?;
-            (broker, DiskSide::new(disk, dir, kv.clone()))
+            (broker, DiskSide::new(disk, dir, kv.clone(), monitor))
         }
         _ => (
             Broker::new(Log::in_memory(seed.log.clone()), options),
@@ -131,6 +138,7 @@ pub(crate) fn build_simulated(mut seed: Seed, world: World) -> Result<Shard, Ope
     let poller = Poller::new().map_err(start)?;
     let _ = seed.shared.notifier.set(poller.notifier());
     let recovered = world.recover(seed.log.clone())?;
+    report_recovery(&seed.shared.monitor, Path::new(""), &recovered.report);
     seed.notes
         .push(format!("shard {shard} recovered: {:?}", recovered.report));
     let options = BrokerOptions {
@@ -149,6 +157,30 @@ pub(crate) fn build_simulated(mut seed: Seed, world: World) -> Result<Shard, Ope
     broker.restore(&seed.records, &recovered.cursors, now)?;
     let disk = DiskSide::simulated(world);
     Ok(assemble(seed, (wall, poller), (broker, disk)))
+}
+
+fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverReport) {
+    let path = |segment: SegmentId| dir.join(segment.to_string()).display().to_string();
+    if let Some((segment, offset)) = report.torn {
+        let path = path(segment);
+        monitor.report(
+            FailureKind::TailCut,
+            format_args!("recovery cut an incomplete write from {path} at offset {offset}"),
+        );
+    }
+    for &segment in &report.lost_segments {
+        monitor.report(
+            FailureKind::DataLost,
+            format_args!("{} is missing; its entries are lost", path(segment)),
+        );
+    }
+    if let Some(reached) = report.reached {
+        let end = report.end;
+        monitor.report(
+            FailureKind::DataLost,
+            format_args!("the log ends at block {end} but had reached block {reached}"),
+        );
+    }
 }
 
 fn assemble(

@@ -5,6 +5,7 @@ mod harness;
 mod balance;
 mod control;
 mod engine;
+mod health;
 mod idle;
 mod inspect;
 mod lanes;

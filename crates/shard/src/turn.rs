@@ -27,6 +27,7 @@ use pelton_sys::Clock;
 
 use crate::consumers::{Consumers, Verdicts};
 use crate::disk::{Answer, DiskSide};
+use crate::health::FailureKind;
 use crate::idle::Sleeper;
 use crate::inbox::{Inbox, Input, Item};
 use crate::levels::Levels;
@@ -276,11 +277,25 @@ impl Shard {
     }
 
     pub(crate) fn on_answer(&mut self, answer: Answer, now: Now) {
+        let monitor = &self.shared.monitor;
         let event = match answer {
-            Answer::Disk(done) => Event::Disk(done),
+            Answer::Disk(done) => {
+                if let Err(error) = &done.result {
+                    monitor.report(FailureKind::DiskError, format_args!("{error}"));
+                }
+                Event::Disk(done)
+            }
             Answer::Meta(done) => Event::Meta(done),
         };
         let _ = self.broker.handle(event, now);
+        while let Some((topic, segment, offset)) = self.broker.poll_damage() {
+            let path = self.disk.path_of(segment);
+            let path = path.display();
+            monitor.report(
+                FailureKind::DamagedEntry,
+                format_args!("damaged entry of topic {topic} in {path} at offset {offset}"),
+            );
+        }
     }
 
     /// An entry that a handler forwarded, a dead letter, or the answer to one of them.
@@ -321,6 +336,12 @@ impl Shard {
                 let _ = self.broker.handle(Event::Limit { from, news }, now);
             }
             PeerData::LetterAnswer { token, stored } => {
+                if let Err(error) = &stored {
+                    self.shared.monitor.report(
+                        FailureKind::DeadLetterFailed,
+                        format_args!("failed to store a dead letter: {error}"),
+                    );
+                }
                 let event = Event::DeadLettered { token, stored };
                 let _ = self.broker.handle(event, now);
             }

@@ -1,16 +1,32 @@
 //! An open file: inline writes, blocking reads for recovery, and how it takes O_DIRECT.
 
 use std::ffi::CString;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::memory::{MEMORY_ALIGN, Memory};
 use crate::syscall::{at, check_size, effect, retry};
+
+/// Returns options that create a file accessible to its owner only.
+#[must_use]
+pub fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.mode(0o600);
+    options
+}
+
+/// Creates a directory, and any missing parents, accessible to its owner only.
+///
+/// # Errors
+/// The error of `mkdir`.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +69,7 @@ impl SegmentFile {
     /// # Errors
     /// What `open` says, with the path in the text and the kind kept.
     pub fn open(path: &Path, access: Access, direct: bool) -> io::Result<Self> {
-        let mut options = OpenOptions::new();
+        let mut options = private_file();
         options
             .read(true)
             .write(access != Access::Read)

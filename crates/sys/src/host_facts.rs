@@ -42,7 +42,7 @@ pub(crate) fn disk_driver(shards: usize) -> Fact {
     let choice = match DiskChoice::from_env() {
         Ok(choice) => choice,
         Err(why) => {
-            let remedy = "set the environment variable DISK to one of these";
+            let remedy = "set the environment variable PELTON_DISK to one of these";
             return Fact::fail("disk driver", why, remedy);
         }
     };

@@ -5,6 +5,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::backends::InMemoryBackend;
@@ -29,6 +30,8 @@ struct Shared {
     database: Mutex<Option<Database>>,
 }
 
+static WRITE_FAILURES: AtomicU64 = AtomicU64::new(0);
+
 type Make = fn(&Path) -> Result<Database, redb::Error>;
 
 /// One change of a batch.
@@ -51,7 +54,10 @@ impl Kv {
         Self::open_with(path, |path| {
             let mut builder = redb::Builder::new();
             builder.set_cache_size(CACHE_BYTES);
-            Ok(builder.create(path)?)
+            let mut options = crate::private_file();
+            options.read(true).write(true).create(true).truncate(false);
+            let file = redb::backends::FileBackend::new(options.open(path)?)?;
+            Ok(builder.create_with_backend(file)?)
         })
     }
 
@@ -104,6 +110,19 @@ impl Kv {
     /// When it could not be made durable; the store is as before, and once the reason is gone it
     /// takes writes again.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
+        self.commit(writes).inspect_err(|error| {
+            WRITE_FAILURES.fetch_add(1, Ordering::Relaxed);
+            crate::log!(ERROR, "metadata_write_failed", "{error}");
+        })
+    }
+
+    /// Returns how often [`Kv::apply`] has failed, for all stores of this process.
+    #[must_use]
+    pub fn write_failures() -> u64 {
+        WRITE_FAILURES.load(Ordering::Relaxed)
+    }
+
+    fn commit(&self, writes: &[KvWrite]) -> io::Result<()> {
         let mut open = self.0.lock();
         let in_words = |error| failed("write metadata", &self.0.path, &error);
         let database = match open.take() {

@@ -60,7 +60,10 @@ pub use affinity::{CpuSet, cpus_allowed, current_cpu, pin};
 pub use cgroup::{Quota, quota};
 pub use clock::{Clock, ManualClock, nanos};
 pub use disk::{Disk, DiskStats, Shutdown};
-pub use file::{Access, IoMode, SegmentFile, drop_page_cache, sync_dir, zero_range};
+pub use file::{
+    Access, IoMode, SegmentFile, create_private_dir, drop_page_cache, private_file, sync_dir,
+    zero_range,
+};
 pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};
 pub use kv::{Kv, KvWrite};
 pub use limits::{

@@ -1,6 +1,6 @@
 //! One engine per data directory (runtime 3.12).
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ impl DirLock {
     }
 
     fn try_take(path: &Path) -> io::Result<Result<File, String>> {
-        let mut options = OpenOptions::new();
+        let mut options = crate::private_file();
         let mut file = options
             .read(true)
             .write(true)

@@ -12,7 +12,7 @@ use crate::probe_child::{ChildVerdict, try_in_child};
 use crate::probe_self::self_test;
 use crate::uring::{CQ_ENTRIES, SQ_ENTRIES, UringOptions};
 
-/// What the operator wants: auto, uring or pread, by `DISK` or by the engine's builder.
+/// What the operator wants: auto, uring or pread, by `PELTON_DISK` or by the engine's builder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskChoice {
     /// io_uring where it can be had, else the pread pool.
@@ -58,7 +58,7 @@ pub struct DiskReport {
 /// Uring is chosen, and it cannot be had (runtime 4.4).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "io_uring is asked for and cannot be had: {why}; {remedy}, or choose the driver auto (DISK=auto)"
+    "io_uring is asked for and cannot be had: {why}; {remedy}, or choose the driver auto (PELTON_DISK=auto)"
 )]
 pub struct DiskPlanError {
     /// Why.
@@ -75,13 +75,19 @@ struct Refusal {
 }
 
 impl DiskChoice {
-    /// What the environment variable `DISK` says: `auto`, `uring`, `pread`, any case; absent or
-    /// empty is `Auto`.
+    /// Reads the environment variable `PELTON_DISK`: `auto`, `uring` or `pread`, in any case.
+    ///
+    /// If it is unset or empty, `DISK` is read instead. Other programs use that name too, so any
+    /// other value of `DISK` means `Auto`.
     ///
     /// # Errors
-    /// The value, if it is none of these.
+    /// `PELTON_DISK` has another value.
     pub fn from_env() -> Result<Self, String> {
-        std::env::var("DISK").map_or(Ok(Self::Auto), |value| Self::parse(&value))
+        let var = |name| std::env::var_os(name).unwrap_or_default();
+        match var("PELTON_DISK").to_string_lossy().trim() {
+            "" => Ok(Self::parse(&var("DISK").to_string_lossy()).unwrap_or_default()),
+            value => Self::parse(value),
+        }
     }
 
     /// One of `auto`, `uring`, `pread`.
@@ -130,7 +136,7 @@ impl DiskPlan {
         let probed = match choice {
             DiskChoice::Pread => Err(Refusal {
                 why: "it is chosen".to_owned(),
-                remedy: "choose auto (DISK=auto) for io_uring".to_owned(),
+                remedy: "choose auto (PELTON_DISK=auto) for io_uring".to_owned(),
             }),
             _ => PROBED.get_or_init(|| probe(Path::new("/proc"))).clone(),
         };

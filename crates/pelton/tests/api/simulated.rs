@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use pelton::{
-    Driver, Engine, Fault, InitialPosition, Message, ReceiptError, Simulation, SubscriptionKind,
-    Topic,
+    Driver, Durability, Engine, FailureKind, Fault, InitialPosition, Message, ReceiptError,
+    Simulation, SubscriptionKind, Topic, Unhealthy,
 };
+
+use crate::scene::Scene;
 
 fn open(world: &Simulation) -> (Engine, Driver, Topic) {
     let (engine, mut driver) = world.open().unwrap();
@@ -146,4 +148,120 @@ fn a_stop_ends_though_a_handler_forwards_what_is_drained() {
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     (0..500).for_each(|_| drop(producer.send("x")));
     assert!(driver.shutdown(Duration::from_millis(50)).unwrap().clean);
+}
+
+#[test]
+fn write_faults_affect_every_durability_that_uses_the_disk() {
+    for durability in [Durability::Memory, Durability::Written, Durability::Synced] {
+        for fault in [Fault::Write, Fault::ShortWrite, Fault::Sync] {
+            let case = format!("{fault:?} on {durability:?}");
+            let mut scene = Scene::new(durability);
+            let _consumer = scene.join(SubscriptionKind::Shared, |it| it);
+            scene.send("a");
+            scene.driver.run_for(Duration::from_secs(5));
+            // Faults that find no operation must not displace the next one.
+            (0..8).for_each(|_| scene.world.fault(Fault::Read));
+            scene.world.fault(fault);
+            let outcome = scene.driver.run_until(scene.producer.send("b").unwrap());
+            let poisons = durability != Durability::Memory && fault != Fault::ShortWrite;
+            let is_receipted_first = (durability, fault) == (Durability::Written, Fault::Sync);
+            assert_eq!(outcome.is_err(), poisons && !is_receipted_first, "{case}");
+            if is_receipted_first {
+                scene.driver.shutdown(Duration::from_secs(5)); // forces a sync
+            } else {
+                let problem = scene.engine.health()[0].problem();
+                assert_eq!(problem, poisons.then_some(Unhealthy::Poisoned), "{case}");
+            }
+            let counted = scene.engine.health()[0].failures(FailureKind::LogPoisoned);
+            assert_eq!(counted, u64::from(poisons), "{case}");
+        }
+    }
+}
+
+#[test]
+fn read_and_create_faults_are_counted_and_lose_nothing() {
+    use Fault::{Create, Interrupt, Read, ReadOutage, ShortRead};
+    for durability in [Durability::Written, Durability::Synced] {
+        for fault in [Read, ReadOutage, ShortRead, Interrupt, Create] {
+            let case = format!("{fault:?} on {durability:?}");
+            let mut scene = Scene::new(durability);
+            drop(scene.join(SubscriptionKind::Exclusive, |it| it));
+            scene.send("abc");
+            scene.driver.shutdown(Duration::from_secs(5));
+            let mut scene = scene.after_power_cut();
+            scene.world.fault(fault);
+            let mut consumer = scene.join(SubscriptionKind::Exclusive, |it| it);
+            scene.driver.run_for(Duration::from_secs(60));
+            assert_eq!(scene.read(&mut consumer), "abc", "{case}");
+            drop(consumer);
+            let errors = |scene: &Scene| scene.engine.health()[0].failures(FailureKind::DiskError);
+            let is_counted = (0..1_000).any(|_| errors(&scene) > 0 || !send_large(&mut scene));
+            // A short read is repeated and is no error.
+            assert!(is_counted || fault == ShortRead, "{case}");
+        }
+    }
+}
+
+/// Returns whether the message was stored.
+fn send_large(scene: &mut Scene) -> bool {
+    let receipt = scene.producer.send([7; 8 << 10]);
+    scene.rest();
+    receipt.is_ok_and(|receipt| scene.driver.run_until(receipt).is_ok())
+}
+
+#[test]
+fn a_full_disk_is_unhealthy_until_there_is_room() {
+    for durability in [Durability::Written, Durability::Synced] {
+        let mut scene = Scene::new(durability);
+        drop(scene.join(SubscriptionKind::Shared, |it| it));
+        scene.send("a");
+        scene.rest();
+        scene.world.fault(Fault::Full);
+        assert!((0..10_000).any(|_| !send_large(&mut scene)));
+        let health = scene.engine.health().remove(0);
+        assert_eq!(health.problem(), Some(Unhealthy::DiskFull));
+        assert_eq!(health.failures(FailureKind::DiskFull), 1);
+        scene.world.fault(Fault::Room);
+        scene.driver.run_for(Duration::from_secs(5));
+        assert_eq!(scene.engine.health()[0].problem(), None);
+    }
+}
+
+#[test]
+fn a_handler_that_panics_is_counted_and_leaves_the_shard_healthy() {
+    let mut scene = Scene::new(Durability::Memory);
+    let subscribe = scene.topic.subscribe("s");
+    let handler = subscribe.begin_handler(|_| panic!("this panic is part of the test"));
+    let _guard = scene.driver.run_until(handler).unwrap();
+    scene.send("a");
+    scene.rest();
+    let health = scene.engine.health().remove(0);
+    assert_eq!(health.failures(FailureKind::HandlerPanicked), 1);
+    assert_eq!(health.problem(), None);
+}
+
+#[test]
+fn explain_always_lists_a_subscription_without_consumers() {
+    for durability in [Durability::Memory, Durability::Written, Durability::Synced] {
+        let world = Engine::simulated(7);
+        let (engine, mut driver) = world.open_with_shards(2).unwrap();
+        let topic = engine.topic("t").durability(durability).begin();
+        let topic = driver.run_until(topic).unwrap();
+        keep(&mut driver, &topic);
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        driver.run_for(Duration::from_secs(1));
+        for round in 0..300 {
+            drop(producer.send("x").unwrap());
+            for _ in 0..world.below(4) {
+                driver.run_once();
+                driver.park(Duration::from_millis(1));
+            }
+            let all = driver.run_until(engine.begin_explain()).unwrap();
+            let mut reasons = all.iter().flat_map(|one| &one.reasons);
+            assert!(
+                reasons.any(|it| it.why == pelton::Why::NoConsumer),
+                "{durability:?} {round}"
+            );
+        }
+    }
 }

@@ -50,8 +50,10 @@ impl Disk {
         }
         let leaked = self.in_flight();
         if leaked > 0 {
-            eprintln!(
-                "pelton: {leaked} disk operations did not end within {grace:?} of shutdown; \
+            crate::log!(
+                ERROR,
+                "disk_operations_leaked",
+                "{leaked} disk operations did not end within {grace:?} of shutdown; \
                  their memory is kept for ever, since the kernel may still write to it"
             );
             std::mem::forget(std::mem::replace(&mut self.table, OpTable::new(0)));

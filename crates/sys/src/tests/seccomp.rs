@@ -23,6 +23,7 @@ fn child(role: &str) -> String {
         ])
         .env(ROLE, role)
         .env_remove("DISK")
+        .env_remove("PELTON_DISK")
         .output()
         .expect("a child");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -228,7 +229,7 @@ fn the_sysctl_is_named() {
     assert_eq!(
         error.to_string(),
         "io_uring is asked for and cannot be had: kernel.io_uring_disabled is 2; \
-         sysctl kernel.io_uring_disabled=0, or choose the driver auto (DISK=auto)"
+         sysctl kernel.io_uring_disabled=0, or choose the driver auto (PELTON_DISK=auto)"
     );
 }
 
@@ -237,7 +238,7 @@ fn pread_by_choice_says_so() {
     let plan = DiskPlan::decide(DiskChoice::Pread, 1).expect("always to be had");
     assert_eq!(
         plan.report().to_string(),
-        "pread pool: it is chosen; choose auto (DISK=auto) for io_uring"
+        "pread pool: it is chosen; choose auto (PELTON_DISK=auto) for io_uring"
     );
     assert_eq!(DiskChoice::parse(" URING "), Ok(DiskChoice::Uring));
     assert!(DiskChoice::parse("mmap").is_err());

@@ -1,0 +1,254 @@
+//! The failures and current health of a shard.
+//!
+//! Both live in atomics, so they can be read when the shard is stuck or dead.
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use pelton_broker::LogState;
+use pelton_sys::log;
+use pelton_sys::logging::{Level, Site};
+
+use crate::port::ShardHandle;
+
+/// A sync that has been in flight for this long makes its shard unhealthy.
+const SYNC_STALLED_NS: u64 = 30_000_000_000;
+
+macro_rules! failure_kinds {
+    ($($(#[$doc:meta])+ $kind:ident = $level:ident $name:literal,)+) => {
+        /// A kind of failure. Each occurrence is counted and logged.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum FailureKind {
+            $($(#[$doc])+ $kind,)+
+        }
+
+        impl FailureKind {
+            /// Every kind.
+            pub const ALL: &[FailureKind] = &[$(FailureKind::$kind),+];
+
+            /// The `event` field of its log lines, and the `kind` label of its metric.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                [$($name),+][self as usize]
+            }
+        }
+
+        static SITES: [Site; KINDS] = [$(Site::new(Level::$level, $name)),+];
+    };
+}
+
+const KINDS: usize = FailureKind::ALL.len();
+
+failure_kinds! {
+    /// A write or sync failed, and the log accepts nothing until it is reopened.
+    LogPoisoned = ERROR "log_poisoned",
+    /// The log began to refuse sends because the disk is full.
+    DiskFull = ERROR "disk_full",
+    /// The log began to refuse sends because no segment can be created, although there is space.
+    NoSegment = ERROR "no_segment",
+    /// An operation on a segment file failed.
+    DiskError = WARN "disk_error",
+    /// A stored entry failed verification.
+    DamagedEntry = ERROR "damaged_entry",
+    /// Recovery cut an incomplete write from the end of the log.
+    TailCut = WARN "tail_cut",
+    /// Recovery found data missing, and the options accept that.
+    DataLost = ERROR "data_lost",
+    /// io_uring is unavailable, so the shard uses the thread pool.
+    IoUringFallback = WARN "io_uring_fallback",
+    /// The shard could not be pinned to a CPU.
+    PinFailed = WARN "pin_failed",
+    /// A message handler panicked and was detached.
+    HandlerPanicked = ERROR "handler_panicked",
+    /// A dead letter could not be stored.
+    DeadLetterFailed = WARN "dead_letter_failed",
+    /// The server's listener on this shard panicked.
+    ListenerLost = ERROR "listener_lost",
+    /// The shard itself panicked.
+    ShardDied = ERROR "shard_died",
+    /// A health check found the shard or its disk stalled.
+    Stalled = WARN "stalled",
+}
+
+/// Why a shard cannot store or serve messages.
+// The server shows these texts without authentication, so they name no files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unhealthy {
+    /// The shard was shut down or has panicked.
+    #[error("the shard has stopped")]
+    Stopped,
+    /// The event loop is blocked, for example by a handler.
+    #[error("the shard has been unresponsive for more than a second")]
+    Unresponsive,
+    /// A write or sync failed. This lasts until the engine is reopened.
+    #[error("the log is poisoned by a failed write or sync; check the disk and restart")]
+    Poisoned,
+    /// Sends are refused until space is freed.
+    #[error("the disk is full")]
+    DiskFull,
+    /// Sends are refused until a segment file can be created.
+    #[error("no segment file can be created")]
+    NoSegment,
+    /// The disk does not respond.
+    #[error("a disk sync has been pending for more than 30 seconds")]
+    DiskStalled,
+    /// The server accepts no connections on this shard.
+    #[error("the listener is gone after a panic")]
+    ListenerLost,
+}
+
+/// A snapshot of one shard's health.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardHealth {
+    problem: Option<Unhealthy>,
+    failures: [u64; KINDS],
+}
+
+impl ShardHealth {
+    /// Returns why the shard cannot store or serve, or `None` if it is healthy.
+    #[must_use]
+    pub fn problem(&self) -> Option<Unhealthy> {
+        self.problem
+    }
+
+    /// Returns the number of such failures since the engine was opened.
+    #[must_use]
+    pub fn failures(&self, kind: FailureKind) -> u64 {
+        self.failures[kind as usize]
+    }
+}
+
+/// Where a shard records its failures.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    shard: u32,
+    failures: [AtomicU64; KINDS],
+    refuses_sends: AtomicBool,
+    /// Segment creation last failed for a reason other than space.
+    no_segment: AtomicBool,
+    listener_lost: AtomicBool,
+    /// The last health check found a stall.
+    stalled: AtomicBool,
+    /// When the sync in flight began, or 0. The log has at most one.
+    sync_began_ns: AtomicU64,
+}
+
+impl Monitor {
+    pub(crate) fn new(shard: u32) -> Monitor {
+        Monitor {
+            shard,
+            ..Monitor::default()
+        }
+    }
+
+    /// Counts and logs a failure.
+    #[cold]
+    pub(crate) fn report(&self, kind: FailureKind, message: fmt::Arguments<'_>) {
+        self.failures[kind as usize].fetch_add(1, Relaxed);
+        SITES[kind as usize].log(Some(self.shard), message);
+    }
+
+    /// `no_segment` is why segment creation fails, unless that is for lack of space.
+    pub(crate) fn set_log_state(&self, state: &LogState, no_segment: Option<&str>) {
+        self.no_segment.store(no_segment.is_some(), Relaxed);
+        self.refuses_sends.store(*state != LogState::Open, Relaxed);
+        let (kind, cause) = match (state, no_segment) {
+            (LogState::Poisoned(error), _) => (
+                FailureKind::LogPoisoned,
+                format!("the log is poisoned: {error}"),
+            ),
+            (LogState::DiskFull, Some(error)) => (
+                FailureKind::NoSegment,
+                format!("no segment can be created: {error}"),
+            ),
+            (LogState::DiskFull, None) => (FailureKind::DiskFull, "the disk is full".to_owned()),
+            (LogState::Open, _) => {
+                return log!(
+                    INFO,
+                    "log_resumed",
+                    "the log of shard {} has space again",
+                    self.shard
+                );
+            }
+        };
+        self.report(kind, format_args!("refusing durable sends: {cause}"));
+    }
+
+    pub(crate) fn set_listener_lost(&self, lost: bool) {
+        self.listener_lost.store(lost, Relaxed);
+        if lost {
+            self.report(
+                FailureKind::ListenerLost,
+                format_args!("{}", Unhealthy::ListenerLost),
+            );
+        }
+    }
+
+    pub(crate) fn set_sync_began(&self, ns: Option<u64>) {
+        self.sync_began_ns.store(ns.unwrap_or(0), Relaxed);
+    }
+
+    fn problem(&self, is_responsive: bool, now_ns: u64) -> Option<Unhealthy> {
+        let stall = match self.sync_began_ns.load(Relaxed) {
+            _ if !is_responsive => Some(Unhealthy::Unresponsive),
+            began_ns @ 1.. if now_ns.saturating_sub(began_ns) > SYNC_STALLED_NS => {
+                Some(Unhealthy::DiskStalled)
+            }
+            _ => None,
+        };
+        // A stalled shard cannot report itself.
+        if let (false, Some(stall)) = (self.stalled.swap(stall.is_some(), Relaxed), stall) {
+            self.report(FailureKind::Stalled, format_args!("{stall}"));
+        }
+        let is_poisoned = self.failures[FailureKind::LogPoisoned as usize].load(Relaxed) > 0;
+        let refusal = match self.no_segment.load(Relaxed) {
+            true => Unhealthy::NoSegment,
+            false => Unhealthy::DiskFull,
+        };
+        stall
+            .or(is_poisoned.then_some(Unhealthy::Poisoned))
+            .or(self
+                .listener_lost
+                .load(Relaxed)
+                .then_some(Unhealthy::ListenerLost))
+            .or(self.refuses_sends.load(Relaxed).then_some(refusal))
+    }
+}
+
+impl ShardHandle {
+    /// Returns the shard's health without waiting for the shard.
+    #[must_use]
+    pub fn health(&self) -> ShardHealth {
+        let monitor = &self.shared.monitor;
+        let problem = match (self.is_alive(), self.is_closed()) {
+            (_, true) => Some(Unhealthy::Stopped),
+            (is_alive, false) => monitor.problem(is_alive, self.clock.now_ns()),
+        };
+        let failures = monitor.failures.each_ref().map(|count| count.load(Relaxed));
+        ShardHealth { problem, failures }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sync_that_hangs_is_unhealthy_until_it_ends_and_is_counted_once() {
+        let monitor = Monitor::new(0);
+        monitor.set_sync_began(Some(5));
+        assert_eq!(monitor.problem(true, 5 + SYNC_STALLED_NS), None);
+        for now_ns in [6 + SYNC_STALLED_NS, u64::MAX] {
+            assert_eq!(monitor.problem(true, now_ns), Some(Unhealthy::DiskStalled));
+        }
+        monitor.set_sync_began(None);
+        assert_eq!(monitor.problem(true, u64::MAX), None);
+        assert_eq!(
+            monitor.failures[FailureKind::Stalled as usize].load(Relaxed),
+            1
+        );
+    }
+}

@@ -380,7 +380,12 @@ impl Engine {
         let Settings {
             engine_id, waiting, ..
         } = self.settings;
-        stats::begin_explain(engine_id, waiting, self.runtime.handles())
+        stats::begin_explain(
+            engine_id,
+            waiting,
+            self.runtime.handles(),
+            self.runtime.router(),
+        )
     }
 
     /// Which topics should live on another shard, and why.

@@ -1,5 +1,9 @@
 //! What an engine says about itself.
 
+use std::task::Waker;
+
+use pelton_shard::Router;
+
 use crate::error::StatsError;
 use crate::pending::{Call, Pending};
 use crate::port::{Answer, Control, Ports, Reply, Request, ShardHandle, ShardStats, reply};
@@ -57,7 +61,11 @@ pub(crate) fn begin(
         Call::new(handle.clone(), Control::Stats { spare, reply: to }, from)
     };
     let calls = handles.iter().map(call).collect();
-    ask_all(engine_id, idle, calls, |shards| EngineStats { shards })
+    Pending::new(
+        engine_id,
+        idle,
+        ask_all(calls, |shards| EngineStats { shards }),
+    )
 }
 
 /// What waits on every shard, and why.
@@ -65,6 +73,7 @@ pub(crate) fn begin_explain(
     engine_id: u64,
     idle: Idle,
     handles: &[ShardHandle],
+    router: Router,
 ) -> Pending<Result<Vec<Explanation>, StatsError>> {
     let call = |handle: &ShardHandle| {
         let (to, from) = reply();
@@ -75,25 +84,36 @@ pub(crate) fn begin_explain(
         };
         Call::new(handle.clone(), control, from)
     };
-    let calls = handles.iter().map(call).collect();
-    ask_all(engine_id, idle, calls, |shards: Vec<Answer>| {
-        let explained = shards.into_iter().filter_map(|answer| match answer {
-            Ok(Reply::Explain(all)) => Some(all),
-            _ => None, // a shard refuses no such request
-        });
-        explained.flatten().collect()
+    let handles = handles.to_vec();
+    let ask = move || {
+        ask_all(handles.iter().map(call).collect(), |shards: Vec<Answer>| {
+            let explained = shards.into_iter().filter_map(|answer| match answer {
+                Ok(Reply::Explain(all)) => Some(all),
+                _ => None, // a shard refuses no such request
+            });
+            explained.flatten().collect::<Vec<_>>()
+        })
+    };
+    let (mut moves, mut round, mut retries) = (router.moves(), ask(), Router::EXPLAIN_RETRIES);
+    Pending::new(engine_id, idle, move |waker| {
+        loop {
+            match round(waker)? {
+                Ok(all) if retries > 0 && !router.explains_all(moves, &all) => {
+                    (moves, round, retries) = (router.moves(), ask(), retries - 1);
+                }
+                answer => return Some(answer),
+            }
+        }
     })
 }
 
 /// Asks every shard at once; `whole` makes one value of their answers, by index.
 fn ask_all<A: Send + 'static, T: 'static>(
-    engine_id: u64,
-    idle: Idle,
     mut calls: Vec<Call<A>>,
     whole: fn(Vec<A>) -> T,
-) -> Pending<Result<T, StatsError>> {
+) -> impl FnMut(Option<&Waker>) -> Option<Result<T, StatsError>> {
     let mut answers: Vec<Option<A>> = calls.iter().map(|_| None).collect();
-    Pending::new(engine_id, idle, move |waker| {
+    move |waker| {
         for (shard, (call, answer)) in calls.iter_mut().zip(&mut answers).enumerate() {
             if answer.is_some() {
                 continue;
@@ -110,5 +130,5 @@ fn ask_all<A: Send + 'static, T: 'static>(
         Some(Ok(whole(
             answers.iter_mut().filter_map(Option::take).collect(),
         )))
-    })
+    }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use pelton_broker::{Explanation, Reason, Why};
+
 use crate::port::ShardHandle;
 
 /// Who owns a topic, for whoever asks. Cheap to clone.
@@ -11,6 +13,10 @@ use crate::port::ShardHandle;
 pub struct Router(pub(crate) Arc<Routes>);
 
 impl Router {
+    /// How often to ask again if [`Router::explains_all`] is false. Bounded, because a moving topic
+    /// without subscriptions is never listed.
+    pub const EXPLAIN_RETRIES: u32 = 8;
+
     /// The shard that owns a topic, or would if it were made now.
     #[must_use]
     pub fn shard_of(&self, topic: &str) -> u32 {
@@ -35,6 +41,26 @@ impl Router {
     #[must_use]
     pub fn is_still_since(&self, moves: u64) -> bool {
         self.0.left.load(Ordering::Acquire) == moves
+    }
+
+    /// Whether `all`, collected from every shard since [`Router::moves`] returned `moves`, covers
+    /// each topic once. Between two shards a topic is explained only while its new owner is stored.
+    #[must_use]
+    pub fn explains_all(&self, moves: u64, all: &[Explanation]) -> bool {
+        let is_storing = |it: &Reason| {
+            matches!(
+                it.why,
+                Why::Moving {
+                    phase: "storing",
+                    ..
+                }
+            )
+        };
+        let storing = all.iter().filter(|one| one.reasons.iter().any(is_storing));
+        let topics = storing
+            .map(|one| &one.topic)
+            .collect::<std::collections::BTreeSet<_>>();
+        self.is_still_since(moves + topics.len() as u64) && self.moves() == moves
     }
 }
 

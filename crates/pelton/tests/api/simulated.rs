@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pelton::{
     Driver, Durability, Engine, FailureKind, Fault, InitialPosition, Message, ReceiptError,
-    Simulation, SubscriptionKind, Topic, Unhealthy,
+    Simulation, SubscriptionKind, Topic, Unhealthy, Why,
 };
 
 use crate::scene::Scene;
@@ -250,7 +250,11 @@ fn explain_always_lists_a_subscription_without_consumers() {
         keep(&mut driver, &topic);
         let mut producer = driver.run_until(topic.producer().begin()).unwrap();
         driver.run_for(Duration::from_secs(1));
-        for round in 0..300 {
+        let mut moves = Vec::new();
+        for round in 0..600 {
+            if round >= 300 && round % 20 == 0 {
+                moves.push(engine.begin_move_topic("t", round / 20 % 2, "test"));
+            }
             drop(producer.send("x").unwrap());
             for _ in 0..world.below(4) {
                 driver.run_once();
@@ -259,7 +263,7 @@ fn explain_always_lists_a_subscription_without_consumers() {
             let all = driver.run_until(engine.begin_explain()).unwrap();
             let mut reasons = all.iter().flat_map(|one| &one.reasons);
             assert!(
-                reasons.any(|it| it.why == pelton::Why::NoConsumer),
+                reasons.any(|it| matches!(it.why, Why::NoConsumer | Why::Moving { .. })),
                 "{durability:?} {round}"
             );
         }

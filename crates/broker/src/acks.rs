@@ -300,7 +300,7 @@ impl Broker {
         self.flush_acks_of(id, index)
     }
 
-    fn flush_acks_of(&mut self, id: RequestId, index: SubIndex) -> Answer {
+    pub(crate) fn flush_acks_of(&mut self, id: RequestId, index: SubIndex) -> Answer {
         self.record_acks();
         let durability = self.topic_at(self.sub(index).topic).durability;
         let Some(ticket) = self.sub(index).ack_ticket else {

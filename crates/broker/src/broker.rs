@@ -492,6 +492,16 @@ impl Broker {
                 subscription,
                 to,
             } => self.skip(topic, &subscription, to).map(Some),
+            Request::PlanSkip {
+                topic,
+                subscription,
+                to,
+                after,
+            } => self.plan_skip(topic, &subscription, to, after).map(Some),
+            Request::FlushSubscription {
+                topic,
+                subscription,
+            } => self.flush_acks_of(id, self.existing_sub(topic, &subscription)?),
             Request::LastPosition {
                 topic,
                 subscription,

@@ -1,6 +1,6 @@
 //! What operators ask for: a topic that exists, a backlog done away with, a pause.
 
-use pelton_storage::Durability;
+use pelton_storage::{Durability, Position};
 
 use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
@@ -53,11 +53,7 @@ impl Broker {
         name: &str,
         paused: bool,
     ) -> Answer {
-        let found = self.find_sub(topic, name)?;
-        let index = found.ok_or_else(|| RequestError::NotFound {
-            what: "subscription",
-            name: name.to_owned(),
-        })?;
+        let index = self.existing_sub(topic, name)?;
         let (key, durable) = (self.sub(index).key, self.sub(index).durable);
         let is_stored = self.topic_at(topic.0).durability.is_stored() && durable;
         let change = Change::Paused(index, paused);
@@ -83,18 +79,20 @@ impl Broker {
         }
     }
 
-    /// Acks the lowest entries of a subscription, held or not, as its consumers would.
-    pub(crate) fn skip(
-        &mut self,
+    pub(crate) fn existing_sub(
+        &self,
         topic: TopicId,
         name: &str,
-        to: SkipTo,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<SubIndex, RequestError> {
         let found = self.find_sub(topic, name)?;
-        let index = found.ok_or_else(|| RequestError::NotFound {
+        found.ok_or_else(|| RequestError::NotFound {
             what: "subscription",
             name: name.to_owned(),
-        })?;
+        })
+    }
+
+    fn skippable_sub(&self, topic: TopicId, name: &str) -> Result<SubIndex, RequestError> {
+        let index = self.existing_sub(topic, name)?;
         let refuse = |why| {
             Err(RequestError::NotPossible {
                 what: "subscription",
@@ -113,19 +111,20 @@ impl Broker {
             let error = error.clone();
             return Err(RequestError::Poisoned { error });
         }
-        let slot = sub.slot;
-        let (floor, ready_end) = (sub.window.floor(), self.log.ready_end(slot));
-        let most = (floor + SKIP_ENTRIES_MAX).min(ready_end);
-        let before = sub.acked_messages;
+        Ok(index)
+    }
+
+    /// The ordinal at which a skip that starts at `from` ends, and what is left of it to count.
+    fn skip_end(&self, index: SubIndex, from: u64, to: SkipTo) -> (u64, Option<SkipTo>) {
+        let sub = self.sub(index);
+        let (slot, ready_end) = (sub.slot, self.log.ready_end(sub.slot));
+        let mut rest = None;
         let end = match to {
-            SkipTo::End => most,
-            SkipTo::PublishedAt { unix_ms } => self
-                .log
-                .first_published_since(slot, unix_ms)
-                .clamp(floor, most),
-            SkipTo::Messages(messages) => {
-                let mut left = messages;
-                let mut at = floor;
+            SkipTo::End => ready_end,
+            SkipTo::Through(last) => self.log.ordinal_after(slot, last),
+            SkipTo::PublishedAt { unix_ms } => self.log.first_published_since(slot, unix_ms),
+            SkipTo::Messages(mut left) => {
+                let (mut at, most) = (from, (from + SKIP_ENTRIES_MAX).min(ready_end));
                 while at < most && left > 0 {
                     if sub.window.get(at) != crate::window::State::Acked {
                         let whole = u64::from(self.log.messages(slot, at).unwrap_or(1));
@@ -137,15 +136,50 @@ impl Broker {
                     }
                     at += 1;
                 }
+                rest = (left > 0 && at < ready_end).then_some(SkipTo::Messages(left));
                 at
             }
         };
+        (end.min(ready_end), rest)
+    }
+
+    pub(crate) fn plan_skip(
+        &self,
+        topic: TopicId,
+        name: &str,
+        to: SkipTo,
+        after: Option<Position>,
+    ) -> Result<Reply, RequestError> {
+        let index = self.skippable_sub(topic, name)?;
+        let sub = self.sub(index);
+        let from = after.map_or(0, |after| self.log.ordinal_after(sub.slot, after));
+        let from = from.max(sub.window.floor());
+        let (end, rest) = self.skip_end(index, from, to);
+        let last = self
+            .log
+            .position_before(sub.slot, end)
+            .filter(|_| end > from);
+        Ok(Reply::SkipPlan { last, rest })
+    }
+
+    /// Acks the lowest entries of a subscription, held or not, as its consumers would.
+    pub(crate) fn skip(
+        &mut self,
+        topic: TopicId,
+        name: &str,
+        to: SkipTo,
+    ) -> Result<Reply, RequestError> {
+        let index = self.skippable_sub(topic, name)?;
+        let sub = self.sub(index);
+        let (floor, before) = (sub.window.floor(), sub.acked_messages);
+        let (target, rest) = self.skip_end(index, floor, to);
+        let end = target.min(floor + SKIP_ENTRIES_MAX);
         if end > floor {
             self.ack_ordinals(index, floor..end);
             self.want(index);
         }
         let messages = self.sub(index).acked_messages - before;
-        let more = end == floor + SKIP_ENTRIES_MAX && end < ready_end;
+        let more = end < target || rest.is_some();
         Ok(Reply::Skipped { messages, more })
     }
 }

@@ -108,6 +108,24 @@ pub enum Request {
         /// How far.
         to: SkipTo,
     },
+    /// Finds the last entry that a skip would ack, without changing anything.
+    PlanSkip {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Subscription name.
+        subscription: String,
+        /// How far.
+        to: SkipTo,
+        /// The `last` entry of the [`Reply::SkipPlan`] that this request continues.
+        after: Option<Position>,
+    },
+    /// Like [`Request::FlushAcks`], for a subscription that need not have a consumer.
+    FlushSubscription {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Subscription name.
+        subscription: String,
+    },
     /// Where a topic ends, and how far a subscription is.
     LastPosition {
         /// From [`Reply::Topic`].
@@ -191,6 +209,8 @@ impl Request {
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
             | Request::Skip { topic, .. }
+            | Request::PlanSkip { topic, .. }
+            | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
@@ -226,6 +246,8 @@ impl Request {
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
             | Request::Skip { topic, .. }
+            | Request::PlanSkip { topic, .. }
+            | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::SetPolicy { topic, .. }
@@ -367,6 +389,13 @@ pub enum Reply {
         messages: u64,
         /// It is not yet as far as it was asked to go: ask again.
         more: bool,
+    },
+    /// How far a skip would go.
+    SkipPlan {
+        /// The last entry that it would ack, if any.
+        last: Option<Position>,
+        /// What remains to be planned after `last`: messages are counted in parts.
+        rest: Option<SkipTo>,
     },
     /// The producer is attached.
     Producer(OpenedProducer),
@@ -637,6 +666,8 @@ pub enum SkipTo {
     End,
     /// So many messages that are not acked; an entry goes as a whole.
     Messages(u64),
+    /// Up to and including this entry.
+    Through(Position),
     /// To the first entry that was published then or later.
     PublishedAt {
         /// Unix milliseconds.

@@ -69,7 +69,7 @@ impl On<'_> {
             }
             ("POST", ["subscription", name, row @ ..]) => self.change(name, row, asked.body).await,
             ("POST", ["all_subscription", "expireMessages", seconds]) => {
-                self.expire_all(number(seconds)?).await
+                self.expire(None, number(seconds)?).await
             }
             (method, row) => Err(Failure::not_found(format!(
                 "{method} of {:?} is not offered for a topic",
@@ -181,12 +181,12 @@ impl On<'_> {
                 topic.ask(request).await?;
                 Ok(Answer::done())
             }
-            ["skip_all"] => self.skip(&topic, name, SkipTo::End).await,
+            ["skip_all"] => self.skip(Some(name), SkipTo::End).await,
             ["skip", messages] => {
                 let messages = number(messages)?;
-                self.skip(&topic, name, SkipTo::Messages(messages)).await
+                self.skip(Some(name), SkipTo::Messages(messages)).await
             }
-            ["expireMessages", seconds] => self.expire(&topic, name, number(seconds)?).await,
+            ["expireMessages", seconds] => self.expire(Some(name), number(seconds)?).await,
             ["resetcursor", unix_ms] => {
                 let unix_ms = number(unix_ms)?;
                 self.seek(&topic, name, InitialPosition::Since(unix_ms).into())
@@ -203,42 +203,22 @@ impl On<'_> {
         }
     }
 
-    /// In parts, so that a long backlog does not hold up others.
-    async fn skip(&self, topic: &Topic<'_>, name: &str, to: SkipTo) -> Answered {
-        let mut to = to;
-        loop {
-            let request = Request::Skip {
-                topic: topic.id(),
-                subscription: name.to_owned(),
-                to,
-            };
-            match topic.ask(request).await? {
-                Reply::Skipped { more: false, .. } => return Ok(Answer::done()),
-                Reply::Skipped { messages, .. } => {
-                    if let SkipTo::Messages(left) = &mut to {
-                        *left = left.saturating_sub(messages);
-                    }
-                }
-                other => return Err(unexpected(&other)),
+    /// Skips on one subscription, or with `None` on all of them.
+    async fn skip(&self, only: Option<&str>, to: SkipTo) -> Answered {
+        let mut subscriptions = Vec::from_iter(self.subscriptions().await?);
+        if let Some(name) = only {
+            subscriptions.retain(|it| it == name);
+            if subscriptions.is_empty() {
+                return Err(Failure::not_found(format!("no subscription {name:?}")));
             }
         }
+        self.operate(Operation::Skip { subscriptions, to }).await
     }
 
-    async fn expire(&self, topic: &Topic<'_>, name: &str, seconds: u64) -> Answered {
+    async fn expire(&self, only: Option<&str>, seconds: u64) -> Answered {
         let now_ms = self.state.clock.wall_ms();
         let unix_ms = now_ms.saturating_sub(seconds.saturating_mul(1_000));
-        self.skip(topic, name, SkipTo::PublishedAt { unix_ms })
-            .await
-    }
-
-    async fn expire_all(&self, seconds: u64) -> Answered {
-        let topic = self.topic().await?;
-        let all = self.state.stats().await?;
-        let (_, stats) = stats::find(&all, &self.named.name)?;
-        for subscription in &stats.subscriptions {
-            self.expire(&topic, &subscription.name, seconds).await?;
-        }
-        Ok(Answer::done())
+        self.skip(only, SkipTo::PublishedAt { unix_ms }).await
     }
 
     async fn seek(&self, topic: &Topic<'_>, name: &str, to: SeekTo) -> Answered {

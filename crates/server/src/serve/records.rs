@@ -6,6 +6,7 @@
 mod intents;
 mod lifecycle;
 mod shards;
+mod skip;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -10,6 +10,7 @@ use pelton_shard::{Kv, KvWrite};
 use serde::{Deserialize, Serialize};
 
 use super::not_kept;
+use super::skip::Target;
 use crate::serve::{Claim, Refusal};
 
 /// Key prefix in the server's store, followed by the topic name.
@@ -27,6 +28,8 @@ pub(super) enum Intent {
     Subscribe { name: String, earliest: bool },
     /// Deletes a subscription from every partition.
     Unsubscribe { name: String },
+    /// Acks the backlog of each subscription through its target.
+    Skip(Vec<Target>),
 }
 
 /// Unfinished operations by topic, each with the bars that keep clients out until it is done.

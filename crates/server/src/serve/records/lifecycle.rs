@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::broker::{InitialPosition, Request, check_name};
+use pelton_shard::broker::{InitialPosition, Request, SkipTo, check_name};
 use pelton_wire::ServerError;
 
 use super::intents::Intent;
@@ -39,6 +39,11 @@ pub(crate) enum Operation {
         name: String,
         bars: Vec<Claim>,
     },
+    /// Acks the oldest part of the backlog of each subscription.
+    Skip {
+        subscriptions: Vec<String>,
+        to: SkipTo,
+    },
     /// Only completes the topic's unfinished operation, if it has one.
     Resume,
 }
@@ -50,6 +55,19 @@ impl Keeper {
         let count = self.partitions.of(&topic.name);
         match operation {
             Operation::Resume => Ok(Record::Done),
+            Operation::Skip { subscriptions, to } => {
+                let targets = self.shards.plan_skip(topic, subscriptions, to)?;
+                if targets.is_empty() {
+                    return Ok(Record::Done);
+                }
+                match self.commit(topic, Intent::Skip(targets.clone()), Vec::new()) {
+                    // Skipping is how an operator frees a full disk, so it must work without an intent.
+                    Err(_) if self.intents.get(&topic.name).is_none() => {
+                        self.shards.skip(topic, &targets).map(|()| Record::Done)
+                    }
+                    answer => answer,
+                }
+            }
             Operation::Create if self.partitions.contains(topic) => {
                 self.repair(&topic.parent).map(|()| Record::Done)
             }
@@ -225,6 +243,7 @@ impl Keeper {
     fn run_steps(&mut self, topic: &Named, intent: Intent) -> Result<(), Refusal> {
         let all = topic.partitions(0..self.partitions.of(&topic.name));
         match intent {
+            Intent::Skip(targets) => self.shards.skip(topic, &targets),
             Intent::Grow { from, to } => {
                 let (new, subscriptions) =
                     (topic.partitions(from..to), self.subscriptions(topic, from)?);

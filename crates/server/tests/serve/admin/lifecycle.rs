@@ -137,3 +137,29 @@ fn stored_intents_are_completed_once_at_start() {
     it.expect(204, "GET t/messageTTL");
     assert_eq!(it.restart(&[]).topic_count(), 2);
 }
+
+#[test]
+fn a_skip_in_several_parts_is_exact_across_kills() {
+    let it = Fixture::start();
+    let mut client = it.consumer("t");
+    client.produce("t", 1, "p").unwrap();
+    for start in (0..12_000).step_by(1_000) {
+        let frames = (start..start + 1_000).flat_map(|n| crate::client::published(1, n, b"x"));
+        client.write(&Vec::from_iter(frames));
+        client.receipt(start + 999);
+    }
+    it.run("POST t/subscription/s/skip/11000");
+    let mut it = it.restart(&[]);
+    assert_eq!(it.backlog("t"), 1_000);
+
+    let mut client = it.consumer("t");
+    client.flow(2, 1);
+    let (ledger, entry) = client.receive_id();
+    let intent = json!({ "skip": [{ "subscription": "s", "ledger": ledger, "entry": entry }] });
+    for _ in 0..2 {
+        it = it.restart(&[(INTENT, &intent.to_string())]);
+        assert_eq!(it.backlog("t"), 999);
+    }
+    it.run("POST t/all_subscription/expireMessages/0");
+    assert_eq!(it.restart(&[]).backlog("t"), 0);
+}

@@ -53,6 +53,9 @@ for durability in memory synced; do
   ended
 done
 
+echo "--- resends after lost receipts and refusals"
+timeout 600 "$PYTHON" resends.py "$bin"
+
 echo "--- killed under load"
 survive timeout 300 "$PYTHON" survives.py
 

@@ -7,8 +7,8 @@ use crate::producers::{Producer, producer_number};
 use crate::terminate::End;
 use crate::topic::put;
 use crate::{
-    Broker, Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, Reply, RequestError,
-    RequestId, TopicId,
+    Broker, Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, Reply,
+    RequestError, RequestId, TopicId,
 };
 
 /// The producers of one topic.
@@ -18,6 +18,8 @@ pub(crate) struct Access {
     attached: u32,
     /// Fenced off and not yet closed.
     fenced: u32,
+    /// Stopped by a refusal and not yet closed.
+    stopped: u32,
     /// The only one attached has the topic for itself.
     exclusive: bool,
     /// Rises each time a producer is given the topic for itself.
@@ -50,8 +52,9 @@ impl Access {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn has_fenced(&self) -> bool {
-        self.fenced > 0
+    /// Whether a producer is fenced or stopped.
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.fenced > 0 || self.stopped > 0
     }
 }
 
@@ -98,12 +101,33 @@ impl Broker {
         }
     }
 
+    /// Refuses all further entries of a producer. It stays attached, so it moves with its topic.
+    pub(crate) fn stop_producer(&mut self, id: ProducerId) {
+        let producer = self.producer_mut(id);
+        let topic = producer.topic;
+        if !std::mem::replace(&mut producer.stopped, true) {
+            let state = self.topic_mut(topic);
+            state.access.stopped += 1;
+            state.look_at_gate();
+        }
+    }
+
     pub(crate) fn close_producer(&mut self, id: ProducerId) {
-        let Some(&Producer { topic, fenced, .. }) = self.producer(id) else {
+        let Some(&Producer {
+            topic,
+            fenced,
+            stopped,
+            ..
+        }) = self.producer(id)
+        else {
             return;
         };
         self.producers[id.slot as usize] = None;
         let state = self.topic_mut(topic);
+        if stopped {
+            state.access.stopped -= 1;
+            state.look_at_gate();
+        }
         if fenced {
             state.access.fenced -= 1;
             state.look_at_gate();
@@ -185,7 +209,9 @@ impl Broker {
             topic: asked.topic.0,
             name_hash,
             fenced: false,
-            ends_at_quota: asked.ends_at_quota,
+            stop_on: asked.stop_on,
+            stopped: false,
+            barrier: None,
         };
         put(&mut self.producers, asked.slot, producer);
         let state = self.topics[asked.topic.0 as usize].as_mut().expect("found");
@@ -199,6 +225,9 @@ impl Broker {
             },
             topic_epoch: state.access.epoch,
             last_sequence: last.filter(|_| counts),
+            recent_chunks: RecentChunks::load(name_hash, |key| {
+                self.log.last_sequence(state.slot, key)
+            }),
         }
     }
 

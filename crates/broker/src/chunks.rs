@@ -19,7 +19,7 @@ use crate::window::State;
 use crate::{Chunk, SubscriptionKind};
 
 /// Messages whose consumer is remembered; the oldest is forgotten first (rule D140).
-pub(crate) const MESSAGES_MAX: usize = 10_000;
+const MESSAGES_MAX: usize = 10_000;
 
 /// Name of the property. Its value: `message:id:count`, the first in hexadecimal.
 const PROPERTY: &str = "PELTON_CHUNK";

@@ -219,6 +219,25 @@ pub struct Numbered {
     pub first: u64,
     /// Of its last message, `first` or higher.
     pub last: u64,
+    /// One past the highest [`Publish::sequence`] whose failure the application had seen when it
+    /// sent this entry; 0 if it had seen none.
+    pub failures_seen: u64,
+}
+
+impl Numbered {
+    /// The sequences of a producer that learns of each failure before it sends again.
+    #[must_use]
+    pub fn new(first: u64, last: u64) -> Numbered {
+        Numbered {
+            first,
+            last,
+            failures_seen: u64::MAX,
+        }
+    }
+
+    pub(crate) fn highest(self) -> u64 {
+        self.last.max(self.first)
+    }
 }
 
 /// Most messages in one entry (rule D2).
@@ -366,7 +385,9 @@ pub enum Refusal {
     Poisoned,
     /// The entry is larger than the engine takes, or its message count is out of range.
     Invalid,
-    /// The producer is not attached any more.
+    /// The entry has neither messages nor a body: the shell's placeholder for one it could not decode.
+    Malformed,
+    /// The producer is not attached any more, or an earlier refusal stopped it.
     Closed,
     /// The topic was terminated.
     Terminated,

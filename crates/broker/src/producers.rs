@@ -2,14 +2,15 @@
 
 use pelton_storage::{Durability, NewEntry, Refused};
 
-use crate::chunks::MESSAGES_MAX;
+use crate::chunk_progress::{ChunkAction, RecentChunks};
 use crate::quota::Excess;
 use crate::receipts::Append;
+use crate::refusals::Barrier;
 use crate::terminate::End;
 use crate::topic::Topic;
 use crate::{
-    Broker, Chunk, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Outcome, ProducerId, Publish, Receipts,
-    Refusal,
+    Broker, Chunk, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome, ProducerId, Publish,
+    Receipts, Refusal, StopOn,
 };
 
 #[derive(Debug)]
@@ -20,24 +21,36 @@ pub(crate) struct Producer {
     pub(crate) name_hash: u64,
     /// Another one has taken the topic for itself.
     pub(crate) fenced: bool,
-    pub(crate) ends_at_quota: bool,
+    pub(crate) stop_on: StopOn,
+    pub(crate) stopped: bool,
+    pub(crate) barrier: Option<Barrier>,
+}
+
+impl Producer {
+    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
+    fn admit(&mut self, numbered: Option<Numbered>, now_ns: u64) -> Result<(), Refusal> {
+        if self.fenced {
+            return Err(Refusal::Fenced);
+        }
+        if self.stopped {
+            return Err(Refusal::Closed);
+        }
+        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
+            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
+            self.barrier = None;
+        }
+        Ok(())
+    }
 }
 
 impl Topic {
     /// Whether a publish has to be looked at closely: after each change of what that looks at.
     pub(crate) fn look_at_gate(&mut self) {
         self.gated = self.end != End::Open
-            || self.access.has_fenced()
+            || self.access.has_blocked()
             || self.copying.is_some_and(|copying| copying.held)
             || self.policy.deduplication_enabled
             || self.policy.backlog_quota.is_limited();
-    }
-
-    /// Whether a chunk of a message that is not whole yet is stored (rule D141). The first one begins the
-    /// message anew: a producer that has crashed gives its sequence to another message.
-    fn has_chunk(&self, producer: u64, (sequence, id): (u64, u32)) -> bool {
-        let last = self.last_chunks.get(&producer);
-        last.is_some_and(|last| last.0 == sequence && (1..=last.1).contains(&id))
     }
 }
 
@@ -46,10 +59,10 @@ impl Broker {
     #[inline(always)]
     pub(crate) fn publish(&mut self, id: ProducerId, entry: &Publish<'_>) -> Handled {
         let Some(producer) = self.producer(id).filter(|_| !self.closing()) else {
-            return self.refuse(id, entry.sequence, Refusal::Closed);
+            return self.refuse(id, entry, Refusal::Closed);
         };
         if entry.messages == 0 || entry.messages > MESSAGES_PER_ENTRY_MAX {
-            return self.refuse(id, entry.sequence, Refusal::Invalid);
+            return self.refuse_invalid(id, entry);
         }
         let (index, name_hash) = (producer.topic, producer.name_hash);
         let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
@@ -87,38 +100,40 @@ impl Broker {
             return Handled::Held;
         }
         if topic.end != End::Open {
-            return self.refuse(id, entry.sequence, Refusal::Terminated);
+            return self.refuse(id, entry, Refusal::Terminated);
         }
-        if self.producer(id).is_some_and(|producer| producer.fenced) {
-            return self.refuse(id, entry.sequence, Refusal::Fenced);
+        let (slot, stored, messages_before) =
+            (topic.slot, topic.durability.is_stored(), topic.messages);
+        let numbered = entry
+            .numbered
+            .filter(|_| topic.policy.deduplication_enabled);
+        let now_ns = self.now.mono_ns;
+        if let Err(why) = self.producer_mut(id).admit(numbered, now_ns) {
+            return self.refuse(id, entry, why);
         }
-        let counts = topic.policy.deduplication_enabled;
-        let numbered = entry.numbered.filter(|_| counts);
-        let stored = topic.durability.is_stored();
-        if numbered.is_some() && stored && self.is_poisoned() {
-            return self.refuse(id, entry.sequence, Refusal::Poisoned);
+        let chunk = entry.numbered.and(entry.chunk).map(|chunk| {
+            let last_sequence = |producer| self.log.last_sequence(slot, producer);
+            RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body)
+        });
+        if (numbered.is_some() || chunk.is_some()) && stored && self.is_poisoned() {
+            return self.refuse(id, entry, Refusal::Poisoned);
         }
-        if let Some(numbered) = numbered
-            && let Some(highest) = self.log.last_sequence(topic.slot, name_hash)
-            && numbered.first <= highest
+        if chunk == Some(ChunkAction::Duplicate)
+            || numbered.is_some_and(|it| self.is_duplicate(index, name_hash, it))
         {
             return self.duplicate(id, index, entry);
         }
-        // The chunks of a message have one sequence, which is stored with the last of them.
-        let early = entry.chunk.filter(|chunk| chunk.id < chunk.count.get() - 1);
-        let early = numbered.zip(early).map(|(of, chunk)| (of.first, chunk.id));
-        if early.is_some_and(|chunk| topic.has_chunk(name_hash, chunk)) {
-            return self.duplicate(id, index, entry);
-        }
-        let messages_before = topic.messages;
         match self.may_take(index) {
             Ok(()) => {}
-            Err(_) if self.producer(id).is_some_and(|it| it.ends_at_quota) => {
-                self.close_producer(id); // or a later entry could find room, and overtake this one
-                return self.refuse(id, entry.sequence, Refusal::BacklogQuota);
+            Err(_)
+                if self
+                    .producer(id)
+                    .is_some_and(|it| it.stop_on != StopOn::Never) =>
+            {
+                return self.refuse(id, entry, Refusal::BacklogQuota);
             }
             Err(Excess::Holds) => return Handled::Held,
-            Err(Excess::Refused(why)) => return self.refuse(id, entry.sequence, why),
+            Err(Excess::Refused(why)) => return self.refuse(id, entry, why),
         }
         let properties = entry.chunk.map(Chunk::properties).unwrap_or_default();
         let mut new = NewEntry {
@@ -127,23 +142,34 @@ impl Broker {
             deadline_ms: entry.deadline_ms,
             ..self.new_entry(entry, name_hash)
         };
-        if let Some(numbered) = numbered.filter(|_| early.is_none()) {
-            new.sequence = numbered.last.max(numbered.first);
+        // The chunks of a message have one sequence, which is stored with the last of them.
+        let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
+        let numbered = numbered.filter(|_| is_last);
+        if let Some(numbered) = numbered {
+            new.sequence = numbered.highest();
             new.is_numbered = true;
+        } else if let Some(ChunkAction::Track { producer, sequence }) = chunk {
+            (new.producer, new.sequence, new.is_numbered) = (producer, sequence, true);
         }
         let handled = self.append(id, index, entry, &new);
         self.note_backlog(index, new.payload_bytes());
         let topic = self.topic_mut(index);
-        if topic.messages > messages_before {
-            match early {
-                Some(chunk) => topic.last_chunks.insert(name_hash, chunk),
-                None => topic.last_chunks.remove(&name_hash),
-            };
-            if topic.last_chunks.len() > MESSAGES_MAX {
-                topic.last_chunks.pop_first(); // most are of producers that have gone
-            }
+        if let Some(numbered) = numbered.filter(|_| topic.messages > messages_before) {
+            topic.refused.remove(name_hash, numbered);
         }
         handled
+    }
+
+    /// The producer must be attached.
+    pub(crate) fn producer_mut(&mut self, id: ProducerId) -> &mut Producer {
+        self.producers[id.slot as usize].as_mut().expect("attached")
+    }
+
+    fn is_duplicate(&self, index: u32, name_hash: u64, numbered: Numbered) -> bool {
+        let topic = self.topic_at(index);
+        let highest = self.log.last_sequence(topic.slot, name_hash);
+        highest.is_some_and(|highest| numbered.first <= highest)
+            && !topic.refused.contains(name_hash, numbered)
     }
 
     fn duplicate(&mut self, id: ProducerId, index: u32, entry: &Publish<'_>) -> Handled {
@@ -165,7 +191,7 @@ impl Broker {
             .as_mut()
             .expect("a producer keeps its topic");
         if new.deliver_at_ms != 0 && topic.policy.delays_too_long(new.deliver_at_ms, self.now) {
-            return self.refuse(id, entry.sequence, Refusal::DelayTooLong);
+            return self.refuse(id, entry, Refusal::DelayTooLong);
         }
         let appended = match self.log.append(topic.slot, new, self.now.mono_ns) {
             Ok(appended) => appended,
@@ -179,11 +205,11 @@ impl Broker {
                 self.give_way();
                 return Handled::Held;
             }
-            Err(Refused::TooLarge) => return self.refuse(id, entry.sequence, Refusal::Invalid),
-            Err(Refused::DiskFull) => return self.refuse(id, entry.sequence, Refusal::DiskFull),
+            Err(Refused::TooLarge) => return self.refuse(id, entry, Refusal::Invalid),
+            Err(Refused::DiskFull) => return self.refuse(id, entry, Refusal::DiskFull),
             // A durable topic is not opened without a directory.
-            Err(Refused::NoDisk) => return self.refuse(id, entry.sequence, Refusal::Invalid),
-            Err(Refused::Poisoned) => return self.refuse(id, entry.sequence, Refusal::Poisoned),
+            Err(Refused::NoDisk) => return self.refuse(id, entry, Refusal::Invalid),
+            Err(Refused::Poisoned) => return self.refuse(id, entry, Refusal::Poisoned),
         };
         topic.messages += u64::from(entry.messages);
         topic.load.published(entry.body.len());
@@ -210,11 +236,55 @@ impl Broker {
     }
 
     #[cold]
-    fn refuse(&mut self, producer: ProducerId, sequence: u64, why: Refusal) -> Handled {
+    fn refuse_invalid(&mut self, id: ProducerId, entry: &Publish<'_>) -> Handled {
+        let why = if self.producer_mut(id).stopped {
+            Refusal::Closed
+        } else if entry.messages == 0 && entry.body.is_empty() {
+            Refusal::Malformed
+        } else {
+            Refusal::Invalid
+        };
+        self.refuse(id, entry, why)
+    }
+
+    /// Keeps later entries from overtaking a refused one, and its resend from being dropped.
+    fn prepare_for_resend(&mut self, id: ProducerId, entry: &Publish<'_>, why: Refusal) {
+        let &mut Producer {
+            topic,
+            name_hash,
+            stop_on,
+            ..
+        } = self.producer_mut(id);
+        let deduplicates = self.topic_at(topic).policy.deduplication_enabled;
+        let is_transient = matches!(why, Refusal::DiskFull | Refusal::BacklogQuota);
+        let stops = match stop_on {
+            StopOn::Never => false,
+            StopOn::Quota => why == Refusal::BacklogQuota,
+            StopOn::Refusal => is_transient || deduplicates || entry.chunk.is_some(),
+        };
+        if stops {
+            self.stop_producer(id);
+        }
+        if let Some(numbered) = entry.numbered.filter(|_| deduplicates)
+            && !self.is_duplicate(topic, name_hash, numbered)
+        {
+            self.topic_mut(topic).refused.insert(name_hash, numbered);
+            if is_transient {
+                let barrier = Barrier::new(why, entry.sequence, numbered, self.now.mono_ns);
+                self.producer_mut(id).barrier.get_or_insert(barrier);
+            }
+        }
+    }
+
+    #[cold]
+    fn refuse(&mut self, producer: ProducerId, entry: &Publish<'_>, why: Refusal) -> Handled {
+        if why != Refusal::Closed {
+            self.prepare_for_resend(producer, entry, why);
+        }
         let outcome = Outcome::Refused(why);
         let receipts = Receipts {
             producer,
-            first_sequence: sequence,
+            first_sequence: entry.sequence,
             count: 1,
             outcome,
         };
@@ -226,7 +296,11 @@ impl Broker {
 /// The number that a producer's entries have in the log: its name by FNV-1a, 64 bits.
 #[must_use]
 pub fn producer_number(name: &str) -> u64 {
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+    fnv1a(name.as_bytes())
+}
+
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }

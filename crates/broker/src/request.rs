@@ -287,11 +287,22 @@ pub struct OpenProducer {
     /// The topic's epoch when it was attached before: it is refused if others had the topic for
     /// themselves since. `None`: it never was.
     pub topic_epoch: Option<u64>,
-    /// The first entry that the backlog quota has no room for is refused and detaches it, whatever the
-    /// policy: its client comes again with what has no receipt (rule D128).
-    pub ends_at_quota: bool,
+    /// The refusals that stop it.
+    pub stop_on: StopOn,
     /// The port the shell keeps for it.
     pub slot: u32,
+}
+
+/// The refusals after which all entries of a producer are refused as [`crate::Refusal::Closed`]. Its
+/// client then opens a new producer and resends what has no receipt, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopOn {
+    /// None.
+    Never,
+    /// An exceeded backlog quota, even if the policy is to hold producers.
+    Quota,
+    /// Also a full disk, any refused chunk, and any refusal on a topic with deduplication.
+    Refusal,
 }
 
 impl OpenProducer {
@@ -303,7 +314,7 @@ impl OpenProducer {
             name: name.into(),
             access: ProducerAccess::Shared,
             topic_epoch: None,
-            ends_at_quota: false,
+            stop_on: StopOn::Never,
             slot: 0,
         }
     }
@@ -338,6 +349,8 @@ pub struct OpenedProducer {
     pub topic_epoch: Option<u64>,
     /// The highest sequence of its name, if the topic's policy says that they count and one has come.
     pub last_sequence: Option<u64>,
+    /// The last chunked messages of its name.
+    pub recent_chunks: crate::RecentChunks,
 }
 
 /// A consumer to attach.

@@ -16,6 +16,7 @@ use crate::load::Load;
 use crate::meta::{NEXT_KEY_PREFIX, TOPIC_PREFIX};
 use crate::name::check_name;
 use crate::quota::Quota;
+use crate::refusals::RefusedSequences;
 use crate::retention::Kept;
 use crate::subscription::Subscription;
 use crate::terminate::End;
@@ -50,8 +51,7 @@ pub(crate) struct Topic {
     pub(crate) trim: bool,
     pub(crate) kept: Kept,
     pub(crate) quota: Quota,
-    /// While sequences count: sequence and id of the last chunk of each producer that is within a message.
-    pub(crate) last_chunks: BTreeMap<u64, (u64, u32)>,
+    pub(crate) refused: RefusedSequences,
     /// Once a rate limit concerned one of its subscriptions.
     pub(crate) limits: Option<Box<TopicLimits>>,
     pub(crate) load: Load,
@@ -384,7 +384,7 @@ impl Broker {
                 trim: false,
                 kept: Kept::default(),
                 quota: Quota::default(),
-                last_chunks: BTreeMap::new(),
+                refused: RefusedSequences::default(),
                 limits: None,
                 load: Load::default(),
             },

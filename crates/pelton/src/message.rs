@@ -133,6 +133,11 @@ impl<'a> Message<'a> {
     /// before it is as durable as the topic (rule D141). That holds after a restart and a crash too,
     /// and however long ago that one was acked. Of a batch the lowest number is looked at, and the
     /// highest kept.
+    ///
+    /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of
+    /// that producer fail with the same error, so that resending them keeps their order. This ends
+    /// once the program has seen the error or resends, and after one second at most. Until the engine
+    /// stops, a number whose receipt was a refusal can be resent even after higher ones were stored.
     #[must_use]
     pub fn sequence(mut self, sequence: u64) -> Message<'a> {
         self.sequence = Some(sequence);

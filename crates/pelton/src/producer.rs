@@ -360,6 +360,7 @@ impl Producer {
 
     #[cold]
     fn shut(&self, state: ProducerState) -> SendError {
+        self.signal.report_failure(self.next);
         let topic = self.topic.name.to_string();
         match state {
             ProducerState::DiskFull => SendError::DiskFull {
@@ -412,7 +413,7 @@ impl Producer {
             slot.key_hash = framed.key_hash;
             slot.sequence = sequence;
             slot.arrived_ns = arrived_ns;
-            slot.extras = framed.boxed_extras();
+            slot.extras = framed.boxed_extras(&self.signal);
             slot.page = first.then(|| Arc::clone(page));
         });
         assert!(
@@ -465,10 +466,10 @@ impl Framed {
         }
         self.add_times(message, clock);
         if let Some(sequence) = message.sequence {
-            let all = self.extras.numbered.get_or_insert(Numbered {
-                first: sequence,
-                last: sequence,
-            });
+            let all = self
+                .extras
+                .numbered
+                .get_or_insert(Numbered::new(sequence, sequence));
             all.first = all.first.min(sequence);
             all.last = all.last.max(sequence);
         }
@@ -491,8 +492,14 @@ impl Framed {
         };
     }
 
-    fn boxed_extras(&self) -> Option<Box<PublishExtras>> {
-        (self.extras != PublishExtras::default()).then(|| Box::new(self.extras))
+    fn boxed_extras(&self, signal: &ProducerSignal) -> Option<Box<PublishExtras>> {
+        (self.extras != PublishExtras::default()).then(|| {
+            let mut extras = Box::new(self.extras);
+            if let Some(numbered) = &mut extras.numbered {
+                numbered.failures_seen = signal.failures_seen();
+            }
+            extras
+        })
     }
 }
 

@@ -31,7 +31,7 @@ impl Receipt {
     /// The answer if it is there.
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
-        outcome(self.page.get(self.index), &self.page.producer)
+        self.look(None)
     }
 
     /// Blocks until the entry is as durable as its topic, and gives its position
@@ -69,6 +69,10 @@ impl Receipt {
             None => self.page.get(self.index),
             Some(waker) => self.page.poll(self.index, waker),
         };
+        if let ReceiptState::Refused(_) = state {
+            let sequence = self.page.first_sequence + u64::from(self.index);
+            self.page.producer.report_failure(sequence + 1);
+        }
         outcome(state, &self.page.producer)
     }
 }
@@ -113,7 +117,7 @@ fn outcome(
         ReceiptState::Refused(Refusal::DiskFull) => Err(ReceiptError::DiskFull),
         ReceiptState::Refused(Refusal::NoSegment) => Err(ReceiptError::NoSegment),
         ReceiptState::Refused(Refusal::Poisoned) => Err(ReceiptError::Poisoned { error: reason() }),
-        ReceiptState::Refused(Refusal::Invalid) => Err(ReceiptError::Invalid),
+        ReceiptState::Refused(Refusal::Invalid | Refusal::Malformed) => Err(ReceiptError::Invalid),
         ReceiptState::Refused(Refusal::Closed) => Err(ReceiptError::Closed),
         ReceiptState::Refused(Refusal::Terminated) => Err(ReceiptError::Terminated),
         ReceiptState::Refused(Refusal::Fenced) => Err(ReceiptError::Fenced),
@@ -157,7 +161,7 @@ impl Pages {
     pub(crate) fn page_of(&mut self, sequence: u64) -> (&Arc<ReceiptPage>, bool) {
         let first = sequence - sequence % PAGE;
         if self.recent.back().is_none_or(|page| page.first != first) {
-            let page = self.fresh();
+            let page = self.fresh(first);
             self.recent.push_back(Page { first, page });
         }
         let page = &self.recent.back().expect("pushed if there was none").page;
@@ -166,7 +170,7 @@ impl Pages {
 
     /// A page nobody holds any more, else a new one. The shard lets go of a page once every answer
     /// is on it, receipts when they are dropped.
-    fn fresh(&mut self) -> Arc<ReceiptPage> {
+    fn fresh(&mut self, first: u64) -> Arc<ReceiptPage> {
         let unused = self
             .recent
             .iter_mut()
@@ -175,6 +179,7 @@ impl Pages {
             self.look_at(&page);
             if let Some(memory) = Arc::get_mut(&mut page.page) {
                 memory.reset();
+                memory.first_sequence = first;
                 return page.page;
             }
         }
@@ -187,7 +192,9 @@ impl Pages {
         {
             self.look_at(&page);
         }
-        Arc::new(ReceiptPage::new(Arc::clone(&self.signal)))
+        let mut page = ReceiptPage::new(Arc::clone(&self.signal));
+        page.first_sequence = first;
+        Arc::new(page)
     }
 
     /// Remembers the first failure on a page that is about to be forgotten.
@@ -232,7 +239,9 @@ impl Pages {
             }
         }
         self.seen = end;
-        self.failure.take()
+        self.failure
+            .take()
+            .inspect(|_| self.signal.report_failure(end))
     }
 
     /// The receipt of the sequence that [`Pages::page_of`] was asked for last.

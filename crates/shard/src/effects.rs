@@ -197,7 +197,7 @@ impl Shard {
             Outcome::Refused(Refusal::Fenced) => Some(Counter::RefusedFenced),
             Outcome::Refused(Refusal::DelayTooLong) => Some(Counter::RefusedDelay),
             Outcome::Refused(Refusal::BacklogQuota) => Some(Counter::RefusedBacklog),
-            Outcome::Unknown => None,
+            Outcome::Refused(Refusal::Malformed) | Outcome::Unknown => None,
         };
         if let Some(counter) = counter {
             self.watch

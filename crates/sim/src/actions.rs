@@ -280,14 +280,15 @@ impl World {
             let highest = life.highest(&name);
             let counts = life.policy().deduplication_enabled && counted;
             let numbers = numbered(highest, number ^ u64::from(size)).filter(|_| counts);
-            let repeats = highest.filter(|&highest| numbers.is_some_and(|it| it.first <= highest));
+            let checked = numbers.filter(|&it| !life.was_refused(&name, it));
+            let repeats = highest.filter(|&highest| checked.is_some_and(|it| it.first <= highest));
             let entry = Entry {
                 id: number,
                 body: body(number, size),
                 messages: messages(number, size),
                 key_hash: key_of(number),
                 sequence: numbers.map_or(sequence, |numbers| numbers.last),
-                numbered: numbers.map(|numbers| (name, numbers.last)),
+                numbered: numbers.map(|numbers| (name.clone(), numbers.last)),
                 publish_ms: self.now.wall_ms,
                 fate: Fate::Owed,
             };
@@ -323,6 +324,12 @@ impl World {
             self.pump(shard)?;
             let life = self.oracle.life(topic);
             let refused = life.entries.last().is_none_or(|last| last.id != number);
+            if let Some(numbers) = numbers
+                && repeats.is_none()
+                && self.producers[producer].open
+            {
+                life.set_refused(&name, numbers, refused);
+            }
             hold("D132 taken", refused || !life.ended, || {
                 format!("entry {number} comes after the end")
             })?;

@@ -72,6 +72,8 @@ pub(crate) struct Life {
     pub(crate) ledgers: Vec<Ledger>,
     /// The highest sequence of each producer's name, as recovery found it.
     pub(crate) sequences: BTreeMap<String, u64>,
+    /// By producer name and sequence: whether its last publish since the restart was refused.
+    pub(crate) refused: BTreeMap<(String, u64), bool>,
     pub(crate) subs: Vec<Sub>,
     /// What the topic goes by.
     pub(crate) policy: Policy,

@@ -30,7 +30,7 @@ pub(crate) fn numbered(highest: Option<u64>, seed: u64) -> Option<Numbered> {
         _ => next,
     };
     let last = first + seed / 16 % 3;
-    Some(Numbered { first, last })
+    Some(Numbered::new(first, last))
 }
 
 impl Entry {
@@ -48,6 +48,19 @@ impl Life {
             .iter()
             .filter_map(|entry| entry.sequence_of(name));
         of_entries.max().max(self.sequences.get(name).copied())
+    }
+
+    /// Whether all these sequences were refused and not stored since.
+    pub(crate) fn was_refused(&self, name: &str, numbers: Numbered) -> bool {
+        (numbers.first..=numbers.last)
+            .all(|it| self.refused.get(&(name.to_owned(), it)) == Some(&true))
+    }
+
+    /// Records the outcome of an entry that was no duplicate.
+    pub(crate) fn set_refused(&mut self, name: &str, numbers: Numbered, refused: bool) {
+        let sequences = numbers.first..=numbers.last;
+        self.refused
+            .extend(sequences.map(|it| ((name.to_owned(), it), refused)));
     }
 
     /// What must not be stored was answered: if well, what it repeats is as durable as it should be.

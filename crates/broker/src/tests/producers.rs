@@ -5,8 +5,8 @@ use pelton_storage::Durability;
 use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
-    Numbered, OpenProducer, OpenedProducer, Outcome, Policy, ProducerAccess, ProducerId, Refusal,
-    Reply, Request, RequestError,
+    BacklogPolicy, Numbered, OpenProducer, OpenedProducer, Outcome, Policy, ProducerAccess,
+    ProducerId, Refusal, Reply, Request, RequestError,
 };
 
 impl World {
@@ -73,10 +73,7 @@ fn producer(reply: Reply) -> OpenedProducer {
 }
 
 fn one(sequence: u64) -> Option<Numbered> {
-    Some(Numbered {
-        first: sequence,
-        last: sequence,
-    })
+    Some(Numbered::new(sequence, sequence))
 }
 
 fn deduplicates() -> Policy {
@@ -270,10 +267,10 @@ fn a_sequence_is_stored_once() {
         assert!(matches!(world.publish_one(5), Outcome::Stored(_)));
         assert_eq!(world.publish_one(5), Outcome::Duplicate);
         assert_eq!(world.publish_one(3), Outcome::Duplicate);
-        let batch = Some(Numbered { first: 6, last: 9 });
+        let batch = Some(Numbered::new(6, 9));
         let of = world.producer;
         assert!(matches!(world.publish_by(of, batch), Outcome::Stored(_)));
-        let overlaps = Some(Numbered { first: 9, last: 12 });
+        let overlaps = Some(Numbered::new(9, 12));
         assert_eq!(world.publish_by(of, overlaps), Outcome::Duplicate);
         assert!(matches!(world.publish_by(of, None), Outcome::Stored(_)));
         assert_eq!(world.got.len(), 3);
@@ -340,5 +337,65 @@ fn sequences_count_after_a_restart_though_their_entries_are_gone() {
         assert_eq!(world.publish_one(48 + life), Outcome::Duplicate);
         assert!(matches!(world.publish_one(49 + life), Outcome::Stored(_)));
         disk = std::mem::take::<FakeDisk>(&mut world.disk);
+    }
+}
+
+/// Sequence 0 is stored, the backlog quota has refused 1, and there is room again.
+fn after_a_refusal() -> World {
+    let mut world = World::new();
+    world.attach(0);
+    let mut limited = deduplicates();
+    limited.backlog_quota.limit_size = 1;
+    limited.backlog_quota.policy = BacklogPolicy::ProducerException;
+    world.policy(limited);
+    assert!(matches!(world.publish_one(0), Outcome::Stored(_)));
+    assert_eq!(
+        world.publish_one(1),
+        Outcome::Refused(Refusal::BacklogQuota)
+    );
+    world.policy(deduplicates());
+    world
+}
+
+fn publish_unaware(world: &mut World, sequence: u64) -> Outcome {
+    let numbered = Numbered {
+        failures_seen: 0,
+        ..Numbered::new(sequence, sequence)
+    };
+    world.publish_by(world.producer, Some(numbered))
+}
+
+#[test]
+fn entries_behind_a_refusal_are_refused_until_the_resend() {
+    let world = &mut after_a_refusal();
+    assert_eq!(
+        publish_unaware(world, 2),
+        Outcome::Refused(Refusal::BacklogQuota)
+    );
+    for sequence in [1, 2] {
+        assert!(matches!(
+            publish_unaware(world, sequence),
+            Outcome::Stored(_)
+        ));
+        assert_eq!(publish_unaware(world, sequence), Outcome::Duplicate);
+    }
+}
+
+#[test]
+fn a_producer_that_ignores_receipts_resumes_and_late_resends_are_stored_once() {
+    let world = &mut after_a_refusal();
+    for sequence in [2, 3] {
+        assert!(matches!(
+            publish_unaware(world, sequence),
+            Outcome::Refused(_)
+        ));
+    }
+    world.now.mono_ns += 1_000_000_000;
+    for sequence in [4, 2, 3, 1] {
+        assert!(matches!(
+            publish_unaware(world, sequence),
+            Outcome::Stored(_)
+        ));
+        assert_eq!(publish_unaware(world, sequence), Outcome::Duplicate);
     }
 }

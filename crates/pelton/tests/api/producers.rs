@@ -1,6 +1,9 @@
 //! Who may publish, and what is stored once only. Rules D141 and D142.
 
-use pelton::{Message, Policy, Position, ProducerAccess, ProducerError, ReceiptError, SendError};
+use pelton::{
+    BacklogPolicy, Message, Policy, Position, ProducerAccess, ProducerError, ReceiptError,
+    SendError,
+};
 
 use crate::common::{LONG, memory, receive, small, subscribed};
 
@@ -102,4 +105,26 @@ fn subscribed_synced(engine: &pelton::Engine) -> (pelton::Topic, pelton::Consume
     let topic = engine.topic("t").open().unwrap();
     let consumer = topic.subscribe("s").open().unwrap();
     (topic, consumer)
+}
+
+#[test]
+fn a_program_may_continue_after_a_refusal_and_resend_later() {
+    let engine = memory();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let mut limited = deduplicates();
+    limited.backlog_quota.limit_size = 1;
+    limited.backlog_quota.policy = BacklogPolicy::ProducerException;
+    topic.set_policy(&limited).unwrap();
+    let mut producer = topic.producer().name("p").open().unwrap();
+    let mut send = |number: u8| {
+        let sent = producer.send_message(Message::new(&[number]).sequence(number.into()));
+        sent.unwrap().wait()
+    };
+    send(0).unwrap();
+    assert_eq!(send(1), Err(ReceiptError::BacklogQuota));
+    topic.set_policy(&deduplicates()).unwrap();
+    send(2).unwrap();
+    assert_ne!(send(1).unwrap(), Position::NOWHERE);
+    assert_eq!(send(1), Ok(Position::NOWHERE));
+    assert_eq!(receive(&mut consumer, 3), [[0], [2], [1]]);
 }

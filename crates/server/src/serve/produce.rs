@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{
-    InitialPosition, OpenProducer, OpenedProducer, ProducerAccess, Request, TopicId,
+    InitialPosition, OpenProducer, OpenedProducer, ProducerAccess, Request, TopicId, check_name,
 };
 use pelton_shard::rings::{SlotSender, slots};
 use pelton_shard::{Ports, ProducerSignal, Publish};
@@ -16,7 +16,7 @@ use super::connection::{Connection, End, Next, OWED_BYTES_MAX, OWED_MAX};
 use super::context::Context;
 use super::leave::Closing;
 use super::opening::Opened;
-use super::producer::{Answered, Producer, RING_ENTRIES, entry_of};
+use super::producer::{Answered, ClientKind, Producer, RING_ENTRIES, entry_of};
 use super::records::Ask;
 use super::refusal::Refusal;
 use super::schemas::Stored;
@@ -39,6 +39,7 @@ pub(crate) struct OpeningProducer {
     pub(crate) name: String,
     pub(crate) claim: Claim,
     pub(crate) access: ProducerAccess,
+    client: ClientKind,
     /// Of the attachment that it takes up again.
     topic_epoch: Option<u64>,
     schema_version: Option<u64>,
@@ -49,8 +50,8 @@ pub(crate) struct OpeningProducer {
 /// What connects a producer with its shard.
 #[derive(Debug)]
 pub(crate) struct ProducerEnds {
-    ring: SlotSender<Publish>,
-    signal: Arc<ProducerSignal>,
+    pub(super) ring: SlotSender<Publish>,
+    pub(super) signal: Arc<ProducerSignal>,
 }
 
 impl Connection {
@@ -60,6 +61,12 @@ impl Connection {
             return;
         }
         if let Some(open) = self.producers.get(&asked.producer_id) {
+            if open.closing.is_some() {
+                // It would drop the resends. The request opens a new producer once this one is closed.
+                self.opening.begin(opened);
+                self.opening.defer(opened, *asked);
+                return;
+            }
             let (name, answered) = (open.name.clone(), open.answered_open);
             self.give_producer(asked.request_id, &name, &answered);
             return;
@@ -93,7 +100,8 @@ impl Connection {
         cx: &mut Context,
     ) -> Result<(OpeningProducer, Option<Arc<Held>>), Refusal> {
         let named = self.named(asked.topic, &[Right::Produce], cx)?;
-        if asked.initial_subscription().is_some() {
+        if let Some(subscription) = asked.initial_subscription() {
+            check_name("subscription", subscription)?;
             self.check(&[Right::Consume], named.namespace(), cx)?;
         }
         if self.producers.len() >= PRODUCERS_MAX {
@@ -107,7 +115,9 @@ impl Connection {
         let by = self.holder(Opened::Producer(asked.producer_id));
         let (claim, other) = cx.shared.producers.claim(&named.name, &name, Some(by));
         cx.shared.check_bar(&named.name, None)?;
+        let version = self.client.as_ref().map_or("", |client| &client.version);
         let opening = OpeningProducer {
+            client: ClientKind::from_version(version),
             claim,
             request_id: asked.request_id,
             producer_id: asked.producer_id,
@@ -187,7 +197,7 @@ impl Connection {
         let request = OpenProducer {
             access: opening.access,
             topic_epoch: opening.topic_epoch,
-            ends_at_quota: true,
+            stop_on: opening.client.stop_on(),
             ..OpenProducer::shared(id, opening.name.clone())
         };
         if opening.access == ProducerAccess::WaitForExclusive {
@@ -217,13 +227,13 @@ impl Connection {
         cx: &Context,
     ) {
         opening.claim.attached(opened.id.slot, self);
-        let ProducerEnds { ring, signal } = ends;
         let OpeningProducer {
             request_id,
             producer_id,
             name,
             claim,
             access,
+            client,
             schema_version,
             topic,
             ..
@@ -244,9 +254,9 @@ impl Connection {
             topic,
             (name, claim),
             can_leave,
-            opened.id,
-            ring,
-            signal,
+            opened,
+            ends,
+            client,
             answered,
         );
         self.producers.insert(producer_id, producer);

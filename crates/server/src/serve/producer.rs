@@ -1,12 +1,15 @@
 //! A producer of a connection: its end of the ring, and the receipts it is owed, in order.
 
+mod chunk_names;
+mod send_error;
+
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::keys::{key_hash, unkeyed_hash};
-use pelton_shard::broker::{Chunk, Numbered, ProducerId, Refusal, producer_number};
+use pelton_shard::broker::{Chunk, Numbered, OpenedProducer, ProducerId, Refusal, StopOn};
 use pelton_shard::rings::SlotSender;
 use pelton_shard::{
     ProducerSignal, ProducerState, Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage,
@@ -21,8 +24,12 @@ use pelton_wire::{
 use super::claims::Claim;
 use super::leave::Closing;
 use super::outbox::Outbox;
+use super::produce::ProducerEnds;
 use super::refusal;
 use super::topic::Topic;
+
+use chunk_names::ChunkNames;
+pub(crate) use send_error::ClientKind;
 
 /// Entries that may wait for the shard.
 pub(crate) const RING_ENTRIES: usize = 256;
@@ -52,8 +59,10 @@ pub(crate) struct Producer {
     pub(crate) answered_open: Answered,
     /// It ends when nothing is owed to it.
     pub(crate) closing: Option<Closing>,
-    /// The backlog quota has ended it: its client sends again what has no answer (rule D128).
-    is_over_quota: bool,
+    /// A refusal has stopped it. Later SENDs get no answer: the client resends them after the close.
+    is_stopped: bool,
+    client: ClientKind,
+    chunk_names: ChunkNames,
 }
 
 /// What PRODUCER was answered with.
@@ -72,6 +81,7 @@ struct Owed {
     sequence_id: u64,
     highest_sequence_id: u64,
     bytes: usize,
+    is_chunk: bool,
     /// It was not published. Clients take an error that overtakes receipts for the loss of those, and send
     /// again what is stored.
     refused: Option<Unfit>,
@@ -112,9 +122,9 @@ impl Producer {
         topic: Topic,
         (name, claim): (String, Claim),
         can_leave: bool,
-        id: ProducerId,
-        ring: SlotSender<Publish>,
-        signal: Arc<ProducerSignal>,
+        opened: OpenedProducer,
+        ProducerEnds { ring, signal }: ProducerEnds,
+        client: ClientKind,
         answered_open: Answered,
     ) -> Producer {
         Producer {
@@ -122,7 +132,8 @@ impl Producer {
             name,
             claim,
             can_leave,
-            id,
+            id: opened.id,
+            chunk_names: ChunkNames::new(opened.recent_chunks),
             ring,
             signal,
             pages: VecDeque::new(),
@@ -134,7 +145,8 @@ impl Producer {
             aside_taken: 0,
             answered_open,
             closing: None,
-            is_over_quota: false,
+            is_stopped: false,
+            client,
         }
     }
 
@@ -192,14 +204,22 @@ impl Producer {
         bytes: usize,
         arrived_ns: u64,
     ) {
-        let (highest_sequence_id, refused) = match entry {
-            Ok(entry) => (self.publish(send, entry, arrived_ns), None),
-            Err(unfit) => (send.sequence_id, Some(*unfit)),
+        let (highest_sequence_id, is_chunk, refused) = match entry {
+            Ok(entry) => (
+                self.publish(send, entry, arrived_ns),
+                entry.metadata.uuid.is_some(),
+                None,
+            ),
+            Err(unfit) => {
+                self.publish_placeholder(send, arrived_ns);
+                (send.sequence_id, send.is_chunk(), Some(*unfit))
+            }
         };
         self.owed.push_back(Owed {
             sequence_id: send.sequence_id,
             highest_sequence_id,
             bytes,
+            is_chunk,
             refused,
         });
     }
@@ -215,16 +235,54 @@ impl Producer {
             false => unkeyed_hash(metadata.producer_name, metadata.sequence_id),
         };
         let last_sequence = metadata.last_sequence_id().max(send.highest_sequence_id());
-        let numbered = Some(Numbered {
-            first: send.sequence_id,
-            last: last_sequence.max(send.sequence_id),
-        });
+        let numbered = Some(Numbered::new(
+            send.sequence_id,
+            last_sequence.max(send.sequence_id),
+        ));
+        let chunk = metadata
+            .chunk()
+            .and_then(|it| self.chunk_names.resolve(entry, it));
         let extras = PublishExtras {
             deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned(),
-            chunk: metadata.chunk().and_then(chunk_of),
+            chunk: chunk.as_ref().map(|&(chunk, _)| chunk),
             numbered,
             deadline_ms: deadline_ms_of(metadata).unwrap_or(0),
         };
+        self.push(extras, arrived_ns, |slot| {
+            if let Some((_, Some(renamed))) = chunk {
+                slot.body = renamed;
+            } else {
+                if entry.checksum.is_none() {
+                    slot.body.extend_from_slice(&checksum_of(stored));
+                }
+                slot.body.extend_from_slice(stored);
+            }
+            slot.messages = metadata.message_count();
+            slot.key_hash = u32::from(hash);
+        });
+        last_sequence
+    }
+
+    /// Publishes an empty entry in place of a malformed SEND. The core refuses it, and decides by the
+    /// topic's policy whether later entries may be stored.
+    #[cold]
+    fn publish_placeholder(&mut self, send: &Send<'_>, arrived_ns: u64) {
+        let last = send.highest_sequence_id().max(send.sequence_id);
+        let extras = PublishExtras {
+            numbered: Some(Numbered::new(send.sequence_id, last)),
+            chunk: send.is_chunk().then_some(Chunk {
+                message: 0,
+                id: 0,
+                count: NonZeroU32::MIN,
+            }),
+            ..PublishExtras::default()
+        };
+        self.push(extras, arrived_ns, |slot| slot.messages = 0);
+    }
+
+    /// Pushes an entry into the ring, which must have room. `fill` gets a slot with an empty body.
+    #[inline]
+    fn push(&mut self, extras: PublishExtras, arrived_ns: u64, fill: impl FnOnce(&mut Publish)) {
         let page = self
             .next
             .is_multiple_of(RECEIPTS_PER_PAGE as u64)
@@ -232,12 +290,7 @@ impl Producer {
         let sequence = self.next;
         let pushed = self.ring.push_with(|slot| {
             slot.body.clear();
-            if entry.checksum.is_none() {
-                slot.body.extend_from_slice(&checksum_of(stored));
-            }
-            slot.body.extend_from_slice(stored);
-            slot.messages = metadata.message_count();
-            slot.key_hash = u32::from(hash);
+            fill(slot);
             slot.sequence = sequence;
             slot.arrived_ns = arrived_ns;
             // The memory of the entry that had the slot before: nothing is allocated for each.
@@ -247,7 +300,6 @@ impl Producer {
         debug_assert!(pushed.is_ok(), "the caller saw that there is room");
         self.next += 1;
         self.topic.handle.published(self.id.slot);
-        last_sequence
     }
 
     /// Whether another producer has taken the topic for itself.
@@ -270,19 +322,6 @@ impl Producer {
         let (mut count, mut bytes) = (0, 0);
         self.signal.wait_for_progress(waker);
         while let Some(&owed) = self.owed.front() {
-            if let Some(&(error, message)) = owed.refused {
-                if !self.is_over_quota {
-                    out.push(SendError {
-                        producer_id,
-                        sequence_id: owed.sequence_id,
-                        error,
-                        message,
-                    });
-                }
-                self.owed.pop_front();
-                (count, bytes) = (count + 1, bytes + owed.bytes);
-                continue;
-            }
             let index = (self.answered % RECEIPTS_PER_PAGE as u64) as u8;
             let Some(page) = self.pages.front() else {
                 break;
@@ -298,21 +337,7 @@ impl Producer {
                     }),
                     highest_sequence_id: Some(owed.highest_sequence_id),
                 }),
-                ReceiptState::Refused(Refusal::BacklogQuota) => {
-                    self.is_over_quota = true;
-                    self.closing.get_or_insert(Closing::Server);
-                }
-                _ if self.is_over_quota => {}
-                state => {
-                    if let Some(refusal) = refusal::of_receipt(state) {
-                        out.push(SendError {
-                            producer_id,
-                            sequence_id: owed.sequence_id,
-                            error: refusal.code,
-                            message: &refusal.text,
-                        });
-                    }
-                }
+                state => self.report_failure(producer_id, owed, state, out),
             }
             if usize::from(index) == RECEIPTS_PER_PAGE - 1 {
                 self.spare = self.pages.pop_front();
@@ -323,6 +348,46 @@ impl Producer {
             bytes += owed.bytes;
         }
         (count, bytes)
+    }
+
+    /// Answers a SEND that was not stored, and closes the producer if the core has stopped it.
+    #[cold]
+    fn report_failure(
+        &mut self,
+        producer_id: u64,
+        owed: Owed,
+        state: ReceiptState,
+        out: &mut Outbox,
+    ) {
+        let Some(refusal) = refusal::of_receipt(state).filter(|_| !self.is_stopped) else {
+            return;
+        };
+        let resends = self.client.stop_on() == StopOn::Refusal;
+        self.is_stopped = match state {
+            ReceiptState::Refused(Refusal::BacklogQuota) => true,
+            ReceiptState::Refused(Refusal::Closed) => resends,
+            _ => false,
+        };
+        if !self.is_stopped {
+            let (code, message) = owed
+                .refused
+                .map_or((refusal.code, &*refusal.text), |it| *it);
+            out.push(SendError {
+                producer_id,
+                sequence_id: owed.sequence_id,
+                error: self.client.error_code(code, owed.is_chunk),
+                message,
+            });
+            // Other refusals stop it only with deduplication. The next entry's outcome shows that.
+            let is_full = matches!(
+                state,
+                ReceiptState::Refused(Refusal::DiskFull | Refusal::NoSegment)
+            );
+            self.is_stopped = resends && is_full;
+        }
+        if self.is_stopped {
+            self.closing.get_or_insert(Closing::Server);
+        }
     }
 
     fn new_page(&mut self) -> Arc<ReceiptPage> {
@@ -342,13 +407,4 @@ fn deadline_ms_of(metadata: &MessageMetadata<'_>) -> Option<u64> {
     let mut properties = metadata.properties.into_iter();
     let named = properties.find(|it| it.key == b"PELTON_DEADLINE_MS" && !metadata.is_batch())?;
     str::from_utf8(named.value).ok()?.parse().ok()
-}
-
-/// A chunk as the core knows it: clients name a message by its producer and sequence.
-fn chunk_of(chunk: pelton_wire::Chunk<'_>) -> Option<Chunk> {
-    Some(Chunk {
-        message: producer_number(chunk.uuid),
-        id: chunk.id,
-        count: NonZeroU32::new(chunk.count)?,
-    })
 }

@@ -86,6 +86,7 @@ pub(crate) fn of_receipt(state: ReceiptState) -> Option<Refusal> {
             Unstored::Invalid => Refusal::not_allowed(
                 "the message is larger than the server takes, or a batch of over 100,000",
             ),
+            Unstored::Malformed => Refusal::not_allowed("the message is malformed"),
             Unstored::DelayTooLong => {
                 Refusal::not_allowed("it is to be delivered later than the topic's policy allows")
             }

@@ -53,6 +53,34 @@ fn d141_chunks_that_are_sent_again_are_told_apart_by_sequence_and_id() {
     }
     client.publish(1, 8, &[9]);
     client.flow(2, 100);
-    // A message that is not whole may begin anew.
-    assert_eq!([(); 6].map(|()| client.receive()[0]), [0, 1, 0, 1, 2, 9]);
+    assert_eq!([(); 4].map(|()| client.receive()[0]), [0, 1, 2, 9]);
+}
+
+#[test]
+fn resent_chunks_are_stored_once_across_moves_and_kills() {
+    for deduplication in ["true", "false"] {
+        let data = tempfile::tempdir().expect("a directory");
+        let data = data.path().to_str().expect("UTF-8");
+        let start = || Server::start(&["--shards", "2", "--durability", "synced", "--data", data]);
+        for (life, ids) in [&[0][..], &[0, 1], &[1, 2], &[2]].into_iter().enumerate() {
+            let server = start();
+            server.post(
+                "/admin/v2/namespaces/public/default/deduplication",
+                deduplication,
+            );
+            let mut client = server.backlog(SubType::Exclusive, 0);
+            for &id in ids {
+                publish_chunk(&mut client, id);
+                client.receipt(7);
+            }
+            if life == 1 {
+                server.ask("PUT", "/admin/v2/persistent/public/default/t/unload", "");
+            }
+        }
+        let server = start();
+        let mut client = server.backlog(SubType::Exclusive, 0);
+        client.publish(1, 8, &[9]);
+        client.flow(2, 100);
+        assert_eq!([(); 4].map(|()| client.receive()[0]), [0, 1, 2, 9]);
+    }
 }

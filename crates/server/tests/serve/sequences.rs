@@ -1,10 +1,12 @@
 //! Deduplication: what is sent again is receipted, and stored once (wire spec 6.1).
 
-use pelton_wire::commands::{Command, Producer, SubType};
-use pelton_wire::{MessageId, NO_ID};
+use std::time::Instant;
 
-use crate::client::Client;
-use crate::server::Server;
+use pelton_wire::commands::{AccessMode, Command, Producer, SubType};
+use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
+
+use crate::client::{Client, published, published_as};
+use crate::server::{PATIENCE, Server};
 
 /// Opens producer `id` of the name `p`; the highest sequence that the server has of it.
 fn produce(client: &mut Client, id: u64) -> i64 {
@@ -58,4 +60,180 @@ fn what_is_sent_again_is_receipted_and_stored_once() {
     drop(client);
     assert_eq!(produce(&mut again, 2), 7);
     assert!(!is_stored(&mut again, 2, 7) && is_stored(&mut again, 2, 8));
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Response {
+    Receipt(u64),
+    Error(u64, ServerError),
+    Closed,
+}
+
+fn response(client: &mut Client) -> Response {
+    client.expect("a response to SEND", |command| match command {
+        Command::SendReceipt(it) => Some(Response::Receipt(it.sequence_id)),
+        Command::SendError(it) => Some(Response::Error(it.sequence_id, it.error)),
+        Command::CloseProducer(_) => Some(Response::Closed),
+        _ => None,
+    })
+}
+
+fn deduplicating(flags: &[&str]) -> Server {
+    let server = Server::start(flags);
+    let namespace = "/admin/v2/namespaces/public/default";
+    server.post(&format!("{namespace}/deduplication"), "true");
+    let delays = r#"{"active": true, "maxDeliveryDelayInMillis": 1000}"#;
+    server.post(&format!("{namespace}/delayedDelivery"), delays);
+    server
+}
+
+fn delayed_too_long(sequence_id: u64) -> Vec<u8> {
+    let metadata = MessageMetadata {
+        sequence_id,
+        deliver_at_time: Some(i64::MAX),
+        ..MessageMetadata::default()
+    };
+    published_as(1, metadata, b"late")
+}
+
+#[test]
+fn nothing_overtakes_a_refused_message_on_either_shard() {
+    let mut corrupt = published(1, 1, b"1");
+    *corrupt.last_mut().expect("a payload") ^= 1;
+    let batch = MessageMetadata {
+        sequence_id: 1,
+        num_messages_in_batch: Some(100_001),
+        ..MessageMetadata::default()
+    };
+    let cases = [
+        (corrupt, ServerError::Checksum),
+        (published_as(1, batch, b"1"), ServerError::NotAllowed),
+        (delayed_too_long(1), ServerError::NotAllowed),
+    ];
+    for (frame, code) in cases {
+        for is_local in [true, false] {
+            let server = deduplicating(&["--shards", "2", "--balance=false"]);
+            let owner = server.owner_of("t");
+            let mut addresses = (0..).map(|id| server.owner_of(&format!("t{id}")));
+            let address = addresses.find(|it| (*it == owner) == is_local);
+            let mut client = Client::at(&address.expect("two shards"), None);
+            client.connect();
+            assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 9), Ok(()));
+            produce(&mut client, 1);
+            client.write(&[published(1, 0, b"0"), frame.clone(), published(1, 2, b"2")].concat());
+            let expected = [
+                Response::Receipt(0),
+                Response::Error(1, code),
+                Response::Closed,
+            ];
+            assert_eq!([(); 3].map(|()| response(&mut client)), expected);
+            assert_eq!(produce(&mut client, 1), 0);
+            assert!(is_stored(&mut client, 1, 1) && is_stored(&mut client, 1, 2));
+            client.flow(9, 10);
+            assert_eq!([(); 3].map(|()| client.receive()), [b"0", b"1", b"2"]);
+        }
+    }
+}
+
+#[test]
+fn a_stopped_producer_stays_stopped_when_its_topic_moves() {
+    let server = deduplicating(&["--shards", "2", "--balance=false"]);
+    let mut client = Client::connected(&server);
+    // A move does not close an exclusive producer.
+    client.send(Producer {
+        topic: "t",
+        producer_id: 1,
+        producer_access_mode: Some(AccessMode::Exclusive),
+        ..Producer::default()
+    });
+    assert_eq!(client.answer(0), Ok(()));
+    client.write(&delayed_too_long(0));
+    assert_eq!(
+        response(&mut client),
+        Response::Error(0, ServerError::NotAllowed)
+    );
+    server.ask("PUT", "/admin/v2/persistent/public/default/t/unload", "");
+    client.publish(1, 1, b"1");
+    assert_eq!(response(&mut client), Response::Closed);
+}
+
+#[test]
+fn each_client_gets_a_refusal_that_it_recovers_from() {
+    let server = deduplicating(&[]);
+    for (version, code, next) in [
+        (
+            "Pulsar-Java-v4.0.0",
+            ServerError::NotAllowed,
+            Response::Closed,
+        ),
+        ("Pulsar-CPP-v4.2.0", ServerError::Checksum, Response::Closed),
+        (
+            "Pulsar-Go-v0.16.0",
+            ServerError::Persistence,
+            Response::Closed,
+        ),
+        (
+            "pulsar-rs-v6.3.0",
+            ServerError::NotAllowed,
+            Response::Receipt(1),
+        ),
+    ] {
+        let mut client = Client::stranger(&server);
+        client.connect_as(version);
+        assert_eq!(client.produce("t", 1, version), Ok(()));
+        client.write(&[delayed_too_long(0), published(1, 1, b"1")].concat());
+        assert_eq!(
+            [(); 2].map(|()| response(&mut client)),
+            [Response::Error(0, code), next]
+        );
+    }
+}
+
+#[test]
+fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = deduplicating(&[
+        "--durability",
+        "written",
+        "--data",
+        data.path().to_str().expect("UTF-8"),
+    ]);
+    let mut client = server.backlog(SubType::Exclusive, 1);
+    // As on a full disk, the log can fill its segments but cannot create another.
+    let (segments, away) = (data.path().join("shard-0"), data.path().join(".away"));
+    std::fs::rename(&segments, &away).expect("a directory");
+    let large = vec![0; 3 << 20];
+    let mut sequence = 1;
+    let send_pair = |client: &mut Client, sequence| {
+        client.write(
+            &[
+                published(1, sequence, &large),
+                published(1, sequence + 1, b"small"),
+            ]
+            .concat(),
+        );
+        let responses = [(); 2].map(|()| response(client));
+        let is_stored = responses == [sequence, sequence + 1].map(Response::Receipt);
+        if !is_stored {
+            assert_eq!(
+                responses,
+                [
+                    Response::Error(sequence, ServerError::Persistence),
+                    Response::Closed
+                ]
+            );
+            assert_eq!(produce(client, 1).cast_unsigned(), sequence - 1);
+        }
+        is_stored
+    };
+    while send_pair(&mut client, sequence) {
+        sequence += 2;
+        assert!(sequence < 200, "the log never fills up");
+    }
+    std::fs::rename(&away, &segments).expect("a directory");
+    let since = Instant::now();
+    while !send_pair(&mut client, sequence) {
+        assert!(since.elapsed() < PATIENCE, "the log never recovers");
+    }
+    assert_eq!(server.stat("msgBacklog"), sequence + 2);
 }

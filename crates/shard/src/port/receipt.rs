@@ -83,6 +83,8 @@ pub struct ReceiptPage {
     slots: [ReceiptSlot; RECEIPTS_PER_PAGE],
     /// Number of the present use, in the bits above an answer's code.
     uses: u32,
+    /// The first sequence of the present use, if the producer sets it.
+    pub first_sequence: u64,
     /// Some answer of this use is not `Stored`.
     failed: AtomicBool,
     waiting: AtomicBool,
@@ -105,11 +107,12 @@ const STORED: u32 = 1;
 const UNKNOWN: u32 = 2;
 const REFUSED: u32 = 3;
 const REFUSED_LAST: u32 = REFUSED + REFUSALS.len() as u32 - 1;
-const REFUSALS: [Refusal; 9] = [
+const REFUSALS: [Refusal; 10] = [
     Refusal::DiskFull,
     Refusal::NoSegment,
     Refusal::Poisoned,
     Refusal::Invalid,
+    Refusal::Malformed,
     Refusal::Closed,
     Refusal::Terminated,
     Refusal::Fenced,
@@ -124,6 +127,7 @@ impl ReceiptPage {
         ReceiptPage {
             slots: std::array::from_fn(|_| ReceiptSlot::default()),
             uses: 0,
+            first_sequence: 0,
             failed: AtomicBool::new(false),
             waiting: AtomicBool::new(false),
             wakers: OnceLock::new(),

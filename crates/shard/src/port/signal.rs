@@ -1,7 +1,7 @@
 //! What a shard tells a producer or consumer handle outside their rings: state, and a wake-up.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use std::task::Waker;
 
 use super::user_code::UserWaker;
@@ -76,6 +76,7 @@ pub struct ProducerSignal {
     reason: OnceLock<String>,
     space: Bell,
     progress: Bell,
+    failures_seen: AtomicU64,
 }
 
 impl ProducerSignal {
@@ -105,6 +106,17 @@ impl ProducerSignal {
     #[must_use]
     pub fn state(&self) -> ProducerState {
         ProducerState::ALL[usize::from(self.state.load(Ordering::Acquire))]
+    }
+
+    /// Records that the application was told of a failure among the sequences below `end`.
+    pub fn report_failure(&self, end: u64) {
+        self.failures_seen.fetch_max(end, Ordering::Relaxed);
+    }
+
+    /// The highest `end` given to [`ProducerSignal::report_failure`], or 0.
+    #[must_use]
+    pub fn failures_seen(&self) -> u64 {
+        self.failures_seen.load(Ordering::Relaxed)
     }
 
     /// Why the state is [`ProducerState::Poisoned`].

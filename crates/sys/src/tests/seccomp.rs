@@ -307,9 +307,15 @@ fn become_nobody() {
 
 /// Kernels from 7 on (7.3 seen) give rings to whoever may lock nothing: there the limit ends nothing.
 fn rings_count_as_locked() -> bool {
-    let counted = root_with_ring() && child("uncounted").contains("rings count");
+    if !root_with_ring() {
+        return false;
+    }
+    let counted = child("uncounted").contains("rings count");
     if !counted {
-        eprintln!("skipped: this kernel does not hold rings to the limit of locked memory");
+        super::skip(
+            "io_uring memlock accounting",
+            "this kernel does not charge rings to RLIMIT_MEMLOCK",
+        );
     }
     counted
 }
@@ -318,7 +324,7 @@ fn root_with_ring() -> bool {
     // SAFETY: geteuid takes nothing and touches no memory of ours.
     let root = unsafe { libc::geteuid() } == 0;
     if !root {
-        eprintln!("skipped: only root is exempt from the limit and may become somebody else");
+        super::skip("root", "the child process calls setuid");
     }
     root && super::ring_plan().is_some()
 }

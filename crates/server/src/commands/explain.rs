@@ -105,6 +105,10 @@ fn read_token(path: &Path) -> Result<String, Failure> {
         }
         token = line;
     }
+    // Not an error: a server without authentication needs no token.
+    if token.is_empty() {
+        eprintln!("pelton: the token file {} is empty", path.display());
+    }
     Ok(token.to_owned())
 }
 

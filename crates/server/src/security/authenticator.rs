@@ -9,11 +9,11 @@ use pelton_shard::{Clock, ReplyFrom, ReplyTo, reply, spawn_named};
 use ring::hmac;
 use ring::rand::SystemRandom;
 
+use super::SecurityOptions;
 use super::credentials::{AuthResult, Credentials, Principal};
 use super::error::{AuthError, ConfigError};
 use super::passwords::Passwords;
 use super::token::TokenVerifier;
-use super::{SecurityOptions, files};
 
 const CACHED_PASSWORDS_MAX: usize = 10_000;
 
@@ -29,7 +29,7 @@ impl Methods {
     pub(super) fn load(options: &SecurityOptions) -> Result<Option<Methods>, ConfigError> {
         let tokens = TokenVerifier::load(options)?;
         let passwords = match &options.password_file {
-            Some(path) => files::load(path, Passwords::parse)?,
+            Some(path) => Passwords::load(path)?,
             None => Passwords::default(),
         };
         let certificates = options.tls_client_ca.is_some();

@@ -1,20 +1,31 @@
 //! Password files, with hashes from `htpasswd -B` or `openssl passwd -6`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use pelton_load::text::{self, TextError};
 use sha_crypt::{Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
 
-use super::error::FileError;
+use super::error::{ConfigError, FileError};
+use super::files;
 
 /// Password hashes by user name.
 #[derive(Default)]
 pub(super) struct Passwords(BTreeMap<String, String>);
 
 impl Passwords {
+    /// A file without users is valid, because that is how the last user is revoked.
+    pub(super) fn load(path: &Path) -> Result<Passwords, ConfigError> {
+        let passwords = files::load(path, Passwords::parse)?;
+        if passwords.0.is_empty() {
+            tracing::warn!(?path, "the password file contains no users");
+        }
+        Ok(passwords)
+    }
+
     /// Rejects any entry that could never match, so that its user is not silently locked out.
     /// If a user has several entries, the last one wins.
-    pub(super) fn parse(bytes: &[u8]) -> Result<Passwords, FileError> {
+    fn parse(bytes: &[u8]) -> Result<Passwords, FileError> {
         let mut users = BTreeMap::new();
         for (entry, line) in text::decode_lossy(bytes).lines().map(str::trim).zip(1..) {
             if entry.is_empty() || entry.starts_with('#') {

@@ -78,7 +78,7 @@ pub(super) async fn authorize(
 
 /// Routes that are not listed require a superuser.
 fn required_access(method: &Method, path: &[&str]) -> Access {
-    let is_read = method == Method::GET;
+    let is_read = method == Method::GET || method == Method::HEAD;
     let in_namespace = |tenant, name| format!("{tenant}/{name}");
     match *path {
         // Health probes carry no credentials.
@@ -210,6 +210,7 @@ mod tests {
             Access::Public
         );
         assert_eq!(access(get.clone(), "metrics"), Access::Authenticated);
+        assert_eq!(access(Method::HEAD, "metrics"), Access::Authenticated);
         assert_eq!(access(get.clone(), ""), Access::Authenticated);
         assert_eq!(access(post.clone(), ""), Access::Superuser);
         let topic = "admin/v2/persistent/a/b/t";

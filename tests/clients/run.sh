@@ -28,6 +28,7 @@ for shards in 1 2; do
   echo "--- $shards shard(s)"
   start "$shards" "$work/data-$shards"
   timeout 300 "$PYTHON" basics.py "$url"
+  timeout 300 "$PYTHON" seeks.py "$url"
   timeout 300 "$PYTHON" admin.py "$url" "$admin" ${CHROMIUM:+"$CHROMIUM"}
   "$PYTHON" restart.py "$url" before
   "$PYTHON" sequences.py "$url" "$admin" before

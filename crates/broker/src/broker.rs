@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, Log, LogEvent, Ticket, TopicSlot};
 
+use crate::acked_tail::AckedTails;
 use crate::alarms::{Alarm, Sleeper, WallAlarms};
 use crate::change::Answer;
 use crate::copy::Ending;
@@ -15,6 +16,7 @@ use crate::leases::Spans;
 use crate::meta::MetaWaits;
 use crate::producers::Producer;
 use crate::receipts::ReceiptBook;
+use crate::scan::Scans;
 use crate::seek::SeekWait;
 use crate::stages::Laps;
 use crate::subscription::{Consumer, Subscription};
@@ -23,8 +25,8 @@ use crate::topic::Topic;
 use crate::unacked::Freed;
 use crate::watchdog::Watchdog;
 use crate::{
-    ConsumerId, Effect, Event, Handled, LogState, Now, Policy, ProducerId, Reply, Request,
-    RequestError, RequestId, Retention, TopicId,
+    ConsumerId, Effect, EntryFormat, Event, Handled, LogState, Now, Policy, ProducerId, Reply,
+    Request, RequestError, RequestId, Retention, TopicId,
 };
 
 /// What a core is told about the engine around it.
@@ -41,6 +43,11 @@ pub struct Options {
     /// What is kept of topics that no durable subscription has claimed yet, where their policy keeps
     /// nothing: who subscribes soon finds it.
     pub unclaimed: Retention,
+    /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
+    /// the log's two newest segments.
+    pub acked_tail_entries: u64,
+    /// How entry bodies are encoded.
+    pub format: EntryFormat,
     /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
     /// (`maxUnackedMessagesPerBroker`); 0: any number.
     pub max_unacked_messages: u64,
@@ -55,6 +62,8 @@ impl Default for Options {
             durable: false,
             dispatch_rate: None,
             unclaimed: Retention::default(),
+            acked_tail_entries: 0,
+            format: EntryFormat::default(),
             max_unacked_messages: 0,
         }
     }
@@ -117,6 +126,8 @@ pub struct Broker {
     pub(crate) flushes: Vec<Flush>,
     /// In their order.
     pub(crate) seeks: Vec<SeekWait>,
+    pub(crate) scans: Scans,
+    pub(crate) tails: AckedTails,
     pub(crate) poisoned: Option<String>,
     /// Since when, monotonic nanoseconds.
     pub(crate) poisoned_ns: u64,
@@ -176,6 +187,8 @@ impl Broker {
             meta: MetaWaits::default(),
             flushes: Vec::new(),
             seeks: Vec::new(),
+            scans: Scans::default(),
+            tails: AckedTails::default(),
             poisoned: None,
             poisoned_ns: 0,
             next_sample_ns: 0,
@@ -225,9 +238,10 @@ impl Broker {
             Event::NackAll { consumer } => self.nack_all(consumer),
             Event::Granted { consumer } => self.granted(consumer),
             Event::Writable { consumer, writable } => self.set_writable(consumer, writable),
-            Event::Request { id, request } => self.request(id, request),
+            Event::Request { id, request } => self.scan_or_request(id, request),
             Event::Disk(done) => {
                 self.log.on_done(done);
+                self.scans.wake();
                 self.drain_log();
             }
             Event::Meta(done) => self.meta_done(done),
@@ -265,12 +279,13 @@ impl Broker {
     #[must_use]
     pub fn has_work(&self) -> bool {
         let idle = self.run_queue.is_empty() && self.acked.is_empty() && self.to_trim.is_empty();
-        !(idle && self.effects.is_empty())
+        !(idle && self.effects.is_empty()) || self.scans.is_runnable()
     }
 
     /// Orderly stop: from now on publishes are refused; what was taken is committed and marked.
     pub fn close(&mut self) {
         self.closing = true;
+        self.cancel_scans();
         self.record_acks();
         self.mark_closed();
     }
@@ -311,6 +326,9 @@ impl Broker {
     /// commit for all of it.
     fn tick(&mut self) {
         self.ring_alarms();
+        if self.scans.is_runnable() {
+            self.run_scans();
+        }
         while let Some(index) = self.woken.pop() {
             self.wake_topic(index);
         }
@@ -376,6 +394,9 @@ impl Broker {
             |durability| self.log.done_through(durability),
             &mut self.effects,
         );
+        if self.options.acked_tail_entries > 0 {
+            self.refresh_tails();
+        }
         if !self.flushes.is_empty() {
             self.settle_flushes();
         }
@@ -401,6 +422,7 @@ impl Broker {
                 self.effects.push_back(Effect::LogState(state));
             }
             LogEvent::Room => {
+                self.scans.wake();
                 for index in std::mem::take(&mut self.starved) {
                     if let Some(sub) = self.subs[index.0 as usize].as_mut() {
                         sub.is_starved = false;

@@ -197,6 +197,8 @@ impl Broker {
             Some("answers of it are on their way")
         } else if self.meta.is_busy(&topic.name) || subs().any(|(_, sub)| sub.seeks > 0) {
             Some("a change of it is being stored")
+        } else if self.scans.is_scanning(TopicId(index)) {
+            Some("a seek or subscribe is reading its entries")
         } else if topic.durability.is_stored()
             && (self.log.ready_end(topic.slot) < self.log.end(topic.slot)
                 || self.receipts.owes_any_of(&leaves.producers))

@@ -73,7 +73,7 @@ pub(crate) enum Offered {
     Gone(u64),
     /// The entry cannot be read; it was passed over.
     Skipped,
-    /// It is being read: the pass ends, and the read wakes the next one.
+    /// It is being read, or is foreign: the pass ends. The read, or a skip or seek, wakes the next one.
     Awaited,
     /// It has to be fetched: the pass ends with that.
     OnDisk,
@@ -263,7 +263,7 @@ impl Pass {
             wished = times.due_run(log, sub.slot, candidate.ordinal, most);
         }
         let wished_u32 = u32::try_from(wished).unwrap_or(u32::MAX);
-        let Some((block, first_slot, found)) = log.run(sub.slot, candidate.ordinal, wished_u32)
+        let Some((block, first_slot, mut found)) = log.run(sub.slot, candidate.ordinal, wished_u32)
         else {
             return match log.locate(sub.slot, candidate.ordinal) {
                 Place::Failed | Place::Gone => {
@@ -278,6 +278,12 @@ impl Pass {
                 Place::OnDisk | Place::Memory(..) => Offered::OnDisk,
             };
         };
+        if sub.format.covers(candidate.ordinal) {
+            found = sub.decodable(candidate.ordinal, (&block, first_slot, found), effects);
+            if found == 0 {
+                return Offered::Awaited;
+            }
+        }
         let chunk = sub.chunk_at(&block, first_slot);
         if let Some(chunk) = chunk
             && let Some(waits) = sub.chunk_waits(log, chunk, candidate.ordinal, port, self.now_ns)

@@ -269,6 +269,14 @@ pub enum Effect {
         /// Whom to tell.
         consumer: ConsumerId,
     },
+    /// Dispatch has stopped at an entry that [`crate::EntryFormat::accepts`] rejects. This holds until
+    /// the next hand-over or seek, and may be repeated.
+    ForeignEntry {
+        /// Port slot of the consumer to tell.
+        slot: u32,
+        /// The entry.
+        position: Position,
+    },
     /// The topic of this producer was terminated: its publishes are refused.
     Terminated {
         /// Whom to tell.

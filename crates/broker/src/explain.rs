@@ -182,8 +182,12 @@ impl Broker {
         redelivery.into_iter().chain(delayed)
     }
 
-    /// The pass ended at this entry because it is not in memory, and the wake for that is armed.
+    /// The pass ended at this entry because it is foreign, or not in memory and the wake for that is armed.
     fn awaited(&self, sub: &Subscription, ordinal: u64) -> Option<Reason> {
+        if sub.format.stopped_at(ordinal) {
+            let position = self.log.position(sub.slot, ordinal);
+            return Some(self.since(sub.moved_ns, Why::ForeignEntry { position }));
+        }
         let since_ns = sub.awaits_ns?;
         if let Some(failed) = self.read_failed(sub, ordinal) {
             return Some(failed);

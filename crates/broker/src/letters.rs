@@ -106,6 +106,9 @@ impl Broker {
                 return Err(not_possible(letter, "has no room now: it is tried again"));
             }
         };
+        if !(self.options.format.accepts)(&letter.body) {
+            self.check_formats(topic.0);
+        }
         self.note_append(topic.0, appended.ordinal, &entry);
         if appended.ticket <= self.log.done_through(durability) {
             return Ok(Some(Reply::Done));

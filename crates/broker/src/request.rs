@@ -422,6 +422,8 @@ pub enum Reply {
         last: Option<Position>,
         /// Messages in it, while it exists.
         last_messages: Option<u32>,
+        /// The last entry that still exists and has not expired, with its message count.
+        last_deliverable: Option<(Position, u32)>,
         /// Everything of the subscription up to this entry is done.
         mark_delete: Option<Position>,
     },
@@ -590,6 +592,29 @@ pub enum RequestError {
         /// Why, and what would be possible.
         why: &'static str,
     },
+    /// The subscription's next entry is in a format that its consumers cannot decode.
+    #[error(
+        "entry {}:{} of topic {topic:?} is in another format (the library and the server cannot read each other's messages): consume it with the one that wrote it, or skip it",
+        position.ledger,
+        position.entry
+    )]
+    ForeignEntry {
+        /// The topic.
+        topic: String,
+        /// The entry.
+        position: Position,
+    },
+    /// An entry that the request depends on could not be read.
+    #[error("reading topic {topic:?} failed: {error}")]
+    ReadFailed {
+        /// The topic.
+        topic: String,
+        /// The I/O error.
+        error: String,
+    },
+    /// The engine began to shut down before the request was carried out.
+    #[error("the engine is shutting down")]
+    ShuttingDown,
     /// The metadata could not be written.
     #[error("writing the metadata of {name:?} failed: {error}; nothing was changed")]
     Metadata {

@@ -14,6 +14,8 @@ pub(crate) struct Kept {
     pub(crate) armed: Armed,
     /// It is in memory alone, and that is wanted for new entries.
     gives_way: bool,
+    /// Entries before this ordinal exist only as the acked tail.
+    pub(crate) tail_end: u64,
 }
 
 impl Broker {
@@ -40,6 +42,9 @@ impl Broker {
             }
             if retention.keeps() {
                 lowest = self.kept_from(index, lowest, &retention);
+            }
+            if self.options.acked_tail_entries > 0 {
+                lowest = self.keep_tail(index, lowest);
             }
             if keeps_nothing {
                 self.let_jump(index, lowest);
@@ -71,7 +76,8 @@ impl Broker {
             return acked_to;
         }
         let (oldest_ms, bytes_max) = (retention.oldest_ms(self.now.wall_ms), retention.bytes_max());
-        let mut kept = self.log.first(topic.slot);
+        let tail_end = topic.kept.tail_end.min(acked_to);
+        let mut kept = self.log.first(topic.slot).max(tail_end);
         let mut bytes = match bytes_max {
             u64::MAX => 0,
             _ => self.log.bytes_from(topic.slot, kept),

@@ -13,10 +13,14 @@ use crate::broker::SubIndex;
 use crate::chunks::Chunks;
 use crate::redelivery::Return;
 use crate::subscription::Subscription;
+use crate::times::Fate;
 use crate::window::{State, Window};
 use crate::{
     Broker, ConsumerId, Effect, InitialPosition, Reply, RequestError, RequestId, SeekTo, TopicId,
 };
+
+/// Undeliverable entries at the end of a topic that one request looks past.
+const LOOK_BACK_ENTRIES_MAX: u64 = 65_536;
 
 /// Where a subscription begins.
 #[derive(Debug)]
@@ -95,6 +99,16 @@ impl Broker {
         });
         self.log.commit_soon();
         Ok(None)
+    }
+
+    /// Where a new subscription starts. The acked tail is reached only by a seek, a position or a time.
+    pub(crate) fn initial_ordinal(&self, topic: TopicId, initial: InitialPosition) -> u64 {
+        let topic = self.topic_at(topic.0);
+        let start = self.start_of(topic.slot, &initial.into()).ordinal;
+        match initial {
+            InitialPosition::Earliest => start.max(topic.kept.tail_end),
+            _ => start,
+        }
     }
 
     /// What a position, time or end means in this topic.
@@ -288,12 +302,38 @@ impl Broker {
         true
     }
 
+    /// The last entry that exists and that dispatch would not discard, with its message count.
+    fn last_deliverable(&self, index: SubIndex) -> Option<(Position, u32)> {
+        let sub = self.sub(index);
+        let (slot, policy) = (sub.slot, &self.topic_at(sub.topic).policy);
+        let end = self.log.ready_end(slot);
+        for ordinal in (self.log.first(slot)..end).rev() {
+            let is_over = matches!(self.fate(index, ordinal), Fate::Over(_));
+            let is_discarded = is_over || sub.damaged.contains(&ordinal);
+            if !is_discarded || end - ordinal > LOOK_BACK_ENTRIES_MAX {
+                return self
+                    .log
+                    .position(slot, ordinal)
+                    .zip(self.log.messages(slot, ordinal));
+            }
+            // If the policy alone finds it too old, then all earlier entries too.
+            let mut hints = self.log.hints(slot, ordinal)?;
+            hints.deadline_ms = 0;
+            if policy.expires_at_ms(&hints).min(policy.late_at_ms(&hints)) <= self.now.wall_ms {
+                break;
+            }
+        }
+        None
+    }
+
     pub(crate) fn last_position(&self, topic: TopicId, name: &str) -> Result<Reply, RequestError> {
         let found = self.find_sub(topic, name)?;
-        let sub = self.sub(found.ok_or_else(|| no_subscription(name))?);
+        let index = found.ok_or_else(|| no_subscription(name))?;
+        let sub = self.sub(index);
         let ready_end = self.log.ready_end(sub.slot);
         let last_ordinal = ready_end.checked_sub(1);
         Ok(Reply::LastPosition {
+            last_deliverable: self.last_deliverable(index),
             last_messages: last_ordinal.and_then(|last| self.log.messages(sub.slot, last)),
             last: self.log.position_before(sub.slot, ready_end),
             mark_delete: self.log.position_before(sub.slot, sub.window.floor()),

@@ -12,6 +12,7 @@ use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
 use crate::chunks::Chunks;
 use crate::dispatch::PassRules;
+use crate::entry_format::FormatCheck;
 use crate::expiry::Gone;
 use crate::holds::Holds;
 use crate::keys::AssignError;
@@ -91,6 +92,7 @@ pub(crate) struct Subscription {
     pub(crate) wanted: bool,
     pub(crate) caps: Caps,
     pub(crate) pass_rules: PassRules,
+    pub(crate) format: FormatCheck,
     /// At its unacked cap, or held: nothing that was never sent is sent (rule D105).
     pub(crate) blocked: bool,
     pub(crate) holds: Holds,
@@ -298,6 +300,7 @@ impl Subscription {
             wanted: false,
             caps: Caps::default(),
             pass_rules: PassRules::default(),
+            format: FormatCheck::default(),
             blocked: false,
             holds: Holds::default(),
             paused_ns: None,
@@ -445,7 +448,7 @@ impl Broker {
             .admit(&asked)
             .map_err(|why| not_its_keys(state, &name, why))?;
         let is_stored = state.durability.is_stored() && asked.durable;
-        let start = self.start_of(state.slot, &asked.initial.into()).ordinal;
+        let start = self.initial_ordinal(topic, asked.initial);
         let starts_after = self.stored_before(state.slot, start);
         let key = SubKey(self.new_key());
         let change = Change::NewSubscription(key, Box::new(asked));
@@ -487,7 +490,7 @@ impl Broker {
         let (slot, messages) = (state.slot, state.messages);
         let floor = match state.durability {
             Durability::NonPersistent => self.log.end(slot),
-            _ => self.start_of(slot, &initial.into()).ordinal,
+            _ => self.initial_ordinal(topic, initial),
         };
         let now_ns = self.now.mono_ns;
         let mut sub = Subscription::new(name.to_owned(), key, (topic.0, slot), floor, now_ns);
@@ -689,6 +692,7 @@ impl Broker {
     pub(crate) fn insert_sub(&mut self, mut sub: Subscription) -> SubIndex {
         let topic = sub.topic;
         sub.pass_rules = PassRules::new(&self.topic_at(topic).policy);
+        sub.format = self.topic_at(topic).format;
         let index = match self.free_subs.pop() {
             Some(index) => {
                 self.subs[index as usize] = Some(sub);

@@ -10,6 +10,7 @@ use crate::broker::SubIndex;
 use crate::change::{Answer, Change};
 use crate::copy::Copying;
 use crate::dispatch::PassRules;
+use crate::entry_format::FormatCheck;
 use crate::leases::DISPATCH_RATE_KEY;
 use crate::limits::{SubLimits, TopicLimits};
 use crate::load::Load;
@@ -20,6 +21,7 @@ use crate::refusals::RefusedSequences;
 use crate::retention::Kept;
 use crate::subscription::Subscription;
 use crate::terminate::End;
+use crate::time_index::TimeIndex;
 use crate::times::TopicTimes;
 use crate::unacked::Caps;
 use crate::{
@@ -50,6 +52,9 @@ pub(crate) struct Topic {
     /// It is in the list of topics to trim.
     pub(crate) trim: bool,
     pub(crate) kept: Kept,
+    pub(crate) format: FormatCheck,
+    /// Created by the first seek by the producers' time.
+    pub(crate) time_index: Option<Box<TimeIndex>>,
     pub(crate) quota: Quota,
     pub(crate) refused: RefusedSequences,
     /// Once a rate limit concerned one of its subscriptions.
@@ -182,6 +187,7 @@ impl Broker {
             let sub = self.insert_sub(sub);
             self.look_at_pause(sub);
         }
+        self.check_formats(index);
         self.apply_limits(index);
         self.list_times(index);
         self.mark_trim(index);
@@ -383,6 +389,8 @@ impl Broker {
                 woken: false,
                 trim: false,
                 kept: Kept::default(),
+                format: FormatCheck::default(),
+                time_index: None,
                 quota: Quota::default(),
                 refused: RefusedSequences::default(),
                 limits: None,

@@ -182,7 +182,7 @@ impl Broker {
         let is_owed = sub.owed_entries() > 0;
         match self.next_entry(sub).map(|reason| reason.why) {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
-            Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
+            Some(Why::ReadFailed { .. } | Why::ForeignEntry { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. }) => Wait::ReadMemoryFull,
             Some(Why::DelayedIndexFull { .. }) => Wait::DelayedIndexFull,
             _ if !sub.unreadable.is_empty() => Wait::ReadFailed,

@@ -200,6 +200,13 @@ pub enum Why {
         /// Until the next attempt, milliseconds.
         retry_in_ms: u64,
     },
+    /// The next entry was written by the server and is read by the library, or the reverse. Ends with a
+    /// skip or a seek.
+    ForeignEntry {
+        /// The entry.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+    },
     /// The dead-letter topic did not take a copy. Ends when a later attempt succeeds.
     DeadLetterBlocked {
         /// That topic.
@@ -465,6 +472,9 @@ impl fmt::Display for Why {
                     "a read failed and is tried again in {retry_in_ms} ms: {error}"
                 )
             }
+            Why::ForeignEntry { .. } => f.write_str(
+                "the next entry is in another format: the library and the server cannot read each other's messages",
+            ),
             Why::DeadLetterBlocked {
                 topic,
                 error,

@@ -118,7 +118,7 @@ impl Consumer {
     /// # Errors
     /// [`RecvError::Closed`] once the engine is closed and all that was handed over before has been
     /// received; `EndOfTopic` once the topic was terminated and all of it is acked; `WouldBlock` on a
-    /// thread that runs the shard.
+    /// thread that runs the shard; `ForeignEntry` at an entry that `pelton serve` wrote.
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         Ok(self
             .recv_at_most(None)?
@@ -464,6 +464,9 @@ impl Consumer {
         if self.signal.closed().is_some() || self.ring.is_closed() {
             return Some(self.closed());
         }
+        if let Some(position) = self.signal.foreign_entry() {
+            return Some(self.foreign_entry(position));
+        }
         self.signal.at_end().then(|| self.end_of_topic())
     }
 
@@ -575,6 +578,15 @@ impl Consumer {
     }
 
     #[cold]
+    fn foreign_entry(&self, position: Position) -> RecvError {
+        RecvError::ForeignEntry {
+            topic: self.topic().to_owned(),
+            subscription: self.subscription().to_owned(),
+            position,
+        }
+    }
+
+    #[cold]
     fn end_of_topic(&self) -> RecvError {
         RecvError::EndOfTopic {
             topic: self.topic().to_owned(),
@@ -629,7 +641,8 @@ impl Future for Recv<'_> {
 }
 
 /// The stream of deliveries; it ends when the consumer's engine is closed, or at the end of a
-/// terminated topic. Cancel safe.
+/// terminated topic, or at an entry that `pelton serve` wrote: [`Consumer::try_recv`] tells which.
+/// Cancel safe.
 #[cfg(feature = "stream")]
 impl futures_core::Stream for Consumer {
     type Item = Delivery;

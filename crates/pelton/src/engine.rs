@@ -40,6 +40,7 @@ impl Builder {
         Builder {
             options: EngineOptions {
                 dir,
+                format: crate::message::FORMAT,
                 ..EngineOptions::default()
             },
             disk: None,

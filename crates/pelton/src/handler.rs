@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::Verdict;
 use crate::acks;
 use crate::delivery::Entry;
-use crate::error::{ForwardError, ProducerError};
+use crate::error::{ForwardError, ProducerError, RecvError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::pending::{Pending, ask};
 use crate::port::{
@@ -199,6 +199,7 @@ impl fmt::Debug for Forwarder {
 #[must_use = "dropped, the handler is detached"]
 pub struct HandlerGuard {
     topic: Arc<TopicInner>,
+    subscription: String,
     id: ConsumerId,
     signal: Arc<ConsumerSignal>,
 }
@@ -206,10 +207,16 @@ pub struct HandlerGuard {
 impl HandlerGuard {
     pub(crate) fn new(
         topic: Arc<TopicInner>,
+        subscription: String,
         id: ConsumerId,
         signal: Arc<ConsumerSignal>,
     ) -> HandlerGuard {
-        HandlerGuard { topic, id, signal }
+        HandlerGuard {
+            topic,
+            subscription,
+            id,
+            signal,
+        }
     }
 
     /// The shard that it runs on now.
@@ -221,6 +228,17 @@ impl HandlerGuard {
     #[must_use]
     pub fn detached(&self) -> Option<CloseReason> {
         self.signal.closed()
+    }
+
+    /// [`RecvError::ForeignEntry`] while the handler is not called because `pelton serve` wrote the
+    /// next entry. The handler stays attached, and continues after a seek past that entry.
+    #[must_use]
+    pub fn error(&self) -> Option<RecvError> {
+        Some(RecvError::ForeignEntry {
+            position: self.signal.foreign_entry()?,
+            topic: self.topic.name.to_string(),
+            subscription: self.subscription.clone(),
+        })
     }
 
     /// Whether the topic was terminated and everything of the subscription is acked.

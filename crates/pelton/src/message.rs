@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use crate::Clock;
+use crate::port::EntryFormat;
 
 /// Bytes in front of each message's key and payload.
 pub const MESSAGE_HEADER_BYTES: usize = 6;
@@ -20,6 +21,20 @@ pub const MESSAGE_HEADER_BYTES: usize = 6;
 pub const KEY_BYTES_MAX: usize = NO_KEY as usize - 1;
 
 const NO_KEY: u16 = u16::MAX;
+
+/// Rejects the server's entries. They start with Pulsar's checksum marker, but so does a message of
+/// 270 bytes, so the framing decides.
+pub(crate) const FORMAT: EntryFormat = EntryFormat {
+    accepts: |body| {
+        let mut messages = Messages::of(body);
+        if body.starts_with(&[0x0e, 0x01]) {
+            messages.by_ref().for_each(drop);
+        }
+        messages.intact()
+    },
+    check_on_subscribe: false,
+    publish_time: None,
+};
 
 /// A message, borrowed: what a producer is given, and what a delivery shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -183,15 +183,17 @@ impl PartitionedConsumer {
 
     /// Once round, from behind the partition that gave the last entry.
     fn look(&mut self, waker: Option<&Waker>) -> Option<Result<(usize, Delivery), RecvError>> {
-        let (mut end, mut all_ended) = (None, true);
+        let (mut end, mut foreign, mut all_ended) = (None, None, true);
         for _ in 0..self.consumers.len() {
             self.last = (self.last + 1) % self.consumers.len();
             match self.consumers[self.last].take_or_end(waker) {
                 Some(Ok(delivery)) => return Some(Ok((self.last, delivery))),
+                Some(Err(error @ RecvError::ForeignEntry { .. })) => foreign = Some(Err(error)),
                 Some(Err(error)) => end = Some(Err(error)),
                 None => all_ended = false,
             }
         }
-        end.filter(|_| all_ended)
+        // Reported as soon as the others are idle, or this partition would stall unnoticed.
+        foreign.or(end.filter(|_| all_ended))
     }
 }

@@ -4,8 +4,8 @@ pub(crate) use pelton_shard::broker::flow::{Account, Grant, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{Block, EntryMeta};
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer, OpenedProducer,
-    Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    AckSet, ConsumerId, EntryFormat, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
+    OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
     AckPart, Answer, Arrival, CloseReason, ConsumerSignal, Control, Data,

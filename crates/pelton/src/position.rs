@@ -62,7 +62,7 @@ impl Topic {
         &self,
         subscription: &str,
     ) -> Pending<Result<LastPosition, PositionError>> {
-        self.of(subscription).last_position()
+        self.of(subscription).last_position(false)
     }
 
     fn of<'a>(&'a self, subscription: &'a str) -> Asking<'a> {
@@ -93,8 +93,9 @@ impl Consumer {
         self.asking().seek(to.into())
     }
 
-    pub(crate) fn begin_last_position(&self) -> Pending<Result<LastPosition, PositionError>> {
-        self.asking().last_position()
+    /// As [`Topic::begin_last_position`], but `last` is the last entry that can still be delivered.
+    pub(crate) fn begin_last_deliverable(&self) -> Pending<Result<LastPosition, PositionError>> {
+        self.asking().last_position(true)
     }
 }
 
@@ -127,7 +128,7 @@ impl Asking<'_> {
         )
     }
 
-    fn last_position(self) -> Pending<Result<LastPosition, PositionError>> {
+    fn last_position(self, deliverable: bool) -> Pending<Result<LastPosition, PositionError>> {
         let (topic, subscription) = (self.topic.to_owned(), self.subscription.to_owned());
         let request = Request::LastPosition {
             topic: self.id,
@@ -140,8 +141,18 @@ impl Asking<'_> {
             Ports::None,
             move |answer| match answer {
                 Ok(Ok(Reply::LastPosition {
-                    last, mark_delete, ..
-                })) => Ok(LastPosition { last, mark_delete }),
+                    last,
+                    last_deliverable,
+                    mark_delete,
+                    ..
+                })) => Ok(LastPosition {
+                    last: if deliverable {
+                        last_deliverable.map(|(position, _)| position)
+                    } else {
+                        last
+                    },
+                    mark_delete,
+                }),
                 other => Err(refused(topic, subscription, other)),
             },
         )

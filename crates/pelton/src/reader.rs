@@ -141,12 +141,13 @@ impl Reader {
             return Ok(true);
         }
         let names = (self.topic().to_owned(), self.subscription().to_owned());
-        let asked = self.consumer.begin_last_position().wait();
+        let asked = self.consumer.begin_last_deliverable().wait();
         let LastPosition { last, mark_delete } =
             asked.unwrap_or_else(|_| Err(would_block(names.0, names.1)))?;
         // Its own acks may still be on their way.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
-        Ok(last > mark_delete.max(read))
+        // An entry may have been handed over and trimmed while the shard was asked.
+        Ok(last > mark_delete.max(read) || self.consumer.has_entry())
     }
 
     /// Moves it: the next entry read is the first one there. See [`Topic::seek`].

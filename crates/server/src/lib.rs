@@ -14,6 +14,7 @@ mod admin;
 mod args;
 mod commands;
 mod config;
+mod entry_format;
 mod files;
 mod outcome;
 mod security;

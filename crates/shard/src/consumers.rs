@@ -41,6 +41,8 @@ pub(crate) struct ConsumerPort {
     told: bool,
     /// It gets no more until it has taken what it has.
     held_back: bool,
+    /// Its signal may name a foreign entry; saves a look at shared memory for each run.
+    at_foreign_entry: bool,
 }
 
 enum To {
@@ -152,6 +154,7 @@ impl Consumers {
             signal,
             told: false,
             held_back: false,
+            at_foreign_entry: false,
         };
         place(&mut self.ports, slot, port);
         Ok(slot)
@@ -268,6 +271,15 @@ impl Consumers {
         }
     }
 
+    /// Tells a consumer that dispatch has stopped at an entry it cannot decode.
+    #[cold]
+    pub(crate) fn foreign_entry(&mut self, slot: u32, position: Position) {
+        if let Some(Some(port)) = self.ports.get_mut(slot as usize) {
+            port.at_foreign_entry = true;
+            port.signal.set_foreign_entry(position);
+        }
+    }
+
     /// The attachment in a slot.
     pub(crate) fn id_of(&self, slot: u32) -> Option<ConsumerId> {
         self.ports.get(slot as usize)?.as_ref()?.id
@@ -286,6 +298,10 @@ impl Consumers {
         };
         if port.id_or(consumer) != consumer {
             return;
+        }
+        if port.at_foreign_entry {
+            port.at_foreign_entry = false;
+            port.signal.clear_foreign_entry();
         }
         match &mut port.to {
             To::Ring { ring, spilled } => {

@@ -83,6 +83,7 @@ impl Shard {
                 }
             }
             Effect::EndOfTopic { consumer } => self.consumers.end_of_topic(consumer),
+            Effect::ForeignEntry { slot, position } => self.consumers.foreign_entry(slot, position),
             Effect::Terminated { producer } => {
                 let state = ProducerState::Terminated;
                 self.inbox.producers.ended(producer, state);

@@ -176,6 +176,8 @@ impl Plan {
                 shards: options.shards as u32,
                 dispatch_rate: options.dispatch_rate,
                 unclaimed: options.unclaimed,
+                acked_tail_entries: options.acked_tail_entries,
+                format: options.format,
                 max_unacked_messages: options.max_unacked_messages,
                 idle: options.idle,
                 verdict: self.verdict,

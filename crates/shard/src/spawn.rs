@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_broker::Retention;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::Options as LogOptions;
+use pelton_broker::{EntryFormat, Retention};
 use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
 use pelton_sys::{Clock, DiskChoice, spawn_named};
 
@@ -51,6 +51,10 @@ pub struct EngineOptions {
     pub dispatch_rate: Option<DispatchRate>,
     /// What is kept of topics that nobody has subscribed to for good; by default nothing.
     pub unclaimed: Retention,
+    /// Acked entries that a durable topic without retention keeps for seeks; by default none.
+    pub acked_tail_entries: u64,
+    /// How entry bodies are encoded.
+    pub format: EntryFormat,
     /// Messages that all Shared and KeyShared subscriptions may hold unacked; 0: any number.
     pub max_unacked_messages: u64,
     /// Places in a shard's control lane, a power of two.
@@ -71,6 +75,8 @@ impl Default for EngineOptions {
             log: LogOptions::default(),
             dispatch_rate: None,
             unclaimed: Retention::default(),
+            acked_tail_entries: 0,
+            format: EntryFormat::default(),
             max_unacked_messages: 0,
             control_slots: CONTROL_LANE_SLOTS,
             data_slots: DATA_LANE_SLOTS,

@@ -10,7 +10,7 @@ use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{
     Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
-use pelton_broker::{Broker, Now, Options as BrokerOptions, Retention};
+use pelton_broker::{Broker, EntryFormat, Now, Options as BrokerOptions, Retention};
 use pelton_sys::{
     Access, Clock, Disk, DiskPlan, FileId, Poller, SegmentFile, SpinVerdict, drop_page_cache, pin,
     sync_dir, zero_range,
@@ -53,6 +53,8 @@ pub(crate) struct Seed {
     pub(crate) shards: u32,
     pub(crate) dispatch_rate: Option<DispatchRate>,
     pub(crate) unclaimed: Retention,
+    pub(crate) acked_tail_entries: u64,
+    pub(crate) format: EntryFormat,
     pub(crate) max_unacked_messages: u64,
     pub(crate) idle: Idle,
     pub(crate) verdict: SpinVerdict,
@@ -95,6 +97,8 @@ pub(crate) fn build(mut seed: Seed, resources: &Resources) -> Result<Shard, Open
         durable: seed.on_disk.is_some(),
         max_unacked_messages: seed.max_unacked_messages,
         unclaimed: seed.unclaimed,
+        acked_tail_entries: seed.acked_tail_entries,
+        format: seed.format,
     };
     let mut wall = Wall::new(&seed.clock);
     let (broker, disk) = match (&seed.on_disk, &resources.on_disk) {
@@ -148,6 +152,8 @@ pub(crate) fn build_simulated(mut seed: Seed, world: World) -> Result<Shard, Ope
         durable: true,
         max_unacked_messages: seed.max_unacked_messages,
         unclaimed: seed.unclaimed,
+        acked_tail_entries: seed.acked_tail_entries,
+        format: seed.format,
     };
     let mut wall = Wall::new(&seed.clock);
     let mono_ns = seed.clock.now_ns();

@@ -407,7 +407,9 @@ impl Core {
                 Effect::EndOfTopic { consumer } => out.push(Out::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Out::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Out::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Limit { .. }) => {
+                other @ (Effect::Fenced { .. }
+                | Effect::Limit { .. }
+                | Effect::ForeignEntry { .. }) => {
                     unreachable!("nobody asked for {other:?}")
                 }
             }

@@ -17,6 +17,8 @@ pub(super) struct FakeDisk {
     pub(super) holds_syncs: bool,
     /// Reads stay in flight.
     pub(super) holds_reads: bool,
+    /// The disk is full with so many segments.
+    pub(super) files_max: Option<usize>,
     /// Reads fail.
     pub(super) fails_reads: bool,
     /// Reads fail that would bring these bytes.
@@ -176,6 +178,12 @@ impl FakeDisk {
                     .copy_from_slice(&file[from..from + count]);
                 done.result = Ok(count);
                 done.buffer = Some(buffer);
+            }
+            DiskOpKind::Create { .. }
+                if self.files_max.is_some_and(|max| self.files.len() >= max) =>
+            {
+                let (errno, text) = (DiskError::ENOSPC, "the disk is full".to_owned());
+                done.result = Err(DiskError { errno, text });
             }
             DiskOpKind::Create {
                 segment,

@@ -7,6 +7,8 @@ use proptest::prelude::*;
 
 use crate::{ConsumerId, Event, Outcome, Request, RequestError, SubscriptionKind};
 
+mod acked_tail;
+mod bodies;
 mod carry;
 mod cases;
 mod changes;

@@ -82,6 +82,8 @@ pub(super) struct World {
     pub(super) resets: Vec<(ConsumerId, ConsumerId)>,
     /// Attachments that were told the end of the topic.
     pub(super) ended: Vec<ConsumerId>,
+    /// The last foreign entry that a consumer was told of.
+    pub(super) foreign: Option<Position>,
     /// Producers that were told that another one has taken the topic for itself.
     pub(super) fenced: Vec<ProducerId>,
     /// What is on its way to other shards about limits.
@@ -124,11 +126,15 @@ impl World {
 
     /// The same topic after a restart.
     pub(super) fn reopen(disk: FakeDisk, durability: Durability) -> Self {
+        World::reopen_with(disk, durability, Options::default())
+    }
+
+    pub(super) fn reopen_with(disk: FakeDisk, durability: Durability, options: Options) -> Self {
         let disk = disk.reopened();
         let recovered = disk.recover();
         let options = Options {
             durable: true,
-            ..Options::default()
+            ..options
         };
         let mut broker = Broker::new(recovered.log, options);
         broker
@@ -156,6 +162,7 @@ impl World {
             replies: Vec::new(),
             resets: Vec::new(),
             ended: Vec::new(),
+            foreign: None,
             fenced: Vec::new(),
             news: Vec::new(),
             stages: Vec::new(),
@@ -278,6 +285,7 @@ impl World {
                 self.resets.push((consumer, becomes));
             }
             Effect::EndOfTopic { consumer } => self.ended.push(consumer),
+            Effect::ForeignEntry { position, .. } => self.foreign = Some(position),
             Effect::Limit { to, news } => self.news.push((to, news)),
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),

@@ -243,7 +243,9 @@ impl SubscribeBuilder {
             request,
             ports,
             move |answer| match answer {
-                Ok(Ok(Reply::Consumer(id))) => Ok(HandlerGuard::new(self.topic, id, signal)),
+                Ok(Ok(Reply::Consumer(id))) => {
+                    Ok(HandlerGuard::new(self.topic, self.subscription, id, signal))
+                }
                 other => Err(self.refused(other)),
             },
         )

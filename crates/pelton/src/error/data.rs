@@ -281,6 +281,21 @@ pub enum RecvError {
         /// The subscription.
         subscription: String,
     },
+    /// The next entry was written by `pelton serve`, whose format the library cannot decode. It stays
+    /// in the backlog, and nothing behind it is delivered until the subscription is moved past it.
+    #[error(
+        "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in the server's format; consume it through `pelton serve`, or seek past it",
+        position.ledger,
+        position.entry
+    )]
+    ForeignEntry {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// The entry.
+        position: crate::Position,
+    },
 }
 
 /// Why an ack was not taken, or not waited for.

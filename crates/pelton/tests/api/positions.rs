@@ -112,6 +112,36 @@ fn a_disk_that_fails_for_a_while_costs_no_entry_and_no_order() {
 }
 
 #[test]
+fn a_reader_has_nothing_available_when_the_rest_is_past_its_deadline_or_acked() {
+    let engine = memory();
+    let (topic, mut keeper) = subscribed(&engine, "t", "s");
+    let mut producer = topic.producer().open().unwrap();
+    producer.send("live").unwrap().wait().unwrap();
+    // More than the reader's dispatcher discards before the question is answered.
+    for _ in 0..20_000 {
+        drop(
+            producer
+                .send_message(pelton::Message::new(b"late").deadline_ms(1))
+                .unwrap(),
+        );
+    }
+    producer.flush().unwrap();
+    let mut reader = topic.reader(Earliest).open().unwrap();
+    assert!(reader.has_message_available().unwrap());
+    assert_eq!(reader.read().unwrap().payload(), b"live");
+    assert!(!reader.has_message_available().unwrap());
+    drop(reader);
+    keeper.recv().unwrap().ack();
+    keeper.flush_acks().unwrap();
+    while topic
+        .last_position("s")
+        .is_ok_and(|it| it.last > it.mark_delete)
+    {}
+    let mut reader = topic.reader(Earliest).open().unwrap();
+    assert!(!reader.has_message_available().unwrap());
+}
+
+#[test]
 fn a_reader_knows_whether_more_comes_whoever_has_moved_it() {
     let engine = memory();
     let (topic, _keeps_all) = subscribed(&engine, "t", "s");

@@ -168,9 +168,10 @@ impl From<RequestError> for Failure {
         let reason = error.to_string();
         match error {
             RequestError::NotFound { .. } => Failure::not_found(reason),
-            RequestError::Metadata { .. } | RequestError::Poisoned { .. } => {
-                Failure::broken(reason)
-            }
+            RequestError::Metadata { .. }
+            | RequestError::Poisoned { .. }
+            | RequestError::ReadFailed { .. }
+            | RequestError::ShuttingDown => Failure::broken(reason),
             _ => Failure::bad(reason),
         }
     }

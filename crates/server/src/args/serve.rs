@@ -98,6 +98,16 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
     pub(crate) segment_bytes: u32,
 
+    /// Acked entries that a durable topic without retention keeps for seeks, within its shard's two newest
+    /// segments; 0 keeps none
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1_000,
+        allow_negative_numbers = true
+    )]
+    pub(crate) acked_tail_entries: u32,
+
     /// Largest message, bytes
     #[arg(long, value_name = "BYTES", default_value_t = pelton_wire::MESSAGE_BYTES_MAX, value_parser = message_bytes, allow_negative_numbers = true)]
     pub(crate) max_message_bytes: u32,

@@ -49,6 +49,8 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
         pin: serve.pin,
         log: log_options(serve)?,
         unclaimed: UNCLAIMED,
+        acked_tail_entries: serve.acked_tail_entries.into(),
+        format: crate::entry_format::PULSAR,
         ..EngineOptions::default()
     })
     .map_err(|error| Failure::Error(not_opened(&error, &serve.data)))?;

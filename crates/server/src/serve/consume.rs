@@ -52,7 +52,7 @@ pub(crate) struct OpeningConsumer {
     pub(crate) subscription: String,
     pub(crate) kind: SubscriptionKind,
     pub(crate) durable: bool,
-    initial: InitialPosition,
+    pub(crate) initial: InitialPosition,
     pub(crate) name: String,
     pub(crate) claim: Claim,
     pub(crate) epoch: Option<u64>,
@@ -478,17 +478,24 @@ impl Connection {
         consumer_id: u64,
         reply: Result<Reply, Refusal>,
     ) {
-        let (last, last_messages, mark_delete) = match reply {
+        let (last, deliverable, mark_delete) = match reply {
             Ok(Reply::LastPosition {
                 last,
                 last_messages,
+                last_deliverable,
                 mark_delete,
-            }) => (last, last_messages, mark_delete),
+            }) => (
+                last.map(|at| (at, last_messages.unwrap_or(1))),
+                last_deliverable,
+                mark_delete,
+            ),
             Ok(_) => return,
             Err(refusal) => return self.refuse(request_id, &refusal),
         };
-        let consumer = self.consumers.get(&consumer_id);
-        let partition = consumer.and_then(|consumer| consumer.topic.partition);
+        let consumer = self.consumers.get_mut(&consumer_id);
+        let partition = consumer.as_ref().and_then(|it| it.topic.partition);
+        let last = consumer.map_or(last, |it| it.last_entry(last, deliverable, mark_delete));
+        let (last, last_messages) = last.unzip();
         let id = |position: Option<pelton_shard::broker::storage::Position>| MessageId {
             partition,
             ..position.map_or(MessageId::EARLIEST, |at| {

@@ -5,13 +5,13 @@ use std::task::Waker;
 
 use pelton_shard::broker::flow::{Grant, Granter};
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{ConsumerId, Run, SubscriptionKind};
+use pelton_shard::broker::{ConsumerId, InitialPosition, RequestError, Run, SubscriptionKind};
 use pelton_shard::rings::Receiver;
 use pelton_shard::{AckPart, Arrival, ConsumerSignal, Data, PushError};
 use pelton_wire::commands::{
-    Ack, AckType, ActiveConsumerChange, CloseConsumer, Message, ReachedEndOfTopic,
+    Ack, AckType, ActiveConsumerChange, CloseConsumer, Error, Message, ReachedEndOfTopic,
 };
-use pelton_wire::{MessageId, NO_ID, Values};
+use pelton_wire::{MessageId, NO_ID, ServerError, Values};
 
 use super::claims::Claim;
 use super::consume::OpeningConsumer;
@@ -60,6 +60,12 @@ pub(crate) struct Consumer {
     active: Option<bool>,
     elections: u32,
     told_end: bool,
+    /// The foreign entry that its client was last told of.
+    told_foreign: Option<Position>,
+    /// Where it started, if it is a reader.
+    reader_start: Option<InitialPosition>,
+    /// The last entry written to its client since the last seek, with its message count.
+    last_sent: Option<(Position, u32)>,
     /// Since when it waits for its client to subscribe again, after a seek has closed it there.
     pub(crate) parked_ns: Option<u64>,
 }
@@ -123,6 +129,9 @@ impl Consumer {
             active: None,
             elections: 0,
             told_end: false,
+            told_foreign: None,
+            reader_start: (!opening.durable).then_some(opening.initial),
+            last_sent: None,
             parked_ns: None,
         }
     }
@@ -159,6 +168,7 @@ impl Consumer {
                     self.resets = self.resets.wrapping_add(1);
                     self.id = becomes;
                     self.granter = granter;
+                    (self.last_sent, self.told_foreign) = (None, None);
                     (self.taken_messages, self.leaving) = (0, None);
                     self.epoch = self
                         .epoch
@@ -203,6 +213,27 @@ impl Consumer {
             let epoch = self.next_epoch.map_or(epoch, |next| next.1.max(epoch));
             self.next_epoch = Some((after_messages, epoch));
         }
+    }
+
+    /// The entry that answers GET_LAST_MESSAGE_ID, with its message count. A reader's client waits until
+    /// it has read that entry, so it must be one that the reader has got or will get.
+    pub(crate) fn last_entry(
+        &mut self,
+        stored: Option<(Position, u32)>,
+        deliverable: Option<(Position, u32)>,
+        mark_delete: Option<Position>,
+    ) -> Option<(Position, u32)> {
+        let Some(start) = self.reader_start else {
+            return stored;
+        };
+        if !self.ring.is_empty() {
+            return deliverable.or(stored);
+        }
+        // Such a reader starts behind entries that exist, and its client cannot know.
+        let skips = self.resets == 0
+            && matches!(start, InitialPosition::Earliest | InitialPosition::Since(_));
+        let ahead = deliverable.filter(|&(position, _)| !skips || Some(position) > mark_delete);
+        ahead.max(self.last_sent)
     }
 
     /// Applies an ACK.
@@ -255,6 +286,8 @@ impl Consumer {
 
     fn give_run(&mut self, consumer_id: u64, run: &Run, out: &mut Outbox) {
         self.granter.received(run.messages);
+        let last = run.block.meta(run.first_slot + run.count - 1);
+        self.last_sent = Some((last.position, last.messages));
         if let Some((_, epoch)) = self
             .next_epoch
             .take_if(|next| next.0 <= self.taken_messages)
@@ -316,12 +349,31 @@ impl Consumer {
                 self.tell_active(active, told, out);
             }
         }
+        if let Some(position) = self.signal.foreign_entry()
+            && self.told_foreign.replace(position) != Some(position)
+        {
+            count += 1;
+            self.tell_foreign(position, out);
+        }
         if told.knows_end && self.signal.at_end() && !self.told_end {
             self.told_end = true;
             count += 1;
             out.push(ReachedEndOfTopic { consumer_id });
         }
         count
+    }
+
+    /// The consumer stays attached: its client would answer a close by reconnecting, without end.
+    #[cold]
+    fn tell_foreign(&self, position: Position, out: &mut Outbox) {
+        let topic = self.topic.name.to_string();
+        let message = RequestError::ForeignEntry { topic, position }.to_string();
+        tracing::error!(subscription = ?self.subscription, "{message}");
+        out.push(Error {
+            request_id: NO_ID,
+            error: ServerError::NotAllowed,
+            message: &message,
+        });
     }
 
     fn tell_active(&mut self, active: bool, told: Told<'_>, out: &mut Outbox) {

@@ -52,7 +52,10 @@ impl From<RequestError> for Refusal {
             RequestError::ProducerFenced { .. } => ServerError::ProducerFenced,
             RequestError::Terminated { .. } => ServerError::TopicTerminated,
             RequestError::Metadata { .. } => ServerError::Metadata,
-            RequestError::Poisoned { .. } => ServerError::Persistence,
+            RequestError::Poisoned { .. } | RequestError::ReadFailed { .. } => {
+                ServerError::Persistence
+            }
+            RequestError::ShuttingDown => ServerError::ServiceNotReady,
             _ => ServerError::NotAllowed,
         };
         Refusal::new(code, error.to_string())

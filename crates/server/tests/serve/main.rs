@@ -22,6 +22,7 @@ mod order;
 mod policies;
 mod rates;
 mod security;
+mod seeks;
 mod sequences;
 mod server;
 mod starts;

@@ -4,6 +4,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use std::task::Waker;
 
+use pelton_broker::storage::Position;
+
 use super::user_code::UserWaker;
 
 /// Whether a producer may publish, as its shard last said.
@@ -196,6 +198,9 @@ pub struct ConsumerSignal {
     active: AtomicU32,
     /// Nothing more comes unless somebody seeks.
     at_end: AtomicBool,
+    /// The foreign entry that dispatch has stopped at. Ledgers start at 1, so 0 means none.
+    foreign_ledger: AtomicU64,
+    foreign_entry: AtomicU64,
     /// Seeks that began the attachment again; a mark in the ring says where each of them did.
     resets: AtomicU32,
     /// The shard waits for the handle to take what is in its ring.
@@ -311,6 +316,29 @@ impl ConsumerSignal {
         fence(Ordering::SeqCst);
     }
 
+    /// The entry in another format that dispatch has stopped at. It follows what the ring holds.
+    #[inline]
+    #[must_use]
+    pub fn foreign_entry(&self) -> Option<Position> {
+        let ledger = self.foreign_ledger.load(Ordering::Acquire);
+        (ledger != 0).then(|| Position {
+            ledger,
+            entry: self.foreign_entry.load(Ordering::Relaxed),
+        })
+    }
+
+    pub(crate) fn set_foreign_entry(&self, position: Position) {
+        self.foreign_entry.store(position.entry, Ordering::Relaxed);
+        self.foreign_ledger
+            .store(position.ledger, Ordering::Release);
+        fence(Ordering::SeqCst);
+        self.delivered.ring();
+    }
+
+    pub(crate) fn clear_foreign_entry(&self) {
+        self.foreign_ledger.store(0, Ordering::Release);
+    }
+
     pub(crate) fn set_at_end(&self) {
         self.at_end.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -320,6 +348,7 @@ impl ConsumerSignal {
     /// Before the mark is pushed: whoever takes that must find it counted.
     pub(crate) fn reset(&self) {
         self.at_end.store(false, Ordering::Release);
+        self.clear_foreign_entry();
         self.resets.fetch_add(1, Ordering::AcqRel);
     }
 

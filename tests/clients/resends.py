@@ -19,7 +19,6 @@ import urllib.request
 from datetime import timedelta
 
 import pulsar
-
 from scenarios import data, name, nothing_more, receive
 
 SEND, SEND_RECEIPT = 6, 7
@@ -198,7 +197,7 @@ def main():
                 try:
                     scenario(server)
                     print("ok  ", scenario.__name__, flush=True)
-                except Exception:
+                except Exception:  # noqa: BLE001 (report it and run the other scenarios)
                     failed = True
                     print("FAIL", scenario.__name__, traceback.format_exc(limit=-1), flush=True)
         finally:

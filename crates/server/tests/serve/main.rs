@@ -13,6 +13,7 @@ mod chunks;
 mod client;
 mod compat;
 mod driven;
+mod end_to_end;
 mod faults;
 mod hostile;
 mod limits;
@@ -25,6 +26,8 @@ mod security;
 mod seeks;
 mod sequences;
 mod server;
+#[path = "../../../../tests/skip.rs"]
+mod skip;
 mod starts;
 mod stats;
 mod topics;

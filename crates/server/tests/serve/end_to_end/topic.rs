@@ -1,0 +1,114 @@
+//! A topic as the test believes it to be, with its clients.
+
+use std::collections::BTreeMap;
+
+use super::connection::{CPP, Connection, JAVA};
+use super::consumer::Consumer;
+use super::message::Layout;
+use super::producer::Producer;
+use super::world::Context;
+
+pub(super) struct Partition {
+    pub(super) name: String,
+    pub(super) producers: [Producer; 2],
+    /// By subscription name.
+    pub(super) consumers: BTreeMap<String, Consumer>,
+}
+
+#[derive(Default)]
+pub(super) struct Topic {
+    pub(super) name: String,
+    pub(super) is_partitioned: bool,
+    pub(super) deduplicates: bool,
+    /// A backlog quota may remove any message.
+    pub(super) evicts: bool,
+    /// One for a topic that is not partitioned.
+    pub(super) partitions: Vec<Partition>,
+}
+
+impl Topic {
+    /// New partitions inherit every subscription.
+    pub(super) fn grow(&mut self, count: usize) {
+        for index in self.partitions.len()..count {
+            let name = match self.is_partitioned {
+                true => format!("{}-partition-{index}", self.name),
+                false => self.name.clone(),
+            };
+            let consumers = self
+                .subscriptions()
+                .into_iter()
+                .map(|name| (name, Consumer::default()))
+                .collect();
+            let producers = [Producer::new("java", JAVA), Producer::new("cpp", CPP)];
+            self.partitions.push(Partition {
+                name,
+                producers,
+                consumers,
+            });
+        }
+    }
+
+    pub(super) fn subscriptions(&self) -> Vec<String> {
+        self.partitions
+            .iter()
+            .take(1)
+            .flat_map(|it| it.consumers.keys().cloned())
+            .collect()
+    }
+
+    pub(super) fn consumers(&mut self) -> impl Iterator<Item = &mut Consumer> {
+        self.partitions
+            .iter_mut()
+            .flat_map(|it| it.consumers.values_mut())
+    }
+
+    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.partitions.iter_mut().flat_map(|partition| {
+            let producers = partition.producers.iter_mut().map(|it| &mut it.connection);
+            producers.chain(
+                partition
+                    .consumers
+                    .values_mut()
+                    .map(|it| &mut it.connection),
+            )
+        })
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.partitions
+            .iter()
+            .flat_map(|it| &it.producers)
+            .all(Producer::is_flushed)
+    }
+
+    /// Producers resend until they have a receipt, so a message is required as soon as it is queued.
+    pub(super) fn send(
+        &mut self,
+        partition: usize,
+        producer: usize,
+        layout: Layout,
+        bytes: usize,
+        cx: &mut Context,
+    ) {
+        let partition = &mut self.partitions[partition];
+        let message = cx.history.create(&partition.name, layout, bytes);
+        partition.producers[producer].send(message);
+        if !self.evicts {
+            partition
+                .consumers
+                .values_mut()
+                .for_each(|it| it.oracle.require(message.id));
+        }
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context) {
+        for partition in &mut self.partitions {
+            for producer in &mut partition.producers {
+                producer.poll(&partition.name, cx);
+            }
+            for (subscription, consumer) in &mut partition.consumers {
+                consumer.poll(&partition.name, subscription, self.deduplicates, cx);
+            }
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! The server, its disk and its clients, driven from one thread.
+
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::LazyLock;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+
+use super::connection::Connection;
+use super::disk::Disk;
+use super::oracle::History;
+use super::topic::Topic;
+use crate::server::{PATIENCE, Server};
+
+/// Polls after which a wait is taken to be blocked by the full disk.
+const BLOCKED_POLLS: u32 = 100;
+
+pub(super) struct Sizes {
+    pub(super) segment: usize,
+    pub(super) large_message: usize,
+    flags: &'static str,
+}
+
+/// Small segments make a run cheap. Release 19aa724 has no flag for them.
+pub(super) static SIZES: LazyLock<Sizes> = LazyLock::new(|| {
+    let help = Command::new(crate::binary())
+        .args(["serve", "--help"])
+        .output()
+        .unwrap();
+    match String::from_utf8_lossy(&help.stdout).contains("--segment-bytes") {
+        true => Sizes {
+            segment: 512 << 10,
+            large_message: 96 << 10,
+            flags: "--segment-bytes=524288 --max-message-bytes=131072",
+        },
+        false => Sizes {
+            segment: 64 << 20,
+            large_message: 4 << 20,
+            flags: "",
+        },
+    }
+});
+
+/// How often each event happened, to show what a campaign covered.
+#[derive(Debug, Default)]
+pub(super) struct Counts(BTreeMap<&'static str, u64>);
+
+impl Counts {
+    pub(super) fn add(&mut self, event: &'static str) {
+        *self.0.entry(event).or_default() += 1;
+    }
+
+    pub(super) fn get(&self, event: &str) -> u64 {
+        self.0.get(event).copied().unwrap_or(0)
+    }
+
+    pub(super) fn merge(&mut self, other: Counts) {
+        for (event, count) in other.0 {
+            *self.0.entry(event).or_default() += count;
+        }
+    }
+}
+
+/// What all clients share.
+pub(super) struct Context {
+    pub(super) address: String,
+    /// False while a topic is being deleted: opening it would create it again.
+    pub(super) may_open: bool,
+    /// For choices whose number depends on timing, so that they do not shift the steps.
+    pub(super) rng: Rng,
+    pub(super) history: History,
+    pub(super) counts: Counts,
+}
+
+impl Context {
+    pub(super) fn note(&mut self, message: u64, event: &'static str) {
+        self.history.note(message, event);
+        self.counts.add(event);
+    }
+}
+
+pub(super) struct World {
+    server: Server,
+    flags: String,
+    trace: Vec<String>,
+    pub(super) disk: Disk,
+    pub(super) topics: [Topic; 2],
+    pub(super) cx: Context,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, flags: &str) -> World {
+        let disk = Disk::mount().unwrap_or_else(|_| Disk::unlimited());
+        let flags = format!("{flags} {}", SIZES.flags);
+        let server = start(&disk, &flags);
+        let cx = Context {
+            address: server.address.clone(),
+            may_open: true,
+            rng: Rng::with_seed(!seed),
+            history: History::default(),
+            counts: Counts::default(),
+        };
+        let trace = vec![format!("trace of seed {seed}: {flags}")];
+        World {
+            server,
+            flags,
+            trace,
+            disk,
+            topics: Default::default(),
+            cx,
+        }
+    }
+
+    /// Adds a line to what is printed if the run fails.
+    pub(super) fn trace(&mut self, line: &str) {
+        let log = self.server.said.try_iter();
+        self.trace
+            .extend(log.map(|line| format!("    server: {line}")));
+        self.trace
+            .push(format!("[next id {}] {line}", self.cx.history.next_id()));
+    }
+
+    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.topics.iter_mut().flat_map(Topic::connections)
+    }
+
+    /// Lets every client read and write once.
+    pub(super) fn poll(&mut self) {
+        self.topics
+            .iter_mut()
+            .for_each(|topic| topic.poll(&mut self.cx));
+        thread::sleep(Duration::from_millis(1));
+    }
+
+    /// Polls until `done`, or gives up because the server seems blocked. Returns whether it is done.
+    pub(super) fn try_wait(&mut self, mut done: impl FnMut(&mut World) -> bool) -> bool {
+        for _ in 0..BLOCKED_POLLS {
+            if done(self) {
+                return true;
+            }
+            self.poll();
+        }
+        false
+    }
+
+    /// Polls until `done`. Frees disk space if that takes long.
+    pub(super) fn wait(&mut self, what: &str, mut done: impl FnMut(&mut World) -> bool) {
+        let deadline = Instant::now() + PATIENCE;
+        while !self.try_wait(&mut done) {
+            self.free_disk();
+            if Instant::now() > deadline {
+                let explained = self.server.http("GET", "/pelton/explain", "").1;
+                self.trace(&explained);
+                let clients = self
+                    .connections()
+                    .map(|it| (it.state(), it.last_error().to_owned()));
+                panic!(
+                    "timed out waiting for {what}: {:?}",
+                    clients.collect::<Vec<_>>()
+                );
+            }
+        }
+    }
+
+    pub(super) fn free_disk(&mut self) {
+        if self.disk.is_full() {
+            self.trace("the disk has space again");
+            self.disk.free();
+        }
+    }
+
+    /// Kills the server with SIGKILL and starts it again.
+    pub(super) fn kill(&mut self) {
+        assert_eq!(
+            self.server.child.try_wait().unwrap(),
+            None,
+            "the server exited"
+        );
+        self.server.child.kill().unwrap();
+        self.start_again();
+    }
+
+    /// Stops the server with SIGTERM and starts it again.
+    pub(super) fn restart(&mut self) {
+        self.free_disk();
+        self.cx.may_open = false;
+        self.server.terminate();
+        self.wait("the shutdown", |world| {
+            world.server.child.try_wait().unwrap().is_some()
+        });
+        assert!(
+            self.server.child.wait().unwrap().success(),
+            "the shutdown failed"
+        );
+        self.cx.may_open = true;
+        self.start_again();
+    }
+
+    fn start_again(&mut self) {
+        let status = self.server.child.wait().unwrap();
+        self.trace(&format!("the server ended: {status}"));
+        self.connections().for_each(Connection::close);
+        self.free_disk();
+        self.server = start(&self.disk, &self.flags);
+        self.cx.address = self.server.address.clone();
+    }
+
+    /// Sends an admin request about a topic without waiting for the response.
+    pub(super) fn begin_request(&mut self, method: &str, path: &str, body: &str) -> TcpStream {
+        self.trace(&format!("{method} {path} {body}"));
+        let (host, length) = (self.server.address_of("http"), body.len());
+        let request = format!(
+            "{method} /admin/v2/persistent/public/default/{path} HTTP/1.1\r\n\
+             host: {host}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+        );
+        let mut stream = TcpStream::connect(host).expect("the server listens");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        stream
+    }
+
+    /// Returns the status and body of the response. The clients keep running meanwhile.
+    pub(super) fn request(&mut self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let (mut stream, mut response) = (self.begin_request(method, path, body), Vec::new());
+        self.wait(path, |_| stream.read_to_end(&mut response).is_ok());
+        let response = String::from_utf8(response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
+        let status = head[9..12].parse().unwrap();
+        if status != 204 {
+            self.trace(&format!("  {status} {body}"));
+        }
+        (status, body.to_owned())
+    }
+
+    /// Requires one of the `accepted` statuses. A request that meets a full disk gets a second try.
+    pub(super) fn require(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+        accepted: &[u16],
+    ) -> String {
+        let was_full = self.disk.is_full();
+        let mut response = self.request(method, path, body);
+        if was_full && !accepted.contains(&response.0) {
+            self.cx.counts.add("admin requests failed on a full disk");
+            self.free_disk();
+            response = self.request(method, path, body);
+        }
+        assert!(
+            accepted.contains(&response.0),
+            "{method} {path}: {response:?}"
+        );
+        response.1
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.trace("failed");
+            println!("{}", self.trace.join("\n"));
+        }
+    }
+}
+
+fn start(disk: &Disk, flags: &str) -> Server {
+    let (launcher, data) = (disk.launcher(), format!("--data={}", disk.path().display()));
+    let command: Vec<_> = launcher
+        .split_whitespace()
+        .chain([crate::binary()])
+        .collect();
+    let flags: Vec<_> = flags.split_whitespace().chain([&*data]).collect();
+    Server::start_as(&command, &flags)
+}

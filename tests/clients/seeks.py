@@ -4,6 +4,7 @@
 """
 import sys
 import time
+from itertools import pairwise
 
 from pulsar import MessageId
 from pulsar.schema import BytesSchema
@@ -21,7 +22,7 @@ def seek_to_a_publish_timestamp(client):
         time.sleep(0.01)
         producer.flush()
     messages = receive(consumer, 10, ack=False)
-    for before, message in zip(messages, messages[1:]):
+    for before, message in pairwise(messages):
         for ms in (message.publish_timestamp(), before.publish_timestamp() + 1):
             consumer.seek(ms)
             got = data(receive(consumer, 1, ack=False))

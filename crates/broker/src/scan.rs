@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Fetch, Place, Position, TopicSlot};
+use pelton_storage::{Fetch, Place, TopicSlot};
 
 use crate::{Broker, InitialPosition, Request, RequestError, RequestId, SeekTo, TopicId};
 
@@ -166,8 +166,7 @@ impl Broker {
             // Not `Latest` at the end: entries may arrive while the request waits for a metadata write.
             let position = self.log.position(slot, scan.next).or_else(|| {
                 let last = self.log.position_before(slot, scan.next)?;
-                let entry = last.entry + 1;
-                Some(Position { entry, ..last })
+                Some(last.nth(1))
             });
             *start = position.map_or(InitialPosition::Earliest, InitialPosition::At);
         }

@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # Breaks the core one line at a time and expects the simulator to notice: each mutant of
-# tests/mutants/core.txt must fail within the seeds of `cargo test -p pelton-tests --test sim`.
+# tests/mutants/*.txt must fail within the seeds of `cargo test -p pelton-tests --test sim`.
 # `bash tests/mutants.sh [NAME...]` runs all or the named ones, in a copy of the workspace; with
 # MUTANTS_EVERY=N every Nth of them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
-list=$root/tests/mutants/core.txt
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$copy"
@@ -54,5 +53,5 @@ while IFS= read -r name; do
   if (($# == 0 && number++ % ${MUTANTS_EVERY:-1} == 0)) || [[ " $* " == *" $name "* ]]; then
     try "$name" "$file" "$old" "$new" </dev/null
   fi
-done <"$list"
+done < <(cat "$root"/tests/mutants/*.txt)
 ((${#survivors[@]} == 0)) || { echo "mutants: not caught: ${survivors[*]}" >&2; exit 1; }

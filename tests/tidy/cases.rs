@@ -1,10 +1,10 @@
 //! `docs/CASES.md` says where each known way to go wrong is tested: the tests are there.
 
-use crate::{expect_none, read, root};
+use crate::{expect_none, read, root, sources};
 
 const TABLE: &str = "docs/CASES.md";
 
-/// One row: the id of the case, and the files that hold tests of it.
+/// One row: the id of the case, and the folders that hold tests of it.
 fn rows() -> Vec<(String, Vec<String>)> {
     let table = read(root().join(TABLE)).text;
     let rows: Vec<_> = table.lines().filter_map(row).collect();
@@ -19,8 +19,8 @@ fn row(line: &str) -> Option<(String, Vec<String>)> {
         && id
             .chars()
             .all(|c| c.is_ascii_uppercase() || "-0123456789".contains(c));
-    let files = cells.last()?.split('`').skip(1).step_by(2);
-    is_id.then(|| (id.to_owned(), files.map(str::to_owned).collect()))
+    let folders = cells.last()?.split('`').skip(1).step_by(2);
+    is_id.then(|| (id.to_owned(), folders.map(str::to_owned).collect()))
 }
 
 /// Whether the text has a test that carries the id in its name.
@@ -34,27 +34,23 @@ fn has_test(text: &str, id: &str) -> bool {
 
 #[test]
 fn every_case_has_the_tests_that_its_row_names() {
+    let sources = sources();
     let mut findings = Vec::new();
-    for (id, files) in rows() {
-        if files.is_empty() && !OPEN.contains(&id.as_str()) {
-            findings.push(format!("{id} names no file"));
+    for (id, folders) in rows() {
+        if folders.is_empty() {
+            findings.push(format!("{id} names no folder"));
         }
-        for file in files {
-            let path = root().join(&file);
-            if !path.is_file() || !has_test(&read(path).text, &id) {
-                findings.push(format!("{id}: no test of that name in {file}"));
+        for folder in folders {
+            let mut inside = sources
+                .iter()
+                .filter(|source| source.path.starts_with(&folder));
+            if !inside.any(|source| has_test(&source.text, &id)) {
+                findings.push(format!("{id}: no test of that name in {folder}"));
             }
         }
     }
     expect_none(&findings, "docs/CASES.md names tests that are not there:");
 }
-
-/// Cases nobody has written a test for yet; the list only gets shorter.
-const OPEN: [&str; 3] = [
-    "SUBSCRIBE-DUPLICATE-PENDING",
-    "CONN-HALF-OPEN",
-    "CONN-LIMIT-HANDSHAKE",
-];
 
 #[test]
 fn what_is_no_test_is_not_taken_for_one() {

@@ -4,7 +4,10 @@ use crate::{expect_none, read, root};
 
 #[test]
 fn every_mutant_matches_its_source_exactly_once() {
-    let list = read(root().join("tests/mutants/core.txt")).text;
+    let list = std::fs::read_dir(root().join("tests/mutants"))
+        .unwrap()
+        .map(|file| read(file.unwrap().path()).text)
+        .collect::<String>();
     let mut lines = list.lines();
     let (mut count, mut findings) = (0, Vec::new());
     while let Some(name) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -17,5 +20,5 @@ fn every_mutant_matches_its_source_exactly_once() {
         count += 1;
     }
     assert!(count > 50, "only {count} mutants found");
-    expect_none(&findings, "update tests/mutants/core.txt:");
+    expect_none(&findings, "update tests/mutants:");
 }

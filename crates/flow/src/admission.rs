@@ -1,39 +1,38 @@
-//! Admission of control requests: a quota for each source, so that none of them owns the lane that
-//! goes first (A6 of `priority_and_balance.md`; KIP-599 came later than the lane for the same reason).
+//! Per-source quotas for control requests, so that no source can monopolise the priority lane.
+//! Kafka's KIP-599 addresses the same problem.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::sync::{AtomicU64, Ordering};
 
-/// Requests of one source in a second, in the long run.
+/// Sustained control requests per second per source.
 pub const CONTROL_PER_S: u64 = 1_000;
-/// Requests that a source may make at once when it has been quiet.
+/// Burst size of an idle source, in requests.
 pub const CONTROL_BURST: u64 = 256;
 
 const TOKEN_NS: u64 = 1_000_000_000 / CONTROL_PER_S;
 const BURST_NS: u64 = CONTROL_BURST * TOKEN_NS;
 
-/// The quota of one source: a client's connection, or whoever calls an admin interface.
+/// The quota of one source, such as a client connection or an admin caller.
 ///
-/// A request is admitted while the balance is not below zero, and charged then: one that touches more
-/// objects than there are tokens runs, and its source pays off the debt before the next. Any number of
-/// threads may ask; which of them is first is between them.
+/// A request is admitted and charged in full while the balance is non-negative. Any resulting debt
+/// delays the next request. Concurrent callers are admitted in no particular order.
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// When the bucket is full again, monotonic nanoseconds: the balance is what is missing until then.
+    /// Monotonic time at which the bucket is full again. The balance is derived from it.
     full_ns: AtomicU64,
 }
 
 /// A source has used up its quota of control requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ControlQuota {
-    /// The next request of this source is admitted after so long.
+    /// Time until the source's next request is admitted.
     pub retry_after: Duration,
 }
 
 impl Admission {
-    /// A request that touches `objects` (0 counts as 1): creating 60 topics costs 60.
+    /// Admits a request at a cost of one token per object it touches, and at least one.
     ///
     /// # Errors
     /// [`ControlQuota`]; nothing was charged.
@@ -43,7 +42,7 @@ impl Admission {
             let full_ns = full_ns.max(now_ns);
             (full_ns - now_ns <= BURST_NS).then(|| full_ns.saturating_add(cost_ns))
         };
-        // Relaxed: nothing but the number itself is handed over.
+        // Relaxed: the value guards no other data.
         let charged = self
             .full_ns
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge);
@@ -52,7 +51,7 @@ impl Admission {
         })
     }
 
-    /// Tokens in hand, rounded down; below zero is debt.
+    /// Returns the balance, rounded down. Negative values are debt.
     #[must_use]
     pub fn tokens(&self, now_ns: u64) -> i64 {
         let missing_ns = self.full_ns.load(Ordering::Relaxed).saturating_sub(now_ns);
@@ -84,24 +83,24 @@ mod tests {
     }
 
     #[test]
-    fn t18_a_request_beyond_the_quota_runs_once_and_its_source_pays_before_the_next() {
-        let (asking, other) = (Admission::default(), Admission::default());
+    fn oversized_request_is_admitted_and_delays_the_next() {
+        let (pending, other) = (Admission::default(), Admission::default());
         let now_ns = 5 * MS;
-        assert_eq!(asking.tokens(now_ns), 256);
-        assert_eq!(asking.admit(now_ns, 316), Ok(()));
-        assert_eq!(asking.tokens(now_ns), -60);
-        assert_eq!(asking.admit(now_ns, 1), refused(60));
-        assert_eq!(asking.admit(now_ns + 59 * MS, 1), refused(1));
-        assert_eq!(asking.tokens(now_ns), -60, "a refusal costs nothing");
+        assert_eq!(pending.tokens(now_ns), 256);
+        assert_eq!(pending.admit(now_ns, 316), Ok(()));
+        assert_eq!(pending.tokens(now_ns), -60);
+        assert_eq!(pending.admit(now_ns, 1), refused(60));
+        assert_eq!(pending.admit(now_ns + 59 * MS, 1), refused(1));
+        assert_eq!(pending.tokens(now_ns), -60, "a refusal costs nothing");
         assert_eq!(other.tokens(now_ns), 256, "others are untouched");
-        assert_eq!(asking.admit(now_ns + 60 * MS, 1), Ok(()));
+        assert_eq!(pending.admit(now_ns + 60 * MS, 1), Ok(()));
     }
 
     #[test]
-    fn a6_1_in_the_long_run_a_source_gets_its_rate_and_never_more_than_the_burst_at_once() {
+    fn source_is_limited_to_its_rate_and_burst() {
         let source = Admission::default();
         let at_once = (0..1_000).filter(|_| source.admit(0, 0).is_ok()).count();
-        // The last one is let in at a balance of 0.
+        // The last request is admitted at a balance of 0.
         assert_eq!(at_once as u64, CONTROL_BURST + 1);
         let asked_ns = (1..=10_000).map(|i| i * MS / 10);
         let later = asked_ns.filter(|&now_ns| source.admit(now_ns, 1).is_ok());
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stumbles_costs_nobody_his_quota() {
+    fn admission_tolerates_clock_jumps() {
         let source = Admission::default();
         assert_eq!(source.admit(1_000 * MS, 256), Ok(()));
         assert_eq!(source.admit(999 * MS, 1), refused(1));

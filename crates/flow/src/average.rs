@@ -1,17 +1,16 @@
-//! Moving average of messages per entry: shown in statistics, and the plan of a store without counts.
+//! Moving average of messages per entry.
 
 use crate::{Entries, Messages};
 
 /// `avg_messages_per_entry` of one consumer, subscription or topic, in messages per entry.
 ///
-/// The first observation is taken as it is; then 0.9 old + 0.1 new; never below 1; zero entries are
-/// no observation. Source: rules D22 and D23 of the dispatch specification; apache/pulsar#18553.
+/// Starts at the first sample, then follows `0.9 * old + 0.1 * new`, and is never below 1. Samples
+/// without entries are ignored. See apache/pulsar#18553.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Average(Option<f64>);
 
 impl Average {
-    /// Takes one observation: what one pass handed over, whole batch sizes even of partly acked
-    /// entries.
+    /// Records the deliveries of one pass. Partly acked batches count at their full size.
     pub fn observe(&mut self, messages: Messages, entries: Entries) {
         if entries.0 == 0 {
             return;
@@ -22,21 +21,20 @@ impl Average {
         self.0 = Some(mixed.max(1.0));
     }
 
-    /// The average, or `None` before the first observation.
+    /// Returns the average, or `None` before the first observation.
     #[must_use]
     pub fn get(&self) -> Option<f64> {
         self.0
     }
 
-    /// As it is shown: rounded half up, 0 before the first observation (rule D23).
+    /// Returns the average rounded half up, or 0 before the first sample.
     #[must_use]
     pub fn shown(&self) -> u64 {
         self.0.map_or(0, |average| average.round() as u64)
     }
 
-    /// What plans a read for a consumer where a store has no counts: its own average, else the
-    /// largest of the subscription's other consumers, else the topic's (rule D25). With none of
-    /// them [`crate::estimated_entries`] reads one entry.
+    /// Returns the best available estimate for a consumer: its own average, else the largest among
+    /// the subscription's other consumers, else the topic's.
     #[must_use]
     pub fn nearest(own: Self, others: impl IntoIterator<Item = Self>, topic: Self) -> Self {
         let largest = |others: f64, other: f64| others.max(other);
@@ -74,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn ema_estimate_no_observation_makes_it_less_than_one_or_no_number() {
+    fn ema_estimate_is_finite_and_at_least_one() {
         for (messages, entries) in [(0, 1), (u64::MAX, 1), (u64::MAX, u64::MAX), (0, u64::MAX)] {
             let mut average = Average::default();
             for _ in 0..2000 {

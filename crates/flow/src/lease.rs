@@ -1,8 +1,8 @@
-//! Limits that span shards: one bucket keeps the time, shards lease tokens from it off the hot path.
+//! Rate limits that span shards. Shards lease tokens from a central bucket, off the hot path.
 //!
-//! A [`Coordinator`] has the bucket of one unit. On each shard a [`Lessee`] looks after a bucket of
-//! a [`crate::Scope`] that only leases fill ([`crate::Rate::leased`]). Messages are values;
-//! whoever owns the two carries them, in order. Once a turn, outside of passes:
+//! A [`Coordinator`] owns the central bucket. On each shard, a [`Lessee`] fills a
+//! [`crate::Scope`]'s bucket from leases ([`crate::Rate::leased`]). The caller delivers their
+//! messages in order, and polls both once per turn, between dispatch passes:
 //!
 //! ```
 //! # use pelton_flow::*;
@@ -26,59 +26,61 @@
 //!
 //! # Bound
 //!
-//! A lease is taken from the bucket when it is granted, so over any window T all shards together hand
-//! over at most `rate * T + capacity + sum over shards of (one lease + one entry - 1)`: the leases in
-//! hand when the window began, and the debt of each shard at its end (rule D52). One lease is the
-//! shard's part, by claimants, of what the rate gives in `limitLeaseMillis`, and at least one token.
+//! A lease is taken from the bucket when it is granted, so over any window T all shards together
+//! deliver at most `rate * T + capacity + sum over shards of (one lease + one entry - 1)`: the
+//! leases held when the window began, and the debt of each shard at its end. One lease is the
+//! shard's share, by claimants, of the tokens generated in `limitLeaseMillis`, and at least one
+//! token.
 
 use std::collections::VecDeque;
 
 use crate::rate::Rate;
 use crate::token_bucket::TokenBucket;
 
-/// A lease that lies unused for this long goes back.
+/// Idle time after which a lease is returned.
 const UNUSED_MAX_NS: u64 = 100_000_000;
 
-/// What a shard tells the coordinator.
+/// A shard's lease request to the coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ask {
-    /// Dispatchers of the shard that want tokens: the measure of its part. None: it wants no lease.
+    /// Dispatchers that need tokens, which determines the shard's share. Zero requests no lease.
     pub claimants: u32,
     /// Tokens it spent beyond its leases, one entry at most.
     pub debt: u64,
-    /// Tokens of its lease that it did not use and no longer has.
+    /// Unused tokens that the shard returns.
     pub returned: u64,
 }
 
-/// The answer to an [`Ask`].
+/// The reply to an [`Ask`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// To be spent.
+    /// Tokens granted.
     pub tokens: u64,
     /// Debt that was taken from the coordinator's bucket.
     pub settled: u64,
 }
 
-/// Keeps the time of one limit, in messages or in bytes, and grants leases, first come first served.
+/// The owner of a limit's central bucket. Grants leases in request order.
 #[derive(Debug)]
 pub struct Coordinator {
     bucket: TokenBucket,
     lease_ns: u64,
-    /// By shard: dispatchers that wanted tokens when it last asked.
+    /// Claimants per shard, as of its last request.
     claimants: Vec<u32>,
-    /// Shards without an answer, and the debt that each was relieved of.
-    asking: VecDeque<(u32, u64)>,
+    /// Pending requests: the shard and the debt settled for it.
+    pending: VecDeque<(u32, u64)>,
 }
 
 impl Coordinator {
-    /// For `shards` shards, without a limit. `lease_ms` is `limitLeaseMillis`.
+    /// Creates a coordinator for `shards` shards, without a limit. `lease_ms` is
+    /// `limitLeaseMillis`.
     #[must_use]
     pub fn new(shards: usize, lease_ms: u32) -> Self {
         Self {
             bucket: TokenBucket::default(),
             lease_ns: u64::from(lease_ms) * 1_000_000,
             claimants: vec![0; shards],
-            asking: VecDeque::new(),
+            pending: VecDeque::new(),
         }
     }
 
@@ -98,7 +100,7 @@ impl Coordinator {
         self.bucket.full_at_ns()
     }
 
-    /// Takes in what a shard said.
+    /// Handles a shard's request.
     ///
     /// # Panics
     /// If there is no such shard.
@@ -107,19 +109,19 @@ impl Coordinator {
         self.bucket.refund(ask.returned);
         self.bucket.debit(ask.debt);
         self.claimants[shard as usize] = ask.claimants;
-        self.asking.push_back((shard, ask.debt));
+        self.pending.push_back((shard, ask.debt));
     }
 
-    /// The next answer that can be given now.
+    /// Grants the oldest pending request if there are enough tokens.
     pub fn poll(&mut self, now_ns: u64) -> Option<(u32, Lease)> {
-        let &(shard, settled) = self.asking.front()?;
+        let &(shard, settled) = self.pending.front()?;
         self.bucket.refill(now_ns);
-        let part = self.part_of(shard);
+        let part = self.lease_size(shard);
         if part > 0 && self.bucket.tokens() < part.cast_signed() {
             return None;
         }
         self.bucket.debit(part);
-        self.asking.pop_front();
+        self.pending.pop_front();
         Some((
             shard,
             Lease {
@@ -129,23 +131,23 @@ impl Coordinator {
         ))
     }
 
-    /// When [`Coordinator::poll`] has an answer although nobody says anything; `u64::MAX` if never.
+    /// Returns when [`Coordinator::poll`] can next grant a lease, or `u64::MAX` if never.
     #[must_use]
     pub fn next_deadline_ns(&self) -> u64 {
-        let first = self.asking.front();
+        let first = self.pending.front();
         first.map_or(u64::MAX, |&(shard, _)| {
-            self.bucket.ready_at_ns(self.part_of(shard))
+            self.bucket.ready_at_ns(self.lease_size(shard))
         })
     }
 
-    /// Tokens that no shard has leased, at the last call that was told the time.
+    /// Returns the unleased tokens as of the last refill.
     #[must_use]
     pub fn tokens(&self) -> i64 {
         self.bucket.tokens()
     }
 
-    /// Tokens of one lease for a shard; none without a limit or a claimant.
-    fn part_of(&self, shard: u32) -> u64 {
+    /// Returns the lease size for `shard`, or 0 if there is no limit or no claimant.
+    fn lease_size(&self, shard: u32) -> u64 {
         let Some(rate) = self.bucket.rate() else {
             return 0;
         };
@@ -166,19 +168,19 @@ impl Coordinator {
     }
 }
 
-/// A shard's side of a lease, beside the bucket that holds what is left of it.
+/// A shard's side of the lease protocol.
 #[derive(Debug, Default)]
 pub struct Lessee {
     asked: bool,
     last_lease: u64,
-    /// What was in hand when the bucket was last seen to change, and since when.
+    /// The bucket's balance when it last changed.
     unused: i64,
     unused_since_ns: u64,
 }
 
 impl Lessee {
-    /// What to tell the coordinator now, if anything: half of the lease is used and somebody wants
-    /// more, there is debt, or the lease lies unused. One question at a time.
+    /// Returns a request if half of the lease is spent and more is needed, the bucket is in debt,
+    /// or the lease is idle. At most one request is outstanding.
     pub fn poll(&mut self, now_ns: u64, bucket: &mut TokenBucket, claimants: u32) -> Option<Ask> {
         if self.asked || !bucket.is_on() {
             return None;
@@ -211,14 +213,14 @@ impl Lessee {
         None
     }
 
-    /// Puts a lease in the bucket. The scope's first waiting dispatcher is wanted then.
+    /// Credits a lease to the bucket. The caller must then wake the scope's first waiter.
     pub fn on_lease(&mut self, bucket: &mut TokenBucket, lease: Lease) {
         self.asked = false;
         self.last_lease = lease.tokens;
         bucket.credit(lease.tokens.saturating_add(lease.settled));
     }
 
-    /// When a lease is due to go back although nothing happens; `u64::MAX` if none is in hand.
+    /// Returns when an idle lease is due to be returned, or `u64::MAX` if none is held.
     #[must_use]
     pub fn next_deadline_ns(&self) -> u64 {
         if self.asked || self.unused <= 0 {

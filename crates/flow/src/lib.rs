@@ -1,12 +1,10 @@
-//! Pacing arithmetic: what a consumer asked for, what it was given, and what may be read for it.
+//! Flow control: consumer permits, rate limits and read budgets.
 //!
-//! Everything is a count of messages, entries or bytes, each with a type of its own: most faults of
-//! this kind of system are unit mix-ups (apache/pulsar#18553). There is no thread, clock or topic
-//! here; the one thing shared with another thread is the pair of counters in [`Permits`].
+//! Messages, entries and bytes have distinct types, because mixing them up is a common bug
+//! (apache/pulsar#18553). The crate starts no threads and reads no clock.
 //!
-//! A pass of a dispatcher asks [`Limiter`] what rate limits leave to it, plans with a [`Budget`], and
-//! tells the limiter what it took; the example there is the whole of it. [`Coordinator`] and
-//! [`Lessee`] carry a limit across shards, between passes.
+//! A dispatch pass gets an [`Allowance`] from the [`Limiter`], plans its reads with a [`Budget`],
+//! and reports what it spent. [`Coordinator`] and [`Lessee`] share a limit across shards.
 #![forbid(unsafe_code)]
 
 mod admission;

@@ -1,8 +1,7 @@
-//! Three scopes of limits around one dispatcher: what a pass may take, and what it took.
+//! Applies the broker, topic and subscription rate limits to one dispatcher.
 //!
-//! The buckets belong to whoever they limit: the engine's to the shard, a topic's to the topic, a
-//! subscription's to the subscription. A [`Limiter`] borrows the three for as long as a call takes.
-//! A pass of a dispatcher does this, with no limits at the price of three flags:
+//! The shard, the topic and the subscription each own a [`Scope`], and a [`Limiter`] borrows all
+//! three. Without limits, a pass only checks their flags. A complete pass:
 //!
 //! ```
 //! # use pelton_flow::*;
@@ -16,7 +15,7 @@
 //!     scopes: [&mut engine, &mut topic, &mut subscription],
 //!     throttle: &mut throttle,
 //! };
-//! limiter.claim(); // with the bit `wanted` of the dispatcher, long before the pass
+//! limiter.claim(); // when the dispatcher is scheduled
 //!
 //! let mut allowance = limiter.open(now_ns, Terms::default());
 //! let mut budget = Budget::new(1000, Entries(100), Bytes(5 << 20)).with_tokens(&allowance);
@@ -26,7 +25,7 @@
 //!     match budget.admit(messages, bytes) {
 //!         Ok(()) => allowance.spend(Entries(1), messages, bytes), // and plan or hand over the entry
 //!         Err(Stop::Tokens | Stop::Step) => {
-//!             // What would go by every other limit, from the index; only where it will be counted.
+//!             // Compute the withheld amounts only if they will be counted.
 //!             let counts = allowance.counts();
 //!             refused = Some(if counts { budget.withheld(candidates) } else { Withheld::default() });
 //!             break;
@@ -36,56 +35,57 @@
 //!     candidates.next();
 //! }
 //! let closed = limiter.close(now_ns, &allowance, refused);
-//! if closed.again { /* the dispatcher is wanted again, at the back of the run queue */ }
+//! if closed.again { /* reschedule the dispatcher at the back of the run queue */ }
 //!
 //! // Now, or when the reads are back; with zeros if nothing of it was sent.
 //! limiter.settle(now_ns, closed.reservation, Entries(2), Messages(20), Bytes(128));
 //! for wake in limiter.wakes() {
-//!     // Arm the throttle timer of `wake.dispatcher`: it is wanted at `wake.at_ns`.
+//!     // Arm the throttle timer of `wake.dispatcher` for `wake.at_ns`.
 //!     assert_eq!((wake.dispatcher, wake.at_ns), (id, 50_000_000));
 //! }
 //! ```
 //!
-//! A dispatcher that ends, or whose plan waits for reads, calls [`Limiter::leave`]: it would not use
-//! its turns. A changed policy calls [`Scope::set`], a lease
-//! [`crate::Lessee::on_lease`]; then [`Scope::wake`] says who is wanted, and when.
+//! A dispatcher that closes or waits for reads calls [`Limiter::leave`], since it cannot use its
+//! turns. After [`Scope::set`] or [`crate::Lessee::on_lease`], [`Scope::wake`] returns the
+//! dispatcher to schedule.
 
 use crate::scope::{Scope, ScopeKind, Unit, Wake};
 use crate::throttle::{Buckets, Scopes, Throttle, Withheld};
 use crate::{Bytes, Entries, Messages};
 
-/// In this order a dispatcher waits: for its own limit first, so that nobody stands in a queue of
-/// others while it could not go anyway.
+/// Queueing order. A dispatcher waits for its own limit first, so that it does not block a shared
+/// queue while it cannot proceed anyway.
 const NEAREST_FIRST: [ScopeKind; 3] =
     [ScopeKind::Subscription, ScopeKind::Topic, ScopeKind::Broker];
 
-/// A step, in messages and bytes, that ends no pass.
+/// An unlimited step, in messages and bytes.
 const NO_STEP: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// The limits around one dispatcher.
+/// The rate limits that apply to one dispatcher.
 #[derive(Debug)]
 pub struct Limiter<'a> {
     /// Names the dispatcher in queues and in [`Wake`]; unique on the shard.
     pub dispatcher: u32,
     /// In the order of [`ScopeKind::ALL`].
     pub scopes: [&'a mut Scope; 3],
-    /// What belongs to this dispatcher.
+    /// The dispatcher's throttling state.
     pub throttle: &'a mut Throttle,
 }
 
 /// How a subscription is charged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// Not at all ([`crate::is_exempt`]).
+    /// Bypasses all limits ([`crate::is_exempt`]).
     pub exempt: bool,
-    /// One message token per entry (`dispatchThrottlingOnBatchMessageEnabled`, rule D49).
+    /// One message token per entry (`dispatchThrottlingOnBatchMessageEnabled`).
     pub per_entry: bool,
-    /// What it may not take now it never gets: it takes what tokens there are, whoever waits.
+    /// Bypasses the wait queues, for messages that are dropped unless they are delivered
+    /// immediately.
     pub at_once: bool,
 }
 
-/// What one pass may still take, and what it took. The least over all scopes, in whole tokens; they
-/// cannot change within a pass, so the sum may be reserved at its end.
+/// The remaining and spent tokens of one pass. Starts at the minimum over all scopes. Balances
+/// cannot change during a pass, so the total is reserved at its end.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
     messages: i64,
@@ -101,16 +101,16 @@ pub struct Allowance {
     spent_bytes: u64,
 }
 
-/// Tokens by what is to be counted; an entry may go while all are above zero (rule D42).
+/// Remaining tokens per unit. An entry is admitted while all are positive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TokensLeft {
     pub(crate) messages: i64,
-    /// Where one token is charged per entry.
+    /// Applies when one token is charged per entry.
     pub(crate) entries: i64,
     pub(crate) bytes: i64,
 }
 
-/// What is left of the part of a bucket that one pass may take while others want some too.
+/// The remainder of a step: the share of a contended bucket that one pass may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     messages: u64,
@@ -119,8 +119,8 @@ pub(crate) struct Step {
     begun: bool,
 }
 
-/// Tokens held by a plan whose entries are not sent yet. Ends in [`Limiter::settle`]; one that is
-/// dropped instead keeps its part of the buckets for ever.
+/// Tokens held for entries that are not sent yet. Must be passed to [`Limiter::settle`]; dropping
+/// it leaks bucket capacity.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[must_use = "settle it, with zeros if nothing was sent"]
 pub struct Reservation {
@@ -130,13 +130,13 @@ pub struct Reservation {
     bytes: u64,
 }
 
-/// The end of a pass.
+/// The result of [`Limiter::close`].
 #[derive(Debug, Default)]
 #[must_use = "it holds a reservation"]
 pub struct Closed {
-    /// What the plan holds of the buckets.
+    /// The tokens reserved for the plan.
     pub reservation: Reservation,
-    /// The pass had its step and nobody waits: the dispatcher is wanted again.
+    /// The pass used up its step but need not wait, so the dispatcher must be rescheduled.
     pub again: bool,
 }
 
@@ -153,8 +153,7 @@ impl TokensLeft {
 }
 
 impl Step {
-    /// Charges one entry if it is the first of the pass or within the step: at most the larger of
-    /// one entry and the step goes (rule D45).
+    /// Charges an entry if it is the first of the pass or fits in the step.
     #[inline]
     pub(crate) fn admit(&mut self, messages: Messages, bytes: Bytes) -> bool {
         let messages = if self.per_entry { 1 } else { messages.0 };
@@ -191,7 +190,7 @@ impl Allowance {
         spent_bytes: 0,
     };
 
-    /// Charges entries that [`crate::Budget::admit`] admitted; `messages` is their P.
+    /// Charges entries that [`crate::Budget::admit`] admitted; `messages` is their cost in permits.
     pub fn spend(&mut self, entries: Entries, messages: Messages, bytes: Bytes) {
         let messages = if self.per_entry {
             entries.0
@@ -208,7 +207,7 @@ impl Allowance {
         self.spent_bytes += bytes.0;
     }
 
-    /// Debits what it took from a scope that had no say in it.
+    /// Debits the spent tokens from an additional scope that did not limit the pass.
     pub fn charge(&self, now_ns: u64, scope: &mut Scope) {
         for (unit, spent) in Unit::ALL
             .into_iter()
@@ -221,13 +220,14 @@ impl Allowance {
         }
     }
 
-    /// Whether a refusal now would be counted. If not, what is withheld need not be found out.
+    /// Returns whether a refusal would be counted. If not, the caller can skip computing
+    /// [`Withheld`].
     #[must_use]
     pub fn counts(&self) -> bool {
         self.first_counts || self.entries.0 > 0
     }
 
-    /// Whether it goes on with a step that was begun before, and there are tokens for it.
+    /// Returns whether a step is in progress and tokens remain for it.
     fn is_cut_short(&self) -> bool {
         self.messages > 0 && self.bytes > 0 && self.step.is_some_and(|step| step.begun)
     }
@@ -258,8 +258,8 @@ impl Allowance {
 }
 
 impl Limiter<'_> {
-    /// Declares that this dispatcher wants tokens. From two claimants on a scope gives each pass
-    /// one step only, so the first of many does not empty it (rule D45; apache/pulsar#25061).
+    /// Registers the dispatcher as a claimant. A scope with several claimants limits each pass to
+    /// one step, so that the first cannot drain it (apache/pulsar#25061).
     pub fn claim(&mut self) {
         for kind in ScopeKind::ALL {
             if self.scopes[kind as usize].is_on() && !self.throttle.claimed.contains(kind) {
@@ -269,7 +269,7 @@ impl Limiter<'_> {
         }
     }
 
-    /// Begins a pass: refills every bucket and takes the least.
+    /// Begins a pass: refills every bucket and returns the minimum balance.
     #[must_use]
     pub fn open(&mut self, now_ns: u64, terms: Terms) -> Allowance {
         let mut allowance = Allowance {
@@ -319,9 +319,9 @@ impl Limiter<'_> {
         allowance
     }
 
-    /// Ends a pass: reserves what was spent at every scope, counts, and takes the dispatcher's place
-    /// in the queue of what refused it. `refused` is `Some` if the pass ended at an entry for which
-    /// there was no token or no step.
+    /// Ends a pass: reserves the spent tokens, updates the counters and queues the dispatcher at
+    /// the scope that refused it. `refused` is `Some` if the pass ran out of tokens or used up its
+    /// step.
     pub fn close(
         &mut self,
         now_ns: u64,
@@ -348,12 +348,12 @@ impl Limiter<'_> {
         if refused.is_none() {
             self.leave();
         }
-        let again = refused.is_some() && self.take_place(allowance);
+        let again = refused.is_some() && self.requeue(allowance);
         Closed { reservation, again }
     }
 
-    /// Ends a reservation with what was sent of it, in P: the rest goes back. What was sent although
-    /// it was not reserved is debited.
+    /// Settles a reservation against the amounts sent, refunding or debiting the difference.
+    /// `messages` is the cost in permits.
     pub fn settle(
         &mut self,
         now_ns: u64,
@@ -377,7 +377,7 @@ impl Limiter<'_> {
         }
     }
 
-    /// Ends a reservation all of which was sent, in the turn that made it.
+    /// Settles a reservation that was sent in full within the same turn.
     pub fn spent(&mut self, now_ns: u64, reservation: Reservation) {
         for (kind, unit) in reservation.buckets.iter() {
             let sent = match unit {
@@ -389,16 +389,16 @@ impl Limiter<'_> {
         }
     }
 
-    /// Who waits first at each of the three scopes, and until when. After every pass and settlement.
+    /// Returns each scope's first waiter. Call this after every pass and settlement.
     pub fn wakes(&self) -> impl Iterator<Item = Wake> + '_ {
         self.scopes.iter().filter_map(|scope| scope.wake())
     }
 
-    /// The dispatcher ends, moves to another shard or waits for reads: it leaves its queue and claims
-    /// nothing. Its counters and the throttled time that lasts stay. [`Limiter::wakes`] afterwards.
+    /// Removes the dispatcher's queue entry and claims when it closes, migrates or waits for reads.
+    /// Its counters are kept and throttled time keeps accruing. Call [`Limiter::wakes`] afterwards.
     pub fn leave(&mut self) {
         self.leave_queue();
-        self.throttle.cleared = Scopes::default();
+        self.throttle.saved_turns = Scopes::default();
         self.throttle.step_left = None;
         for kind in ScopeKind::ALL {
             if self.throttle.claimed.contains(kind) {
@@ -427,7 +427,7 @@ impl Limiter<'_> {
         }
     }
 
-    /// Buckets with less than one token for this pass.
+    /// Returns the buckets with less than one token.
     fn refusing(&self, allowance: &Allowance) -> Buckets {
         let mut refusing = Buckets::NONE;
         for (kind, unit) in allowance.buckets.iter() {
@@ -438,29 +438,29 @@ impl Limiter<'_> {
         refusing
     }
 
-    /// Others that wait go first, unless this dispatcher had its turn and could not use it.
+    /// Returns whether no waiter is ahead of this dispatcher, or it has a saved turn.
     fn is_its_turn(&self, kind: ScopeKind) -> bool {
         let scope = &self.scopes[kind as usize];
         !scope.has_waiting()
             || scope.is_first(self.dispatcher)
-            || self.throttle.cleared.contains(kind)
+            || self.throttle.saved_turns.contains(kind)
     }
 
     /// Moves the dispatcher to the queue of the scope it has to wait for, if any. True if it need
     /// not wait and was only stopped by its step.
-    fn take_place(&mut self, allowance: &Allowance) -> bool {
+    fn requeue(&mut self, allowance: &Allowance) -> bool {
         self.claim();
         let had_turn_at = self.throttle.queued.filter(|&kind| self.is_its_turn(kind));
-        // A turn that ran out of tokens goes on with the next ones. Else those who come when the
-        // tokens of a lease or an instant end would have less at every round.
+        // A turn that ran out of tokens resumes after the refill. Otherwise the dispatcher served
+        // at the end of a lease or refill would get less in every round.
         let tokens_left = self.refusing(allowance).is_empty();
         let used_up = allowance.step.is_some_and(|step| step.is_used_up());
-        // Nothing may be admitted of a turn that goes on: the next entry is more than is left of it.
+        // A resumed turn admits nothing if the next entry exceeds the rest of its step.
         let had_turn = allowance.entries.0 > 0 || allowance.is_cut_short();
         let turn_is_over = had_turn && (tokens_left || used_up);
         if turn_is_over {
             self.leave_queue();
-            self.throttle.cleared = Scopes::default();
+            self.throttle.saved_turns = Scopes::default();
             self.throttle.step_left = None;
         } else if let Some(step) = allowance.step.filter(|step| step.begun) {
             self.throttle.step_left = Some((step.messages, step.bytes));
@@ -472,19 +472,19 @@ impl Limiter<'_> {
         if place != self.throttle.queued {
             self.leave_queue();
             if let Some(kind) = had_turn_at.filter(|_| !turn_is_over) {
-                self.throttle.cleared.insert(kind);
+                self.throttle.saved_turns.insert(kind);
             }
             if let Some(kind) = place {
-                self.stand_in(kind);
+                self.enqueue(kind);
             }
         }
         place.is_none()
     }
 
-    fn stand_in(&mut self, kind: ScopeKind) {
+    fn enqueue(&mut self, kind: ScopeKind) {
         let scope = &mut *self.scopes[kind as usize];
-        if self.throttle.cleared.contains(kind) {
-            self.throttle.cleared.remove(kind);
+        if self.throttle.saved_turns.contains(kind) {
+            self.throttle.saved_turns.remove(kind);
             scope.wait_first(self.dispatcher);
         } else {
             scope.wait_last(self.dispatcher);

@@ -1,7 +1,7 @@
-//! Broken twins of parking: each must fail in loom, else its model proves nothing (runtime 6.3).
+//! Faulty variants of the parking protocol, each of which loom must reject.
 //!
-//! The protocol of `permits.rs` once more, small, with one fault that can be switched on; each runs
-//! in a child process, because what loom finds may abort it.
+//! This is a minimal copy of the protocol in `permits.rs` with one selectable fault. Each variant
+//! runs in a child process, because loom may abort on a failure.
 
 use std::process::Command;
 
@@ -15,8 +15,8 @@ enum Fault {
     None,
     NoFenceInGrant,
     NoFenceInPark,
-    NoSecondLook,
-    FlagAfterTheSecondLook,
+    NoRecheck,
+    FlagAfterRecheck,
     RungOnlyIfNothingWasGrantedBefore,
 }
 
@@ -26,8 +26,8 @@ const CASES: [(Fault, bool); 6] = [
     (None, true),
     (NoFenceInGrant, false),
     (NoFenceInPark, false),
-    (NoSecondLook, false),
-    (FlagAfterTheSecondLook, false),
+    (NoRecheck, false),
+    (FlagAfterRecheck, false),
     (RungOnlyIfNothingWasGrantedBefore, false),
 ];
 
@@ -38,29 +38,29 @@ fn every_mutant_of_parking_fails() {
         let child = Command::new(&program)
             .args([
                 "--exact",
-                "mutants::one_in_a_child",
+                "mutants::run_case_in_child",
                 "--ignored",
                 "--nocapture",
             ])
             .env(VARIABLE, index.to_string())
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&child.stderr);
+        let stderr = String::from_utf8_lossy(&child.stderr);
         assert_eq!(
             child.status.success(),
             passes,
-            "{fault:?}; the child said:\n{said}"
+            "{fault:?}; child stderr:\n{stderr}"
         );
         assert!(
-            passes || said.contains("a grant was missed"),
-            "{fault:?} failed otherwise:\n{said}"
+            passes || stderr.contains("a grant was missed"),
+            "{fault:?} failed otherwise:\n{stderr}"
         );
     }
 }
 
 #[test]
 #[ignore = "started by every_mutant_of_parking_fails"]
-fn one_in_a_child() {
+fn run_case_in_child() {
     let index: usize = std::env::var(VARIABLE).unwrap().parse().unwrap();
     let fault = CASES[index].0;
     loom::model(move || park_beside_two_grants(fault));
@@ -96,7 +96,7 @@ fn park_beside_two_grants(fault: Fault) {
 }
 
 fn park(pair: &Pair, fault: Fault) -> bool {
-    if fault == FlagAfterTheSecondLook {
+    if fault == FlagAfterRecheck {
         if pair.granted.load(Ordering::Acquire) > 1 {
             return false;
         }
@@ -107,5 +107,5 @@ fn park(pair: &Pair, fault: Fault) -> bool {
     if fault != NoFenceInPark {
         fence(Ordering::SeqCst);
     }
-    fault == NoSecondLook || pair.granted.load(Ordering::Acquire) <= 1
+    fault == NoRecheck || pair.granted.load(Ordering::Acquire) <= 1
 }

@@ -1,4 +1,4 @@
-//! Permits as two counters that only rise.
+//! Consumer permits, tracked as two monotonic counters.
 //!
 //! `granted` is written by the consumer's side alone, `delivered` by its shard alone; permits are the
 //! difference, debt included, and nothing is ever clamped. So no grant is lost, nothing needs a
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::Messages;
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 
-/// Grants that would lift what is available above this many messages are not taken (rule D18).
+/// Maximum outstanding permits. Grants beyond it are ignored.
 pub const AVAILABLE_MAX: u64 = 1 << 40;
 
 /// The counter shared by a consumer's handle and its shard, on cache lines of its own.
@@ -18,13 +18,13 @@ pub const AVAILABLE_MAX: u64 = 1 << 40;
 #[repr(align(128))]
 pub struct Permits {
     granted: AtomicU64,
-    /// Set by a dispatcher that waits for this consumer; whoever takes it rings the shard.
+    /// Set while the dispatcher waits for permits. The grant that clears it wakes the shard.
     parked: AtomicBool,
 }
 
-/// What became of a grant.
+/// The outcome of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "a parked dispatcher needs its doorbell"]
+#[must_use = "the shard must be woken on `Grant::Ring`"]
 pub enum Grant {
     /// Counted; the dispatcher is not waiting for it.
     Taken,
@@ -37,7 +37,7 @@ pub enum Grant {
 impl Permits {
     fn add(&self, granted: u64) -> bool {
         self.granted.store(granted, Ordering::Release);
-        // Partner: the fence of `Account::park`. Either the parker sees the grant, or we its flag.
+        // Pairs with the fence in `Account::park`. Either the parker sees the grant, or we its flag.
         fence(Ordering::SeqCst);
         self.parked.load(Ordering::Relaxed) && self.parked.swap(false, Ordering::AcqRel)
     }
@@ -52,7 +52,7 @@ pub struct Granter {
 }
 
 impl Granter {
-    /// A pair at 0/0: the granter for the handle, the account for the shard.
+    /// Creates the consumer's and the shard's sides, with no permits.
     #[must_use]
     pub fn pair() -> (Granter, Account) {
         let permits = Arc::new(Permits {
@@ -88,18 +88,19 @@ impl Granter {
         }
     }
 
-    /// Notes messages that arrived, so that [`Granter::outstanding`] is known without asking.
+    /// Records received messages for [`Granter::outstanding`].
     pub fn received(&mut self, messages: u32) {
         self.received += u64::from(messages);
     }
 
-    /// Messages granted and not yet received; negative while an entry overshot.
+    /// Returns the number of messages granted and not yet received; negative while an entry
+    /// overshot.
     #[must_use]
     pub fn outstanding(&self) -> i64 {
         self.granted.wrapping_sub(self.received).cast_signed()
     }
 
-    /// Messages granted in all.
+    /// Returns the total number of permits granted.
     #[must_use]
     pub fn granted(&self) -> u64 {
         self.granted
@@ -111,12 +112,12 @@ impl Granter {
 pub struct Account {
     permits: Arc<Permits>,
     delivered: u64,
-    /// Permits taken away so far, debt included: may be negative.
+    /// Total permits revoked. Negative if debt was revoked.
     revoked: i64,
 }
 
 impl Account {
-    /// Permits in hand, in messages: below zero is debt, paid by grants alone.
+    /// Returns the available permits. Negative values are debt, which only grants repay.
     #[must_use]
     pub fn available(&self) -> i64 {
         let granted = self.permits.granted.load(Ordering::Acquire);
@@ -126,35 +127,35 @@ impl Account {
             .wrapping_sub(self.revoked)
     }
 
-    /// Messages granted in all, as far as the shard has seen.
+    /// Returns the total number of permits granted.
     #[must_use]
     pub fn granted(&self) -> u64 {
         self.permits.granted.load(Ordering::Acquire)
     }
 
-    /// Messages' worth of permits taken away; negative where debt was.
+    /// Returns the total permits revoked, which is negative if debt was revoked.
     #[must_use]
     pub fn revoked(&self) -> i64 {
         self.revoked
     }
 
-    /// Debits what one delivery carries, at hand-over, once.
+    /// Debits the messages of one delivery.
     pub fn spend(&mut self, messages: Messages) {
         self.delivered += messages.0;
     }
 
-    /// Messages handed over in all.
+    /// Returns the total number of messages delivered.
     #[must_use]
     pub fn delivered(&self) -> u64 {
         self.delivered
     }
 
-    /// Declares that the dispatcher waits for this consumer. False if permits came meanwhile: the
-    /// dispatcher goes on instead. After true, the next grant answers [`Grant::Ring`].
+    /// Parks the dispatcher, so that the next grant returns [`Grant::Ring`]. Returns `false`
+    /// without parking if permits are available.
     #[must_use]
     pub fn park(&self) -> bool {
         self.permits.parked.swap(true, Ordering::AcqRel);
-        // Partner: the fence of `Permits::add`.
+        // Pairs with the fence in `Permits::add`.
         fence(Ordering::SeqCst);
         if self.available() > 0 {
             self.permits.parked.swap(false, Ordering::AcqRel);
@@ -163,8 +164,7 @@ impl Account {
         true
     }
 
-    /// Takes away what is available, debt included, and says how much it was (rule D14). What is
-    /// granted later counts from 0.
+    /// Resets the available permits or debt to zero and returns the previous balance.
     pub fn revoke(&mut self) -> i64 {
         let available = self.available();
         self.revoked = self.revoked.wrapping_add(available);

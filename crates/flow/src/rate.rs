@@ -1,4 +1,4 @@
-//! Policies of limits: how fast, how much at once, and who is left out.
+//! Rate limit policies.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,20 +6,20 @@ use crate::Entries;
 
 pub(crate) const NS_PER_S: u64 = 1_000_000_000;
 
-/// How fast a bucket refills and how much it holds: `tokens` per period, at most `capacity`.
+/// A bucket's refill rate and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
     /// At most 2^63 - 1; 0 for a bucket that only leases fill.
     pub(crate) tokens: u64,
     /// At least one second.
     pub(crate) period_ns: u64,
-    /// 1 to 2^63 - 1: less than one token would never let anything go.
+    /// From 1 to 2^63 - 1. A capacity of zero would admit nothing.
     pub(crate) capacity: u64,
 }
 
 impl Rate {
-    /// `tokens` each `period_s` seconds (0 is taken as 1), holding `burst` tokens, by default those
-    /// of one period. `None`, no limit, where `tokens` is 0 or less (rules D39 and D40).
+    /// Creates a rate of `tokens` per `period_s` seconds (at least 1). `burst` defaults to
+    /// `tokens`. Returns `None`, meaning unlimited, if `tokens` is not positive.
     #[must_use]
     pub fn new(tokens: i64, period_s: u32, burst: Option<u64>) -> Option<Self> {
         let tokens = u64::try_from(tokens).ok().filter(|&tokens| tokens > 0)?;
@@ -30,13 +30,13 @@ impl Rate {
         })
     }
 
-    /// `tokens` each second, with the burst of one second.
+    /// Creates a rate of `tokens` per second with a one-second burst.
     #[must_use]
     pub fn per_second(tokens: i64) -> Option<Self> {
         Self::new(tokens, 1, None)
     }
 
-    /// The same limit where another shard keeps its time: filled by leases alone.
+    /// Returns this limit without refill, for a bucket that is filled by leases.
     #[must_use]
     pub fn leased(self) -> Self {
         Self { tokens: 0, ..self }
@@ -53,7 +53,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Both as [`Rate::leased`].
+    /// Applies [`Rate::leased`] to both limits.
     #[must_use]
     pub fn leased(self) -> Self {
         Self {
@@ -62,14 +62,13 @@ impl Limits {
         }
     }
 
-    /// Of each unit the slower rate; of equal ones that with the smaller burst.
+    /// Returns the lower rate for each unit, breaking ties by the smaller burst.
     #[must_use]
     pub fn strictest(self, other: Self) -> Self {
-        let beside =
-            |a: &Rate, b: &Rate| (u128::from(a.tokens) * u128::from(b.period_ns), a.capacity);
+        let key = |a: &Rate, b: &Rate| (u128::from(a.tokens) * u128::from(b.period_ns), a.capacity);
         let least = |both: [Option<Rate>; 2]| {
             let on = both.into_iter().flatten();
-            on.min_by(|a, b| beside(a, b).cmp(&beside(b, a)))
+            on.min_by(|a, b| key(a, b).cmp(&key(b, a)))
         };
         Self {
             messages: least([self.messages, other.messages]),
@@ -78,7 +77,7 @@ impl Limits {
     }
 }
 
-/// A policy as an operator writes it; the default is no limit.
+/// A dispatch rate policy. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DispatchRate {
@@ -91,23 +90,23 @@ pub struct DispatchRate {
     /// Length of a period in seconds; 0 is taken as 1.
     #[serde(rename = "ratePeriodInSecond")]
     pub period_s: u32,
-    /// Messages that may go at once; by default those of one period.
+    /// Burst size in messages. Defaults to one period's worth.
     #[serde(rename = "burstInMsg", skip_serializing_if = "Option::is_none")]
     pub burst_messages: Option<u64>,
-    /// Bytes that may go at once; by default those of one period.
+    /// Burst size in bytes. Defaults to one period's worth.
     #[serde(rename = "burstInByte", skip_serializing_if = "Option::is_none")]
     pub burst_bytes: Option<u64>,
-    /// Adds what is published to both rates (rule D46). One that is no limit stays none.
+    /// Adds the topic's publish rate to each limit that is set.
     #[serde(rename = "relativeToPublishRate")]
     pub relative_to_publish_rate: bool,
-    /// On partitions of a topic: one limit for all that have this set, not one for each (rule D143).
-    /// Elsewhere it changes nothing.
+    /// Shares one limit among all partitions that set this flag. Has no effect on non-partitioned
+    /// topics.
     #[serde(rename = "wholeTopic", skip_serializing_if = "std::ops::Not::not")]
     pub whole_topic: bool,
 }
 
 impl DispatchRate {
-    /// So many messages each second, with the burst of one second.
+    /// Creates a limit in messages per second with a one-second burst.
     #[must_use]
     pub fn messages_per_second(messages: i64) -> Self {
         Self {
@@ -116,7 +115,7 @@ impl DispatchRate {
         }
     }
 
-    /// So many stored bytes each second, with the burst of one second.
+    /// Creates a limit in stored bytes per second with a one-second burst.
     #[must_use]
     pub fn bytes_per_second(bytes: i64) -> Self {
         Self {
@@ -125,10 +124,11 @@ impl DispatchRate {
         }
     }
 
-    /// Whether it can be gone by.
+    /// Validates the policy.
     ///
     /// # Errors
-    /// Why not: no shard knows how fast all partitions are published to.
+    /// If both `whole_topic` and `relative_to_publish_rate` are set: no shard knows the publish
+    /// rate of all partitions.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.whole_topic && self.relative_to_publish_rate {
             return Err("a dispatch rate has wholeTopic or relativeToPublishRate, not both");
@@ -136,8 +136,8 @@ impl DispatchRate {
         Ok(())
     }
 
-    /// The limits of a scope, `published` being the messages and bytes per second that
-    /// [`PublishRate`] found. A burst that is not given follows the rate.
+    /// Returns the effective limits, caps the publish rate in messages and bytes per second. The
+    /// default burst follows the effective rate.
     #[must_use]
     pub fn limits(&self, published: (u64, u64)) -> Limits {
         let relative = |configured: i64, per_s: u64| {
@@ -156,18 +156,18 @@ impl DispatchRate {
     }
 }
 
-/// How fast a topic is published to, sampled about every second: a higher sample is taken as it is,
-/// a lower one as the mean of old and new (rule D46). One for messages, one for bytes.
+/// A topic's publish rate in one unit, sampled about once a second. A higher sample replaces the
+/// estimate; a lower one is averaged with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishRate {
-    /// Instant and total of the sample before.
+    /// Time and total of the previous sample.
     before: Option<(u64, u64)>,
     per_s: u64,
 }
 
 impl PublishRate {
-    /// Takes a sample of a counter that only rises and gives the rate per second, rounded down. A
-    /// sample that is not later than the one before changes nothing.
+    /// Samples a monotonic counter and returns the rate per second, rounded down. Ignores a sample
+    /// that is not later than the previous one.
     pub fn sample(&mut self, now_ns: u64, total: u64) -> u64 {
         let Some((before_ns, before)) = self.before else {
             self.before = Some((now_ns, total));
@@ -184,9 +184,9 @@ impl PublishRate {
     }
 }
 
-/// Whether a subscription that has caught up is left out of all limits, neither asking nor debiting:
+/// Returns whether a subscription that has caught up is exempt from rate limits.
 /// `throttle_caught_up` is `dispatchThrottlingOnNonBacklogConsumerEnabled`, `threshold` is
-/// `managedLedgerCursorBackloggedThreshold` (rule D47).
+/// `managedLedgerCursorBackloggedThreshold`.
 #[must_use]
 pub fn is_exempt(throttle_caught_up: bool, backlog: Entries, threshold: Entries) -> bool {
     !throttle_caught_up && backlog <= threshold
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_subscription_that_has_caught_up_is_exempt_and_only_if_the_switch_says_so() {
+    fn exemption_needs_the_setting_and_a_small_backlog() {
         let threshold = Entries(1000);
         assert!(is_exempt(false, Entries(1000), threshold));
         assert!(!is_exempt(false, Entries(1001), threshold));

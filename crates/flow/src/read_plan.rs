@@ -1,33 +1,33 @@
-//! How many whole entries may go now.
+//! Decides how many entries a dispatch pass may read.
 
 use crate::limiter::{Step, TokensLeft};
 use crate::{Allowance, Average, Bytes, Entries, Messages, Withheld};
 
-/// What one plan may still take for one consumer. Each entry is admitted while every limit has room
-/// for at least one unit, and is then charged in full: whenever anything may go, at least one whole
-/// entry goes, however large, and a store is never asked for zero entries (rules D30 and D31;
-/// pulsar#6719).
+/// The remaining limits of one read plan for one consumer.
+///
+/// An entry is admitted while every limit has at least one unit left, and is then charged in full.
+/// A large entry therefore never rounds a read down to zero entries (apache/pulsar#6719).
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// The least of each unit: an entry takes the same from all limits of a unit. Nothing within a
-    /// step, where every entry is looked at closely.
-    least: Least,
+    /// The tightest limit per unit, for the fast path. Empty during a step, which forces the slow
+    /// path.
+    least: Tightest,
     step: Option<Step>,
-    /// Each limit as it was given, or within a step what is left of it.
-    given: Given,
+    /// The initial limits, or the remaining ones during a step.
+    caps: Caps,
 }
 
-/// Each one less than what may go, so that one look at the signs asks all three.
+/// Remaining amounts minus one, so that a single sign test checks all three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Least {
+struct Tightest {
     messages: i64,
     bytes: i64,
     entries: i64,
 }
 
-/// Every limit.
+/// The individual limits.
 #[derive(Clone, Copy, Debug)]
-struct Given {
+struct Caps {
     permits: i64,
     tokens: TokensLeft,
     bytes: i64,
@@ -35,29 +35,29 @@ struct Given {
     entries: i64,
 }
 
-/// The limit that refused the next entry, in the order in which they are asked.
+/// The limit that refused an entry. Limits are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The consumer has asked for no more messages.
+    /// The consumer has no permits.
     Permits,
     /// A rate limit has no whole token, or others wait for it.
     Tokens,
-    /// The pass had its step of a rate limit that others want too.
+    /// The pass used up its share of a contended rate limit.
     Step,
-    /// The plan holds as many bytes as a pass may take.
+    /// The byte limit of a pass was reached.
     Bytes,
-    /// The consumer or its subscription holds as many unacked messages as it may.
+    /// The unacked limit of the consumer or subscription was reached.
     Unacked,
-    /// The plan holds as many entries as a pass may take.
+    /// The entry limit of a pass was reached.
     Entries,
 }
 
 impl Budget {
-    /// `permits` in messages as [`crate::Account::available`] gives them, debt included.
+    /// Creates a budget. `permits` is [`crate::Account::available`] and may be negative.
     #[inline]
     #[must_use]
     pub fn new(permits: i64, entries: Entries, bytes: Bytes) -> Self {
-        let given = Given {
+        let caps = Caps {
             permits,
             tokens: TokensLeft::UNLIMITED,
             bytes: i64::try_from(bytes.0).unwrap_or(i64::MAX),
@@ -65,50 +65,50 @@ impl Budget {
             entries: i64::try_from(entries.0).unwrap_or(i64::MAX),
         };
         Self {
-            least: given.least(),
+            least: caps.least(),
             step: None,
-            given,
+            caps,
         }
     }
 
-    /// The same, within what rate limits leave to the pass.
+    /// Adds the rate limits of the pass.
     #[inline]
     #[must_use]
     pub fn with_tokens(self, allowance: &Allowance) -> Self {
         let tokens = allowance.left();
         Self::of(
-            Given {
+            Caps {
                 tokens,
-                ..self.given
+                ..self.caps
             },
             allowance.step(),
         )
     }
 
-    /// The same, while fewer than `messages` more are unacked (rule D103); zero or less: nothing goes.
+    /// Adds a limit of `messages` further unacked messages. Zero or less admits nothing.
     #[inline]
     #[must_use]
     pub fn with_headroom(self, messages: i64) -> Self {
         Self::of(
-            Given {
+            Caps {
                 headroom: messages,
-                ..self.given
+                ..self.caps
             },
             self.step,
         )
     }
 
     #[inline]
-    fn of(given: Given, step: Option<Step>) -> Self {
+    fn of(caps: Caps, step: Option<Step>) -> Self {
         let least = if step.is_some() {
-            Least::NOTHING
+            Tightest::NOTHING
         } else {
-            given.least()
+            caps.least()
         };
-        Self { least, step, given }
+        Self { least, step, caps }
     }
 
-    /// Charges one entry, or names the first limit without room.
+    /// Admits and charges one entry.
     ///
     /// # Errors
     /// The [`Stop`] reason; nothing is charged then.
@@ -117,30 +117,30 @@ impl Budget {
         if !self.least.has_room() {
             // By value: a reference would keep the plan in memory instead of in registers.
             let Some(step) = self.step else {
-                return Err(refusal(self.given, self.least));
+                return Err(refusal(self.caps, self.least));
             };
-            let (given, step) = admit_within(self.given, step, messages, bytes)?;
-            (self.given, self.step) = (given, Some(step));
+            let (caps, step) = admit_within(self.caps, step, messages, bytes)?;
+            (self.caps, self.step) = (caps, Some(step));
             return Ok(());
         }
         self.least.charge(messages, bytes);
         Ok(())
     }
 
-    fn left(&self) -> Given {
+    fn left(&self) -> Caps {
         if self.step.is_some() {
-            self.given
+            self.caps
         } else {
-            self.given.after(self.least)
+            self.caps.after(self.least)
         }
     }
 
-    /// What rate limits keep back after [`Budget::admit`] said [`Stop::Tokens`] or [`Stop::Step`]: of
-    /// the refused entry and those behind it as many as every other limit admits (rule D54). With
-    /// several consumers, make this budget of the permits of all that could get an entry.
+    /// Returns the totals of the `candidates` that only rate limits hold back, after
+    /// [`Stop::Tokens`] or [`Stop::Step`]. With several consumers, the budget must hold the permits
+    /// of all eligible ones.
     #[must_use]
     pub fn withheld(&self, candidates: impl Iterator<Item = (Messages, Bytes)>) -> Withheld {
-        let others = Given {
+        let others = Caps {
             tokens: TokensLeft::UNLIMITED,
             ..self.left()
         };
@@ -158,7 +158,7 @@ impl Budget {
     }
 }
 
-impl Least {
+impl Tightest {
     const NOTHING: Self = Self {
         messages: -1,
         bytes: -1,
@@ -178,21 +178,21 @@ impl Least {
     }
 }
 
-impl Given {
+impl Caps {
     #[inline]
-    fn least(&self) -> Least {
+    fn least(&self) -> Tightest {
         let messages = self.permits.min(self.tokens.messages).min(self.headroom);
         let bytes = self.bytes.min(self.tokens.bytes);
         let entries = self.entries.min(self.tokens.entries);
-        Least {
+        Tightest {
             messages: messages.saturating_sub(1),
             bytes: bytes.saturating_sub(1),
             entries: entries.saturating_sub(1),
         }
     }
 
-    /// What is left of each when so much is left of the least.
-    fn after(&self, least: Least) -> Self {
+    /// Returns the remaining limits, caps the remainder of the tightest ones.
+    fn after(&self, least: Tightest) -> Self {
         let start = self.least();
         let messages = start.messages.saturating_sub(least.messages);
         let bytes = start.bytes.saturating_sub(least.bytes);
@@ -223,32 +223,31 @@ impl Given {
 }
 
 #[cold]
-fn refusal(given: Given, least: Least) -> Stop {
-    let stop = given.after(least).first_without_room();
+fn refusal(caps: Caps, least: Tightest) -> Stop {
+    let stop = caps.after(least).first_without_room();
     stop.expect("the least of all limits has no room")
 }
 
 #[cold]
 fn admit_within(
-    given: Given,
+    caps: Caps,
     mut step: Step,
     messages: Messages,
     bytes: Bytes,
-) -> Result<(Given, Step), Stop> {
-    if let Some(stop) = given.first_without_room() {
+) -> Result<(Caps, Step), Stop> {
+    if let Some(stop) = caps.first_without_room() {
         return Err(stop);
     }
     if !step.admit(messages, bytes) {
         return Err(Stop::Step);
     }
-    let mut least = given.least();
+    let mut least = caps.least();
     least.charge(messages, bytes);
-    Ok((given.after(least), step))
+    Ok((caps.after(least), step))
 }
 
-/// Entries to ask of a store that keeps no counts, for `messages` in hand (the least of permits,
-/// tokens and headroom): never 0 while there are any, exactly 1 while nothing is known, at most
-/// `limit` (rule D25; apache/pulsar#18553).
+/// Estimates the entries to read for `messages` from a store without message counts. For positive
+/// `messages`, returns from 1 to `limit`, and 1 if there is no average yet (apache/pulsar#18553).
 #[must_use]
 pub fn estimated_entries(messages: i64, average: Average, limit: Entries) -> Entries {
     let Some(average) = average.get().filter(|_| messages > 0) else {
@@ -258,8 +257,7 @@ pub fn estimated_entries(messages: i64, average: Average, limit: Entries) -> Ent
     Entries((entries as u64).clamp(1, limit.0.max(1)))
 }
 
-/// The same for `bytes` in hand, by the mean size of the ledger's entries (rule D26). The lesser of
-/// the two is read.
+/// Like [`estimated_entries`], for `bytes`, using the ledger's mean entry size.
 #[must_use]
 pub fn estimated_entries_of_bytes(bytes: i64, ledger: (Entries, Bytes), limit: Entries) -> Entries {
     let (entries, size) = ledger;
@@ -339,7 +337,6 @@ mod tests {
         }
     }
 
-    /// PERMIT-ZERO-READ, the part without counts: estimate unset, 1 and 1000.
     #[test]
     fn permit_zero_read_without_counts_the_read_is_never_empty_and_starts_at_one() {
         let mut average = Average::default();

@@ -1,4 +1,4 @@
-//! One scope of limits: its two buckets, and whose turn it is at them.
+//! A rate limit scope: two token buckets and their wait queue.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::rate::Limits;
 use crate::token_bucket::TokenBucket;
 
-/// Part of the capacity that one pass may take while others want some too (rule D45).
+/// A pass may take `capacity / STEPS_PER_CAPACITY` tokens from a contended bucket.
 const STEPS_PER_CAPACITY: u64 = 256;
 
 /// The scopes of a limit.
@@ -27,7 +27,7 @@ impl ScopeKind {
     pub const ALL: [Self; 3] = [Self::Broker, Self::Topic, Self::Subscription];
 }
 
-/// What a limit counts.
+/// The unit of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
@@ -43,18 +43,18 @@ impl Unit {
     pub const ALL: [Self; 2] = [Self::Messages, Self::Bytes];
 }
 
-/// A dispatcher to be woken at an instant: at once if that is not later than now, and only when
-/// something is settled, leased or changed if it is `u64::MAX`.
+/// A scheduled wake-up of a dispatcher. A past time means immediately; `u64::MAX` means after the
+/// next settlement, lease or policy change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wake {
-    /// The id it gave to [`crate::Limiter`].
+    /// The dispatcher's id in [`crate::Limiter`].
     pub dispatcher: u32,
     /// On the clock of the bucket, in nanoseconds.
     pub at_ns: u64,
 }
 
-/// The limits of the engine on one shard, of a topic or of a subscription. Lives where its owner
-/// lives and moves with it, as levels: a move grants nothing (rule D50).
+/// The rate limits of a shard, topic or subscription. Balances migrate with their owner, so a
+/// migration grants no tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     pub(crate) messages: TokenBucket,
@@ -62,25 +62,25 @@ pub struct Scope {
     /// Dispatchers that this scope refused, longest wait first. Only the first is woken, so a
     /// token wakes one dispatcher and not all of them.
     waiting: VecDeque<u32>,
-    /// Dispatchers that want a pass or wait.
+    /// Dispatchers that are scheduled or waiting.
     pub(crate) claimants: u32,
 }
 
 impl Scope {
-    /// Changes the limits. Wakes nobody by itself: [`Scope::wake`] says who is to be woken then.
+    /// Changes the limits. Call [`Scope::wake`] afterwards.
     pub fn set(&mut self, now_ns: u64, limits: Limits) {
         self.messages.set(now_ns, limits.messages);
         self.bytes.set(now_ns, limits.bytes);
     }
 
-    /// Whether there is a limit.
+    /// Returns whether there is a limit.
     #[inline]
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.messages.is_on() || self.bytes.is_on()
     }
 
-    /// One of the two buckets.
+    /// Returns the bucket for `unit`.
     #[must_use]
     pub fn bucket(&self, unit: Unit) -> &TokenBucket {
         match unit {
@@ -89,7 +89,7 @@ impl Scope {
         }
     }
 
-    /// The same, for the shard's side of a lease ([`crate::Lessee`]).
+    /// Returns the bucket for `unit`, for a [`crate::Lessee`] to fill.
     pub fn bucket_mut(&mut self, unit: Unit) -> &mut TokenBucket {
         match unit {
             Unit::Messages => &mut self.messages,
@@ -97,8 +97,8 @@ impl Scope {
         }
     }
 
-    /// Who waits longest here, and the instant at which both buckets have a whole token. To be
-    /// asked after every change of this scope: a pass, a settlement, a lease, new limits.
+    /// Returns the first waiter and the time at which both buckets have a token. Call this after
+    /// every pass, settlement, lease and limit change.
     #[must_use]
     pub fn wake(&self) -> Option<Wake> {
         let dispatcher = *self.waiting.front()?;
@@ -106,7 +106,7 @@ impl Scope {
         Some(Wake { dispatcher, at_ns })
     }
 
-    /// Dispatchers that want tokens of this scope, the waiting ones included.
+    /// Returns the number of dispatchers that want tokens of this scope, the waiting ones included.
     #[must_use]
     pub fn claimants(&self) -> u32 {
         self.claimants
@@ -145,7 +145,7 @@ impl Scope {
         }
     }
 
-    /// Messages and bytes that one pass may take while others want some too.
+    /// Returns the messages and bytes that one pass may take under contention.
     pub(crate) fn step(&self) -> (u64, u64) {
         let step = |bucket: &TokenBucket| (bucket.capacity() / STEPS_PER_CAPACITY).max(1);
         (step(&self.messages), step(&self.bytes))

@@ -1,31 +1,29 @@
-//! What limits did to one subscription: how often, how much, for how long.
+//! Per-subscription throttling state and counters.
 
 use crate::scope::{ScopeKind, Unit};
 use crate::{Bytes, Entries, Messages};
 
-/// Where counters stop. They never wrap and fit a signed 64-bit field (rule D56).
+/// Counters saturate here, so that they fit a signed 64-bit field.
 const COUNT_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// The counters of one subscription. Arrays are `[scope][unit]` in the order of [`ScopeKind::ALL`]
 /// and [`Unit::ALL`].
 ///
-/// All only rise, have one writer, the shard, and saturate at 2^63 - 1. They live with the
-/// subscription through changes of type, moves and unloads; they start at 0 with the engine or with
-/// a new subscription and nothing else resets them (rules D53 to D56).
+/// Counters are monotonic, written only by the shard, and saturate at 2^63 - 1. They survive type
+/// changes, migrations and unloads, but not an engine restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ThrottleCounts {
     /// Passes that ended because a bucket had less than one token, once per bucket.
     pub events: [[u64; 2]; 3],
     /// Nanoseconds from such an event to the first pass that the bucket did not refuse.
     pub throttled_ns: [[u64; 2]; 3],
-    /// Messages that a pass would have handed over had there been no limits.
+    /// Messages that passes would have delivered without rate limits.
     pub withheld_messages: u64,
     /// Their stored bytes.
     pub withheld_bytes: u64,
 }
 
-/// What a pass would have handed over had there been no rate limits: see [`crate::Budget::withheld`].
-/// Nothing if another limit refuses the same entry, and then nothing is counted.
+/// The amounts held back by rate limits alone. See [`crate::Budget::withheld`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Withheld {
     pub(crate) entries: Entries,
@@ -33,26 +31,26 @@ pub struct Withheld {
     pub(crate) bytes: Bytes,
 }
 
-/// What limits know of one dispatcher. Lives and moves with its subscription.
+/// The throttling state of one dispatcher. Migrates with its subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Throttle {
     counts: ThrottleCounts,
     /// Buckets that counted an event and have admitted nothing of this dispatcher since.
     counted: Buckets,
-    /// Since when a bucket refuses.
+    /// Start of each bucket's current refusal.
     since_ns: [Option<u64>; 6],
-    /// The scope in whose queue this dispatcher stands.
+    /// The scope at which the dispatcher is queued.
     pub(crate) queued: Option<ScopeKind>,
     /// Scopes where its turn came while another scope refused: it need not queue there again.
-    pub(crate) cleared: Scopes,
-    /// What is left of a step for which there were not enough tokens, in messages and bytes.
+    pub(crate) saved_turns: Scopes,
+    /// Remaining messages and bytes of a step that ran out of tokens.
     pub(crate) step_left: Option<(u64, u64)>,
     /// Scopes that count it as a claimant.
     pub(crate) claimed: Scopes,
 }
 
 impl Throttle {
-    /// The counters, with the time of refusals that still last.
+    /// Returns the counters, including the time of ongoing refusals.
     #[must_use]
     pub fn counts(&self, now_ns: u64) -> ThrottleCounts {
         let mut counts = self.counts;
@@ -65,7 +63,7 @@ impl Throttle {
         counts
     }
 
-    /// The buckets that refuse this dispatcher at the moment and since when, for `explain()`.
+    /// Returns the buckets that currently refuse the dispatcher, with the start of each refusal.
     pub fn refusals(&self) -> impl Iterator<Item = (ScopeKind, Unit, u64)> + '_ {
         self.since_ns
             .iter()
@@ -75,7 +73,7 @@ impl Throttle {
             })
     }
 
-    /// The scope at which the dispatcher waits for its turn or for a token.
+    /// Returns the scope at which the dispatcher waits for its turn or for a token.
     #[must_use]
     pub fn waits_at(&self) -> Option<ScopeKind> {
         self.queued
@@ -87,12 +85,12 @@ impl Throttle {
             && self.since_ns.iter().all(Option::is_none)
     }
 
-    /// Whether a refusal by one of `buckets` would count before anything more is admitted.
+    /// Returns whether a refusal by one of `buckets` would count before anything more is admitted.
     pub(crate) fn would_count(&self, buckets: Buckets) -> bool {
         !buckets.without(self.counted).is_empty()
     }
 
-    /// The end of a pass: `admitted_by` took something, `refusing` had no token for the next entry.
+    /// Records a pass in which `admitted_by` admitted entries and `refusing` ran out of tokens.
     pub(crate) fn note(
         &mut self,
         now_ns: u64,

@@ -1,28 +1,28 @@
-//! A token bucket that is told the time and never rounds.
+//! An exact token bucket driven by the caller's clock.
 //!
 //! The level is kept in units of token x period-nanosecond, so that a nanosecond adds exactly
-//! `rate` units: nothing is lost however often the bucket is looked at. 128 bits hold every product
-//! of a rate, a time and a period (rule D40).
+//! `rate` units: nothing is lost however often the bucket is refilled. 128 bits hold every product
+//! of a rate, a time and a period.
 
 use crate::rate::{NS_PER_S, Rate};
 
-/// A clock that went back further than this is followed: without it a bucket that was once told a
-/// time far ahead would stand still until then. Less is jitter between cores and adds nothing.
-const FOLLOWED_STEP_BACK_NS: u64 = 1_000_000_000;
+/// A larger backward clock step resets the refill time, so that one reading far in the future
+/// cannot stall the bucket. Smaller steps are jitter between cores and are ignored.
+const MAX_CLOCK_JITTER_NS: u64 = 1_000_000_000;
 
 /// One limit of one scope, in messages or in bytes.
 ///
-/// The order of a use is: [`refill`](Self::refill), look, [`reserve`](Self::reserve) what is about
-/// to be read, and [`settle`](Self::settle) when it was sent or given up. With one whole token an
-/// entry of any size may go, so debt is less than one entry; `level + reserved` never exceeds the
-/// capacity by refill, so a slow read cannot bank it. Over any window T what goes is at most
-/// `rate * T + capacity + largest entry - 1` (rules D41 to D43; apache/pulsar#8599, #23930).
+/// Callers [`refill`](Self::refill), check the balance, [`reserve`](Self::reserve) before a read,
+/// and [`settle`](Self::settle) after sending or cancelling. One whole token admits an entry of any
+/// size, so debt stays below one entry. Refill never lifts `level + reserved` above the capacity,
+/// so slow reads accumulate no burst. Any window T admits at most `rate * T + capacity + largest
+/// entry - 1` (apache/pulsar#8599, #23930).
 #[derive(Clone, Debug, Default)]
 pub struct TokenBucket {
     /// The rate in force, or the last one while the bucket is off; `None` if it was never on.
     rate: Option<Rate>,
     on: bool,
-    /// What is in hand, in token x period-ns; below zero is debt.
+    /// The balance in token x period-ns. Negative values are debt.
     level: i128,
     /// Tokens taken for reads that are not settled yet.
     reserved: u64,
@@ -30,10 +30,9 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Changes the limit: the level stays, capped at the new capacity, so neither is debt forgiven
-    /// nor a burst granted; debt is worked off at the new rate. `None` switches it off; switched on
-    /// again it has the old level with the refill since. The first limit starts full, one that
-    /// leases fill starts empty (rule D48).
+    /// Changes the limit, keeping the balance up to the new capacity, so that no debt is forgiven
+    /// and no burst granted. `None` disables the bucket; re-enabling restores the balance plus the
+    /// refill since. A new bucket starts full, or empty if it is leased.
     pub fn set(&mut self, now_ns: u64, rate: Option<Rate>) {
         self.advance(now_ns);
         self.on = rate.is_some();
@@ -50,22 +49,23 @@ impl TokenBucket {
         self.rate = rate;
     }
 
-    /// Whether there is a limit.
+    /// Returns whether there is a limit.
     #[inline]
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.on
     }
 
-    /// Adds what came since the last refill, up to the capacity. A `now_ns` before it adds nothing.
+    /// Adds the tokens accrued since the last refill, up to the capacity. An earlier `now_ns` adds
+    /// nothing.
     pub fn refill(&mut self, now_ns: u64) {
         if self.on {
             self.advance(now_ns);
         }
     }
 
-    /// Whole tokens in hand at the last refill, rounded down; below zero is debt. `i64::MAX` if
-    /// nothing limits.
+    /// Returns the balance at the last refill, rounded down, or `i64::MAX` if unlimited. Negative
+    /// values are debt.
     #[must_use]
     pub fn tokens(&self) -> i64 {
         let Some(rate) = self.rate.filter(|_| self.on) else {
@@ -81,7 +81,7 @@ impl TokenBucket {
         }
     }
 
-    /// Whether an entry may go: one whole token is in hand, or nothing limits.
+    /// Returns whether the bucket has a whole token or is unlimited.
     #[inline]
     #[must_use]
     pub fn admits(&self) -> bool {
@@ -91,15 +91,15 @@ impl TokenBucket {
                 .is_none_or(|rate| self.level >= i128::from(rate.period_ns))
     }
 
-    /// Takes tokens for what is about to be read, in the turn of the refill.
+    /// Reserves tokens for a read. Call this in the same turn as the refill.
     pub fn reserve(&mut self, tokens: u64) {
         self.debit(tokens);
         self.reserved = self.reserved.saturating_add(tokens);
     }
 
-    /// Ends a reservation: what was not sent goes back.
+    /// Ends a reservation, refunding or debiting the difference from `sent`.
     pub fn settle(&mut self, now_ns: u64, reserved: u64, sent: u64) {
-        // Before the reservation ends: it held this refill back.
+        // Refill first, while the reservation still lowers the ceiling.
         self.advance(now_ns);
         self.reserved = self.reserved.saturating_sub(reserved);
         if reserved >= sent {
@@ -109,9 +109,9 @@ impl TokenBucket {
         }
     }
 
-    /// The first instant with `tokens` whole tokens in hand if nobody takes any: the last refill if
-    /// that is so already, `u64::MAX` if time alone does not bring it (all is reserved, or only
-    /// leases fill it). Exact: a nanosecond earlier there are not as many.
+    /// Returns the earliest nanosecond at which the balance reaches `tokens`. This is the last
+    /// refill time if it already has, and `u64::MAX` if refill alone cannot reach it because tokens
+    /// are reserved or leased.
     #[must_use]
     pub fn ready_at_ns(&self, tokens: u64) -> u64 {
         let Some(rate) = self.rate.filter(|_| self.on) else {
@@ -130,19 +130,19 @@ impl TokenBucket {
         self.refilled_ns.saturating_add(wait_ns)
     }
 
-    /// [`Self::ready_at_ns`] of its capacity.
+    /// Returns when the bucket is full. See [`Self::ready_at_ns`].
     #[must_use]
     pub fn full_at_ns(&self) -> u64 {
         self.ready_at_ns(self.capacity())
     }
 
-    /// It has no more than `tokens` now; below zero is debt.
+    /// Caps the balance at `tokens`, which may be negative.
     pub fn lower_to(&mut self, now_ns: u64, tokens: i64) {
         self.advance(now_ns);
         self.level = self.level.min(self.level_of(1) * i128::from(tokens));
     }
 
-    /// Tokens the bucket holds when full; `u64::MAX` if nothing limits.
+    /// Returns the capacity, or `u64::MAX` if unlimited.
     #[must_use]
     pub fn capacity(&self) -> u64 {
         self.rate
@@ -150,7 +150,7 @@ impl TokenBucket {
             .map_or(u64::MAX, |rate| rate.capacity)
     }
 
-    /// Tokens it gains each second; 0 if only leases fill it or nothing limits.
+    /// Returns the refill rate per second, or 0 if leased or unlimited.
     #[must_use]
     pub fn tokens_per_s(&self) -> f64 {
         let rate = self.rate.filter(|_| self.on);
@@ -159,18 +159,18 @@ impl TokenBucket {
         })
     }
 
-    /// Tokens taken and not settled yet.
+    /// Returns the number of tokens taken and not settled yet.
     #[must_use]
     pub fn reserved(&self) -> u64 {
         self.reserved
     }
 
-    /// Takes tokens at once.
+    /// Removes tokens without a reservation.
     pub(crate) fn debit(&mut self, tokens: u64) {
         self.level = self.level.saturating_sub(self.level_of(tokens));
     }
 
-    /// Adds tokens, more than the capacity too: what a lease brings was taken from it elsewhere.
+    /// Adds leased tokens. Ignores the capacity, which the coordinator has already enforced.
     pub(crate) fn credit(&mut self, tokens: u64) {
         self.level = self.level.saturating_add(self.level_of(tokens));
     }
@@ -182,7 +182,7 @@ impl TokenBucket {
         self.level = self.level.saturating_add(self.level_of(tokens)).min(full);
     }
 
-    /// The rate in force.
+    /// Returns the rate in force.
     pub(crate) fn rate(&self) -> Option<Rate> {
         self.rate.filter(|_| self.on)
     }
@@ -193,7 +193,7 @@ impl TokenBucket {
             return;
         }
         if now_ns < self.refilled_ns {
-            if self.refilled_ns - now_ns > FOLLOWED_STEP_BACK_NS {
+            if self.refilled_ns - now_ns > MAX_CLOCK_JITTER_NS {
                 self.refilled_ns = now_ns;
             }
             return;
@@ -206,7 +206,7 @@ impl TokenBucket {
         self.refilled_ns = now_ns;
     }
 
-    /// How far refill may lift the level: what is out for reads counts as if it were in hand.
+    /// Returns the highest level that refill may reach: the capacity minus reservations.
     fn ceiling(&self, rate: Rate) -> i128 {
         level_of(rate.capacity, rate.period_ns) - level_of(self.reserved, rate.period_ns)
     }
@@ -216,19 +216,19 @@ impl TokenBucket {
     }
 }
 
-/// Tokens in units of the level: below 2^64 * 2^62.
+/// Converts tokens to level units. The result is below 2^64 * 2^62.
 fn level_of(tokens: u64, period_ns: u64) -> i128 {
     // Unsigned, because only a signed product of this width needs a check.
     (u128::from(tokens) * u128::from(period_ns)).cast_signed()
 }
 
-/// A level in units of another period, rounded down by less than one such unit.
+/// Converts a level to another period's units, rounding down.
 fn rescaled(level: i128, old_ns: u64, new_ns: u64) -> i128 {
     let (old, new) = (i128::from(old_ns), i128::from(new_ns));
     if old == new {
         return level;
     }
-    // Whole tokens and the part of one, because level * period can pass 128 bits.
+    // Scale whole and fractional tokens separately, because `level * period` can overflow.
     let (tokens, part) = (level.div_euclid(old), level.rem_euclid(old));
     tokens.saturating_mul(new).saturating_add(part * new / old)
 }

@@ -1,4 +1,4 @@
-//! The cases of the catalogue that concern rings; each test is named after its case.
+//! Regression tests for the ring failures in `docs/CASES.md`, named after their case ids.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -15,8 +15,7 @@ use crate::{
 
 const STARTS: [usize; 3] = [0, usize::MAX - 2, usize::MAX - 10];
 
-/// Runs `pushes` pushes and pops with up to 4 values inside, the way the case describes it.
-/// `push` and `pop` are the ring; `len` is asked after each step.
+/// Pushes and pops across the index wrap, checking order and length after each step.
 fn wrap_around(
     capacity: usize,
     mut push: impl FnMut(u64) -> bool,
@@ -121,7 +120,7 @@ fn queue_capacity_off_by_one() {
             (sender.capacity(), receiver.capacity()),
             (capacity, capacity)
         );
-        // As many credits as places: each pop gives one back, and the push it pays for goes.
+        // One credit per slot: the push that follows each pop must succeed.
         for value in 0..1_000 {
             assert_eq!(receiver.pop(), Some(value));
             sender.push(value + capacity).unwrap();
@@ -154,7 +153,7 @@ fn queue_stalled_producer() {
     let (ring, mut receiver) = crate::priority_ring::<u32, u32>(4, 4);
     let claim = ring.claim_data(1);
     assert_eq!(ring.push_data(1), Ok(Wake::NotNeeded));
-    // Non-blocking: the lane says "empty", it does not wait for the one who sleeps.
+    // The lane reports empty instead of waiting for the stalled producer.
     assert_eq!((receiver.pop_data(), receiver.pop()), (None, None));
     assert!(matches!(receiver.stalled(), Some((Lane::Data, _))));
     assert!(!receiver.has_published());
@@ -237,7 +236,7 @@ fn drop_both<A, B>(a: A, b: B, b_first: bool) {
 
 #[test]
 fn prio_low_starved() {
-    // Through the rings: control never empty, much data, full credit.
+    // Both lanes stay full, starting from full credit.
     let (ring, mut receiver) = crate::priority_ring::<u32, u32>(4, 16_384);
     let (mut controls, mut datas) = (0..u32::MAX, 0..u32::MAX);
     let (mut control_next, mut data_next, mut data_in_first) = (0, 0, Vec::new());
@@ -264,19 +263,19 @@ fn prio_low_starved() {
     }
     assert_eq!(data_in_first, [0, 1, 397, 11_108]);
 
-    // A lone control request goes next.
+    // A single control request is dispatched next.
     let mut credit = Credit::new();
     assert!((0..1_000).all(|_| credit.choose(false, true) == Some(Lane::Data)));
     assert_eq!(credit.choose(true, true), Some(Lane::Control));
 
-    // 31 controls, one data, again and again.
+    // The control lane is empty once in every 32 dispatches.
     let mut credit = Credit::new();
     let data = (0..100_000).filter(|i| credit.choose(i % 32 != 31, true) == Some(Lane::Data));
     assert!(data.count() >= (100_000 - 32) / 9);
 }
 
-/// Tries until another thread has done its part. It naps and does not yield: where other programs want the
-/// CPUs, each yield gives a whole time slice away.
+/// Retries `attempt` until it succeeds. Parks briefly instead of yielding, because on a busy
+/// machine each yield gives up a whole time slice.
 pub(crate) fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     loop {
         if let Some(value) = (0..200).find_map(|_| attempt()) {
@@ -286,7 +285,7 @@ pub(crate) fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Stands for the eventfd: a written mark stays until the sleeper takes it.
+/// Simulates an eventfd write: the notification stays pending until it is read.
 fn write_eventfd(eventfd: &SyncSender<()>, wake: Wake) -> u64 {
     let _already_written = wake == Wake::Needed && eventfd.try_send(()).is_err();
     u64::from(wake == Wake::Needed)
@@ -303,7 +302,7 @@ fn wake_stolen() {
     let (eventfd, poller) = sync_channel(1);
     let (mut announced, mut wakes) = (0, 0);
     std::thread::scope(|scope| {
-        let pushers: Vec<_> = (0..3)
+        let producers: Vec<_> = (0..3)
             .map(|source| {
                 let (ring, eventfd) = (ring.clone(), eventfd.clone());
                 scope.spawn(move || {
@@ -328,15 +327,15 @@ fn wake_stolen() {
             receiver.doorbell().announce();
             announced += 1;
             if !receiver.has_published() {
-                // A rescue: it slept until its deadline while something was there.
+                // A timeout means that a wake-up was lost.
                 let woken = poller.recv_timeout(Duration::from_secs(20));
                 assert_ne!(woken, Err(RecvTimeoutError::Timeout), "{popped} popped");
             }
             receiver.doorbell().disarm();
         }
-        wakes = pushers
+        wakes = producers
             .into_iter()
-            .map(|pusher| pusher.join().unwrap())
+            .map(|producer| producer.join().unwrap())
             .sum::<u64>();
     });
     assert!(
@@ -345,26 +344,26 @@ fn wake_stolen() {
     );
 }
 
-/// Counts the allocations of threads that ask for it.
-struct Counting;
+/// An allocator that counts allocations per thread.
+struct CountingAllocator;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-// SAFETY: hands everything to the system's allocator.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: forwards every call to the system allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promise, passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise, passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.dealloc(memory, layout) }
     }
 }

@@ -1,4 +1,4 @@
-//! Who goes first, control or data: the credit rule (`spec/priority_and_balance.md` A3).
+//! Credit-based scheduling between the control and data lanes.
 
 /// The two lanes of an inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,17 +19,17 @@ pub enum Lane {
 pub struct Credit(u32);
 
 impl Credit {
-    /// The highest level, and the one to start from.
+    /// The maximum and initial credit.
     pub const MAX: u32 = 32;
-    /// What one data item earns.
+    /// Credit earned per data item.
     pub const PER_DATA: u32 = 8;
 
-    /// Full credit.
+    /// Creates a scheduler with full credit.
     pub const fn new() -> Credit {
         Credit(Credit::MAX)
     }
 
-    /// Which lane gives the next item, given which lanes hold one; `None` if neither does.
+    /// Returns the lane to pop from next, or `None` if both are empty.
     ///
     /// The credit changes here and nowhere else. Finding data empty changes nothing: a reset there
     /// looks harmless, but lets a caller with one request outstanding fall from 1 in 9 to 1 in 33.
@@ -46,7 +46,7 @@ impl Credit {
         None
     }
 
-    /// The credit left, 0 to 32.
+    /// Returns the credit left, 0 to 32.
     pub const fn level(&self) -> u32 {
         self.0
     }
@@ -62,7 +62,7 @@ impl Default for Credit {
 mod tests {
     use super::*;
 
-    /// Data among the next `dispatches`, all made while both lanes hold something.
+    /// Counts the data items among the next `dispatches`, with both lanes non-empty.
     fn data_among(credit: &mut Credit, dispatches: u32) -> u32 {
         (0..dispatches)
             .map(|_| u32::from(credit.choose(true, true) == Some(Lane::Data)))
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_inbox_gives_nothing_and_a_lone_lane_goes() {
+    fn chooses_the_only_non_empty_lane() {
         let mut credit = Credit::new();
         assert_eq!(credit.choose(false, false), None);
         assert_eq!(credit.choose(true, false), Some(Lane::Control));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn t5_both_lanes_full_is_32_control_then_one_data_per_eight_control() {
+    fn full_lanes_yield_32_control_then_one_data_per_eight() {
         let mut credit = Credit::new();
         assert_eq!(data_among(&mut credit, 32), 0);
         assert_eq!(credit.level(), 0);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn t6_control_missing_once_in_32_does_not_starve_data() {
+    fn gaps_in_control_do_not_starve_data() {
         let mut credit = Credit::new();
         let data = (0..36_000)
             .filter(|i| credit.choose(i % 32 != 31, true) == Some(Lane::Data))
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn t7_control_alone_neither_costs_nor_earns() {
+    fn control_alone_leaves_credit_unchanged() {
         let mut credit = Credit::new();
         for _ in 0..1_000_000 {
             assert_eq!(credit.choose(true, false), Some(Lane::Control));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn t8_a_lane_that_runs_empty_does_not_refill_the_credit() {
+    fn empty_data_lane_does_not_refill_credit() {
         let mut credit = Credit::new();
         let (mut waits, mut while_waiting, mut data) = (true, 0, 0);
         while while_waiting < 3_600 {
@@ -170,9 +170,9 @@ mod tests {
 
     #[test]
     fn data_keeps_its_floor_against_every_adversary() {
-        // fewest[credit] = least data among n dispatches made while data waits, whatever the
-        // adversary puts into control; data may also run empty, and control then passes uncounted,
-        // which changes nothing (T8).
+        // `fewest[credit]` is the minimum number of data items among n dispatches with data
+        // waiting, over all control arrival patterns. Dispatches with no data waiting leave the
+        // credit unchanged.
         let mut fewest = [0u32; Credit::MAX as usize + 1];
         for dispatches in 1..=3_600u32 {
             let after = |level: u32, control: bool| {

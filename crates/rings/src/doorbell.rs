@@ -1,53 +1,54 @@
-//! Sleep and wake of a shard: {AWAKE, SLEEPING} on a cache line of its own.
+//! The sleep and wake-up protocol of a shard.
 //!
-//! Waker: publish (Release), **fence**, look at the state. Sleeper: set the state, **fence**, look
-//! at all it could be woken for. Of two sides that each write, fence and read, at least one sees
-//! the other's write: either the waker sees SLEEPING or the sleeper sees the item. Without either
-//! fence both can miss, and the models in `wake_models.rs` and the
-//! mutants in `mutants.rs` show it.
+//! The waker publishes (Release), **fences**, then loads the state. The sleeper sets the state,
+//! **fences**, then rechecks every source of work. At least one side sees the other's write: either
+//! the waker sees `SLEEPING` or the sleeper sees the item. Both fences are required, as the loom
+//! mutants in `tests/mutants.rs` show.
 
 use crate::sync::{AtomicU32, CachePadded, Ordering, fence};
 
 const AWAKE: u32 = 0;
 const SLEEPING: u32 = 1;
 
-/// What a publisher has to do about the sleeper.
-#[must_use = "a wake-up that nobody sends is a shard that sleeps for ever"]
+/// Whether a producer must wake the shard.
+#[must_use = "the shard must be woken on `Wake::Needed`"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
-    /// The shard sleeps and this caller is the one to wake it: write its eventfd.
+    /// The shard is asleep, and the caller must write its eventfd.
     Needed,
-    /// The shard is awake and will look, or somebody else wakes it.
+    /// The shard is awake, or another thread is waking it.
     NotNeeded,
 }
 
 impl Wake {
-    /// [`Wake::Needed`] if either is.
+    /// Returns [`Wake::Needed`] if either is.
     pub fn or(self, other: Wake) -> Wake {
         if self == Wake::Needed { self } else { other }
     }
 }
 
-/// The doorbell of one sleeper; any number of threads ring.
+/// The sleep state of one thread. Any number of threads may ring it.
 #[derive(Debug)]
 pub struct Doorbell(CachePadded<AtomicU32>);
 
 impl Doorbell {
-    /// A doorbell whose owner is awake.
+    /// Creates a doorbell whose owner is awake.
     pub fn new() -> Doorbell {
         Doorbell(CachePadded::new(AtomicU32::new(AWAKE)))
     }
 
-    /// To be called after **every** publish (or once after the last of a batch), never "only if the
-    /// ring looked empty": an item published behind a claimed slot would be lost.
+    /// Returns whether the caller must wake the owner.
+    ///
+    /// Call this after **every** publish or batch. Ringing only when the ring looked empty would
+    /// lose the wake-up for an item published behind a claimed slot.
     #[inline]
     pub fn ring(&self) -> Wake {
-        // Partner: the fence of `announce`.
+        // Pairs with the fence in `announce`.
         fence(Ordering::SeqCst);
         self.ring_fenced()
     }
 
-    /// The second half of `ring`, for a caller whose own fence lies after its publish.
+    /// Like `ring`, for a caller that has already fenced after publishing.
     #[inline(always)]
     pub(crate) fn ring_fenced(&self) -> Wake {
         if self.0.load(Ordering::Relaxed) == SLEEPING
@@ -58,25 +59,25 @@ impl Doorbell {
         Wake::NotNeeded
     }
 
-    /// The owner is about to sleep. It must now look **again** at everything that can wake it, and
-    /// call [`disarm`](Doorbell::disarm) instead of sleeping if it finds something.
+    /// Announces that the owner is about to sleep. The owner must then **recheck** every source of
+    /// work, and call [`disarm`](Doorbell::disarm) instead of sleeping if it finds any.
     ///
-    /// A swap, not a store: a store would be right, but loom then reports a lost wake-up that
-    /// cannot happen, and the swap costs one RMW per sleep.
+    /// A store would be correct too, but makes loom report an impossible lost wake-up. The swap
+    /// costs one read-modify-write per sleep.
     #[inline]
     pub fn announce(&self) {
         self.0.swap(SLEEPING, Ordering::AcqRel);
-        // Partner: the fence of `ring`.
+        // Pairs with the fence in `ring`.
         fence(Ordering::SeqCst);
     }
 
-    /// The owner is awake (after its sleep, or because the second look found something).
+    /// Marks the owner as awake, after a sleep or a recheck that found work.
     #[inline]
     pub fn disarm(&self) {
         self.0.swap(AWAKE, Ordering::AcqRel);
     }
 
-    /// Whether the owner sleeps or is about to; for reports, not for decisions.
+    /// Returns whether the owner is asleep or about to sleep. For diagnostics only.
     pub fn is_announced(&self) -> bool {
         self.0.load(Ordering::Relaxed) == SLEEPING
     }
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_many_rings_wakes_a_sleeper_and_none_an_owner_awake() {
+    fn only_the_first_ring_wakes_a_sleeper() {
         let bell = Doorbell::default();
         assert_eq!(bell.ring(), Wake::NotNeeded);
         bell.announce();

@@ -1,5 +1,4 @@
-//! The tests of `spec/priority_and_balance.md` A12 that concern the inbox, named by their number,
-//! and the inbox against a pair of deques.
+//! Tests of the two-lane inbox, including a comparison with a pair of deques.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +27,7 @@ fn push_all<C, D>(
     assert!(data.into_iter().all(|item| ring.push_data(item).is_ok()));
 }
 
-/// The lanes of the next `count` items, as letters.
+/// Returns the lanes of the next `count` items, as letters.
 fn lanes<C, D>(receiver: &mut PriorityReceiver<C, D>, count: usize) -> String {
     let letter = |item| match item {
         Item::Control(_) => 'C',
@@ -41,7 +40,7 @@ fn lanes<C, D>(receiver: &mut PriorityReceiver<C, D>, count: usize) -> String {
 }
 
 #[test]
-fn t1_control_comes_before_data_pushed_earlier() {
+fn control_overtakes_earlier_data() {
     let (ring, mut receiver) = priority_ring(4, 4);
     assert!(ring.push_data(2).is_ok() && ring.push_control(20).is_ok());
     assert!(ring.push_data(4).is_ok() && ring.push_control(15).is_ok());
@@ -116,19 +115,19 @@ fn eight_sources(close_after: u64) -> (u64, u64) {
 }
 
 #[test]
-fn t2_t3_eight_sources_lose_double_and_invert_nothing() {
+fn eight_sources_deliver_exactly_once_in_order() {
     assert_eq!(eight_sources(u64::MAX), (COUNT, COUNT));
 }
 
 #[test]
-fn t2_what_was_pushed_before_a_close_is_dispatched_and_all_else_returned() {
+fn items_pushed_before_close_are_dispatched() {
     let (pushed, dispatched) = eight_sources(COUNT / 3);
     assert_eq!(pushed, dispatched);
     assert!((COUNT / 3..COUNT).contains(&dispatched), "{dispatched}");
 }
 
 #[test]
-fn t4_control_is_next_and_33_control_let_one_data_item_through() {
+fn data_is_served_after_32_control_items() {
     for (controls, expected) in [(1, "C".into()), (32, "C".repeat(32))] {
         let (ring, mut receiver) = priority_ring(64, 16_384);
         push_all(&ring, [], 0..10_000);
@@ -141,7 +140,7 @@ fn t4_control_is_next_and_33_control_let_one_data_item_through() {
 }
 
 #[test]
-fn t5_both_lanes_always_full() {
+fn full_lanes_follow_the_credit_pattern() {
     let (ring, mut receiver) = priority_ring(4, 4);
     push_all(&ring, 0..4, 0..4);
     let mut seen = String::new();
@@ -160,7 +159,7 @@ fn t5_both_lanes_always_full() {
 }
 
 #[test]
-fn t7_control_alone_spends_no_credit() {
+fn control_alone_spends_no_credit() {
     let (ring, mut receiver) = priority_ring(64, 64);
     for _ in 0..1_000_000 {
         assert_eq!(ring.push_control(0), Ok(Wake::NotNeeded));
@@ -171,7 +170,7 @@ fn t7_control_alone_spends_no_credit() {
 }
 
 #[test]
-fn t11_a_shard_that_never_idles_is_never_woken_and_an_idle_one_once() {
+fn only_a_sleeping_shard_is_woken() {
     let (ring, mut receiver) = priority_ring::<u64, u64>(16, 16);
     for i in 0..1_000_000 {
         assert_eq!(ring.push_data(i), Ok(Wake::NotNeeded));
@@ -189,13 +188,13 @@ fn t11_a_shard_that_never_idles_is_never_woken_and_an_idle_one_once() {
 }
 
 #[test]
-fn t12_a_full_control_lane_gives_the_item_back_and_takes_it_after_one_dispatch() {
+fn full_control_lane_rejects_until_an_item_is_popped() {
     let (ring, mut receiver) = priority_ring::<u32, u32>(256, 4);
     push_all(&ring, 0..256, []);
     assert_eq!(ring.push_control(256), Err(Full(256)));
     assert_eq!(receiver.pop(), Some(Item::Control(0)));
     assert_eq!(ring.push_control(256), Ok(Wake::NotNeeded));
-    // What the source kept goes in its order, before anything newer.
+    // The source retries rejected items in order, before any newer ones.
     let mut kept: VecDeque<u32> = (257..260).collect();
     while let Some(&oldest) = kept.front() {
         match ring.push_control(oldest) {
@@ -211,7 +210,7 @@ fn t12_a_full_control_lane_gives_the_item_back_and_takes_it_after_one_dispatch()
 }
 
 #[test]
-fn t12_one_lane_full_does_not_touch_the_other() {
+fn full_lane_does_not_block_the_other() {
     let (ring, _receiver) = priority_ring(2, 2);
     push_all(&ring, [], 0..2);
     assert!(ring.push_data(2).is_err());
@@ -220,7 +219,7 @@ fn t12_one_lane_full_does_not_touch_the_other() {
 }
 
 #[test]
-fn t16_control_that_arrives_during_a_batch_is_dispatched_next() {
+fn control_overtakes_the_rest_of_a_batch() {
     let (ring, mut receiver) = priority_ring(4, 64);
     receiver.doorbell().announce();
     assert_eq!(ring.push_data_batch(&mut (0..16)), (16, Wake::Needed));
@@ -231,7 +230,7 @@ fn t16_control_that_arrives_during_a_batch_is_dispatched_next() {
 }
 
 #[test]
-fn a_list_keeps_in_order_what_does_not_go() {
+fn push_data_list_keeps_rejected_items_in_order() {
     let (ring, mut receiver) = priority_ring::<u32, u32>(1, 32);
     let mut list: VecDeque<u32> = (0..50).collect();
     assert_eq!(ring.push_data_list(&mut list), (32, Wake::NotNeeded));
@@ -244,15 +243,15 @@ fn a_list_keeps_in_order_what_does_not_go() {
     assert!(list.iter().copied().eq(37..50));
 }
 
-/// An iterator that says it has 5 and then has 2, or panics.
-struct Liar(u32, bool);
+/// An iterator that reports a length of 5 but ends or panics after 2 items.
+struct ShortIter(u32, bool);
 
-impl Iterator for Liar {
+impl Iterator for ShortIter {
     type Item = u32;
 
     fn next(&mut self) -> Option<u32> {
         self.0 += 1;
-        assert!(self.0 < 3 || !self.1, "on purpose");
+        assert!(self.0 < 3 || !self.1, "injected panic");
         (self.0 < 3).then_some(self.0)
     }
 
@@ -261,13 +260,13 @@ impl Iterator for Liar {
     }
 }
 
-impl ExactSizeIterator for Liar {}
+impl ExactSizeIterator for ShortIter {}
 
 #[test]
 fn a_batch_that_ends_early_or_panics_does_not_stop_the_lane() {
     for panics in [false, true] {
         let (ring, mut receiver) = priority_ring::<u32, u32>(1, 8);
-        let push = AssertUnwindSafe(|| ring.push_data_batch(&mut Liar(0, panics)).0);
+        let push = AssertUnwindSafe(|| ring.push_data_batch(&mut ShortIter(0, panics)).0);
         assert_eq!(catch_unwind(push).ok(), (!panics).then_some(2));
         push_all(&ring, [], [7]);
         let popped: Vec<u32> = std::iter::from_fn(|| receiver.pop_data()).collect();
@@ -342,10 +341,10 @@ proptest! {
                     data.extend(fits.then_some(serial));
                 }
                 Op::Batch(count) => {
-                    let went = (count as usize).min(capacities.1 - data.len());
+                    let pushed = (count as usize).min(capacities.1 - data.len());
                     let mut batch = serial..serial + count;
-                    prop_assert_eq!(ring.push_data_batch(&mut batch), (went, Wake::NotNeeded));
-                    prop_assert_eq!(batch.start, serial + went as u32);
+                    prop_assert_eq!(ring.push_data_batch(&mut batch), (pushed, Wake::NotNeeded));
+                    prop_assert_eq!(batch.start, serial + pushed as u32);
                     data.extend(serial..batch.start);
                 }
                 Op::Pop => {

@@ -1,4 +1,4 @@
-//! What crosses threads in Pelton: bounded rings, the two-lane inbox of a shard, its doorbell.
+//! Lock-free communication between threads: bounded rings, a shard's inbox and its doorbell.
 //!
 //! | shape | pushed by | used for |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
 //!
-//! # The one way to publish
+//! # Publishing and waking
 //!
 //! ```
 //! # use pelton_rings::{slots, Doorbell, ReadyWords, Wake};
@@ -25,7 +25,7 @@
 //!     assert_eq!(bits, 1 << 3); // for each bit: drain that source
 //! }
 //! receiver.pop_with(|body| assert_eq!(body, b"hello")).unwrap();
-//! // Before it sleeps: announce first, look again second.
+//! // Before sleeping: announce, then recheck.
 //! doorbell.announce();
 //! if ready.any() || !receiver.is_empty() {
 //!     doorbell.disarm(); // and take another turn
@@ -41,8 +41,6 @@
 //! - The only sequentially consistent operations are fences: one in [`Doorbell::ring`], one in
 //!   [`Doorbell::announce`], and the pair of [`ReadyWords`].
 //! - A value left in a ring is dropped exactly once, with the last of its ends.
-//!
-//! Rules: `spec/runtime.md` 5 and 10, `spec/priority_and_balance.md` A1 to A4.
 #![expect(
     unsafe_code,
     reason = "slots are handed between threads; loom models check each hand-over"

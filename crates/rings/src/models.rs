@@ -1,5 +1,5 @@
-//! loom models of the real rings: order, exclusion, close, drop (`spec/runtime.md` 10.1). Sleep and
-//! wake are in `wake_models.rs`.
+//! Loom models of ordering, exclusive slot access, close and drop. Wake-ups are modelled in
+//! `wake_models.rs`.
 //!
 //! Run with `RUSTFLAGS="--cfg loom" cargo test --release -p pelton-rings --lib`.
 
@@ -25,7 +25,7 @@ pub(crate) fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static
 fn spsc_of_two_passes_values_in_order() {
     check(3, || {
         let (mut sender, mut receiver) = spsc::starting_at(2, START);
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             let mut refused = 0;
             for value in 0..4 {
                 refused += usize::from(sender.push(Box::new(value - refused)).is_err());
@@ -42,7 +42,7 @@ fn spsc_of_two_passes_values_in_order() {
                 popped += 1;
             }
         }
-        let pushed = pusher.join().unwrap();
+        let pushed = producer.join().unwrap();
         assert_eq!(receiver.len(), pushed - popped);
         while let Some(value) = receiver.pop() {
             assert_eq!(*value, popped);
@@ -56,13 +56,13 @@ fn spsc_of_two_passes_values_in_order() {
 fn spsc_of_one_passes_values_in_order() {
     check(3, || {
         let (mut sender, mut receiver) = spsc::starting_at(1, START);
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             let first = sender.push(1).is_ok();
             assert!(first);
             sender.push(2).is_ok()
         });
         let popped = [receiver.pop(), receiver.pop()];
-        let second = pusher.join().unwrap();
+        let second = producer.join().unwrap();
         match popped {
             [Some(1), None] | [None, Some(1)] => assert_eq!(receiver.pop(), second.then_some(2)),
             [Some(1), Some(2)] => assert!(second),
@@ -76,7 +76,7 @@ fn spsc_of_one_passes_values_in_order() {
 fn spsc_chunks_are_published_once_and_in_order() {
     check(3, || {
         let (mut sender, mut receiver) = spsc::starting_at(2, START);
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             let mut values = 0..4;
             sender.push_chunk(&mut values) + sender.push_chunk(&mut values)
         });
@@ -86,7 +86,7 @@ fn spsc_chunks_are_published_once_and_in_order() {
             popped += 1;
         });
         assert_ne!(first, 1, "two are shown at once, or none");
-        let pushed = pusher.join().unwrap();
+        let pushed = producer.join().unwrap();
         receiver.pop_chunk(4, |value| {
             assert_eq!(value, popped);
             popped += 1;
@@ -99,7 +99,7 @@ fn spsc_chunks_are_published_once_and_in_order() {
 fn spsc_closed_by_the_sender_is_drained_first() {
     check(3, || {
         let (mut sender, mut receiver) = spsc::starting_at(2, START);
-        let pusher = thread::spawn(move || sender.push(7).unwrap());
+        let producer = thread::spawn(move || sender.push(7).unwrap());
         let mut popped = 0;
         loop {
             let closed = receiver.is_closed();
@@ -110,7 +110,7 @@ fn spsc_closed_by_the_sender_is_drained_first() {
             }
         }
         assert_eq!(popped, 7);
-        pusher.join().unwrap();
+        producer.join().unwrap();
     });
 }
 
@@ -124,14 +124,14 @@ fn spsc_ends_dropped_at_any_time_drop_each_value_once() {
             StdArc::clone(&token),
             StdArc::clone(&token),
         ];
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             for value in values {
                 let _refused = sender.push(value);
             }
         });
         drop(receiver.pop());
         drop(receiver);
-        pusher.join().unwrap();
+        producer.join().unwrap();
         assert_eq!(StdArc::strong_count(&token), 1);
     });
 }
@@ -140,7 +140,7 @@ fn spsc_ends_dropped_at_any_time_drop_each_value_once() {
 fn slots_are_used_by_one_side_at_a_time() {
     check(3, || {
         let (mut sender, mut receiver) = slots::starting_at::<Vec<u32>>(2, START);
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             let mut pushed = 0;
             for _ in 0..4 {
                 let push = sender.push_with(|slot| {
@@ -163,7 +163,7 @@ fn slots_are_used_by_one_side_at_a_time() {
         for _ in 0..2 {
             pop(&mut receiver);
         }
-        let pushed = pusher.join().unwrap();
+        let pushed = producer.join().unwrap();
         while pop(&mut receiver) {}
         assert_eq!(expected, pushed);
         assert!(receiver.is_closed());
@@ -172,7 +172,7 @@ fn slots_are_used_by_one_side_at_a_time() {
 
 pub(crate) type Ring = PriorityRing<u32, u32>;
 
-/// Pops what is there and checks that numbers of one source (tens) rise by one.
+/// Checks per-source order. A value is `10 * source + sequence number`.
 #[derive(Default)]
 pub(crate) struct Popped {
     next: [u32; 3],
@@ -198,7 +198,7 @@ impl Popped {
 fn mpsc_two_by_two_at_capacity_two() {
     check(3, || {
         let (ring, mut receiver) = priority::starting_at(1, 2, START);
-        let pushers: Vec<_> = (0..2)
+        let producers: Vec<_> = (0..2)
             .map(|source| {
                 let ring: Ring = ring.clone();
                 thread::spawn(move || {
@@ -222,9 +222,9 @@ fn mpsc_two_by_two_at_capacity_two() {
                 popped.take(value);
             }
         }
-        let pushed: u32 = pushers
+        let pushed: u32 = producers
             .into_iter()
-            .map(|pusher| pusher.join().unwrap())
+            .map(|producer| producer.join().unwrap())
             .sum();
         assert!(pushed >= 2 && ring.len() == (pushed - popped.count) as usize);
         popped.drain(&mut receiver);
@@ -237,7 +237,7 @@ fn mpsc_of_one_passes_values_of_two_pushers() {
     check(3, || {
         let (ring, mut receiver) = priority::starting_at(1, 1, START);
         let other: Ring = ring.clone();
-        let pusher = thread::spawn(move || u32::from(other.push_data(0).is_ok()));
+        let producer = thread::spawn(move || u32::from(other.push_data(0).is_ok()));
         let mut popped = Popped::default();
         let mut pushed = 0;
         for _ in 0..2 {
@@ -246,7 +246,7 @@ fn mpsc_of_one_passes_values_of_two_pushers() {
                 popped.take(value);
             }
         }
-        pushed += pusher.join().unwrap();
+        pushed += producer.join().unwrap();
         popped.drain(&mut receiver);
         assert_eq!(popped.count, pushed);
     });
@@ -272,11 +272,11 @@ fn a_batch_and_a_single_push_share_a_lane() {
 }
 
 #[test]
-fn after_a_close_what_is_drained_is_all_there_will_be() {
+fn drained_is_final_after_close() {
     check(3, || {
         let (ring, mut receiver) = priority::starting_at(1, 2, START);
         let other: Ring = ring.clone();
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             let data = u32::from(other.push_data(0).is_ok());
             data + u32::from(data == 1 && other.push_data(1).is_ok())
         });
@@ -288,7 +288,7 @@ fn after_a_close_what_is_drained_is_all_there_will_be() {
             popped.drain(&mut receiver);
             thread::yield_now();
         }
-        assert_eq!(popped.count, pusher.join().unwrap());
+        assert_eq!(popped.count, producer.join().unwrap());
         assert_eq!(receiver.pop(), None);
     });
 }
@@ -299,7 +299,7 @@ fn an_inbox_dropped_at_any_time_drops_each_value_once() {
         let token = StdArc::new(());
         let (ring, mut receiver) = priority::starting_at(1, 2, START);
         let values = [StdArc::clone(&token), StdArc::clone(&token)];
-        let pusher = thread::spawn(move || {
+        let producer = thread::spawn(move || {
             for value in values {
                 let _refused: Result<Wake, Full<StdArc<()>>> = ring.push_data(value);
             }
@@ -307,7 +307,7 @@ fn an_inbox_dropped_at_any_time_drops_each_value_once() {
         });
         drop(receiver.pop());
         drop(receiver);
-        pusher.join().unwrap();
+        producer.join().unwrap();
         assert_eq!(StdArc::strong_count(&token), 1);
     });
 }

@@ -1,24 +1,23 @@
-//! One lane of the inbox: a slot-sequence ring for any number of pushers and one popper.
+//! A bounded multi-producer, single-consumer ring with a sequence number per slot.
 //!
-//! Positions go up in steps of two. A slot at position `p` is free while its sequence is `p`,
+//! Positions advance in steps of two. A slot at position `p` is free while its sequence is `p`,
 //! published at `p + 1`, and free for the next lap at `p + 2 * capacity`. The odd number keeps
-//! "published" apart from "free" even in a ring of one, and leaves the lowest bit of the tail to say
-//! that the lane is closed: a claim is a compare-exchange on the tail, so after `close` none can
-//! succeed, and what is claimed by then is all there will ever be.
+//! "published" apart from "free" even in a ring of one, and leaves the lowest bit of the tail to
+//! mark the lane as closed: a claim is a compare-exchange on the tail, so after `close` none can
+//! succeed.
 
 use crate::sync::{AtomicUsize, CachePadded, Ordering, UnsafeCell, check_capacity};
 
 const STEP: usize = 2;
 const CLOSED: usize = 1;
 
-/// Slots of one claim at most: a pusher preempted between claim and publish holds back all behind
-/// its claim (`spec/runtime.md` 5.6).
+/// Maximum slots per claim. A producer preempted between claim and publish blocks all later slots.
 const CLAIM_MAX: usize = 16;
 
 struct Slot<T> {
     sequence: AtomicUsize,
-    /// `None` while the slot is free. A published `None` is a place whose pusher gave no value (its
-    /// iterator ended early or panicked); the popper skips it.
+    /// `None` while the slot is free. A published `None` is a slot whose producer gave no value
+    /// (its iterator ended early or panicked); the consumer skips it.
     value: UnsafeCell<Option<T>>,
 }
 
@@ -27,23 +26,23 @@ pub(crate) struct Mpsc<T> {
     slots: Box<[Slot<T>]>,
     /// Next position to claim, and the closed bit.
     tail: CachePadded<AtomicUsize>,
-    /// Next position to pop; for `len` only, the popper trusts its own [`Head`].
+    /// Next position to pop. Used only by `len`; the consumer uses its own [`Head`].
     head: CachePadded<AtomicUsize>,
 }
 
-/// The popper's position: one per lane, never cloned. Holding it is the right to pop.
+/// The consumer's position. Popping requires it, and each lane has exactly one.
 pub(crate) struct Head {
     next: usize,
 }
 
-// SAFETY: values move from pushers to the popper, which T: Send allows. A slot is touched by the
-// thread that owns it by sequence only.
+// SAFETY: values move from producers to the consumer, which `T: Send` allows. A slot's sequence
+// number gives one thread at a time access to it.
 unsafe impl<T: Send> Send for Mpsc<T> {}
 // SAFETY: as above; all else in it is atomic.
 unsafe impl<T: Send> Sync for Mpsc<T> {}
 
 impl<T> Mpsc<T> {
-    /// An empty lane whose first position is `start` items from zero, and the right to pop from it.
+    /// Creates an empty lane that starts at item `start`, and its [`Head`].
     pub(crate) fn new(capacity: usize, start: usize) -> (Mpsc<T>, Head) {
         check_capacity(capacity);
         let start = start.wrapping_mul(STEP);
@@ -68,7 +67,7 @@ impl<T> Mpsc<T> {
         (lane, Head { next: start })
     }
 
-    /// Pushes one value; gives it back if the lane is full or closed.
+    /// Pushes a value, or returns it if the lane is full or closed.
     #[inline]
     pub(crate) fn push(&self, value: T) -> Result<(), T> {
         match self.claim(1) {
@@ -80,12 +79,12 @@ impl<T> Mpsc<T> {
         }
     }
 
-    /// Pushes from `values` until it ends or the lane is full or closed; returns how many went.
+    /// Pushes from `values` until it ends or the lane is full or closed; returns the number pushed.
     pub(crate) fn push_batch(&self, values: &mut impl ExactSizeIterator<Item = T>) -> usize {
         let mut count = 0;
         while let Some(mut claim) = self.claim(values.len()) {
             while claim.next != claim.end {
-                // An early end drops the claim, which publishes the rest as places without a value.
+                // Dropping the claim publishes the remaining slots as empty.
                 let Some(value) = values.next() else {
                     return count;
                 };
@@ -96,20 +95,21 @@ impl<T> Mpsc<T> {
         count
     }
 
-    /// Claims up to `wanted` places (16 at most); `None` if that is 0, or full, or closed.
+    /// Claims up to `wanted` slots, at most `CLAIM_MAX`. Returns `None` if `wanted` is 0 or the
+    /// lane is full or closed.
     #[inline(always)]
     pub(crate) fn claim(&self, wanted: usize) -> Option<Claim<'_, T>> {
         let mut count = wanted.min(CLAIM_MAX).min(self.slots.len());
         let mut tail = self.tail.load(Ordering::Relaxed);
         while count > 0 && tail & CLOSED == 0 {
-            // The last place decides: slots are freed in order. Acquire: the popper is done with
-            // it and with all before it.
+            // Slots are freed in order, so checking the last one is enough. Acquire: the consumer
+            // is done with it and all earlier ones.
             let last = tail.wrapping_add(STEP * (count - 1));
             let sequence = self.slot(last).sequence.load(Ordering::Acquire);
             match sequence.wrapping_sub(last).cast_signed() {
                 0 => {
                     let end = tail.wrapping_add(STEP * count);
-                    // Relaxed: the values travel by the sequences of their slots.
+                    // Relaxed: the slots' sequence numbers synchronise the values.
                     match self.tail.compare_exchange_weak(
                         tail,
                         end,
@@ -126,16 +126,16 @@ impl<T> Mpsc<T> {
                         Err(now) => tail = now,
                     }
                 }
-                // Still a lap behind: not so many places are free.
+                // The slot is still in use from the previous lap: try a smaller claim.
                 ..0 => count /= 2,
-                // Somebody else has claimed it: our tail was old.
+                // Another producer claimed the slot: `tail` is stale.
                 1.. => tail = self.tail.load(Ordering::Relaxed),
             }
         }
         None
     }
 
-    /// The oldest value, or `None` if the oldest place is not published.
+    /// Pops the oldest value, or returns `None` if the head slot is not published.
     #[inline]
     pub(crate) fn pop(&self, head: &mut Head) -> Option<T> {
         while self.waits(head) {
@@ -147,17 +147,17 @@ impl<T> Mpsc<T> {
         None
     }
 
-    /// The value of the oldest place, which is published.
+    /// Takes the value of the head slot, which must be published.
     #[inline(always)]
     fn take(&self, head: &mut Head) -> Option<T> {
         let slot = self.slot(head.next);
         let value = slot.value.with_mut(|value| {
-            // SAFETY: published (Acquire, in `waits`) and not yet freed: the popper's, and the one
-            // Head of this lane is borrowed mutably.
+            // SAFETY: the slot is published (Acquire, in `waits`) and not yet freed, so the
+            // consumer owns it, and the lane's only `Head` is borrowed mutably.
             let value = unsafe { &mut *value };
             value.take()
         });
-        // Release: we are done with the slot before a pusher may write it.
+        // Release: we are done with the slot before a producer may write it.
         let freed = head.next.wrapping_add(STEP * self.slots.len());
         slot.sequence.store(freed, Ordering::Release);
         head.next = head.next.wrapping_add(STEP);
@@ -165,24 +165,24 @@ impl<T> Mpsc<T> {
         value
     }
 
-    /// Whether the oldest place is published (Acquire).
+    /// Returns whether the oldest slot is published (Acquire).
     #[inline(always)]
     pub(crate) fn waits(&self, head: &Head) -> bool {
         let sequence = self.slot(head.next).sequence.load(Ordering::Acquire);
         sequence == head.next.wrapping_add(1)
     }
 
-    /// The oldest place if it is claimed and not published: its pusher was interrupted.
+    /// Returns the head position if an interrupted producer has claimed but not published it.
     pub(crate) fn stalled(&self, head: &Head) -> Option<usize> {
         (!self.is_drained(head) && !self.waits(head)).then_some(head.next)
     }
 
-    /// Whether every place ever claimed was popped. Final once the lane is closed.
+    /// Returns whether every slot ever claimed was popped. Final once the lane is closed.
     pub(crate) fn is_drained(&self, head: &Head) -> bool {
         self.tail.load(Ordering::Acquire) & !CLOSED == head.next
     }
 
-    /// Places claimed and not popped.
+    /// Returns the number of slots claimed and not popped.
     pub(crate) fn len(&self) -> usize {
         // Head first, with Acquire: the tail read after it is then not older than it.
         let head = self.head.load(Ordering::Acquire);
@@ -195,7 +195,7 @@ impl<T> Mpsc<T> {
     }
 
     pub(crate) fn close(&self) {
-        // AcqRel: who sees the bit sees what came before the close.
+        // Release: a thread that sees the close also sees all earlier writes.
         self.tail.fetch_or(CLOSED, Ordering::AcqRel);
     }
 
@@ -210,8 +210,8 @@ impl<T> Mpsc<T> {
     }
 }
 
-/// Claimed places that are not published yet. Dropping it publishes them without a value, so that
-/// whatever happens to the pusher, the lane goes on.
+/// Slots that are claimed but not yet published. Dropping the claim publishes them as empty, so a
+/// panicking producer cannot block the lane.
 pub(crate) struct Claim<'a, T> {
     lane: &'a Mpsc<T>,
     next: usize,
@@ -219,17 +219,17 @@ pub(crate) struct Claim<'a, T> {
 }
 
 impl<T> Claim<'_, T> {
-    /// Fills and publishes the next claimed place.
+    /// Fills and publishes the next claimed slot.
     #[inline(always)]
     pub(crate) fn publish(&mut self, value: Option<T>) {
         debug_assert_ne!(self.next, self.end, "publishes no more than was claimed");
         let slot = self.lane.slot(self.next);
         slot.value.with_mut(|place| {
-            // SAFETY: claimed by us and not yet published. What is overwritten is a None, which
+            // SAFETY: this claim owns the slot until it is published. The old value is `None` and
             // needs no drop.
             unsafe { place.write(value) };
         });
-        // Release: the value before the sequence that shows it.
+        // Release: the value is written before the sequence number publishes it.
         slot.sequence
             .store(self.next.wrapping_add(1), Ordering::Release);
         self.next = self.next.wrapping_add(STEP);

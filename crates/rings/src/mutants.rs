@@ -1,9 +1,8 @@
-//! Broken twins of the wake-up protocol: each must fail in loom (`spec/priority_and_balance.md`
-//! A13.3, `spec/runtime.md` 10.2), else the models prove nothing.
+//! Faulty variants of the wake-up protocol. Loom must reject each, which shows that the models can
+//! detect these faults.
 //!
-//! The protocol is written out once more, small, from the same atomics, with one fault that can be
-//! switched on. Without a fault it must pass. Each runs in a child process: a deadlock found by
-//! loom may abort it.
+//! This is a minimal copy of the protocol with one selectable fault. Each variant runs in a child
+//! process, because loom may abort on a deadlock.
 
 use std::process::Command;
 
@@ -14,25 +13,24 @@ use crate::sync::{
     Arc, AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, UnsafeCell, fence,
 };
 
-/// Names the fault and the scenario to the child.
+/// Environment variable that passes the case index to the child.
 const VARIABLE: &str = "PELTON_RINGS_MUTANT";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Must pass: the pusher clears `sleeping` by load and store, which may ring twice.
+    /// Must pass: the producer clears `sleeping` by load and store, which may ring twice.
     ClearedByStore,
-    /// Must pass: the plain protocol of A2.4, which never skips the RMW and so needs no fence in the
-    /// taker.
+    /// Must pass: the plain protocol, which never skips the RMW and so needs no fence in the taker.
     BitAlwaysSet,
-    AnnouncedAfterTheSecondLook,
-    NoSecondLook,
-    SecondLookAtControlOnly,
-    SecondLookAtDataOnly,
-    NoSecondLookAtStop,
+    AnnouncedAfterRecheck,
+    NoRecheck,
+    RecheckOfControlOnly,
+    RecheckOfDataOnly,
+    NoRecheckOfStop,
     RungOnlyIfTheRingLookedEmpty,
-    NoFenceInThePusher,
-    NoFenceInTheConsumer,
+    NoFenceInProducer,
+    NoFenceInConsumer,
     PublishedRelaxed,
     SequenceReadRelaxed,
     BitBeforePublish,
@@ -41,8 +39,8 @@ enum Fault {
     BitSetAndTakenRelaxed,
     SetSkippedWithoutFence,
     TakenWithoutFence,
-    /// A watched source is let go, and not looked at after its bit is cleared.
-    LetGoWithoutLook,
+    /// A polled source is not rechecked after its bit is cleared.
+    NoRecheckAfterClear,
 }
 
 impl Fault {
@@ -51,14 +49,14 @@ impl Fault {
     }
 }
 
-/// Who pushes; one thread each.
+/// The producers of a model, one thread each.
 #[derive(Clone, Copy, Debug)]
 enum Scenario {
     /// Control and data item by item: "cd", "dd", and 's' for the stop flag.
     Lanes(&'static str),
-    /// Ready bits: so many peers with so many items each.
+    /// Ready bits: the number of peers, and items per peer.
     Peers(usize, usize),
-    /// One peer with two items, watched until the first has come.
+    /// One peer with two items, polled until the first arrives.
     Watched,
 }
 
@@ -74,7 +72,7 @@ const WATCHED: Scenario = Scenario::Watched;
 const DEADLOCK: &str = "deadlock";
 const RACE: &str = "Causality violation";
 
-/// What must pass, and what must fail with which words of loom.
+/// Each case with its expected loom error, or `None` if it must pass.
 const CASES: [(Fault, Scenario, Option<&str>); 24] = [
     (None, CD, Option::None),
     (None, DD, Option::None),
@@ -84,14 +82,14 @@ const CASES: [(Fault, Scenario, Option<&str>); 24] = [
     (ClearedByStore, CD, Option::None),
     (BitAlwaysSet, TWO_PEERS, Option::None),
     (BitAlwaysSet, PEER_TWICE, Option::None),
-    (AnnouncedAfterTheSecondLook, CD, Some(DEADLOCK)),
-    (NoSecondLook, CD, Some(DEADLOCK)),
-    (SecondLookAtControlOnly, CD, Some(DEADLOCK)),
-    (SecondLookAtDataOnly, CD, Some(DEADLOCK)),
-    (NoSecondLookAtStop, C_STOP, Some(DEADLOCK)),
+    (AnnouncedAfterRecheck, CD, Some(DEADLOCK)),
+    (NoRecheck, CD, Some(DEADLOCK)),
+    (RecheckOfControlOnly, CD, Some(DEADLOCK)),
+    (RecheckOfDataOnly, CD, Some(DEADLOCK)),
+    (NoRecheckOfStop, C_STOP, Some(DEADLOCK)),
     (RungOnlyIfTheRingLookedEmpty, DD, Some(DEADLOCK)),
-    (NoFenceInThePusher, CD, Some(DEADLOCK)),
-    (NoFenceInTheConsumer, CD, Some(DEADLOCK)),
+    (NoFenceInProducer, CD, Some(DEADLOCK)),
+    (NoFenceInConsumer, CD, Some(DEADLOCK)),
     (PublishedRelaxed, CD, Some(RACE)),
     (SequenceReadRelaxed, CD, Some(RACE)),
     (BitBeforePublish, TWO_PEERS, Some(DEADLOCK)),
@@ -99,7 +97,7 @@ const CASES: [(Fault, Scenario, Option<&str>); 24] = [
     (SetSkippedWithoutFence, PEER_TWICE, Some(DEADLOCK)),
     (TakenWithoutFence, PEER_TWICE, Some(DEADLOCK)),
     (None, WATCHED, Option::None),
-    (LetGoWithoutLook, WATCHED, Some(DEADLOCK)),
+    (NoRecheckAfterClear, WATCHED, Some(DEADLOCK)),
 ];
 
 #[test]
@@ -109,30 +107,30 @@ fn every_mutant_fails_and_the_protocol_without_fault_passes() {
         let child = Command::new(&program)
             .args([
                 "--exact",
-                "mutants::one_in_a_child",
+                "mutants::run_case_in_child",
                 "--ignored",
                 "--nocapture",
             ])
             .env(VARIABLE, index.to_string())
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&child.stderr);
+        let stderr = String::from_utf8_lossy(&child.stderr);
         assert_eq!(
             child.status.success(),
             words.is_none(),
-            "{fault:?} with {scenario:?}; the child said:\n{said}",
+            "{fault:?} with {scenario:?}; child stderr:\n{stderr}",
         );
         let expected = words.unwrap_or("");
         assert!(
-            said.contains(expected),
-            "{fault:?} failed without {expected:?}:\n{said}"
+            stderr.contains(expected),
+            "{fault:?} failed without {expected:?}:\n{stderr}"
         );
     }
 }
 
 #[test]
 #[ignore = "started by every_mutant_fails_and_the_protocol_without_fault_passes"]
-fn one_in_a_child() {
+fn run_case_in_child() {
     let index: usize = std::env::var(VARIABLE).unwrap().parse().unwrap();
     let (fault, scenario, _) = CASES[index];
     check(3, move || match scenario {
@@ -148,27 +146,27 @@ struct Lane {
     tail: AtomicUsize,
     head: AtomicUsize,
     published: [AtomicBool; 2],
-    places: [Place; 2],
+    slots: [Slot; 2],
 }
 
-struct Place(UnsafeCell<usize>);
+struct Slot(UnsafeCell<usize>);
 
-impl Default for Place {
-    fn default() -> Place {
-        Place(UnsafeCell::new(0))
+impl Default for Slot {
+    fn default() -> Slot {
+        Slot(UnsafeCell::new(0))
     }
 }
 
-// SAFETY: a place is written before and read after its `published` flag; that this holds is what
-// the models check.
-unsafe impl Sync for Place {}
+// SAFETY: a slot is written before and read after its `published` flag; that this holds is what the
+// models check.
+unsafe impl Sync for Slot {}
 
 impl Lane {
-    /// Writes and publishes the next place; whether the ring looked empty before.
+    /// Publishes a value and returns whether the ring looked empty.
     fn push(&self, fault: Fault, value: usize) -> bool {
         let position = self.tail.fetch_add(1, Ordering::Relaxed);
         let looked_empty = position == self.head.load(Ordering::Relaxed);
-        self.places[position].0.with_mut(|place| {
+        self.slots[position].0.with_mut(|place| {
             // SAFETY: claimed by us alone.
             unsafe { place.write(value) };
         });
@@ -194,7 +192,7 @@ impl Lane {
     fn drain(&self, fault: Fault, head: &mut usize) -> usize {
         let before = *head;
         while self.waits(fault, *head) {
-            self.places[*head].0.with(|place| {
+            self.slots[*head].0.with(|place| {
                 // SAFETY: published, and not written again.
                 assert_eq!(unsafe { place.read() }, 7);
             });
@@ -210,7 +208,7 @@ struct Bell(AtomicU32);
 
 impl Bell {
     fn ring(&self, fault: Fault, sleeper: &Thread) {
-        if fault != NoFenceInThePusher {
+        if fault != NoFenceInProducer {
             fence(Ordering::SeqCst);
         }
         if self.0.load(Ordering::Relaxed) == 1 {
@@ -228,20 +226,20 @@ impl Bell {
 
     fn announce(&self, fault: Fault) {
         self.0.swap(1, Ordering::AcqRel);
-        if fault != NoFenceInTheConsumer {
+        if fault != NoFenceInConsumer {
             fence(Ordering::SeqCst);
         }
     }
 
     /// Sleeps unless `look` finds something.
     fn sleep_unless(&self, fault: Fault, look: impl Fn() -> bool) {
-        let found = if fault == AnnouncedAfterTheSecondLook {
+        let found = if fault == AnnouncedAfterRecheck {
             let found = look();
             self.announce(fault);
             found
         } else {
             self.announce(fault);
-            fault != NoSecondLook && look()
+            fault != NoRecheck && look()
         };
         if !found {
             thread::park();
@@ -258,19 +256,19 @@ struct Inbox {
     bell: Bell,
 }
 
-type Pusher = Box<dyn FnOnce(&Thread)>;
+type Producer = Box<dyn FnOnce(&Thread)>;
 
-/// Runs the sleeper and each pusher but the last in a thread of its own. The sleeper joins nobody:
-/// loom takes a late `unpark` for the end of whatever its thread waits for.
-fn run(sleeper: impl FnOnce() + 'static, mut pushers: Vec<Pusher>) {
+/// Runs the sleeper and each producer but the last in a thread of its own. The sleeper joins
+/// nobody: loom takes a late `unpark` for the end of whatever its thread waits for.
+fn run(sleeper: impl FnOnce() + 'static, mut producers: Vec<Producer>) {
     let sleeper = thread::spawn(sleeper);
     let owner = sleeper.thread().clone();
-    let last = pushers.pop().unwrap();
-    let spawn = |pusher: Pusher| {
+    let last = producers.pop().unwrap();
+    let spawn = |producer: Producer| {
         let owner = owner.clone();
-        thread::spawn(move || pusher(&owner))
+        thread::spawn(move || producer(&owner))
     };
-    let others: Vec<_> = pushers.into_iter().map(spawn).collect();
+    let others: Vec<_> = producers.into_iter().map(spawn).collect();
     last(&owner);
     for thread in others {
         thread.join().unwrap();
@@ -280,7 +278,7 @@ fn run(sleeper: impl FnOnce() + 'static, mut pushers: Vec<Pusher>) {
 
 fn lanes(fault: Fault, letters: &'static str) {
     let inbox = Arc::new(Inbox::default());
-    let pushers = letters
+    let producers = letters
         .chars()
         .map(|letter| {
             let inbox = Arc::clone(&inbox);
@@ -296,10 +294,10 @@ fn lanes(fault: Fault, letters: &'static str) {
                 if looked_empty || fault != RungOnlyIfTheRingLookedEmpty {
                     inbox.bell.ring(fault, owner);
                 }
-            }) as Pusher
+            }) as Producer
         })
         .collect();
-    run(move || sleep_over_lanes(fault, letters, &inbox), pushers);
+    run(move || sleep_over_lanes(fault, letters, &inbox), producers);
 }
 
 fn sleep_over_lanes(fault: Fault, letters: &str, inbox: &Inbox) {
@@ -314,10 +312,10 @@ fn sleep_over_lanes(fault: Fault, letters: &str, inbox: &Inbox) {
             break;
         }
         inbox.bell.sleep_unless(fault, || {
-            (fault != SecondLookAtDataOnly && inbox.control.waits(fault, control))
-                || (fault != SecondLookAtControlOnly && inbox.data.waits(fault, data))
-                // Once seen, the flag is no news: with an item missing it would spin here.
-                || (fault != NoSecondLookAtStop && !stopped && inbox.stop.load(Ordering::Acquire))
+            (fault != RecheckOfDataOnly && inbox.control.waits(fault, control))
+                || (fault != RecheckOfControlOnly && inbox.data.waits(fault, data))
+                // Ignore a flag that was already seen, or this would spin while an item is missing.
+                || (fault != NoRecheckOfStop && !stopped && inbox.stop.load(Ordering::Acquire))
         });
     }
 }
@@ -370,7 +368,7 @@ impl Peers {
 
 fn ready_bits(fault: Fault, peers: usize, items: usize) {
     let shared = Arc::new(Peers::default());
-    let pushers = (0..peers)
+    let producers = (0..peers)
         .map(|peer| {
             let shared = Arc::clone(&shared);
             Box::new(move |owner: &Thread| {
@@ -384,18 +382,18 @@ fn ready_bits(fault: Fault, peers: usize, items: usize) {
                     }
                     shared.bell.ring(fault, owner);
                 }
-            }) as Pusher
+            }) as Producer
         })
         .collect();
     run(
         move || sleep_over_bits(fault, peers, items, &shared),
-        pushers,
+        producers,
     );
 }
 
 fn watched(fault: Fault) {
     let shared = Arc::new(Peers::default());
-    let pusher = {
+    let producer = {
         let shared = Arc::clone(&shared);
         Box::new(move |owner: &Thread| {
             for _ in 0..2 {
@@ -403,18 +401,18 @@ fn watched(fault: Fault) {
                 shared.set(fault, 0);
                 shared.bell.ring(fault, owner);
             }
-        }) as Pusher
+        }) as Producer
     };
-    run(move || sleep_over_watched(fault, &shared), vec![pusher]);
+    run(move || sleep_over_watched(fault, &shared), vec![producer]);
 }
 
-/// Looks at the ring whatever the bit says, until the first item has come; then lets go of it.
+/// Polls the ring until the first item arrives, then relies on the ready bit.
 fn sleep_over_watched(fault: Fault, shared: &Peers) {
     let (ring, mut head) = (&shared.rings[0], 0);
     while ring.drain(fault, &mut head) == 0 {
         shared.bell.sleep_unless(fault, || ring.waits(fault, head));
     }
-    let mut look = fault != LetGoWithoutLook;
+    let mut look = fault != NoRecheckAfterClear;
     shared.take(fault);
     while head < 2 {
         if look {

@@ -1,23 +1,23 @@
-//! Head and tail of a ring with one pusher and one popper; `spsc` and `slots` differ in slots only.
+//! Head and tail of a single-producer, single-consumer ring, shared by `spsc` and `slots`.
 //!
 //! Positions run freely and wrap: `tail - head` (wrapping) is the length, so all `capacity` slots
-//! are usable. Each side keeps a copy of the other's position and looks again only when the copy
-//! says full or empty.
+//! are usable. Each side caches the other's position and reloads it only when the ring appears full
+//! or empty.
 
 use crate::sync::{AtomicBool, AtomicUsize, CachePadded, Ordering};
 
 /// The shared part. Each field is written by one side (`closed` by either, once).
 pub(crate) struct Positions {
-    /// Next position to push. Written by the pusher; Release pairs with `Reader::look`.
+    /// Next position to push. Written by the producer; Release pairs with `Reader::waiting`.
     tail: CachePadded<AtomicUsize>,
-    /// Next position to pop. Written by the popper; Release pairs with `Writer::look`.
+    /// Next position to pop. Written by the consumer; Release pairs with `Writer::look`.
     head: CachePadded<AtomicUsize>,
-    /// One of the two ends is gone.
+    /// Set when either end is dropped.
     closed: CachePadded<AtomicBool>,
 }
 
 impl Positions {
-    /// An empty ring whose positions begin at `start`, and its two sides.
+    /// Creates an empty ring whose positions begin at `start`, and its two sides.
     pub(crate) fn new(capacity: usize, start: usize) -> (Positions, Writer, Reader) {
         let positions = Positions {
             tail: CachePadded::new(AtomicUsize::new(start)),
@@ -26,18 +26,18 @@ impl Positions {
         };
         let writer = Writer {
             next: start,
-            head_seen: start,
+            cached_head: start,
             capacity,
         };
         let reader = Reader {
             next: start,
-            tail_seen: start,
+            cached_tail: start,
         };
         (positions, writer, reader)
     }
 
     pub(crate) fn close(&self) {
-        // Release: who sees the flag sees all that was published before it.
+        // Release: a thread that sees the close also sees all earlier writes.
         self.closed.store(true, Ordering::Release);
     }
 
@@ -45,7 +45,7 @@ impl Positions {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Positions pushed and not popped, once both sides are gone.
+    /// Returns head and tail. Call only after both ends are dropped.
     pub(crate) fn left(&self) -> (usize, usize) {
         // Relaxed: dropping the last handle has synchronised with both sides.
         (
@@ -55,10 +55,10 @@ impl Positions {
     }
 }
 
-/// The pusher's side: one per ring, never cloned.
+/// The producer's side: one per ring, never cloned.
 pub(crate) struct Writer {
     next: usize,
-    head_seen: usize,
+    cached_head: usize,
     capacity: usize,
 }
 
@@ -72,10 +72,10 @@ impl Writer {
         self.capacity
     }
 
-    /// Free slots by the copy of head; looks at head only if that says none.
+    /// Returns the number of free slots, reloading head only if the ring appears full.
     #[inline(always)]
     pub(crate) fn room(&mut self, positions: &Positions) -> usize {
-        let room = self.room_seen();
+        let room = self.cached_room();
         if room == 0 {
             self.look(positions)
         } else {
@@ -83,14 +83,14 @@ impl Writer {
         }
     }
 
-    /// Free slots right now.
+    /// Reloads head and returns the number of free slots.
     pub(crate) fn look(&mut self, positions: &Positions) -> usize {
-        // Acquire: the popper is done with the slots it gives back.
-        self.head_seen = positions.head.load(Ordering::Acquire);
-        self.room_seen()
+        // Acquire: the consumer is done with the slots it gives back.
+        self.cached_head = positions.head.load(Ordering::Acquire);
+        self.cached_room()
     }
 
-    /// The slot at `next` is written; it shows with the next `publish`.
+    /// Moves past a written slot, which the next `publish` makes visible.
     #[inline(always)]
     pub(crate) fn advance(&mut self) {
         self.next = self.next.wrapping_add(1);
@@ -98,21 +98,21 @@ impl Writer {
 
     #[inline(always)]
     pub(crate) fn publish(&self, positions: &Positions) {
-        // Release: what was written to the slots comes before the position that shows them.
+        // Release: the slots are written before the tail publishes them.
         positions.tail.store(self.next, Ordering::Release);
     }
 
     #[inline(always)]
-    fn room_seen(&self) -> usize {
+    fn cached_room(&self) -> usize {
         self.capacity
-            .wrapping_sub(self.next.wrapping_sub(self.head_seen))
+            .wrapping_sub(self.next.wrapping_sub(self.cached_head))
     }
 }
 
-/// The popper's side: one per ring, never cloned.
+/// The consumer's side: one per ring, never cloned.
 pub(crate) struct Reader {
     next: usize,
-    tail_seen: usize,
+    cached_tail: usize,
 }
 
 impl Reader {
@@ -121,17 +121,17 @@ impl Reader {
         self.next
     }
 
-    /// Published values by the copy of tail; looks at tail only if that says none.
+    /// Returns the number of published values, reloading tail only if the ring appears empty.
     #[inline(always)]
     pub(crate) fn waiting(&mut self, positions: &Positions) -> usize {
-        if self.tail_seen == self.next {
-            // Acquire: the values come with the position.
-            self.tail_seen = positions.tail.load(Ordering::Acquire);
+        if self.cached_tail == self.next {
+            // Acquire: makes the published values visible.
+            self.cached_tail = positions.tail.load(Ordering::Acquire);
         }
-        self.tail_seen.wrapping_sub(self.next)
+        self.cached_tail.wrapping_sub(self.next)
     }
 
-    /// Published values right now.
+    /// Returns the current number of published values.
     #[inline]
     pub(crate) fn len(&self, positions: &Positions) -> usize {
         positions
@@ -140,7 +140,7 @@ impl Reader {
             .wrapping_sub(self.next)
     }
 
-    /// The slot at `next` is no longer needed; the pusher learns it with the next `release`.
+    /// Moves past a consumed slot, which the next `release` returns to the producer.
     #[inline(always)]
     pub(crate) fn advance(&mut self) {
         self.next = self.next.wrapping_add(1);
@@ -148,7 +148,7 @@ impl Reader {
 
     #[inline(always)]
     pub(crate) fn release(&self, positions: &Positions) {
-        // Release: we are done with the slots before the pusher may write them.
+        // Release: we are done with the slots before the producer may write them.
         positions.head.store(self.next, Ordering::Release);
     }
 }

@@ -1,4 +1,4 @@
-//! The inbox of a shard: a control and a data lane for any number of pushers, one doorbell.
+//! The inbox of a shard: a control and a data lane for any number of producers, one doorbell.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,7 +15,7 @@ pub const DATA_LANE_SLOTS: usize = 16_384;
 
 const _: () = assert!(CONTROL_LANE_SLOTS.is_power_of_two() && DATA_LANE_SLOTS.is_power_of_two());
 
-/// An inbox whose lanes take exactly `control` and `data` items, and its one popping end.
+/// Creates an inbox whose lanes hold exactly `control` and `data` items.
 ///
 /// # Panics
 ///
@@ -91,12 +91,12 @@ impl<C, D> PriorityRing<C, D> {
         Ok(self.inbox.doorbell.ring())
     }
 
-    /// Pushes data from `items` until it ends or the lane is full or closed, at most 16 places per
-    /// claim, one wake check for all. Returns how many went; the rest stay in the iterator.
+    /// Pushes from `items` until it ends or the lane is full or closed, claiming up to 16 slots at
+    /// a time and ringing once. Returns the number pushed; the rest stay in the iterator.
     ///
-    /// `items` runs between claim and publish, where a delay holds back everybody behind: it should
-    /// be a plain hand-over of what already exists. If it ends before its `len()` or panics, the
-    /// places it leaves are skipped; after a panic no wake-up was decided.
+    /// `items` runs between claim and publish, where a delay blocks all later items, so it should
+    /// be cheap. If it ends before its `len()` or panics, the unused slots are skipped. After a
+    /// panic the doorbell is not rung.
     pub fn push_data_batch(&self, items: &mut impl ExactSizeIterator<Item = D>) -> (usize, Wake) {
         let count = self.inbox.data.push_batch(items);
         (
@@ -109,51 +109,50 @@ impl<C, D> PriorityRing<C, D> {
         )
     }
 
-    /// [`push_data_batch`](PriorityRing::push_data_batch) from the front of a list; what does not
-    /// go stays in it, in order.
+    /// Like [`push_data_batch`](PriorityRing::push_data_batch), from the front of a deque. Items
+    /// that do not fit stay in it, in order.
     pub fn push_data_list(&self, items: &mut VecDeque<D>) -> (usize, Wake) {
         self.push_data_batch(&mut Front(items))
     }
 
-    /// The doorbell of the shard that pops from here; other sources of work ring it too.
+    /// Returns the doorbell of the shard that pops from here; other sources of work ring it too.
     pub fn doorbell(&self) -> &Doorbell {
         &self.inbox.doorbell
     }
 
-    /// Items in both lanes, those claimed and not yet published included.
+    /// Returns the number of items in both lanes, those claimed and not yet published included.
     pub fn len(&self) -> usize {
         self.control_len() + self.data_len()
     }
 
-    /// Whether both lanes are empty.
+    /// Returns whether both lanes are empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Items in the control lane.
+    /// Returns the number of items in the control lane.
     pub fn control_len(&self) -> usize {
         self.inbox.control.len()
     }
 
-    /// Items in the data lane.
+    /// Returns the number of items in the data lane.
     pub fn data_len(&self) -> usize {
         self.inbox.data.len()
     }
 
-    /// Items the two lanes can hold: control, data.
+    /// Returns the capacities of the control and data lanes.
     pub fn capacity(&self) -> (usize, usize) {
         (self.inbox.control.capacity(), self.inbox.data.capacity())
     }
 
-    /// Refuses every later push. A push that has claimed its place is not undone: the receiver has
+    /// Refuses every later push. A push that has claimed its slot is not undone: the receiver has
     /// seen all of them when it [`is_drained`](PriorityReceiver::is_drained). Ring the doorbell
     /// after it if the shard has to notice.
     pub fn close(&self) {
         self.inbox.close();
     }
 
-    /// Whether pushes are refused, be it by [`close`](PriorityRing::close) or because the receiver
-    /// is gone.
+    /// Returns whether the inbox was closed or its receiver dropped.
     pub fn is_closed(&self) -> bool {
         self.inbox.is_closed()
     }
@@ -161,7 +160,7 @@ impl<C, D> PriorityRing<C, D> {
 
 #[cfg(all(test, not(loom)))]
 impl<C, D> PriorityRing<C, D> {
-    /// A pusher of data that stops between claim and publish.
+    /// Claims data slots without publishing them, to simulate a stalled producer.
     pub(crate) fn claim_data(&self, wanted: usize) -> Option<crate::mpsc::Claim<'_, D>> {
         self.inbox.data.claim(wanted)
     }
@@ -174,7 +173,7 @@ impl<C, D> Inbox<C, D> {
     }
 
     fn is_closed(&self) -> bool {
-        // The last one closed.
+        // The data lane is closed last.
         self.data.is_closed()
     }
 }
@@ -196,7 +195,7 @@ impl<C, D> fmt::Debug for PriorityRing<C, D> {
     }
 }
 
-/// The front of a list as an iterator that takes only what is asked for; `drain` would lose the rest.
+/// An iterator that pops from a deque. Unlike `drain`, it keeps the unconsumed items.
 struct Front<'a, T>(&'a mut VecDeque<T>);
 
 impl<T> Iterator for Front<'_, T> {
@@ -215,7 +214,7 @@ impl<T> Iterator for Front<'_, T> {
 
 impl<T> ExactSizeIterator for Front<'_, T> {}
 
-/// What [`PriorityReceiver::pop`] chose.
+/// An item returned by [`PriorityReceiver::pop`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Item<C, D> {
     /// From the control lane.
@@ -233,24 +232,24 @@ pub struct PriorityReceiver<C, D> {
 }
 
 impl<C, D> PriorityReceiver<C, D> {
-    /// The oldest control item. Does not touch the credit.
+    /// Pops the oldest control item. Does not touch the credit.
     #[inline]
     pub fn pop_control(&mut self) -> Option<C> {
         self.inbox.control.pop(&mut self.control_head)
     }
 
-    /// The oldest data item. Does not touch the credit.
+    /// Pops the oldest data item. Does not touch the credit.
     #[inline]
     pub fn pop_data(&mut self) -> Option<D> {
         self.inbox.data.pop(&mut self.data_head)
     }
 
-    /// The next item by the [`Credit`] rule. A shard that has more in its lanes than these two
-    /// rings keeps a credit of its own and pops lane by lane.
+    /// Pops the next item according to the [`Credit`]. A shard with other sources of work keeps its
+    /// own credit and pops each lane directly.
     #[inline]
     pub fn pop(&mut self) -> Option<Item<C, D>> {
         if !self.control_waits() {
-            // The pop is the look at the data lane.
+            // Popping doubles as the emptiness check.
             let data = self.pop_data()?;
             self.credit.choose(false, true);
             return Some(Item::Data(data));
@@ -261,48 +260,49 @@ impl<C, D> PriorityReceiver<C, D> {
         }
     }
 
-    /// Whether the head of the control lane is published: one Acquire load.
+    /// Returns whether the head of the control lane is published: one Acquire load.
     #[inline]
     pub fn control_waits(&self) -> bool {
         self.inbox.control.waits(&self.control_head)
     }
 
-    /// Whether the head of the data lane is published: one Acquire load.
+    /// Returns whether the head of the data lane is published: one Acquire load.
     #[inline]
     pub fn data_waits(&self) -> bool {
         self.inbox.data.waits(&self.data_head)
     }
 
-    /// Whether either lane has something to pop: the second look of a sleeper. A claimed slot at
-    /// the head does not count; its pusher rings once it is published.
+    /// Returns whether either lane has something to pop. Suitable for the recheck before sleeping.
+    /// A claimed slot at the head does not count; its producer rings once it is published.
     #[inline]
     pub fn has_published(&self) -> bool {
         self.control_waits() || self.data_waits()
     }
 
-    /// Items in the control lane, those claimed and not yet published included.
+    /// Returns the number of items in the control lane, those claimed and not yet published
+    /// included.
     pub fn control_len(&self) -> usize {
         self.inbox.control.len()
     }
 
-    /// Items in the data lane, those claimed and not yet published included.
+    /// Returns the number of items in the data lane, those claimed and not yet published included.
     pub fn data_len(&self) -> usize {
         self.inbox.data.len()
     }
 
-    /// The credit of [`pop`](PriorityReceiver::pop).
+    /// Returns the credit of [`pop`](PriorityReceiver::pop).
     pub fn credit(&self) -> &Credit {
         &self.credit
     }
 
-    /// The doorbell that every push rings.
+    /// Returns the doorbell that every push rings.
     pub fn doorbell(&self) -> &Doorbell {
         &self.inbox.doorbell
     }
 
-    /// The head slot of a lane, if it is claimed and not published: a pusher was interrupted between
-    /// the two. The lane stands still until it goes on; the other lane does not. The same answer at two
-    /// times: it stood still all the time between them.
+    /// Returns the lane and position of a head slot that an interrupted producer has claimed but
+    /// not published. Only that lane is blocked. Equal results from two calls mean that it was
+    /// blocked throughout.
     pub fn stalled(&self) -> Option<(Lane, usize)> {
         let control = self.inbox.control.stalled(&self.control_head);
         let data = || self.inbox.data.stalled(&self.data_head);
@@ -315,13 +315,13 @@ impl<C, D> PriorityReceiver<C, D> {
         self.inbox.close();
     }
 
-    /// Whether pushes are refused.
+    /// Returns whether pushes are refused.
     pub fn is_closed(&self) -> bool {
         self.inbox.is_closed()
     }
 
-    /// Whether everything ever claimed was popped, in both lanes. After a close this is final, so
-    /// popped and refused add up to what was offered.
+    /// Returns whether everything ever claimed was popped, in both lanes. After a close this is
+    /// final, so popped and refused add up to what was offered.
     pub fn is_drained(&self) -> bool {
         self.inbox.control.is_drained(&self.control_head)
             && self.inbox.data.is_drained(&self.data_head)

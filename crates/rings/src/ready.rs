@@ -1,4 +1,4 @@
-//! Which sources have published: one bit a source, 64 to a word.
+//! A bitmap of the sources that have published.
 
 use crate::doorbell::{Doorbell, Wake};
 use crate::sync::{AtomicU64, CachePadded, Ordering, fence};
@@ -21,7 +21,7 @@ pub struct ReadyWords {
 }
 
 impl ReadyWords {
-    /// No bit set; room for `bits` sources, numbered from 0.
+    /// Creates a cleared bitmap for sources `0..bits`.
     pub fn new(bits: usize) -> ReadyWords {
         let words = bits.div_ceil(64);
         let block = || CachePadded::new(std::array::from_fn(|_| AtomicU64::new(0)));
@@ -31,11 +31,11 @@ impl ReadyWords {
         ReadyWords { blocks, words }
     }
 
-    /// Says that source `bit` has published. To be called after the publish.
+    /// Marks source `bit` as ready. Call this after publishing.
     ///
-    /// If the bit is already set the read-modify-write is skipped. That is right because of the
-    /// fence between the publish and the look: the taker swaps, fences, then drains, so either this
-    /// look sees the taker's zero, or the taker's drain sees what was published.
+    /// Skips the read-modify-write if the bit is already set. This relies on the fence between the
+    /// publish and the load: the shard swaps, fences, then drains, so either the load sees the
+    /// cleared bit or the drain sees the published item.
     ///
     /// # Panics
     ///
@@ -44,7 +44,7 @@ impl ReadyWords {
     pub fn set(&self, bit: usize) {
         let (word, mask) = self.word_of(bit);
         if word.load(Ordering::Relaxed) & mask != 0 {
-            // Partner: the fence of `take`.
+            // Pairs with the fence in `take`.
             fence(Ordering::SeqCst);
             if word.load(Ordering::Relaxed) & mask != 0 {
                 return;
@@ -63,7 +63,7 @@ impl ReadyWords {
     pub fn set_and_ring(&self, bit: usize, doorbell: &Doorbell) -> Wake {
         let (word, mask) = self.word_of(bit);
         if word.load(Ordering::Relaxed) & mask != 0 {
-            // Partner: the fence of `take`, and of `Doorbell::announce`.
+            // Pairs with the fence in `take`, and of `Doorbell::announce`.
             fence(Ordering::SeqCst);
             if word.load(Ordering::Relaxed) & mask != 0 {
                 return doorbell.ring_fenced();
@@ -73,7 +73,7 @@ impl ReadyWords {
         doorbell.ring()
     }
 
-    /// Whether any bit is set (Acquire loads: fit for the second look of a sleeper).
+    /// Returns whether any bit is set (Acquire loads: suitable for the recheck before sleeping).
     #[inline]
     pub fn any(&self) -> bool {
         (0..self.words).any(|word| self.word(word).load(Ordering::Acquire) != 0)
@@ -89,19 +89,19 @@ impl ReadyWords {
     pub fn take(&self, word: usize) -> u64 {
         let word = self.word(word);
         if word.load(Ordering::Relaxed) == 0 {
-            return 0; // Whoever sets a bit from now on rings the doorbell after it.
+            return 0; // A source that sets a bit later also rings the doorbell.
         }
         let bits = word.swap(0, Ordering::AcqRel);
-        // Partner: the fence of `set`.
+        // Pairs with the fence in `set`.
         fence(Ordering::SeqCst);
         bits
     }
 
-    /// The bits of one word, left as they are (an Acquire load).
+    /// Returns one word without clearing it (an Acquire load).
     ///
-    /// A bit that stays set spares its source the read-modify-write, and both sides the cache line.
-    /// Whoever leaves it looks at what the source publishes by other means, the second look before a
-    /// sleep included, and [`clear`](ReadyWords::clear)s it before it stops to.
+    /// Leaving a bit set saves its source a read-modify-write and avoids contention on the cache
+    /// line. The caller must then poll that source directly, also in the recheck before sleeping,
+    /// and [`clear`](ReadyWords::clear) the bit before it stops polling.
     ///
     /// # Panics
     ///
@@ -112,18 +112,18 @@ impl ReadyWords {
     }
 
     /// Clears bits of one word that were seen by [`look`](ReadyWords::look). Each of these sources
-    /// must be looked at once more, after this.
+    /// must be polled once more afterwards.
     ///
     /// # Panics
     ///
     /// If `word` is out of range.
     pub fn clear(&self, word: usize, bits: u64) {
         self.word(word).fetch_and(!bits, Ordering::AcqRel);
-        // Partner: the fence of `set`.
+        // Pairs with the fence in `set`.
         fence(Ordering::SeqCst);
     }
 
-    /// Number of words.
+    /// Returns the number of words.
     pub fn words(&self) -> usize {
         self.words
     }

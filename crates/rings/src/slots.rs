@@ -1,15 +1,15 @@
-//! A ring in place for one pusher and one popper: slots are never moved, so a `Vec` inside keeps
-//! its buffer from lap to lap.
+//! A single-producer, single-consumer ring whose slots are updated in place, so buffers inside them
+//! are reused.
 
 use std::fmt;
 
 use crate::positions::{Positions, Reader, Writer};
 use crate::sync::{Arc, Full, UnsafeCell, check_capacity};
 
-/// A ring of `capacity` slots, each `T::default()` at first, and its two ends.
+/// Creates a ring of `capacity` slots, each `T::default()` at first, and its two ends.
 ///
-/// A slot keeps whatever the two ends leave in it: the pusher finds what the popper left there one
-/// lap ago.
+/// A slot keeps whatever the two ends leave in it: the producer finds what the consumer left there
+/// one lap ago.
 ///
 /// # Panics
 ///
@@ -37,7 +37,7 @@ pub(crate) fn starting_at<T: Default>(
     )
 }
 
-/// Slots from head up to tail are the popper's, all others the pusher's; all are initialised.
+/// Slots from head up to tail are the consumer's, all others the producer's; all are initialised.
 struct Ring<T> {
     slots: Box<[UnsafeCell<T>]>,
     positions: Positions,
@@ -64,8 +64,8 @@ pub struct SlotSender<T> {
 }
 
 impl<T> SlotSender<T> {
-    /// Lets `f` write the next slot, then shows it. If `f` panics nothing is shown, and the next
-    /// push finds the slot as `f` left it.
+    /// Calls `f` on the next free slot, then publishes it. If `f` panics, nothing is published and
+    /// the next push finds the slot as `f` left it.
     ///
     /// # Errors
     ///
@@ -76,7 +76,7 @@ impl<T> SlotSender<T> {
             return Err(Full(()));
         }
         let result = self.ring.slot(self.writer.next()).with_mut(|slot| {
-            // SAFETY: the slot at `next` is the pusher's: next - head < capacity, head was read
+            // SAFETY: the slot at `next` is the producer's: next - head < capacity, head was read
             // with Acquire, and a SlotSender cannot be cloned.
             f(unsafe { &mut *slot })
         });
@@ -85,37 +85,38 @@ impl<T> SlotSender<T> {
         Ok(result)
     }
 
-    /// Lets `f` look at the slot that is pushed after so many others, if it is known to be free.
+    /// Calls `f` on the slot `after` positions ahead, if it is known to be free.
     #[inline]
     pub fn peek_free(&mut self, after: usize, f: impl FnOnce(&T)) {
         if after < self.writer.room(&self.ring.positions) {
             let slot = self.ring.slot(self.writer.next().wrapping_add(after));
             slot.with(|slot| {
-                // SAFETY: the slot is the pusher's: next + after - head < capacity, head was read
+                // SAFETY: the slot is the producer's: next + after - head < capacity, head was read
                 // with Acquire, and a SlotSender cannot be cloned.
                 f(unsafe { &*slot });
             });
         }
     }
 
-    /// Whether the next push succeeds. Reads the receiver's cache line only when the room that was
-    /// seen there last is used up.
+    /// Returns whether the next push succeeds. Reads the receiver's cache line only when the room
+    /// that was seen there last is used up.
     #[inline]
     pub fn has_room(&mut self) -> bool {
         self.writer.room(&self.ring.positions) > 0
     }
 
-    /// Slots free right now. Reads the receiver's cache line: ask once per batch.
+    /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
+    /// batch.
     pub fn free(&mut self) -> usize {
         self.writer.look(&self.ring.positions)
     }
 
-    /// Slots in the ring.
+    /// Returns the number of slots in the ring.
     pub fn capacity(&self) -> usize {
         self.writer.capacity()
     }
 
-    /// Whether the receiver is gone.
+    /// Returns whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         self.ring.positions.is_closed()
     }
@@ -142,16 +143,16 @@ pub struct SlotReceiver<T> {
 }
 
 impl<T> SlotReceiver<T> {
-    /// Lets `f` use the oldest slot, then gives it back to the sender at once; `None` if nothing is
-    /// published. If `f` panics the slot stays the oldest.
+    /// Calls `f` on the oldest slot, then frees it. Returns `None` if the ring is empty. If `f`
+    /// panics, the slot is not popped.
     #[inline]
     pub fn pop_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R> {
         if self.reader.waiting(&self.ring.positions) == 0 {
             return None;
         }
         let result = self.ring.slot(self.reader.next()).with_mut(|slot| {
-            // SAFETY: next < tail and tail was read with Acquire, so the slot is the popper's, and
-            // a SlotReceiver cannot be cloned.
+            // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
+            // and a SlotReceiver cannot be cloned.
             f(unsafe { &mut *slot })
         });
         self.reader.advance();
@@ -159,38 +160,39 @@ impl<T> SlotReceiver<T> {
         Some(result)
     }
 
-    /// Lets `f` look at the oldest slot, which stays the oldest; `None` if nothing is published.
+    /// Calls `f` on the oldest slot without popping it. Returns `None` if the ring is empty.
     pub fn peek_with<R>(&mut self, f: impl FnOnce(&T) -> R) -> Option<R> {
         if self.reader.waiting(&self.ring.positions) == 0 {
             return None;
         }
         let slot = self.ring.slot(self.reader.next());
         Some(slot.with(|slot| {
-            // SAFETY: next < tail and tail was read with Acquire, so the slot is the popper's, which
-            // alone can call this.
+            // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
+            // which alone can call this.
             f(unsafe { &*slot })
         }))
     }
 
-    /// Whether nothing is published (an Acquire load: fit for the second look of a sleeper).
+    /// Returns whether nothing is published (an Acquire load: suitable for the recheck before
+    /// sleeping).
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Slots published and not popped.
+    /// Returns the number of slots published and not popped.
     #[inline]
     pub fn len(&self) -> usize {
         self.reader.len(&self.ring.positions)
     }
 
-    /// Slots in the ring.
+    /// Returns the number of slots in the ring.
     pub fn capacity(&self) -> usize {
         self.ring.slots.len()
     }
 
-    /// Whether the sender is gone. What it published before can still be popped: the ring has
-    /// ended when this was true **before** a pop that found nothing.
+    /// Returns whether the sender was dropped. Published values can still be popped: the ring is
+    /// finished only if this was true **before** a pop that found nothing.
     pub fn is_closed(&self) -> bool {
         self.ring.positions.is_closed()
     }
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_the_oldest_slot_leaves_it_there() {
+    fn peek_does_not_pop() {
         let (mut sender, mut receiver) = slots::<u8>(2);
         assert_eq!(receiver.peek_with(|value| *value), None);
         assert!((7..9).all(|value| sender.push_with(set(value)).is_ok()));
@@ -266,9 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn a_push_that_panics_shows_nothing() {
+    fn panicking_push_publishes_nothing() {
         let (mut sender, mut receiver) = slots::<u32>(1);
-        let push = AssertUnwindSafe(|| sender.push_with(|_| panic!("on purpose")));
+        let push = AssertUnwindSafe(|| sender.push_with(|_| panic!("injected panic")));
         assert!(catch_unwind(push).is_err());
         assert!(receiver.is_empty());
         assert_eq!(receiver.pop_with(|_| ()), None);
@@ -280,14 +282,14 @@ mod tests {
     fn a_pop_that_panics_leaves_the_slot_the_oldest() {
         let (mut sender, mut receiver) = slots::<u32>(2);
         sender.push_with(set(5)).unwrap();
-        let pop = AssertUnwindSafe(|| receiver.pop_with(|_| panic!("on purpose")));
+        let pop = AssertUnwindSafe(|| receiver.pop_with(|_| panic!("injected panic")));
         assert!(catch_unwind(pop).is_err());
         assert_eq!((sender.free(), receiver.len()), (1, 1));
         assert_eq!(receiver.pop_with(|value| *value), Some(5));
     }
 
     #[test]
-    fn each_end_knows_when_the_other_is_gone() {
+    fn dropping_either_end_closes_the_ring() {
         let (mut sender, mut receiver) = slots::<u32>(2);
         sender.push_with(set(5)).unwrap();
         assert!(!sender.is_closed() && !receiver.is_closed());

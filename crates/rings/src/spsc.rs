@@ -1,4 +1,4 @@
-//! A ring by value for one pusher and one popper: deliveries, mesh.
+//! A single-producer, single-consumer ring that moves values.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -7,12 +7,12 @@ use crate::positions::{Positions, Reader, Writer};
 use crate::sync::{Arc, Full, UnsafeCell, check_capacity};
 
 /// Pops between two publications of head inside [`Receiver::pop_chunk`]: a slow closure must not
-/// keep the pusher from the slots already freed.
+/// keep the producer from the slots already freed.
 const RELEASE_EVERY: usize = 16;
 
-/// A ring that takes exactly `capacity` values, and its two ends.
+/// Creates a ring that takes exactly `capacity` values, and its two ends.
 ///
-/// The ends may go to other threads if the values may:
+/// The ends are `Send` only if `T` is:
 ///
 /// ```compile_fail,E0277
 /// let (sender, _receiver) = pelton_rings::spsc::<std::rc::Rc<u8>>(2);
@@ -85,12 +85,12 @@ pub struct Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Pushes `value` and shows it at once.
+    /// Pushes and publishes `value`.
     ///
     /// # Errors
     ///
-    /// [`Full`] with the value if `capacity` values are waiting. A ring whose receiver is gone
-    /// fills up too: ask [`is_closed`](Sender::is_closed).
+    /// [`Full`] with the value if `capacity` values are waiting. A ring whose receiver was dropped
+    /// fills up too: check [`is_closed`](Sender::is_closed).
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), Full<T>> {
         if self.writer.room(&self.ring.positions) == 0 {
@@ -101,10 +101,10 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Pushes from `values` until it ends or the ring is full, and shows all of them at once.
-    /// Returns how many went; the rest stay in the iterator.
+    /// Pushes from `values` until it ends or the ring is full, then publishes once. Returns the
+    /// number pushed; the rest stay in the iterator.
     ///
-    /// If the iterator panics, what it gave before shows with the next push or the drop.
+    /// If the iterator panics, the values it yielded are published by the next push or on drop.
     pub fn push_chunk(&mut self, values: &mut impl Iterator<Item = T>) -> usize {
         let room = self.writer.look(&self.ring.positions);
         let mut count = 0;
@@ -117,17 +117,18 @@ impl<T> Sender<T> {
         count
     }
 
-    /// Slots free right now. Reads the receiver's cache line: ask once per batch.
+    /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
+    /// batch.
     pub fn free(&mut self) -> usize {
         self.writer.look(&self.ring.positions)
     }
 
-    /// Values the ring can hold.
+    /// Returns the number of values the ring can hold.
     pub fn capacity(&self) -> usize {
         self.writer.capacity()
     }
 
-    /// Whether the receiver is gone.
+    /// Returns whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         self.ring.positions.is_closed()
     }
@@ -145,7 +146,7 @@ impl<T> Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        // A chunk cut short by a panic is not shown yet.
+        // Publish a chunk that a panic interrupted.
         self.writer.publish(&self.ring.positions);
         self.ring.positions.close();
     }
@@ -166,7 +167,7 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The oldest value, or `None` if nothing is published.
+    /// Pops the oldest value, or `None` if nothing is published.
     ///
     /// The slot is free for the sender at once, not after a batch: a delivery ring is only as big
     /// as its window, and the permit for the next entry may be granted right after this pop. The
@@ -202,7 +203,7 @@ impl<T> Receiver<T> {
         count
     }
 
-    /// The oldest value, left in place.
+    /// Returns the oldest value, left in place.
     pub fn peek(&mut self) -> Option<&T> {
         if self.reader.waiting(&self.ring.positions) == 0 {
             return None;
@@ -216,25 +217,26 @@ impl<T> Receiver<T> {
         }))
     }
 
-    /// Whether nothing is published (an Acquire load: fit for the second look of a sleeper).
+    /// Returns whether nothing is published (an Acquire load: suitable for the recheck before
+    /// sleeping).
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Values published and not popped.
+    /// Returns the number of values published and not popped.
     #[inline]
     pub fn len(&self) -> usize {
         self.reader.len(&self.ring.positions)
     }
 
-    /// Values the ring can hold.
+    /// Returns the number of values the ring can hold.
     pub fn capacity(&self) -> usize {
         self.ring.slots.len()
     }
 
-    /// Whether the sender is gone. What it published before can still be popped: the ring has
-    /// ended when this was true **before** a pop that found nothing.
+    /// Returns whether the sender was dropped. Published values can still be popped: the ring is
+    /// finished only if this was true **before** a pop that found nothing.
     pub fn is_closed(&self) -> bool {
         self.ring.positions.is_closed()
     }
@@ -255,7 +257,7 @@ impl<T> Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        // A chunk cut short by a panic has not said yet what it popped.
+        // Release the slots of a chunk that a panic interrupted.
         self.reader.release(&self.ring.positions);
         self.ring.positions.close();
     }

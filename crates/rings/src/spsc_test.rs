@@ -1,4 +1,4 @@
-//! The by-value ring: beside a deque, across threads, at its ends.
+//! Tests of the by-value ring.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -61,14 +61,14 @@ fn a_chunk_that_panics_loses_only_what_it_was_given() {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         receiver.pop_chunk(4, |_| {
             calls += 1;
-            assert!(calls < 2, "on purpose");
+            assert!(calls < 2, "injected panic");
         })
     }));
     assert!(outcome.is_err());
     assert_eq!((receiver.len(), Rc::strong_count(&token)), (2, 3));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         sender.push_chunk(&mut (0..4).map(|i| {
-            assert!(i < 2, "on purpose");
+            assert!(i < 2, "injected panic");
             Rc::clone(&token)
         }))
     }));
@@ -80,7 +80,7 @@ fn a_chunk_that_panics_loses_only_what_it_was_given() {
 }
 
 #[test]
-fn after_the_sender_is_gone_the_rest_is_drained() {
+fn ring_drains_after_sender_is_dropped() {
     let (mut sender, mut receiver) = spsc(2);
     sender.push(7).unwrap();
     assert!(!receiver.is_closed());
@@ -90,7 +90,7 @@ fn after_the_sender_is_gone_the_rest_is_drained() {
 }
 
 #[test]
-fn after_the_receiver_is_gone_the_sender_knows() {
+fn dropping_the_receiver_closes_the_ring() {
     let (mut sender, receiver) = spsc(1);
     drop(receiver);
     assert!(sender.is_closed());
@@ -98,7 +98,7 @@ fn after_the_receiver_is_gone_the_sender_knows() {
 }
 
 #[test]
-fn the_ends_may_go_to_other_threads_without_sync() {
+fn ends_are_send_without_sync() {
     fn sendable<T: Send>(_: &T) {}
     let (sender, receiver) = spsc::<std::cell::Cell<u8>>(1);
     sendable(&sender);
@@ -183,9 +183,9 @@ proptest! {
                 }
                 Op::PushChunk(count) => {
                     let items: Vec<_> = (0..count).map(|_| value()).collect();
-                    let went = sender.push_chunk(&mut items.iter().cloned());
-                    prop_assert_eq!(went, count.min(capacity - model.len()));
-                    model.extend(items.into_iter().take(went));
+                    let pushed = sender.push_chunk(&mut items.iter().cloned());
+                    prop_assert_eq!(pushed, count.min(capacity - model.len()));
+                    model.extend(items.into_iter().take(pushed));
                 }
                 Op::Pop => prop_assert_eq!(receiver.pop(), model.pop_front()),
                 Op::PopChunk(max) => {

@@ -1,4 +1,4 @@
-//! The one place that chooses between std and loom, and the two small types every ring shares.
+//! Synchronisation primitives from std or loom, and helpers shared by all rings.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -39,7 +39,7 @@ impl<T> UnsafeCell<T> {
     }
 }
 
-/// The ring was full (or its other side closed): here is the value back.
+/// The error of a push to a full or closed ring. Holds the rejected value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Full<T>(pub T);
 
@@ -57,9 +57,9 @@ impl<T> fmt::Display for Full<T> {
 
 impl<T> std::error::Error for Full<T> {}
 
-/// A value alone on 128 bytes: two cache lines, because x86 fetches lines in pairs.
+/// Pads and aligns a value to 128 bytes, because x86 fetches cache lines in pairs.
 ///
-/// Two writers 8 bytes apart cost 12 ns per store, 128 bytes apart 0.3 (`spec/runtime.md` 5.4).
+/// Two writers 8 bytes apart cost 12 ns per store, 128 bytes apart 0.3.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct CachePadded<T>(T);
@@ -70,7 +70,7 @@ impl<T> CachePadded<T> {
         CachePadded(value)
     }
 
-    /// The value without its padding.
+    /// Returns the value without its padding.
     pub fn into_inner(self) -> T {
         self.0
     }
@@ -92,16 +92,18 @@ impl<T> DerefMut for CachePadded<T> {
     }
 }
 
-/// Refuses a capacity that a ring cannot have.
+/// Panics unless `capacity` is valid for a ring.
 pub(crate) fn check_capacity(capacity: usize) {
     assert!(
         capacity.is_power_of_two() && capacity <= 1 << 30,
-        "the capacity of a ring is a power of two from 1 to 2^30, not {capacity}",
+        "ring capacity must be a power of two from 1 to 2^30, not {capacity}",
     );
 }
 
-/// Asks for the cache line at an address, to write to it soon; nothing but on x86-64. Stores leave a
-/// core in order, so one to a line that another core has read holds up all behind it.
+/// Prefetches a cache line for writing. Does nothing except on x86-64.
+///
+/// Stores leave a core in order, so a store to a line that another core has read delays all later
+/// stores.
 #[inline]
 pub fn prefetch_for_write<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]

@@ -1,5 +1,4 @@
-//! loom models of sleep and wake: the doorbell over two lanes, close, ready bits
-//! (`spec/priority_and_balance.md` A13.2). Their broken twins are in `mutants.rs`.
+//! Loom models of the doorbell and the ready bits. Faulty variants are in `mutants.rs`.
 
 use loom::thread;
 
@@ -7,7 +6,7 @@ use crate::models::{Popped, Ring, START, check};
 use crate::sync::Arc;
 use crate::{Doorbell, PriorityReceiver, ReadyWords, Wake, priority, spsc};
 
-/// The idle loop of a shard over the two lanes, until `items` have come. A lost wake-up is a
+/// The idle loop of a shard over the two lanes, until `items` have arrived. A lost wake-up is a
 /// deadlock, which loom reports.
 fn shard(receiver: &mut PriorityReceiver<u32, u32>, items: u32) {
     let mut popped = Popped::default();
@@ -30,12 +29,12 @@ fn wake(shard: &thread::Thread, wake: Wake) {
     }
 }
 
-/// One pusher thread for each letter: `c` control, `d` data.
+/// One producer thread for each letter: `c` control, `d` data.
 fn wakes_for(letters: &'static str, preemptions: usize) {
     check(preemptions, move || {
         let (ring, mut receiver) = priority::starting_at(2, 2, START);
         let owner = thread::current();
-        let pushers: Vec<_> = letters
+        let producers: Vec<_> = letters
             .chars()
             .enumerate()
             .map(|(source, letter)| {
@@ -51,9 +50,9 @@ fn wakes_for(letters: &'static str, preemptions: usize) {
             })
             .collect();
         shard(&mut receiver, letters.len() as u32);
-        let _rings: Vec<_> = pushers
+        let _rings: Vec<_> = producers
             .into_iter()
-            .map(|pusher| pusher.join().unwrap())
+            .map(|producer| producer.join().unwrap())
             .collect();
     });
 }
@@ -79,7 +78,7 @@ fn the_doorbell_wakes_for_a_close() {
         let (ring, mut receiver) = priority::starting_at(2, 2, START);
         let owner = thread::current();
         let other: Ring = ring.clone();
-        let pusher = {
+        let producer = {
             let owner = owner.clone();
             thread::spawn(move || u32::from(other.push_control(0).map(|w| wake(&owner, w)).is_ok()))
         };
@@ -89,7 +88,7 @@ fn the_doorbell_wakes_for_a_close() {
         });
         shard_until_closed(&mut receiver);
         stopper.join().unwrap();
-        let pushed = pusher.join().unwrap();
+        let pushed = producer.join().unwrap();
         assert!(receiver.is_drained() && pushed <= 1);
     });
 }
@@ -117,7 +116,7 @@ fn wakes_for_peers(peers: usize, items: u32, preemptions: usize, with_one_fence:
         let shared = Arc::new((ReadyWords::new(64), Doorbell::new()));
         let owner = thread::current();
         let mut receivers = Vec::new();
-        let pushers: Vec<_> = (0..peers)
+        let producers: Vec<_> = (0..peers)
             .map(|peer| {
                 let (mut sender, receiver) = spsc::starting_at(2, START);
                 receivers.push((receiver, 0));
@@ -157,22 +156,21 @@ fn wakes_for_peers(peers: usize, items: u32, preemptions: usize, with_one_fence:
             }
             doorbell.disarm();
         }
-        let _ends: Vec<_> = pushers
+        let _ends: Vec<_> = producers
             .into_iter()
-            .map(|pusher| pusher.join().unwrap())
+            .map(|producer| producer.join().unwrap())
             .collect();
     });
 }
 
-/// A peer whose bit stays set: its ring is looked at instead, until the bit is cleared after the first
-/// item; from then on the bit tells again.
+/// The shard polls a peer whose bit stays set, then clears the bit and relies on it again.
 #[test]
-fn a_peer_that_is_watched_and_then_not_any_more_is_not_lost() {
+fn no_wake_up_is_lost_when_polling_stops() {
     check(3, || {
         let shared = Arc::new((ReadyWords::new(64), Doorbell::new()));
         let owner = thread::current();
         let (mut sender, mut receiver) = spsc::starting_at(2, START);
-        let pusher = {
+        let producer = {
             let shared = Arc::clone(&shared);
             thread::spawn(move || {
                 let (ready, doorbell) = &*shared;
@@ -202,17 +200,17 @@ fn a_peer_that_is_watched_and_then_not_any_more_is_not_lost() {
                 continue; // Looks once more.
             }
             doorbell.announce();
-            let news = if watched {
+            let has_work = if watched {
                 !receiver.is_empty()
             } else {
                 ready.look(0) != 0
             };
-            if !news {
+            if !has_work {
                 thread::park();
             }
             doorbell.disarm();
         }
-        let _ends = pusher.join().unwrap();
+        let _ends = producer.join().unwrap();
     });
 }
 

@@ -1,5 +1,5 @@
-//! The bucket against an exact model in rational numbers, and against broken twins of the model: a
-//! check that found nothing wrong with them would prove nothing.
+//! Compares the bucket with an exact rational model. Faulty models check that the comparison
+//! detects errors.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,16 @@ use crate::{Rate, TokenBucket};
 
 type Tokens = Ratio<i128>;
 
-/// What a bucket is used for.
+/// An operation on a bucket.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Time passes, in nanoseconds.
     Wait(u64),
-    /// The clock of another core, so many nanoseconds behind the latest time.
+    /// A reading from a clock that lags by this many nanoseconds.
     Behind(u64),
-    /// An entry goes if there is a whole token; its read is settled later.
+    /// Reserves an entry if there is a whole token.
     Entry(u64),
-    /// The oldest read is back; so many percent of its entry were sent.
+    /// Settles the oldest read, of which this percentage was sent.
     Back(u64),
     /// The limit changes: tokens per period, period in seconds, burst.
     Limit(u64, u32, Option<u64>),
@@ -55,25 +55,25 @@ fn steps(with_changes: bool) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step(with_changes), 1..150)
 }
 
-/// How a limiter goes wrong in public.
+/// Known rate limiter bugs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Each refill forgets the part of a token.
+    /// Each refill discards fractional tokens.
     RoundsAway,
     /// Each second starts from zero (pulsar#8599).
     ForgivesDebt,
-    /// What is out for reads is not held against the refill.
+    /// Refill ignores reserved tokens.
     BanksSlowReads,
-    /// The refill is capped before what was taken meanwhile is taken off (pulsar#23930).
+    /// The refill is capped before consumption is debited (apache/pulsar#23930).
     CapsBeforeDebit,
-    /// What was not sent stays debited.
+    /// Unsent tokens are not refunded.
     KeepsRefunds,
     /// A new limit starts full.
     GrantsABurst,
     /// Time that went back counts again.
     CountsTimeTwice,
-    /// Only a bucket that holds the whole entry lets it go.
+    /// An entry is admitted only if the bucket covers all of it.
     WaitsForTheWholeEntry,
 }
 
@@ -88,7 +88,7 @@ const FAULTS: [Fault; 8] = [
     Fault::WaitsForTheWholeEntry,
 ];
 
-/// The rules in tokens, with no unit of its own to round to.
+/// A reference bucket without rounding.
 #[derive(Debug)]
 struct Model {
     fault: Fault,
@@ -215,7 +215,7 @@ impl Model {
     }
 }
 
-/// Both do the steps; says where they part.
+/// Runs `steps` on the bucket and the model, and reports the first difference.
 fn compare(steps: &[Step], fault: Fault) -> Result<(), String> {
     let (mut bucket, mut model) = (TokenBucket::default(), Model::new(fault));
     let mut out: VecDeque<u64> = VecDeque::new();
@@ -287,7 +287,7 @@ proptest! {
 
     /// Over every window, reads of any length included: rate x window + burst + one entry.
     #[test]
-    fn over_any_window_no_more_goes_than_the_rate_the_burst_and_one_entry(
+    fn every_window_is_bounded_by_rate_burst_and_one_entry(
         steps in steps(false), tokens in 1u64..500, burst in 1u64..400
     ) {
         let mut bucket = TokenBucket::default();
@@ -321,7 +321,7 @@ proptest! {
         check_windows(gone.into_iter(), tokens, burst + largest.saturating_sub(1));
     }
 
-    /// A change of limit alone never makes an entry go that could not go before.
+    /// Changing a limit never admits an entry that was refused before.
     #[test]
     fn no_change_of_a_limit_forgives_debt_or_grants_a_burst(
         before in 1i64..i64::MAX, changes in prop::collection::vec((0i64..i64::MAX, 1u32..100), 1..20),
@@ -343,7 +343,7 @@ proptest! {
 }
 
 #[test]
-fn every_faulty_model_is_told_from_the_bucket() {
+fn every_faulty_model_is_detected() {
     for fault in FAULTS {
         let mut runner = TestRunner::new(Config {
             cases: 2_000,
@@ -354,6 +354,6 @@ fn every_faulty_model_is_told_from_the_bucket() {
         let found = runner.run(&steps(true), |steps| {
             compare(&steps, fault).map_err(TestCaseError::fail)
         });
-        assert!(found.is_err(), "{fault:?} looks like the real thing");
+        assert!(found.is_err(), "{fault:?} was not detected");
     }
 }

@@ -1,5 +1,4 @@
-//! The public failures of the area "rate limits", and the exact examples of the dispatch
-//! specification (T23 to T30), each with the instants at which entries leave.
+//! Rate limit failures from `docs/CASES.md`, and examples with exact delivery times.
 
 use super::world::*;
 use crate::*;
@@ -11,7 +10,7 @@ fn leaves_at(sub: &Sub) -> Vec<u64> {
         .collect()
 }
 
-/// T23. A whole token is asked for, so the second entry leaves at 9.01 s and not just after 9 s.
+/// Admission needs a whole token, so the second entry is sent at 9.01 s.
 #[test]
 fn rate_debt_big_batch_an_entry_larger_than_the_limit_keeps_its_debt() {
     for (burst, times) in [
@@ -46,7 +45,6 @@ fn rate_debt_big_batch_an_entry_larger_than_the_limit_keeps_its_debt() {
     }
 }
 
-/// T24: the last at 9.0 s, 90 events, 4095 messages withheld, 9.0 throttled seconds.
 #[test]
 fn a_throttled_backlog_is_counted_by_event_amount_and_time() {
     let mut world = World::default();
@@ -66,7 +64,7 @@ fn a_throttled_backlog_is_counted_by_event_amount_and_time() {
 }
 
 #[test]
-fn a_limit_that_is_switched_off_lets_all_that_wait_go_at_once() {
+fn disabling_a_limit_releases_all_waiters() {
     let mut world = World::default();
     let topic = world.topic(message_limit(10));
     for _ in 0..4 {
@@ -86,7 +84,7 @@ fn a_limit_that_is_switched_off_lets_all_that_wait_go_at_once() {
     );
 }
 
-/// T24, moved at 5 s: buckets and counters go along, under another id, and nothing is granted.
+/// The subscription migrates at 5 s and gets a new dispatcher id.
 #[test]
 fn a_move_carries_levels_and_counters_and_grants_nothing() {
     let mut old = World::default();
@@ -115,7 +113,7 @@ fn a_move_carries_levels_and_counters_and_grants_nothing() {
     assert_eq!(counts.throttled_ns[2][0], 9 * SECOND);
 }
 
-/// T25: 100 at the start, not 800; then equal shares.
+/// The initial burst is 100 in total, not 100 per subscription.
 #[test]
 fn rate_shared_limiter_race_subscriptions_of_a_topic_spend_its_tokens_once_and_take_turns() {
     let mut world = World::default();
@@ -153,7 +151,7 @@ fn rate_shared_limiter_race_more_triggers_bring_no_larger_share() {
         world.want(2);
         world.now_ns += 1;
         world.want(2);
-        world.settle_down();
+        world.run_until_idle();
     }
     let shares = world.subs.iter().map(|sub| sub.delivered.len());
     assert!(
@@ -163,7 +161,7 @@ fn rate_shared_limiter_race_more_triggers_bring_no_larger_share() {
     );
 }
 
-/// T26: a slow read cannot bank the refill of its time.
+/// A slow read must not accumulate refill beyond the capacity.
 #[test]
 fn rate_shared_limiter_race_a_read_in_flight_keeps_its_tokens_and_banks_none() {
     let mut world = World::default();
@@ -180,7 +178,7 @@ fn rate_shared_limiter_race_a_read_in_flight_keeps_its_tokens_and_banks_none() {
     );
 }
 
-/// T27: 2^30 * 2^33 ns leaves 63 bits at 8.589934592 s.
+/// 2^30 tokens * 2^33 ns overflows 63 bits at 8.589934592 s.
 #[test]
 fn rate_refill_overflow_no_idle_time_is_too_long() {
     let (per_s, day_s) = (1 << 30, 86_400);
@@ -203,7 +201,6 @@ fn rate_refill_overflow_no_idle_time_is_too_long() {
     }
 }
 
-/// T27: the balance is 1, nowhere near 2^63 or 2^64.
 #[test]
 fn rate_refill_overflow_a_lowered_limit_caps_the_level_and_underflows_nothing() {
     let mut bucket = TokenBucket::default();
@@ -252,7 +249,7 @@ fn rate_refill_overflow_limits_of_any_size_come_and_go_under_reservations() {
     }
 }
 
-/// (a): each use refills to its own instant first. (b): one late refill for all of them.
+/// Compares a refill before each use with one late refill.
 #[test]
 fn rate_cap_before_debit_the_cap_comes_after_what_was_consumed() {
     let full = || {
@@ -265,7 +262,7 @@ fn rate_cap_before_debit_the_cap_comes_after_what_was_consumed() {
         punctual.refill(second * SECOND);
         punctual.reserve(100);
         punctual.settle(second * SECOND, 100, 100);
-        assert_eq!(punctual.tokens(), 0, "T28");
+        assert_eq!(punctual.tokens(), 0, "after {second} s");
     }
     let mut late = full();
     (1..=5).for_each(|_| late.debit(100));
@@ -312,7 +309,7 @@ fn rate_cap_before_debit_a_clock_that_steps_back_or_differs_between_cores_adds_n
     assert_eq!(jittery.tokens(), 1_005_000);
 }
 
-/// CLOCK-BACKWARDS for limits: one bad reading far ahead must not stop them until then.
+/// One clock reading far in the future must not stall the limit.
 #[test]
 fn clock_backwards_a_jump_neither_stalls_a_limit_nor_gives_more_than_its_burst() {
     for far_ns in [3600 * SECOND, 86_400 * SECOND, u64::MAX] {
@@ -335,7 +332,6 @@ fn clock_backwards_a_jump_neither_stalls_a_limit_nor_gives_more_than_its_burst()
     }
 }
 
-/// T28: neither forgives debt nor grants a burst; debt is worked off at the new rate.
 #[test]
 fn a_raised_limit_keeps_the_debt_and_works_it_off_faster() {
     let mut bucket = TokenBucket::default();
@@ -351,7 +347,7 @@ fn a_raised_limit_keeps_the_debt_and_works_it_off_faster() {
     assert!(!bucket.admits());
     bucket.refill(901 * MILLI);
     assert!(bucket.admits());
-    // Another period says the same in other units.
+    // The same rate over a different period.
     bucket.set(901 * MILLI, Rate::new(10_000, 10, None));
     assert_eq!(bucket.tokens(), 1);
 }
@@ -368,7 +364,6 @@ fn a_limit_switched_off_and_on_again_resumes_its_level_with_the_refill_since() {
     assert_eq!(bucket.tokens(), -600, "three seconds of the old rate");
 }
 
-/// T29: three scopes, and every bucket debited by exactly what was sent.
 #[test]
 fn the_lowest_of_three_scopes_wins_and_all_are_debited_alike() {
     let mut world = World::default();
@@ -391,7 +386,6 @@ fn the_lowest_of_three_scopes_wins_and_all_are_debited_alike() {
     assert_eq!(world.topics[topic].bucket(Unit::Messages).tokens(), 497);
 }
 
-/// T30: bytes are exact, and a limit that is never reached counts nothing.
 #[test]
 fn a_byte_limit_holds_within_one_entry_and_counts_nothing_while_it_is_not_reached() {
     let mut world = World::default();

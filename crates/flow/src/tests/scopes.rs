@@ -1,4 +1,4 @@
-//! Limits at several scopes at once, who gets what share of them, and whom they leave out.
+//! Tests of combined scopes, fairness and exemptions.
 
 use proptest::prelude::*;
 
@@ -109,9 +109,8 @@ fn entries_of_many_sizes_share_a_limit_fairly_and_never_overdraw_it_by_a_whole_e
     assert_fair(&shares(&world), 5);
 }
 
-/// D47: with the switch, who has caught up neither asks nor debits.
 #[test]
-fn a_subscription_that_has_caught_up_may_be_left_out_of_every_limit() {
+fn exempt_subscription_bypasses_every_limit() {
     let mut world = World::default();
     world.broker.set(0, message_limit(10));
     let topic = world.topic(message_limit(10));
@@ -126,7 +125,7 @@ fn a_subscription_that_has_caught_up_may_be_left_out_of_every_limit() {
     );
     assert_eq!(world.subs[0].throttle.counts(0), ThrottleCounts::default());
 
-    // It falls behind: the limits take hold, and let go when it has caught up again.
+    // Limits apply while the subscription is behind, and stop when it catches up.
     world.subs[0].terms.exempt = is_exempt(false, Entries(1001), Entries(1000));
     world.subs[0].backlog.extend([(1, 8); 40]);
     world.want(0);
@@ -139,7 +138,6 @@ fn a_subscription_that_has_caught_up_may_be_left_out_of_every_limit() {
     assert_eq!(world.topics[topic].claimants(), 0, "it left the queue");
 }
 
-/// D49: one token per entry, whatever its messages.
 #[test]
 fn a_limit_may_count_entries_instead_of_messages() {
     let mut world = World::default();
@@ -150,9 +148,9 @@ fn a_limit_may_count_entries_instead_of_messages() {
     assert_eq!(world.subs[0].delivered.len(), 30);
 }
 
-/// All tokens are out for slow reads: nothing but a settlement wakes who waits.
+/// With all tokens reserved, only a settlement can wake a waiter.
 #[test]
-fn a_bucket_that_is_all_out_for_reads_wakes_the_next_when_one_is_back() {
+fn settlement_wakes_the_next_waiter_of_a_fully_reserved_bucket() {
     let mut world = World::default();
     let limits = Limits {
         messages: Rate::new(100, 1, Some(1)),
@@ -168,9 +166,8 @@ fn a_bucket_that_is_all_out_for_reads_wakes_the_next_when_one_is_back() {
     assert_eq!(shares(&world), [16, 16, 15]);
 }
 
-/// What was not sent goes back, and a completion that nobody waits for any more debits nothing.
 #[test]
-fn a_plan_that_is_given_up_is_refunded_at_every_scope() {
+fn unsent_tokens_are_refunded_at_every_scope() {
     let mut world = World::default();
     world.broker.set(0, message_limit(100));
     let topic = world.topic(message_limit(50));
@@ -189,9 +186,8 @@ fn a_plan_that_is_given_up_is_refunded_at_every_scope() {
     assert_eq!(levels(&limiter), ([90, 40], 800), "two of three came back");
 }
 
-/// The two kinds of backlog differ in these counters alone.
 #[test]
-fn backlog_of_slow_consumers_and_backlog_of_throttling_are_told_apart() {
+fn counters_distinguish_slow_consumers_from_throttling() {
     let backlog_of = |limits, permits| {
         let mut world = World::default();
         let topic = world.topic(limits);
@@ -206,7 +202,7 @@ fn backlog_of_slow_consumers_and_backlog_of_throttling_are_told_apart() {
     let throttled = backlog_of(message_limit(10), 1 << 40);
     assert_eq!(throttled.throttled_ns[1], [10 * SECOND, 0]);
     assert!(throttled.events[1][0] == 101 && throttled.withheld_messages > 0);
-    // Both at once: the permits are the first of all limits, so this is the consumers' doing.
+    // Permits are checked first, so exhausting both does not count as throttling.
     let both = backlog_of(message_limit(110), 110);
     assert_eq!(both, ThrottleCounts::default());
 }
@@ -246,7 +242,7 @@ fn a_dispatcher_that_leaves_makes_room_for_the_next_in_the_queue() {
     );
 }
 
-/// Takes as many singles as may go, at most `most`; says how many, and what refused the next.
+/// Dispatches up to `most` single-message entries. Returns the count and the stop reason.
 fn pass(world: &mut World, index: usize, most: u64) -> (u64, Option<Stop>) {
     let now_ns = world.now_ns;
     let mut limiter = world.limiter(index);
@@ -273,9 +269,9 @@ fn pass(world: &mut World, index: usize, most: u64) -> (u64, Option<Stop>) {
     (taken, stop)
 }
 
-/// Else a dispatcher between two busy scopes would go from one queue to the other for ever.
+/// Otherwise a dispatcher could alternate between two busy queues forever.
 #[test]
-fn a_turn_that_another_scope_did_not_let_be_used_is_kept() {
+fn turn_blocked_by_another_scope_is_saved() {
     let one_by_one = |per_s| Limits {
         messages: Rate::new(per_s, 1, Some(1)),
         bytes: None,
@@ -323,7 +319,7 @@ fn a_turn_that_another_scope_did_not_let_be_used_is_kept() {
 }
 
 #[test]
-fn a_step_that_ran_out_of_tokens_goes_on_unless_the_dispatcher_leaves() {
+fn interrupted_step_resumes_unless_the_dispatcher_leaves() {
     for leaves in [false, true] {
         let mut world = World::default();
         // Steps of 4 tokens.
@@ -343,7 +339,7 @@ fn a_step_that_ran_out_of_tokens_goes_on_unless_the_dispatcher_leaves() {
     }
 }
 
-/// D30: tokens are asked before read bytes, headroom and the read batch.
+/// Tokens are checked before the byte, unacked and entry limits.
 #[test]
 fn the_first_limit_without_room_is_the_reason_and_withheld_is_what_the_others_admit() {
     let mut world = World::default();

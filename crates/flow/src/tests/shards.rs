@@ -1,4 +1,4 @@
-//! One limit of the engine on several shards, by leases that travel with a delay.
+//! Tests of a limit shared across shards, with delayed lease messages.
 
 use proptest::prelude::*;
 
@@ -8,7 +8,7 @@ use crate::*;
 const LEASE_MS: u32 = 20;
 
 #[derive(Debug)]
-enum Mail {
+enum LeaseMessage {
     Ask(u32, Ask),
     Lease(u32, Lease),
 }
@@ -18,7 +18,7 @@ struct Engine {
     shards: Vec<World>,
     lessees: Vec<Lessee>,
     coordinator: Coordinator,
-    mail: Vec<(u64, Mail)>,
+    mail: Vec<(u64, LeaseMessage)>,
     delay_ns: u64,
     asked: usize,
     largest_lease: u64,
@@ -59,15 +59,15 @@ impl Engine {
         }
     }
 
-    /// One look of every shard at its work, its lease and its mail. False if there was none.
+    /// Runs one turn on every shard. Returns whether there was lease traffic.
     fn turn(&mut self) -> bool {
         let now_ns = self.now_ns;
         let due = self.mail.iter().position(|(at_ns, _)| *at_ns <= now_ns);
         let mail = due.map(|index| self.mail.remove(index).1);
         let mut busy = mail.is_some();
         match mail {
-            Some(Mail::Ask(shard, ask)) => self.coordinator.on_ask(now_ns, shard, ask),
-            Some(Mail::Lease(shard, lease)) => {
+            Some(LeaseMessage::Ask(shard, ask)) => self.coordinator.on_ask(now_ns, shard, ask),
+            Some(LeaseMessage::Lease(shard, lease)) => {
                 self.largest_lease = self.largest_lease.max(lease.tokens);
                 let world = &mut self.shards[shard as usize];
                 self.lessees[shard as usize].on_lease(&mut world.broker.messages, lease);
@@ -78,16 +78,16 @@ impl Engine {
         }
         while let Some((shard, lease)) = self.coordinator.poll(now_ns) {
             self.mail
-                .push((now_ns + self.delay_ns, Mail::Lease(shard, lease)));
+                .push((now_ns + self.delay_ns, LeaseMessage::Lease(shard, lease)));
         }
         for (index, world) in self.shards.iter_mut().enumerate() {
             world.now_ns = now_ns;
-            world.settle_down();
+            world.run_until_idle();
             let claimants = world.broker.claimants();
             let asks = self.lessees[index].poll(now_ns, &mut world.broker.messages, claimants);
             if let Some(ask) = asks {
                 self.mail
-                    .push((now_ns + self.delay_ns, Mail::Ask(index as u32, ask)));
+                    .push((now_ns + self.delay_ns, LeaseMessage::Ask(index as u32, ask)));
                 self.asked += 1;
                 busy = true;
             }
@@ -114,7 +114,7 @@ impl Engine {
         self.now_ns = end_ns;
     }
 
-    /// What is left with the coordinator now.
+    /// Returns the coordinator's current balance.
     fn unleased(&mut self) -> i64 {
         assert_eq!(self.coordinator.poll(self.now_ns), None);
         self.coordinator.on_ask(self.now_ns, 0, Ask::default());
@@ -125,7 +125,7 @@ impl Engine {
         merged(&self.shards.iter().collect::<Vec<_>>())
     }
 
-    /// The bound of `lease.rs`.
+    /// Checks the bound documented in `lease.rs`.
     fn check_bound(&self, rate: u64, capacity: u64, largest_entry: u64) {
         let shards = self.shards.len() as u64;
         let allowed = capacity + shards * (self.largest_lease + largest_entry - 1);
@@ -133,7 +133,6 @@ impl Engine {
     }
 }
 
-/// T31, and the scene with 20 subscriptions.
 #[test]
 fn rate_shared_limiter_race_two_shards_hold_one_limit_within_a_percent_and_burst_once() {
     for per_shard in [1, 10] {
@@ -222,9 +221,8 @@ fn entries_larger_than_a_lease_leave_a_debt_that_the_coordinator_takes_off() {
     engine.check_bound(100, 100, 1000);
 }
 
-/// What an idle shard holds goes back, and the other gets the whole rate.
 #[test]
-fn a_lease_that_nobody_uses_goes_back_after_a_tenth_of_a_second() {
+fn idle_lease_is_returned_after_100_ms() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(1000));
     engine.shards[0].sub(0, NO_LIMIT, (1, 8), 1);
@@ -240,7 +238,7 @@ fn a_lease_that_nobody_uses_goes_back_after_a_tenth_of_a_second() {
 }
 
 #[test]
-fn what_a_shard_returns_can_be_leased_again_up_to_the_burst() {
+fn returned_tokens_are_refunded_up_to_the_burst() {
     let mut coordinator = Coordinator::new(2, LEASE_MS);
     coordinator.set(0, Rate::new(1000, 1, Some(30)));
     let ask = |claimants, returned| Ask {
@@ -266,7 +264,7 @@ fn what_a_shard_returns_can_be_leased_again_up_to_the_burst() {
 }
 
 #[test]
-fn a_shared_limit_that_changes_or_goes_leaves_nobody_behind_and_grants_no_burst() {
+fn changing_a_shared_limit_strands_no_waiter_and_grants_no_burst() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(100));
     for world in &mut engine.shards {

@@ -1,5 +1,4 @@
-//! Dispatchers of some shards on a virtual clock: the seam of `limiter.rs` and `lease.rs` as a
-//! dispatcher uses it, with a run queue, a timer per dispatcher and reads that take their time.
+//! A simulated shard with a virtual clock, a run queue, dispatcher timers and slow reads.
 
 use std::collections::VecDeque;
 
@@ -61,7 +60,7 @@ impl World {
         self.topics.len() - 1
     }
 
-    /// A subscription with a backlog and ample permits.
+    /// Adds a subscription with a backlog and ample permits.
     pub(super) fn sub(
         &mut self,
         topic: usize,
@@ -81,7 +80,7 @@ impl World {
         self.subs.len() - 1
     }
 
-    /// So many subscriptions of the first topic, with a backlog of singles.
+    /// Adds `count` subscriptions with single-message entries to the first topic.
     pub(super) fn many_subs(&mut self, count: usize, limits: Limits, entries: usize) {
         for _ in 0..count {
             self.sub(0, limits, (1, 8), entries);
@@ -128,8 +127,8 @@ impl World {
         due.flatten().min().unwrap_or(u64::MAX)
     }
 
-    /// Everything that is due now, until nothing more moves.
-    pub(super) fn settle_down(&mut self) {
+    /// Runs all due work until idle.
+    pub(super) fn run_until_idle(&mut self) {
         for index in 0..self.subs.len() {
             if self.subs[index]
                 .timer_ns
@@ -144,7 +143,7 @@ impl World {
                 .is_some_and(|read| read.done_ns <= self.now_ns)
             {
                 let read = self.subs[index].read.take().unwrap();
-                self.hand_over(index, &read.entries, read.reservation);
+                self.deliver(index, &read.entries, read.reservation);
                 self.want(index);
             }
         }
@@ -158,10 +157,10 @@ impl World {
     }
 
     pub(super) fn run_until(&mut self, end_ns: u64) {
-        self.settle_down();
+        self.run_until_idle();
         while self.next_ns() <= end_ns {
             self.now_ns = self.next_ns();
-            self.settle_down();
+            self.run_until_idle();
         }
         self.now_ns = end_ns;
     }
@@ -208,11 +207,11 @@ impl World {
                 entries: planned,
                 reservation: closed.reservation,
             });
-            // It does not use its turns meanwhile, and is wanted when the read is back.
+            // The dispatcher is rescheduled when the read completes.
             self.limiter(index).leave();
             self.wake_first(index);
         } else {
-            self.hand_over(index, &planned, closed.reservation);
+            self.deliver(index, &planned, closed.reservation);
         }
         if closed.again || full {
             self.want(index);
@@ -220,7 +219,7 @@ impl World {
         self.check_buckets(index);
     }
 
-    fn hand_over(&mut self, index: usize, entries: &[Entry], reservation: Reservation) {
+    fn deliver(&mut self, index: usize, entries: &[Entry], reservation: Reservation) {
         let at_ns = self.now_ns;
         for &(messages, bytes) in entries {
             self.subs[index].delivered.push(Delivery {
@@ -247,7 +246,7 @@ impl World {
         wakes.into_iter().for_each(|wake| self.wake(Some(wake)));
     }
 
-    /// T4: what is in hand and out for reads never exceeds the capacity.
+    /// Checks that available plus reserved tokens do not exceed the capacity.
     fn check_buckets(&mut self, index: usize) {
         let limiter = self.limiter(index);
         for bucket in limiter
@@ -270,7 +269,7 @@ impl World {
     }
 }
 
-/// What all subscriptions of some shards got, by time.
+/// Returns the deliveries of all shards in time order.
 pub(super) fn merged(worlds: &[&World]) -> Vec<Delivery> {
     let subs = worlds.iter().flat_map(|world| &world.subs);
     let mut all: Vec<Delivery> = subs.flat_map(|sub| sub.delivered.iter().copied()).collect();
@@ -282,8 +281,7 @@ pub(super) fn messages(deliveries: &[Delivery]) -> u64 {
     deliveries.iter().map(|delivery| delivery.messages).sum()
 }
 
-/// Over every window, not only those that start at a second: what was handed over is at most
-/// `per_s * window + allowed`.
+/// Checks that every sliding window holds at most `per_s * window + allowed`.
 pub(super) fn check_windows(amounts: impl Iterator<Item = (u64, u64)>, per_s: u64, allowed: u64) {
     let (mut sum, mut least) = (0_i128, i128::MAX);
     for (at_ns, amount) in amounts {

@@ -1,5 +1,5 @@
-//! `avg`: shards sorted by score and paired from the outside in; a pair that was apart often enough
-//! moves a share of its gap (rule B3.7).
+//! `avg`: pairs the highest and lowest shards. A pair that stays imbalanced for enough rounds moves
+//! a share of its gap.
 
 use crate::{
     AvgParams,
@@ -27,11 +27,11 @@ impl Avg {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
-        let order = lowest_first(seen.shards, |shard| seen.score(shard));
-        let gap = |[low, high]: [usize; 2]| seen.score(high) - seen.score(low);
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
+        let order = lowest_first(view.shards, |shard| view.score(shard));
+        let gap = |[low, high]: [usize; 2]| view.score(high) - view.score(low);
         let mut apart = Vec::new();
-        // An odd middle shard is paired with itself, which ends its row.
+        // An odd middle shard is paired with itself, which resets its hit counts.
         for i in 0..order.len().div_ceil(2) {
             let ends = [order[i], order[order.len() - 1 - i]];
             if self.counters.count(ends, gap(ends)) {
@@ -46,12 +46,12 @@ impl Avg {
             if !self.counters.reached(ends) {
                 continue;
             }
-            // Spent even if nothing can move: that is how hits vanish silently (rule R12).
+            // The hits are reset even if nothing can move, and no event reports that.
             self.counters.clear(ends);
             let target = gap(ends) * self.params.share;
             if target > self.params.min_target {
                 let [to, from] = ends;
-                let units = at_most(seen.movable(from), target);
+                let units = at_most(view.movable(from), target);
                 picks.extend(units.map(|unit| Pick { unit, from, to }));
             }
         }

@@ -1,5 +1,5 @@
-//! `avg-pair-keyed`: `avg` with its hits counted per pair, wrong on purpose. Where two shards take
-//! turns as the maximum, every round is the first of another pair, and it never acts (rule R13).
+//! `avg-pair-keyed`: a deliberately flawed `avg` that counts hits per pair. If two shards alternate
+//! as the maximum, the pair changes every round and never triggers.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AvgPairKeyed {
     params: AvgParams,
-    /// Low and high hits of a pair that was apart in the last round.
+    /// Low and high hits of each pair that was imbalanced in the last round.
     hits: BTreeMap<[usize; 2], [u32; 2]>,
 }
 
@@ -23,13 +23,13 @@ impl AvgPairKeyed {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
-        let order = lowest_first(seen.shards, |shard| seen.score(shard));
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
+        let order = lowest_first(view.shards, |shard| view.score(shard));
         let mut picks = Vec::new();
         let mut hits = BTreeMap::new();
         for i in 0..order.len() / 2 {
             let [to, from] = [order[i], order[order.len() - 1 - i]];
-            let gap = seen.score(from) - seen.score(to);
+            let gap = view.score(from) - view.score(to);
             if gap < self.params.low {
                 continue;
             }
@@ -40,7 +40,7 @@ impl AvgPairKeyed {
             hits.insert([to, from], if fires { [0, 0] } else { [low, high] });
             let target = gap * self.params.share;
             if fires && target > self.params.min_target {
-                let units = at_most(seen.movable(from), target);
+                let units = at_most(view.movable(from), target);
                 picks.extend(units.map(|unit| Pick { unit, from, to }));
             }
         }

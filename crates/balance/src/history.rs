@@ -1,4 +1,4 @@
-//! Scores that remember: what the strategies with history judge by instead of the present load.
+//! Exponentially smoothed shard scores.
 
 /// An exponential average per shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -8,7 +8,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// `weight` of the past, for `shards` of which nothing is known.
+    /// Creates an empty history in which the previous average has the given `weight`.
     pub(crate) fn new(weight: f64, shards: usize) -> Self {
         Self {
             weight,
@@ -16,7 +16,7 @@ impl History {
         }
     }
 
-    /// Takes in a score and gives the average. The first score is taken as it is.
+    /// Adds a score and returns the new average, which starts at the first score.
     pub(crate) fn step(&mut self, shard: usize, score: f64) -> f64 {
         let next = match self.of_shard[shard] {
             None => score,

@@ -1,5 +1,5 @@
-//! Rounds in a row that a gap was seen, counted per shard. Per pair they would never add up where
-//! shards take turns at one end (rule R13).
+//! Counts consecutive imbalanced rounds per shard. Per-pair counts would never accumulate when a
+//! shard's partner alternates.
 
 /// Two counts per shard: rounds with a gap of `low` or more, and of `high` or more.
 #[derive(Clone, Debug, PartialEq)]
@@ -9,7 +9,7 @@ pub(crate) struct HitCounters {
     high_hits: Vec<u32>,
 }
 
-/// What counts, and how often it must.
+/// Gap thresholds and the hits required for each.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Limits {
     pub(crate) low: f64,
@@ -27,7 +27,7 @@ impl HitCounters {
         }
     }
 
-    /// One round of a pair; true if its gap counts at all. A gap that does not ends the row.
+    /// Records a pair's gap and returns whether it is a hit. A miss resets the counts.
     pub(crate) fn count(&mut self, ends: [usize; 2], gap: f64) -> bool {
         if gap < self.limits.low {
             self.clear(ends);
@@ -44,7 +44,7 @@ impl HitCounters {
         true
     }
 
-    /// Whether either end was apart often enough.
+    /// Returns whether either shard has enough hits.
     pub(crate) fn reached(&self, ends: [usize; 2]) -> bool {
         ends.into_iter().any(|shard| {
             self.high_hits[shard] >= self.limits.hits_high

@@ -1,8 +1,7 @@
-//! The generator of the reference tables (rule B2.6): x <- x * 6364136223846793005 +
-//! 1442695040888963407 mod 2^64. Chance is an input here: the seed is part of the policy or the
-//! scenario.
+//! The linear congruential generator used by the reference vectors. The policy or scenario supplies
+//! the seed.
 
-/// A sequence that its seed decides.
+/// A seeded pseudo-random number generator.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Lcg(u64);
 
@@ -11,7 +10,7 @@ impl Lcg {
         Self(seed)
     }
 
-    /// The next number in [0, 1).
+    /// Returns the next number in [0, 1).
     pub(crate) fn unit(&mut self) -> f64 {
         self.0 = self
             .0
@@ -20,7 +19,7 @@ impl Lcg {
         (self.0 >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// The next number below `n`. Draws even where there is no choice.
+    /// Returns a number below `n`. Advances the generator even if `n` is 1.
     pub(crate) fn below(&mut self, n: usize) -> usize {
         (self.unit() * n as f64) as usize
     }

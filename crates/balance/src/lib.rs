@@ -1,9 +1,9 @@
-//! Which unit of load should move where, and why.
+//! Load balancing strategies and a simulator to compare them.
 //!
 //! A *shard* carries *units*, which move whole: topics on the cores of one process, or the same
 //! thing on the machines of a cluster. Load is counted in *points*, one percent of one shard. Each
-//! *round* every shard hands in a [`Report`]; [`plan`] gives the moves of that round, each with its
-//! reason, and an event for every hot unit that no move can help.
+//! *round* every shard submits a [`Report`]; [`plan`] returns the moves of that round, each with
+//! its reason, and an event for every hot unit that no move can help.
 //!
 //! ```
 //! use pelton_balance::{Outcome, Policy, Report, ShardId, State, UnitId, UnitLoad, plan};
@@ -27,9 +27,7 @@
 //! }
 //! ```
 //!
-//! Everything here is arithmetic on numbers handed in. There is no thread, clock, file or random
-//! source, and nothing here carries a move out. The rules are part B of `priority_and_balance.md`,
-//! and every number of its tables is a test (`tests/vectors.rs`).
+//! Planning is deterministic, does no I/O and leaves executing the moves to the caller.
 #![forbid(unsafe_code)]
 
 mod report;

@@ -1,5 +1,5 @@
-//! `multi-hit`: the remedy that pulsar#18173 itself proposes. Fresh scores, two distances from the
-//! mean with a hit count each, and one act that levels the cluster (rule B3.9).
+//! `multi-hit`: the fix proposed in apache/pulsar#18173. Counts hits on unsmoothed scores at two
+//! distances from the mean, then levels the cluster in one plan.
 
 use crate::{
     MultiHitParams,
@@ -22,22 +22,22 @@ impl MultiHit {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
-        let mean = seen.mean(seen.shards);
-        let excess = seen.raw_scores().into_iter().map(|score| score - mean);
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
+        let mean = view.mean(view.shards);
+        let excess = view.raw_scores().into_iter().map(|score| score - mean);
         let excess: Vec<f64> = excess.collect();
         let mut fired = false;
-        for &shard in seen.shards {
+        for &shard in view.shards {
             fired |= self.fires(shard, excess[shard].abs());
         }
         match fired {
-            true => level(seen, excess),
+            true => level(view, excess),
             false => Vec::new(),
         }
     }
 
-    /// Counts one round of one shard. Firing spends both its counts even if nothing can move; the
-    /// counts of the others run on.
+    /// Records a shard's distance and returns whether it triggers. Triggering resets only that
+    /// shard's counts, even if nothing can move.
     fn fires(&mut self, shard: usize, distance: f64) -> bool {
         let counted = |hits: u32, limit: f64| if distance > limit { hits + 1 } else { 0 };
         let low = counted(self.low_hits[shard], self.params.low);
@@ -48,15 +48,15 @@ impl MultiHit {
     }
 }
 
-/// Every shard over the mean, fired or not, fills those under it; none crosses the mean.
-fn level(seen: &View<'_>, mut excess: Vec<f64>) -> Vec<Pick> {
+/// Moves load from every shard above the mean to those below it. No shard crosses the mean.
+fn level(view: &View<'_>, mut excess: Vec<f64>) -> Vec<Pick> {
     let mut picks = Vec::new();
-    for from in highest_first(seen.shards, |shard| excess[shard]) {
+    for from in highest_first(view.shards, |shard| excess[shard]) {
         if excess[from] <= 0.0 {
             continue;
         }
-        for unit in seen.may_leave(from) {
-            let to = lowest(seen.shards.iter().copied(), |shard| excess[shard]);
+        for unit in view.may_leave(from) {
+            let to = lowest(view.shards.iter().copied(), |shard| excess[shard]);
             if 0.0 < unit.load && unit.load <= excess[from].min(-excess[to]) + EPSILON {
                 picks.push(Pick { unit, from, to });
                 excess[from] -= unit.load;

@@ -1,5 +1,5 @@
-//! `multi-hit-3`: a simpler relative of `multi-hit`. One limit, over the mean only; each shard that
-//! was over it three rounds in a row moves half its gap to the lowest (rule B3.6).
+//! `multi-hit-3`: a simplified `multi-hit`. A shard that exceeds the mean by a margin for three
+//! consecutive rounds moves half its gap to the lowest shard.
 
 use crate::{
     MultiHit3Params,
@@ -20,26 +20,26 @@ impl MultiHit3 {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
-        let limit = seen.mean(seen.shards) + self.params.margin;
-        for &shard in seen.shards {
-            let over = seen.score(shard) >= limit;
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
+        let limit = view.mean(view.shards) + self.params.margin;
+        for &shard in view.shards {
+            let over = view.score(shard) >= limit;
             self.hits[shard] = if over { self.hits[shard] + 1 } else { 0 };
         }
         let mut picks: Vec<Pick> = Vec::new();
         let mut receivers = Vec::new();
-        for from in highest_first(seen.shards, |shard| seen.score(shard)) {
-            let over = seen.score(from) >= limit;
+        for from in highest_first(view.shards, |shard| view.score(shard)) {
+            let over = view.score(from) >= limit;
             if !over || self.hits[from] < self.params.hits {
                 continue;
             }
-            let unused = seen.shards.iter().copied();
+            let unused = view.shards.iter().copied();
             let unused = unused.filter(|shard| !receivers.contains(shard));
-            let to = lowest(unused, |shard| seen.score(shard));
+            let to = lowest(unused, |shard| view.score(shard));
             self.hits[from] = 0;
             receivers.push(to);
-            let half_gap = (seen.score(from) - seen.score(to)) / 2.0;
-            let units = at_most(seen.may_leave(from), half_gap);
+            let half_gap = (view.score(from) - view.score(to)) / 2.0;
+            let units = at_most(view.may_leave(from), half_gap);
             picks.extend(units.map(|unit| Pick { unit, from, to }));
         }
         picks

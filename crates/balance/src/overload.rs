@@ -1,5 +1,5 @@
-//! `overload`: an absolute limit, no comparison with other shards. Kept for comparison: where all
-//! are over it, units go round without end (rules B3.4 and R6).
+//! `overload`: sheds load above an absolute limit. Kept for comparison: if all shards exceed the
+//! limit, units circulate forever.
 
 use crate::{
     OverloadParams,
@@ -21,17 +21,17 @@ impl Overload {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
         let OverloadParams { limit, extra, .. } = self.params;
         let mut picked = Vec::new();
-        for &shard in seen.shards {
-            let score = seen.score(shard);
+        for &shard in view.shards {
+            let score = view.score(shard);
             if score >= limit {
                 let target = score * (score - limit + extra) / 100.0;
-                let units = at_least(seen.may_leave(shard), target);
+                let units = at_least(view.may_leave(shard), target);
                 picked.extend(units.map(|unit| (unit, shard)));
             }
         }
-        self.placement.place(seen, picked)
+        self.placement.place(view, picked)
     }
 }

@@ -1,5 +1,5 @@
-//! Where a unit goes when its strategy names no target: the placements of `threshold`, `overload`
-//! and `uniform`, with the faults they are kept for.
+//! Target selection for `threshold`, `overload` and `uniform`. Its known flaws are kept for
+//! comparison.
 
 use crate::{
     UnitLoad,
@@ -8,8 +8,8 @@ use crate::{
     view::{EPSILON, Pick, View, mean},
 };
 
-/// Steps a history of its own once per placed unit; random among the shards `margin` under the
-/// mean, else among all. That "else" is how a loaded shard is given more (rule R2).
+/// Picks a random shard whose smoothed score is `margin` below the mean. Falls back to any shard,
+/// including an overloaded one. Its history advances once per placed unit.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LeastUsage {
     history: History,
@@ -26,24 +26,24 @@ impl LeastUsage {
         }
     }
 
-    pub(crate) fn place(&mut self, seen: &View<'_>, picked: Vec<(UnitLoad, usize)>) -> Vec<Pick> {
+    pub(crate) fn place(&mut self, view: &View<'_>, picked: Vec<(UnitLoad, usize)>) -> Vec<Pick> {
         let place = |(unit, from)| Pick {
             unit,
             from,
-            to: self.target(seen),
+            to: self.target(view),
         };
         picked.into_iter().map(place).collect()
     }
 
-    fn target(&mut self, seen: &View<'_>) -> usize {
-        let step = |&shard: &usize| (shard, self.history.step(shard, seen.score(shard)));
-        let scores: Vec<(usize, f64)> = seen.shards.iter().map(step).collect();
+    fn target(&mut self, view: &View<'_>) -> usize {
+        let step = |&shard: &usize| (shard, self.history.step(shard, view.score(shard)));
+        let scores: Vec<(usize, f64)> = view.shards.iter().map(step).collect();
         let mean = mean(scores.iter().map(|(_, score)| *score));
         let under = |(shard, score): &(usize, f64)| {
             (score + self.margin <= mean + EPSILON).then_some(*shard)
         };
         let fit: Vec<usize> = scores.iter().filter_map(under).collect();
-        let fit = if fit.is_empty() { seen.shards } else { &fit };
+        let fit = if fit.is_empty() { view.shards } else { &fit };
         fit[self.rng.below(fit.len())]
     }
 }
@@ -51,8 +51,8 @@ impl LeastUsage {
 /// A shard above this is full.
 const FULL: f64 = 85.0;
 
-/// Lowest score plus what the plan already placed there; equals by chance, and so all of them if
-/// all are full (rule R6).
+/// Picks the shard with the lowest score plus planned load. Ties are broken randomly, and full
+/// shards all tie.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LeastRate {
     rng: Lcg,
@@ -65,22 +65,22 @@ impl LeastRate {
         }
     }
 
-    pub(crate) fn place(&mut self, seen: &View<'_>, picked: Vec<(UnitLoad, usize)>) -> Vec<Pick> {
-        let mut placed = vec![0.0; seen.reports.len()];
+    pub(crate) fn place(&mut self, view: &View<'_>, picked: Vec<(UnitLoad, usize)>) -> Vec<Pick> {
+        let mut placed = vec![0.0; view.reports.len()];
         let place = |(unit, from): (UnitLoad, usize)| {
-            let to = self.target(seen, &placed);
+            let to = self.target(view, &placed);
             placed[to] += unit.load;
             Pick { unit, from, to }
         };
         picked.into_iter().map(place).collect()
     }
 
-    fn target(&mut self, seen: &View<'_>, placed: &[f64]) -> usize {
-        let rate = |shard: usize| match seen.score(shard) > FULL {
+    fn target(&mut self, view: &View<'_>, placed: &[f64]) -> usize {
+        let rate = |shard: usize| match view.score(shard) > FULL {
             true => f64::INFINITY,
-            false => seen.score(shard) + placed[shard],
+            false => view.score(shard) + placed[shard],
         };
-        let shards = || seen.shards.iter().copied();
+        let shards = || view.shards.iter().copied();
         let least = shards().map(rate).fold(f64::INFINITY, f64::min);
         let fit: Vec<usize> = shards().filter(|&shard| rate(shard) == least).collect();
         fit[self.rng.below(fit.len())]

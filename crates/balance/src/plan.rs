@@ -1,46 +1,45 @@
-//! One round of balancing: reports in, moves with reasons and events out.
+//! The output of a balancing round.
 
 use std::fmt;
 
 use crate::{
     Policy, Report, Round, ShardId, State, UnitId,
-    state::Counting,
+    state::StrategyState,
     view::{Pick, View},
 };
 
-/// What one round came to.
+/// The moves and events of one round.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// To be carried out in this order. Nothing later chooses a target again.
+    /// The moves, in execution order. Their targets are final.
     pub moves: Vec<Move>,
     /// Units that are too hot for any move to help.
     pub hot_units: Vec<HotUnit>,
-    /// Per report what the strategy judged its shard by, in points: an average of the past for the
-    /// strategies with history, else the score as reported.
+    /// The score used for each report, in points. Smoothed for strategies with history.
     pub scores: Vec<f64>,
 }
 
-/// A unit that should go from one shard to another.
+/// A planned migration of a unit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Move {
-    /// What moves.
+    /// The unit to move.
     pub unit: UnitId,
-    /// Where it is.
+    /// The source shard.
     pub from: ShardId,
-    /// Where it shall be.
+    /// The target shard.
     pub to: ShardId,
-    /// Why.
+    /// The reason for the move.
     pub reason: Reason,
 }
 
-/// Why a unit moves: what the strategy saw, in points.
+/// The scores that led to a move, in points.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reason {
     /// Family of the strategy.
     pub strategy: &'static str,
-    /// What the giving shard was judged by.
+    /// The source shard's score.
     pub from_score: f64,
-    /// What the receiving shard was judged by.
+    /// The target shard's score.
     pub to_score: f64,
     /// Load of the unit.
     pub load: f64,
@@ -48,27 +47,28 @@ pub struct Reason {
     pub projected_max: f64,
 }
 
-/// Two shards are apart, and no unit of the higher one would make its maximum clearly lower: split
-/// the topic or give it a shard of its own (rule B8.1). At most one a shard in 8 rounds.
+/// An imbalance that no move can clearly reduce. Split the topic or give it a dedicated shard. By
+/// default, reported at most once per shard every 8 rounds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotUnit {
-    /// When.
+    /// The round of the event.
     pub round: Round,
     /// The higher shard.
     pub shard: ShardId,
-    /// Its largest unit and that unit's load in points; none if all its load is foreign.
+    /// The shard's largest unit and its load in points, or `None` if it has no movable units.
     pub largest: Option<(UnitId, f64)>,
-    /// How far it is over the lower shard, in points.
+    /// The gap to the lower shard, in points.
     pub gap: f64,
-    /// It is left alone before this round.
+    /// The round in which the shard's backoff ends.
     pub quiet_until: Round,
 }
 
-/// Plans the moves of `round`. The reports stand in ascending order of their shards, one each, and
-/// their units ascend too; equal input gives an equal plan. A shard that joined or was lost, or
-/// another policy, starts the counters over.
+/// Plans the moves of `round`.
 ///
-/// Each move of the plan is under way until [`State::finish`] is told of its end.
+/// `reports` must hold one report per shard, with shards and units in ascending order. The result
+/// is deterministic. A change of shards or policy resets the counters.
+///
+/// Each move is in progress until it is passed to [`State::finish`].
 ///
 /// # Panics
 /// When the reports are not in ascending order of their shards.
@@ -81,12 +81,12 @@ pub fn plan(reports: &[Report], round: Round, policy: &Policy, state: &mut State
     state.not_before.retain(|_, not_before| *not_before > round);
     state.grace_rounds = policy.grace_rounds;
     let State {
-        counting,
+        strategy,
         running,
         not_before,
         ..
     } = state;
-    let planner = Counting::planner(counting, reports, policy);
+    let planner = StrategyState::planner(strategy, reports, policy);
     let fresh = |&shard: &usize| reports[shard].as_of.saturating_add(policy.stale_rounds) >= round;
     let shards: Vec<usize> = (0..reports.len()).filter(fresh).collect();
     let mut plan = Plan::default();

@@ -1,4 +1,4 @@
-//! The strategies at work: parameters with the counters that go with them.
+//! The balancing strategies and their state.
 
 use crate::{
     Plan, Policy, Round, Strategy,
@@ -28,7 +28,7 @@ pub(crate) enum Planner {
 }
 
 impl Planner {
-    /// Counters at zero, for so many shards.
+    /// Creates the policy's strategy with zeroed counters.
     pub(crate) fn new(policy: &Policy, shards: usize) -> Self {
         match policy.strategy {
             Strategy::Threshold(params) => Self::Threshold(Threshold::new(params, shards)),
@@ -43,23 +43,23 @@ impl Planner {
         }
     }
 
-    /// The picks of one round. Leaves in `plan` what the shards were judged by, and the events.
-    pub(crate) fn plan(&mut self, seen: &View<'_>, plan: &mut Plan) -> Vec<Pick> {
-        plan.scores = seen.raw_scores();
+    /// Returns the picks of one round, and stores the scores and events in `plan`.
+    pub(crate) fn plan(&mut self, view: &View<'_>, plan: &mut Plan) -> Vec<Pick> {
+        plan.scores = view.raw_scores();
         match self {
-            Self::Threshold(strategy) => strategy.plan(seen, &mut plan.scores),
-            Self::Overload(strategy) => strategy.plan(seen),
-            Self::Uniform(strategy) => strategy.plan(seen),
-            Self::MultiHit(strategy) => strategy.plan(seen),
-            Self::MultiHit3(strategy) => strategy.plan(seen),
-            Self::Avg(strategy) => strategy.plan(seen),
-            Self::AvgPairKeyed(strategy) => strategy.plan(seen),
-            Self::Transfer(strategy) => strategy.plan(seen, &mut plan.scores),
-            Self::PairFill(strategy) => strategy.plan(seen, &mut plan.hot_units),
+            Self::Threshold(strategy) => strategy.plan(view, &mut plan.scores),
+            Self::Overload(strategy) => strategy.plan(view),
+            Self::Uniform(strategy) => strategy.plan(view),
+            Self::MultiHit(strategy) => strategy.plan(view),
+            Self::MultiHit3(strategy) => strategy.plan(view),
+            Self::Avg(strategy) => strategy.plan(view),
+            Self::AvgPairKeyed(strategy) => strategy.plan(view),
+            Self::Transfer(strategy) => strategy.plan(view, &mut plan.scores),
+            Self::PairFill(strategy) => strategy.plan(view, &mut plan.hot_units),
         }
     }
 
-    /// A move from one place to another has been carried out in `round`.
+    /// Records a move that completed in `round`.
     pub(crate) fn moved(&mut self, from: Option<usize>, to: Option<usize>, round: Round) {
         match self {
             Self::Transfer(strategy) => strategy.moved(from, to, round),

@@ -1,23 +1,23 @@
-//! How to balance: a strategy with its parameters, and what holds for all strategies.
+//! Balancing policies and strategy parameters.
 //!
-//! A policy may change between two rounds; that clears all counters (rule B1.5). Distances are in
-//! points, hits in consecutive rounds, shares between 0 and 1.
+//! A policy may change between two rounds; that clears all counters. Distances are in points, hits
+//! in consecutive rounds, shares between 0 and 1.
 
 use crate::Round;
 
-/// How plans are made.
+/// A strategy and the settings common to all strategies.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// Who gives to whom, and when.
+    /// The strategy that selects moves.
     pub strategy: Strategy,
-    /// What a move costs, in points: 0 between the shards of a process, 1 between machines. A unit
-    /// of less load does not move, and pair-fill wants that much more gain (rule B4).
+    /// The cost of a move in points: 0 within a process, 1 between machines. Smaller units never
+    /// move, and pair-fill adds it to its minimum gain.
     pub move_cost: f64,
-    /// A plan ends after so many moves.
+    /// The maximum number of moves in a plan.
     pub max_moves_per_round: Option<usize>,
-    /// A unit moved in round m may move again from round m + 1 + this (rule B2.4).
+    /// A unit moved in round m may move again from round m + 1 + this.
     pub grace_rounds: Round,
-    /// A shard whose report is older is neither end of a move (rule B1.4).
+    /// Maximum report age. A shard with an older report is neither source nor target.
     pub stale_rounds: Round,
 }
 
@@ -29,7 +29,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// A strategy with what holds between the shards of a process.
+    /// Creates a policy for the shards of one process.
     #[must_use]
     pub fn new(strategy: Strategy) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl Policy {
         }
     }
 
-    /// The same between machines, where a move costs a point.
+    /// Creates a policy for machines, where a move costs one point.
     #[must_use]
     pub fn between_machines(strategy: Strategy) -> Self {
         Self {
@@ -51,27 +51,27 @@ impl Policy {
     }
 }
 
-/// The strategies. Pair-fill is the one to use; the others are here to be compared with it.
+/// A balancing strategy. Pair-fill is recommended; the others exist for comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Strategy {
-    /// Score with history against the mean; a random shard receives (rules B3.1 to B3.3).
+    /// Compares smoothed scores with the mean and picks a random target.
     Threshold(ThresholdParams),
-    /// Absolute limit (rule B3.4).
+    /// Sheds load above an absolute limit.
     Overload(OverloadParams),
-    /// Highest against lowest message rate (rule B3.5).
+    /// Compares the highest and lowest message rates.
     Uniform(UniformParams),
-    /// Distance from the mean with two hit counts, levels the cluster (rule B3.9, pulsar#18173).
+    /// Levels the cluster after repeated deviations from the mean (apache/pulsar#18173).
     MultiHit(MultiHitParams),
-    /// One limit over the mean, three hits (rule B3.6).
+    /// Sheds load after three consecutive rounds above the mean plus a margin.
     MultiHit3(MultiHit3Params),
-    /// Pairs from the outside in move a share of their gap (rule B3.7).
+    /// Pairs the highest and lowest shards and moves a share of each gap.
     Avg(AvgParams),
-    /// `Avg` with counters that belong to pairs. Wrong on purpose: where two shards take turns as
-    /// the maximum it never acts (rule R13).
+    /// A deliberately flawed `Avg` with per-pair counters. Never triggers if two shards alternate
+    /// as the maximum.
     AvgPairKeyed(AvgParams),
-    /// Deviation of averaged scores, small units first, swaps (rule B3.8).
+    /// Limits the standard deviation of smoothed scores by moving or swapping small units.
     Transfer(TransferParams),
-    /// Pairs decide when, the mean decides how much, everybody below it receives (rule B4).
+    /// Triggers on pair gaps, then fills every shard below the mean.
     PairFill(PairFillParams),
 }
 
@@ -82,7 +82,7 @@ impl Default for Strategy {
 }
 
 impl Strategy {
-    /// The names to compare side by side, in the order of the tables of part B.
+    /// The names of the presets to compare, in display order.
     pub const NAMES: [&str; 11] = [
         "threshold",
         "threshold-fresh",
@@ -97,8 +97,7 @@ impl Strategy {
         "pair-fill",
     ];
 
-    /// The strategy of this name with its parameters of part B: one of [`Strategy::NAMES`] or
-    /// `avg-pair-keyed`.
+    /// Returns the preset called `name`: one of [`Strategy::NAMES`] or `avg-pair-keyed`.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let threshold = ThresholdParams::default();
@@ -131,7 +130,7 @@ impl Strategy {
         })
     }
 
-    /// The family, as reasons and records name it.
+    /// Returns the family name used in move reasons and records.
     #[must_use]
     pub fn family(&self) -> &'static str {
         match self {
@@ -148,19 +147,19 @@ impl Strategy {
     }
 }
 
-/// Seed of the random targets of part B (rule B2.6).
+/// The placement seed used by the reference vectors.
 const PLACEMENT_SEED: u64 = 7;
 
 /// Parameters of `threshold`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ThresholdParams {
-    /// Weight of the past in a score; 0 is none.
+    /// Weight of the previous score in the moving average. Zero disables smoothing.
     pub history: f64,
     /// A shard sheds when its score is this much over the mean.
     pub margin: f64,
-    /// And sheds this much more than its score is over that.
+    /// Percentage of the shard's load to shed in addition to its excess.
     pub extra: f64,
-    /// Less than this is not worth an act.
+    /// The minimum load to shed.
     pub min_target: f64,
     /// Whether the highest shard sheds when one is `margin` under the mean.
     pub lower_boundary: bool,
@@ -184,11 +183,11 @@ impl Default for ThresholdParams {
 /// Parameters of `overload`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct OverloadParams {
-    /// A shard sheds from this score on.
+    /// The score at which a shard starts shedding.
     pub limit: f64,
-    /// And sheds this much more than its score is over that.
+    /// Percentage of the shard's load to shed in addition to its excess.
     pub extra: f64,
-    /// Seed of the random choice among equals.
+    /// Seed for breaking ties between targets.
     pub placement_seed: u64,
 }
 
@@ -205,13 +204,13 @@ impl Default for OverloadParams {
 /// Parameters of `uniform`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct UniformParams {
-    /// It acts when the highest rate is more than this percentage over the lowest.
+    /// Triggers when the highest rate exceeds the lowest by more than this percentage.
     pub ratio_percent: f64,
     /// Share of the difference that moves.
     pub share: f64,
-    /// Messages per second that are worth an act.
+    /// The minimum rate to move, in messages per second.
     pub min_rate: f64,
-    /// Seed of the random choice among equals.
+    /// Seed for breaking ties between targets.
     pub placement_seed: u64,
 }
 
@@ -233,9 +232,9 @@ pub struct MultiHitParams {
     pub low: f64,
     /// Distance from the mean beyond which a round counts as high.
     pub high: f64,
-    /// Low rounds until it acts.
+    /// Consecutive low hits needed to trigger.
     pub hits_low: u32,
-    /// High rounds until it acts.
+    /// Consecutive high hits needed to trigger.
     pub hits_high: u32,
 }
 
@@ -253,9 +252,9 @@ impl Default for MultiHitParams {
 /// Parameters of `multi-hit-3`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct MultiHit3Params {
-    /// Rounds over the limit until it acts.
+    /// Consecutive rounds above the limit needed to trigger.
     pub hits: u32,
-    /// The limit, over the mean.
+    /// The limit's distance above the mean.
     pub margin: f64,
 }
 
@@ -273,15 +272,15 @@ impl Default for MultiHit3Params {
 pub struct AvgParams {
     /// Share of its gap that a pair moves.
     pub share: f64,
-    /// A gap that counts.
+    /// The minimum gap for a low hit.
     pub low: f64,
-    /// A gap that counts as high too.
+    /// The minimum gap for a high hit, which is also a low hit.
     pub high: f64,
-    /// Low rounds until a pair acts.
+    /// Consecutive low hits needed to trigger.
     pub hits_low: u32,
-    /// High rounds until a pair acts.
+    /// Consecutive high hits needed to trigger.
     pub hits_high: u32,
-    /// No more than this is not worth an act.
+    /// The load to move must exceed this.
     pub min_target: f64,
 }
 
@@ -301,17 +300,17 @@ impl Default for AvgParams {
 /// Parameters of `transfer`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TransferParams {
-    /// Deviation of the averaged scores, as shares of a shard, that is still fine.
+    /// The acceptable standard deviation of smoothed scores, as a fraction of one shard.
     pub target_std: f64,
-    /// It acts when more rounds than this in a row were not fine.
+    /// Triggers after more than this many consecutive imbalanced rounds.
     pub hits: u32,
-    /// Rounds (180 s of 60 s each) that a report must be past the last act.
+    /// Rounds by which a source's report must postdate its last move.
     pub cool_down_rounds: Round,
-    /// Pairs that one plan may settle.
+    /// The maximum number of pairs in a plan.
     pub max_pairs: usize,
-    /// Only so many of a shard's units are known, the largest.
+    /// The number of largest units considered per shard.
     pub report_top: usize,
-    /// Weight of the past in a score.
+    /// Weight of the previous score in the moving average. Zero disables smoothing.
     pub history: f64,
 }
 
@@ -331,15 +330,15 @@ impl Default for TransferParams {
 /// Parameters of `pair-fill`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PairFillParams {
-    /// A gap that counts.
+    /// The minimum gap for a low hit.
     pub low: f64,
-    /// A gap that counts as high too.
+    /// The minimum gap for a high hit, which is also a low hit.
     pub high: f64,
-    /// Low rounds until a pair acts.
+    /// Consecutive low hits needed to trigger.
     pub hits_low: u32,
-    /// High rounds until a pair acts.
+    /// Consecutive high hits needed to trigger.
     pub hits_high: u32,
-    /// Less relief than this is not worth an act.
+    /// The minimum gain that justifies a move.
     pub min_gain: f64,
     /// Rounds for which a shard is left alone after its hot unit was reported.
     pub backoff_rounds: Round,

@@ -1,33 +1,33 @@
-//! What a plan is made from: one report per shard and round.
+//! Load reports, the input of a balancing round.
 
 use std::fmt;
 
 /// Number of a round, counted from 1. A round is 1 s between the shards of a process and 60 s
-/// between machines (rule B1.4).
+/// between machines.
 pub type Round = u64;
 
 /// A shard: a core of this process, or a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShardId(pub u32);
 
-/// What moves whole: a topic.
+/// A unit of load that moves as a whole, such as a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnitId(pub u64);
 
-/// What one shard carried in one round.
+/// The load of one shard in one round.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     /// The shard.
     pub shard: ShardId,
-    /// The round that was sampled. It lags behind the round of the plan where reports travel.
+    /// The round that was sampled. Lags behind the planning round if reports are delayed.
     pub as_of: Round,
-    /// Load of the shard in points, what no unit accounts for included. Finite.
+    /// The shard's load in points, including load not attributed to a unit. Must be finite.
     pub score: f64,
     /// Messages per second or any other rate, the same for all shards; only `transfer` compares it,
     /// and where it is missing the score is compared instead.
     pub throughput: Option<f64>,
-    /// The movable units that live here *now*, in ascending order. A pinned unit is not among them:
-    /// its load is part of the score alone (rule B1.5).
+    /// The shard's *current* movable units, in ascending order. Pinned units count only in the
+    /// score.
     pub units: Vec<UnitLoad>,
 }
 

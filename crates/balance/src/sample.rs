@@ -1,7 +1,7 @@
-//! Load samples: one window of one shard or machine, and the score they come to.
+//! Load samples of a shard or machine, and their conversion to scores.
 //!
-//! Nothing in a sample is an average that outlives its window or a move (rule B1.1): a window that
-//! began before a move says nothing about the load after it.
+//! A sample covers one window and has no history, because load measured before a move does not
+//! predict the load after it.
 
 use crate::{Report, Round, ShardId, UnitId, UnitLoad};
 
@@ -10,25 +10,25 @@ use crate::{Report, Round, ShardId, UnitId, UnitLoad};
 pub struct ShardSample {
     /// The shard.
     pub shard: ShardId,
-    /// The round that the window is.
+    /// The round that the window covers.
     pub as_of: Round,
-    /// Time in turns that did something; spinning is not work.
+    /// Time in busy turns, excluding spinning.
     pub busy_ns: u64,
     /// Length of the window.
     pub wall_ns: u64,
     /// Mean number of items in the data lane.
     pub mean_depth: f64,
-    /// Items the data lane holds.
+    /// Capacity of the data lane, in items.
     pub depth_capacity: u64,
     /// Bytes sent.
     pub bytes_out: u64,
     /// Bytes that may be sent in the window, if that is limited.
     pub bytes_budget: Option<u64>,
-    /// The units that live there, in ascending order.
+    /// The hosted units, in ascending order.
     pub units: Vec<ShardUnit>,
 }
 
-/// What one unit took of a shard's window.
+/// One unit's resource use within a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardUnit {
     /// The unit.
@@ -37,7 +37,7 @@ pub struct ShardUnit {
     pub busy_ns: u64,
     /// Bytes sent for it.
     pub bytes_out: u64,
-    /// It must stay where it is: its load counts as foreign (rule B1.5).
+    /// Whether the unit is pinned. Its load then counts only in the score.
     pub pinned: bool,
 }
 
@@ -46,17 +46,17 @@ pub struct ShardUnit {
 pub struct MachineSample {
     /// The machine.
     pub shard: ShardId,
-    /// The round that the window is.
+    /// The round that the window covers.
     pub as_of: Round,
-    /// Time on a CPU.
+    /// CPU time used.
     pub cpu_ns: u64,
-    /// Time on a CPU that all its CPUs together have in the window.
+    /// CPU time available in the window, over all CPUs.
     pub cpu_capacity_ns: u64,
     /// Bytes over the network.
     pub network: NetworkUse,
     /// Bytes that the network can take in the window.
     pub network_capacity: NetworkUse,
-    /// The units that live there, in ascending order.
+    /// The hosted units, in ascending order.
     pub units: Vec<MachineUnit>,
 }
 
@@ -69,23 +69,23 @@ pub struct NetworkUse {
     pub bytes_out: u64,
 }
 
-/// What one unit took of a machine's window.
+/// One unit's resource use within a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineUnit {
     /// The unit.
     pub unit: UnitId,
-    /// Time on a CPU.
+    /// CPU time used.
     pub cpu_ns: u64,
     /// Bytes over the network.
     pub network: NetworkUse,
-    /// It must stay where it is: its load counts as foreign (rule B1.5).
+    /// Whether the unit is pinned. Its load then counts only in the score.
     pub pinned: bool,
 }
 
 impl ShardSample {
-    /// The score is the largest of busy time, lane depth and bytes out, each against its capacity;
-    /// a unit's load is what it contributes to that term. Nobody knows whose items wait in a lane,
-    /// so depth is shared out by busy time (rules B1.2 and B1.3).
+    /// Returns a report whose score is the highest utilisation among busy time, lane depth and
+    /// bytes out. A unit's load is its contribution to that resource. Lane depth is not tracked per
+    /// unit, so it is apportioned by busy time.
     #[must_use]
     pub fn report(&self) -> Report {
         let busy = points(self.busy_ns as f64, self.wall_ns);
@@ -111,8 +111,8 @@ impl ShardSample {
 }
 
 impl MachineSample {
-    /// The score is the largest of CPU, network in and network out, each against its capacity;
-    /// memory has no weight (rule B1.2). A unit's load is what it contributes to that term.
+    /// Returns a report whose score is the highest utilisation among CPU, network in and network
+    /// out. Memory is ignored. A unit's load is its contribution to that resource.
     #[must_use]
     pub fn report(&self) -> Report {
         let cpu = |ns: u64| points(ns as f64, self.cpu_capacity_ns);
@@ -152,7 +152,7 @@ fn report(
     }
 }
 
-/// Percent of `capacity`. What has no capacity and no use is no load.
+/// Returns `used` as a percentage of `capacity`, treating a capacity of 0 as 1.
 fn points(used: f64, capacity: u64) -> f64 {
     100.0 * used / capacity.max(1) as f64
 }
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn busy_time_makes_the_score_and_what_no_unit_accounts_for_is_foreign() {
+    fn busy_score_includes_unattributed_load() {
         let report = sample().report();
         assert_eq!((report.shard, report.as_of), (ShardId(3), 7));
         assert_eq!((report.score, loads(&report)), (60.0, vec![40.0, 10.0]));
     }
 
     #[test]
-    fn depth_makes_the_score_and_is_shared_out_by_busy_time() {
+    fn depth_score_is_apportioned_by_busy_time() {
         let report = ShardSample {
             mean_depth: 921.6,
             ..sample()
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_make_the_score_only_against_a_budget() {
+    fn bytes_are_scored_only_with_a_budget() {
         let mut sample = ShardSample {
             bytes_out: 70,
             ..sample()
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_of_cpu_and_network_makes_the_score_of_a_machine() {
+    fn machine_score_is_the_highest_utilisation() {
         let network = |bytes_in, bytes_out| NetworkUse {
             bytes_in,
             bytes_out,

@@ -1,50 +1,49 @@
-//! What a balancer remembers from round to round: counters, moves under way, units in grace.
+//! The planning step and the state it keeps between rounds.
 //!
-//! A plan without acting is a plan on a clone.
+//! For a dry run, plan on a clone of the state.
 
 use std::collections::BTreeMap;
 
 use crate::{Move, Policy, Report, Round, ShardId, UnitId, planner::Planner};
 
-/// Rounds for which the unit of an aborted move stays where it is (rule C7.2).
+/// Rounds for which the unit of an aborted move stays where it is.
 const ABORT_BLOCK_ROUNDS: Round = 8;
 
-/// How a planned move ended.
+/// The outcome of a planned move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The unit lives on its target now.
+    /// The unit reached its target.
     Done,
-    /// It was tried, and the unit is back where it was. It is not tried again for 8 rounds.
+    /// The move was rolled back. The unit is not planned again for 8 rounds.
     Aborted,
-    /// It was never begun.
+    /// The move never started.
     Dropped,
 }
 
-/// The memory of a balancer.
+/// A balancer's hit counters, moves in progress and grace periods.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    /// The counters of the strategy, and for whom they count.
-    pub(crate) counting: Option<Counting>,
-    /// Moves that were planned and have not ended.
+    /// The strategy's state, or `None` after a reset.
+    pub(crate) strategy: Option<StrategyState>,
+    /// Moves in progress.
     pub(crate) running: Vec<Move>,
-    /// Of the last policy; grace outlives the counters.
+    /// The last policy's grace period, which outlives the counters.
     pub(crate) grace_rounds: Round,
-    /// Units that must stay where they are before a round.
+    /// The first round in which each unit may move again.
     pub(crate) not_before: BTreeMap<UnitId, Round>,
 }
 
-/// Counters by place, which mean something under one policy and for one list of shards alone.
+/// Counters indexed by report position. Valid for one policy and one list of shards.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Counting {
+pub(crate) struct StrategyState {
     pub(crate) policy: Policy,
     pub(crate) members: Vec<ShardId>,
     pub(crate) planner: Planner,
 }
 
 impl State {
-    /// Ends a planned move in `round`. Every move of a plan is ended once; until then its unit is
-    /// planned no second time, and pair-fill leaves both its ends alone (rules B4.5 and C7.2). A
-    /// move that is not under way changes nothing.
+    /// Records the end of a planned move. Call this once per move: until then its unit is not
+    /// planned again, and pair-fill skips both shards. Ignores moves that are not in progress.
     pub fn finish(&mut self, ended: &Move, round: Round, outcome: Outcome) {
         let Some(at) = self.running.iter().position(|running| running == ended) else {
             return;
@@ -53,8 +52,8 @@ impl State {
         match outcome {
             Outcome::Done => {
                 self.forbid(ended.unit, (round + 1).saturating_add(self.grace_rounds));
-                if let Some(counting) = &mut self.counting {
-                    counting.moved(ended, round);
+                if let Some(strategy) = &mut self.strategy {
+                    strategy.moved(ended, round);
                 }
             }
             Outcome::Aborted => self.forbid(ended.unit, round + ABORT_BLOCK_ROUNDS),
@@ -62,30 +61,29 @@ impl State {
         }
     }
 
-    /// The unit is not planned before `round`; 0 lifts that. For whoever knows of moves that this
-    /// state has not seen, such as a coordinator that has just taken over.
+    /// Prevents `unit` from moving before `round`; 0 lifts the restriction. Use this for moves that
+    /// this state has not seen, for example after a coordinator failover.
     pub fn forbid(&mut self, unit: UnitId, round: Round) {
         self.not_before.insert(unit, round);
     }
 
-    /// Clears the counters, but neither the grace of units nor what is under way. A joined or lost
-    /// shard and a changed policy do this by themselves (rules B1.5 and P9).
+    /// Resets the counters, keeping grace periods and moves in progress. This happens automatically
+    /// when the shards or the policy change.
     pub fn clear_counters(&mut self) {
-        self.counting = None;
+        self.strategy = None;
     }
 
-    /// Moves that were planned and have not ended.
+    /// Returns the moves in progress.
     #[must_use]
     pub fn running(&self) -> &[Move] {
         &self.running
     }
 }
 
-impl Counting {
-    /// The planner for this policy and these shards: the old one if it fits, else one whose
-    /// counters are at zero.
+impl StrategyState {
+    /// Returns the planner, recreating it if the policy or the shards changed.
     pub(crate) fn planner<'a>(
-        counting: &'a mut Option<Self>,
+        strategy: &'a mut Option<Self>,
         reports: &[Report],
         policy: &Policy,
     ) -> &'a mut Planner {
@@ -96,8 +94,8 @@ impl Counting {
             members: members().collect(),
             planner: Planner::new(policy, reports.len()),
         };
-        let fitting = counting.take().filter(fits);
-        &mut counting.insert(fitting.unwrap_or_else(new)).planner
+        let fitting = strategy.take().filter(fits);
+        &mut strategy.insert(fitting.unwrap_or_else(new)).planner
     }
 
     fn moved(&mut self, done: &Move, round: Round) {

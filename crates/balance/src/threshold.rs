@@ -1,5 +1,5 @@
-//! `threshold`: a score with history against the mean. Kept for comparison: it judges the present
-//! by the past, so it sheds again what is long gone (rules B3.1 to B3.3; pulsar#18173).
+//! `threshold`: compares smoothed scores with the mean. Kept for comparison: the scores lag, so it
+//! keeps shedding after the imbalance is fixed (apache/pulsar#18173).
 
 use crate::{
     ThresholdParams, UnitLoad,
@@ -26,57 +26,57 @@ impl Threshold {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>, scores: &mut [f64]) -> Vec<Pick> {
-        let mean = self.step(seen, scores);
+    pub(crate) fn plan(&mut self, view: &View<'_>, scores: &mut [f64]) -> Vec<Pick> {
+        let mean = self.step(view, scores);
         let mut picked = Vec::new();
-        for &shard in seen.shards {
+        for &shard in view.shards {
             if scores[shard] >= mean + self.params.margin {
-                picked.extend(self.shed(seen, shard, scores[shard] - mean));
+                picked.extend(self.shed(view, shard, scores[shard] - mean));
             }
         }
         if picked.is_empty() && self.params.lower_boundary {
-            picked = self.shed_for_idle(seen);
+            picked = self.shed_for_idle(view);
         }
-        self.placement.place(seen, picked)
+        self.placement.place(view, picked)
     }
 
-    /// Steps the histories into `scores` and gives their mean.
-    fn step(&mut self, seen: &View<'_>, scores: &mut [f64]) -> f64 {
-        for &shard in seen.shards {
-            scores[shard] = self.history.step(shard, seen.score(shard));
+    /// Writes the new smoothed scores to `scores` and returns their mean.
+    fn step(&mut self, view: &View<'_>, scores: &mut [f64]) -> f64 {
+        for &shard in view.shards {
+            scores[shard] = self.history.step(shard, view.score(shard));
         }
-        mean(seen.shards.iter().map(|&shard| scores[shard]))
+        mean(view.shards.iter().map(|&shard| scores[shard]))
     }
 
-    /// What a shard `over` the mean sheds of its present load.
-    fn shed(&self, seen: &View<'_>, shard: usize, over: f64) -> Vec<(UnitLoad, usize)> {
+    /// Picks the units to shed from a shard that is `over` points above the mean.
+    fn shed(&self, view: &View<'_>, shard: usize, over: f64) -> Vec<(UnitLoad, usize)> {
         let ThresholdParams {
             margin,
             extra,
             min_target,
             ..
         } = self.params;
-        let target = seen.score(shard) * (over - margin + extra) / 100.0;
+        let target = view.score(shard) * (over - margin + extra) / 100.0;
         if target < min_target {
             return Vec::new();
         }
-        let units = at_least(seen.may_leave(shard), target);
+        let units = at_least(view.may_leave(shard), target);
         units.map(|unit| (unit, shard)).collect()
     }
 
     /// Some shard is `margin` under the mean: the highest sheds 5 % of its load. The histories are
-    /// stepped a second time in this round, and a shard may lose its only unit (rule R3).
-    fn shed_for_idle(&mut self, seen: &View<'_>) -> Vec<(UnitLoad, usize)> {
-        let mut scores = seen.raw_scores();
-        let mean = self.step(seen, &mut scores);
-        let shards = || seen.shards.iter().copied();
+    /// stepped a second time in this round, and a shard may lose its only unit.
+    fn shed_for_idle(&mut self, view: &View<'_>) -> Vec<(UnitLoad, usize)> {
+        let mut scores = view.raw_scores();
+        let mean = self.step(view, &mut scores);
+        let shards = || view.shards.iter().copied();
         let high = highest(shards(), |shard| scores[shard]);
         let lowest_score = shards().map(|shard| scores[shard]).fold(f64::MAX, f64::min);
-        let target = seen.score(high) * self.params.margin / 100.0 * 0.5;
+        let target = view.score(high) * self.params.margin / 100.0 * 0.5;
         if lowest_score >= mean - self.params.margin || target < self.params.min_target {
             return Vec::new();
         }
-        let units = at_least(seen.movable(high), target);
+        let units = at_least(view.movable(high), target);
         units.map(|unit| (unit, high)).collect()
     }
 }

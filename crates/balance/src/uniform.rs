@@ -1,5 +1,4 @@
-//! `uniform`: the highest message rate against the lowest, one pair a round. Kept for comparison
-//! (rules B3.5 and R4).
+//! `uniform`: the highest message rate against the lowest, one pair a round. Kept for comparison.
 
 use crate::{
     UniformParams,
@@ -7,8 +6,8 @@ use crate::{
     view::{Pick, View, highest},
 };
 
-/// A point is so many messages per second (rule B2.7).
-const RATE_OF_A_POINT: f64 = 1000.0;
+/// Messages per second per point.
+const RATE_PER_POINT: f64 = 1000.0;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Uniform {
@@ -24,18 +23,18 @@ impl Uniform {
         }
     }
 
-    pub(crate) fn plan(&mut self, seen: &View<'_>) -> Vec<Pick> {
+    pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Pick> {
         let UniformParams {
             ratio_percent,
             share,
             min_rate,
             ..
         } = self.params;
-        let rate = |shard: usize| seen.score(shard) * RATE_OF_A_POINT;
-        let shards = || seen.shards.iter().copied();
+        let rate = |shard: usize| view.score(shard) * RATE_PER_POINT;
+        let shards = || view.shards.iter().copied();
         let high = highest(shards(), rate);
         let lowest_rate = shards().map(rate).fold(f64::MAX, f64::min);
-        // An idle shard counts as one message a second: nothing can be divided by 0.
+        // Count an idle shard as one message per second to avoid dividing by zero.
         let lowest_rate = if lowest_rate.abs() <= 1e-6 {
             1.0
         } else {
@@ -47,13 +46,13 @@ impl Uniform {
             return Vec::new();
         }
         let mut picked = Vec::new();
-        for unit in seen.may_leave(high) {
-            let rate = unit.load * RATE_OF_A_POINT;
+        for unit in view.may_leave(high) {
+            let rate = unit.load * RATE_PER_POINT;
             if 0.0 < rate && rate <= left + min_rate {
                 left -= rate;
                 picked.push((unit, high));
             }
         }
-        self.placement.place(seen, picked)
+        self.placement.place(view, picked)
     }
 }

@@ -1,7 +1,7 @@
-//! What a strategy may see of one round, and the selections that strategies share.
+//! A strategy's view of one round, and shared selection helpers.
 //!
-//! Shards are numbered by their place in the reports. Ties go to the lower shard and the lower
-//! unit; sums run in that order, so that equal input gives equal bits (rules B2.1 and B2.5).
+//! Shards are numbered by their position in the reports. Ties go to the lower shard and the lower
+//! unit; sums run in that order, so that results are bit-for-bit reproducible.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -15,17 +15,17 @@ pub(crate) const EPSILON: f64 = 1e-9;
 pub(crate) struct View<'a> {
     pub(crate) round: Round,
     pub(crate) reports: &'a [Report],
-    /// The shards that take part: in order, none with a report too old to act on.
+    /// The shards with fresh reports, in order.
     pub(crate) shards: &'a [usize],
-    /// Moves under way.
+    /// Moves in progress.
     pub(crate) running: &'a [Move],
     /// Units that must stay where they are for now.
     pub(crate) held: &'a BTreeMap<UnitId, Round>,
-    /// What a move costs, in points.
+    /// The cost of a move, in points.
     pub(crate) move_cost: f64,
 }
 
-/// A unit picked to move, shards by their place.
+/// A selected move, with shards given by report position.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Pick {
     pub(crate) unit: UnitLoad,
@@ -46,37 +46,37 @@ impl<'a> View<'a> {
         &self.reports[shard].units
     }
 
-    /// Whether a unit may move now.
+    /// Returns whether a unit may move now.
     pub(crate) fn may_move(&self, unit: &UnitLoad) -> bool {
         unit.load >= self.move_cost
             && !self.held.contains_key(&unit.unit)
             && self.running.iter().all(|running| running.unit != unit.unit)
     }
 
-    /// Whether a move from or to this shard is under way.
+    /// Returns whether a move from or to this shard is under way.
     pub(crate) fn is_moving(&self, shard: usize) -> bool {
         let shard = self.reports[shard].shard;
         let mut running = self.running.iter();
         running.any(|running| running.from == shard || running.to == shard)
     }
 
-    /// Mean score of `shards`.
+    /// Returns the mean score of `shards`.
     pub(crate) fn mean(&self, shards: &[usize]) -> f64 {
         mean(shards.iter().map(|&shard| self.score(shard)))
     }
 
-    /// The scores by place, for strategies that judge by nothing else.
+    /// Returns the reported scores, in report order.
     pub(crate) fn raw_scores(&self) -> Vec<f64> {
         self.reports.iter().map(|report| report.score).collect()
     }
 
-    /// Units that may move now, largest first.
+    /// Returns units that may move now, largest first.
     pub(crate) fn movable(&self, shard: usize) -> Vec<UnitLoad> {
         let units = self.units(shard).iter().copied();
         largest_first(units.filter(|unit| self.may_move(unit)).collect())
     }
 
-    /// The same for strategies that leave every shard one unit (rule B2.4).
+    /// Like `movable`, but empty if the shard has only one unit.
     pub(crate) fn may_leave(&self, shard: usize) -> Vec<UnitLoad> {
         match self.units(shard).len() {
             0 | 1 => Vec::new(),
@@ -85,53 +85,53 @@ impl<'a> View<'a> {
     }
 }
 
-/// Sum divided by count, the sum from left to right.
+/// Returns the mean, summing from left to right.
 pub(crate) fn mean(values: impl ExactSizeIterator<Item = f64>) -> f64 {
     let count = values.len() as f64;
     total(values) / count
 }
 
-/// The sum from left to right, starting at 0.
+/// Returns the sum from left to right, starting at 0.
 pub(crate) fn total(values: impl Iterator<Item = f64>) -> f64 {
     values.fold(0.0, |sum, value| sum + value)
 }
 
-/// By value, -0 and 0 being equal. Values are finite.
+/// Compares finite values, treating -0 and 0 as equal.
 fn by_value(a: f64, b: f64) -> Ordering {
     (a + 0.0).total_cmp(&(b + 0.0))
 }
 
-/// Largest load first.
+/// Sorts units by descending load.
 pub(crate) fn largest_first(mut units: Vec<UnitLoad>) -> Vec<UnitLoad> {
     units.sort_by(|a, b| by_value(b.load, a.load).then(a.unit.cmp(&b.unit)));
     units
 }
 
-/// Shards by value, lowest first.
+/// Returns shards by value, lowest first.
 pub(crate) fn lowest_first(shards: &[usize], value: impl Fn(usize) -> f64) -> Vec<usize> {
     let mut order = shards.to_vec();
     order.sort_by(|&a, &b| by_value(value(a), value(b)).then(a.cmp(&b)));
     order
 }
 
-/// Shards by value, highest first.
+/// Returns shards by value, highest first.
 pub(crate) fn highest_first(shards: &[usize], value: impl Fn(usize) -> f64) -> Vec<usize> {
     lowest_first(shards, |shard| -value(shard))
 }
 
-/// The shard of the lowest value; `shards` is not empty.
+/// Returns the shard of the lowest value; `shards` is not empty.
 pub(crate) fn lowest(shards: impl Iterator<Item = usize>, value: impl Fn(usize) -> f64) -> usize {
     shards
         .min_by(|&a, &b| by_value(value(a), value(b)).then(a.cmp(&b)))
-        .expect("a plan for no shards ends before it compares them")
+        .expect("at least one shard is live")
 }
 
-/// The shard of the highest value; `shards` is not empty.
+/// Returns the shard of the highest value; `shards` is not empty.
 pub(crate) fn highest(shards: impl Iterator<Item = usize>, value: impl Fn(usize) -> f64) -> usize {
     lowest(shards, |shard| -value(shard))
 }
 
-/// Units in the given order until `target` is reached, at least one: it may overshoot.
+/// Takes units in order until `target` is reached. Takes at least one and may overshoot.
 pub(crate) fn at_least(units: Vec<UnitLoad>, target: f64) -> impl Iterator<Item = UnitLoad> {
     let mut done = None;
     units.into_iter().take_while(move |unit| {
@@ -141,7 +141,7 @@ pub(crate) fn at_least(units: Vec<UnitLoad>, target: f64) -> impl Iterator<Item 
     })
 }
 
-/// Units in the given order that fit into `target`, skipping what does not.
+/// Takes units in order up to `target`, skipping those that do not fit.
 pub(crate) fn at_most(units: Vec<UnitLoad>, target: f64) -> impl Iterator<Item = UnitLoad> {
     let mut left = target;
     units.into_iter().filter(move |unit| {
@@ -153,7 +153,7 @@ pub(crate) fn at_most(units: Vec<UnitLoad>, target: f64) -> impl Iterator<Item =
     })
 }
 
-/// The unit of the greatest value, the lowest of equals.
+/// Returns the unit with the greatest value, breaking ties by the lowest id.
 pub(crate) fn best(units: &[UnitLoad], value: impl Fn(&UnitLoad) -> f64) -> Option<UnitLoad> {
     let order =
         |a: &&UnitLoad, b: &&UnitLoad| by_value(value(a), value(b)).then(b.unit.cmp(&a.unit));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::{Round, ShardId, ShardSample, ShardUnit, UnitId};
 
-/// What a shard did since its last sample. A move, of whatever unit to or from the shard, restarts
-/// it: what was measured before says nothing about what the shard carries now (rule B1.1).
+/// A shard's load since its last sample. Restart it after any move to or from the shard, since
+/// earlier measurements no longer apply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Window {
     busy_ns: u64,
@@ -17,21 +17,20 @@ pub struct Window {
 }
 
 impl Window {
-    /// A turn, or the time between two turns: so long, of which busy, and so many items in the
-    /// data lane meanwhile. Spinning is not busy.
+    /// Records an interval with its busy time and data lane depth. Spinning is not busy time.
     pub fn turn(&mut self, wall_ns: u64, busy_ns: u64, depth: u64) {
         self.wall_ns += wall_ns;
         self.busy_ns += busy_ns;
         self.depth_ns += u128::from(depth) * u128::from(wall_ns);
     }
 
-    /// A unit lives here, pinned or not, and appears in the sample even if it does nothing.
+    /// Registers a unit, so that it appears in samples even when idle.
     pub fn unit(&mut self, unit: UnitId, pinned: bool) {
         self.entry(unit).pinned = pinned;
     }
 
-    /// Busy time and bytes sent for a unit. The time is part of a turn's; the bytes are added up
-    /// here.
+    /// Attributes busy time and sent bytes to a unit. The time must also be recorded with
+    /// [`turn`](Self::turn); the bytes are added to the total here.
     pub fn work(&mut self, unit: UnitId, busy_ns: u64, bytes_out: u64) {
         self.bytes_out += bytes_out;
         let entry = self.entry(unit);
@@ -39,7 +38,7 @@ impl Window {
         entry.bytes_out += bytes_out;
     }
 
-    /// Forgets all that was measured, and a unit that has left.
+    /// Clears all measurements and removes the unit that `left`, if any.
     pub fn restart(&mut self, left: Option<UnitId>) {
         if let Some(unit) = left {
             self.units.remove(&unit);
@@ -51,8 +50,8 @@ impl Window {
         }
     }
 
-    /// The sample of this window, and a new window. `depth_capacity` in items, `bytes_per_s` what
-    /// the shard may send.
+    /// Returns the sample and starts a new window. `depth_capacity` is in items, and `bytes_per_s`
+    /// is the shard's send limit.
     pub fn close(
         &mut self,
         shard: ShardId,
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_weighed_by_how_long_it_lasted_and_the_budget_by_the_length_of_the_window() {
+    fn depth_and_budget_are_time_weighted() {
         let sample = filled().close(ShardId(0), 5, 100, Some(2000));
         assert_eq!((sample.busy_ns, sample.wall_ns), (300 * MS, 1000 * MS));
         assert_eq!((sample.mean_depth, sample.bytes_budget), (12.0, Some(2000)));

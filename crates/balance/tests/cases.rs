@@ -1,5 +1,4 @@
-//! How balancers fail, each a test: the cases of area balance by their ids, R1 to R16 of part B9,
-//! and the worked example of pulsar#18173.
+//! Known balancer failures, including those in `docs/CASES.md` and apache/pulsar#18173.
 
 use pelton_balance::{
     AvgParams, Move, Outcome, PairFillParams, Policy, Report, Round, ShardId, State, Strategy,
@@ -8,18 +7,18 @@ use pelton_balance::{
 };
 
 fn policy(strategy: &str) -> Policy {
-    Policy::new(Strategy::named(strategy).expect("a name of part B"))
+    Policy::new(Strategy::named(strategy).expect("a known name"))
 }
 
-fn played(scenario: &str, strategy: &str) -> Run {
+fn simulate(scenario: &str, strategy: &str) -> Run {
     let mut all = scenarios().into_iter();
-    let scenario = all.find(|s| s.name == scenario).expect("a name of part B");
+    let scenario = all.find(|s| s.name == scenario).expect("a known name");
     run(&scenario, &policy(strategy), 1)
 }
 
-/// Last move round or `never` / moves / points / final gap, as in the tables of part B.
+/// Checks a run against "last round with a move (or `never`)/moves/points/final gap".
 fn check(scenario: &str, strategy: &str, cell: &str) {
-    let run = played(scenario, strategy);
+    let run = simulate(scenario, strategy);
     let last = match run.settled() {
         true => run.last_round().to_string(),
         false => "never".into(),
@@ -30,8 +29,7 @@ fn check(scenario: &str, strategy: &str, cell: &str) {
     assert_eq!(found, cell, "{scenario} {strategy}");
 }
 
-/// Reports of one round, one per shard: a load made of units of 1, which have `first` and the
-/// following numbers.
+/// Returns one report per load, made of 1-point units with ids from `first`.
 fn shards_of(loads: &[f64], as_of: Round, first: u64) -> Vec<Report> {
     let mut number = first..;
     let mut report = |(shard, load): (usize, &f64)| Report {
@@ -51,8 +49,8 @@ fn shards_of(loads: &[f64], as_of: Round, first: u64) -> Vec<Report> {
     loads.iter().enumerate().map(&mut report).collect()
 }
 
-/// The rounds in which a strategy acts when it sees these loads. Every round has units of its own,
-/// so that none is in grace, and every act is over at once.
+/// Returns the rounds in which the strategy moves load. Each round has new units, so no grace
+/// period applies, and moves complete immediately.
 fn acts(policy: &Policy, loads: &[Vec<f64>]) -> Vec<Round> {
     let (mut state, mut acted) = (State::default(), Vec::new());
     for (round, loads) in (1..).zip(loads) {
@@ -68,20 +66,19 @@ fn acts(policy: &Policy, loads: &[Vec<f64>]) -> Vec<Round> {
     acted
 }
 
-/// Two shards so far apart in each round.
+/// Returns the loads of two shards with the given gap in each round.
 fn gaps(gaps: &[f64]) -> Vec<Vec<f64>> {
     gaps.iter()
         .map(|gap| vec![50.0 + gap / 2.0, 50.0 - gap / 2.0])
         .collect()
 }
 
-/// So many rounds of a gap.
 fn rounds_of(count: usize, gap: f64) -> Vec<f64> {
     vec![gap; count]
 }
 
 #[test]
-fn shed_hitcount_only_rounds_in_a_row_count_and_an_act_spends_them() {
+fn shed_hitcount_hits_are_consecutive_and_reset_by_a_move() {
     for name in ["avg", "pair-fill"] {
         let check = |pattern: &[f64], expected: &[Round]| {
             assert_eq!(
@@ -98,7 +95,7 @@ fn shed_hitcount_only_rounds_in_a_row_count_and_an_act_spends_them() {
         check(&rounds_of(8, 15.0), &[8]);
         check(&[40.0, 40.0], &[2]);
         check(&[50.0; 4], &[2, 4]);
-        // The neighbours: just under a limit, and a low round in a row of high ones.
+        // Edge cases: just below a threshold, and a low hit among high ones.
         check(&rounds_of(100, 14.0), &[]);
         check(&[38.0, 38.0, 38.0, 38.0, 38.0, 38.0, 38.0], &[]);
         check(&[20.0, 50.0, 20.0, 50.0, 20.0, 50.0, 20.0, 50.0], &[8]);
@@ -165,8 +162,8 @@ fn shed_hitcount_hits_belong_to_the_shard_though_its_partner_changes() {
 }
 
 #[test]
-fn shed_stale_history_one_right_act_and_then_silence() {
-    let run = played("S0f", "pair-fill");
+fn shed_stale_history_rebalances_only_once() {
+    let run = simulate("S0f", "pair-fill");
     assert_eq!(run.acting_rounds().collect::<Vec<_>>(), [2]);
     check("S0f", "pair-fill", "2/40/40/0");
     // However old the samples are: 8 units once.
@@ -218,7 +215,7 @@ fn shed_idle_shard_is_seen_among_any_number_of_equally_hot_ones() {
 }
 
 #[test]
-fn issue_18173_step_by_step_history_moves_182_points_for_a_problem_of_40() {
+fn pulsar_18173_history_moves_182_points_instead_of_40() {
     let rounds = run_fluid(Amount::HalfGap, [90.0, 10.0], 240);
     let close = |a: [f64; 2], b: [f64; 2]| (a[0] - b[0]).abs() < 5e-3 && (a[1] - b[1]).abs() < 5e-3;
     // Scores seen, what moved, and the real load after that.
@@ -254,41 +251,41 @@ fn issue_18173_step_by_step_history_moves_182_points_for_a_problem_of_40() {
 }
 
 #[test]
-fn issue_18173_its_own_remedy_ends_it_in_one_act() {
-    let run = played("S0f", "multi-hit");
+fn pulsar_18173_multi_hit_rebalances_once() {
+    let run = simulate("S0f", "multi-hit");
     // 90 is 40 off the mean, which is not more than 40: five low hits.
     assert_eq!(run.acting_rounds().collect::<Vec<_>>(), [5]);
     assert_eq!((run.points(), run.final_loads), (40.0, vec![50.0, 50.0]));
 }
 
 #[test]
-fn r1_history_sheds_too_much_and_plays_ping_pong() {
+fn history_oversheds_and_oscillates() {
     check("S0", "threshold", "53/33/165/10");
-    assert_eq!(played("S0", "threshold").moves_back, 13);
+    assert_eq!(simulate("S0", "threshold").moves_back, 13);
     check("S0", "pair-fill", "2/8/40/0");
 }
 
 #[test]
-fn r2_nobody_qualifies_as_a_receiver_so_everybody_does() {
+fn placement_falls_back_to_any_shard() {
     check("S9", "threshold", "24/31/77.5/22.5");
     check("S9", "pair-fill", "8/16/40/1");
 }
 
 #[test]
-fn r3_a_history_stepped_twice_a_round_runs_ahead() {
+fn a_history_stepped_twice_a_round_runs_ahead() {
     check("S0", "threshold-lower", "63/35/175/10");
-    assert_eq!(played("S0", "threshold-lower").moves_back, 15);
+    assert_eq!(simulate("S0", "threshold-lower").moves_back, 15);
 }
 
 #[test]
-fn r4_one_pair_a_round_or_pair_ends_alone_fill_a_new_shard_slowly() {
+fn one_pair_a_round_or_pair_ends_alone_fill_a_new_shard_slowly() {
     check("S2b", "uniform", "6/23/57.5/22.5");
     check("S2b", "avg", "12/48/120/10");
     check("S2b", "pair-fill", "2/29/72.5/2.5");
 }
 
 #[test]
-fn r5_a_hot_unit_is_carried_to_and_fro_or_handed_on() {
+fn hot_unit_bounces_between_shards() {
     check("S5", "threshold", "75/23/280/40");
     check("S5", "threshold-lower", "never/68/780/40");
     check("S5", "overload", "1/1/70/60");
@@ -296,23 +293,23 @@ fn r5_a_hot_unit_is_carried_to_and_fro_or_handed_on() {
 }
 
 #[test]
-fn r6_where_all_are_overloaded_units_go_round_without_gain() {
+fn units_circulate_when_all_shards_are_overloaded() {
     check("S6", "overload", "never/586/2890/15");
-    assert_eq!(played("S6", "overload").peak, 125.0);
+    assert_eq!(simulate("S6", "overload").peak, 125.0);
     check("S6", "pair-fill", "0/0/0/7");
 }
 
 #[test]
-fn r7_a_limit_over_the_mean_does_not_see_one_idle_shard_among_many() {
+fn a_limit_over_the_mean_does_not_see_one_idle_shard_among_many() {
     check("S2b", "threshold", "0/0/0/80");
     check("S2b", "multi-hit-3", "0/0/0/80");
 }
 
 #[test]
-fn r8_a_limit_on_the_deviation_tolerates_a_wide_gap_and_a_short_report_caps_a_cycle() {
+fn a_limit_on_the_deviation_tolerates_a_wide_gap_and_a_short_report_caps_a_cycle() {
     check("S8", "transfer", "0/0/0/60");
     check("S8", "pair-fill", "2/27/54/2");
-    let run = played("S0f", "transfer");
+    let run = simulate("S0f", "transfer");
     let acted = run.rounds.iter().filter(|row| !row.moves.is_empty());
     assert!(
         acted.map(|row| row.moves.len()).eq([9, 9]),
@@ -321,12 +318,12 @@ fn r8_a_limit_on_the_deviation_tolerates_a_wide_gap_and_a_short_report_caps_a_cy
 }
 
 #[test]
-fn r9_a_swap_that_nobody_needed() {
+fn transfer_makes_an_unnecessary_swap() {
     check("S0", "transfer", "4/10/50/0");
 }
 
 #[test]
-fn r10_a_report_older_than_the_last_act_makes_a_strategy_act_twice() {
+fn a_report_older_than_the_last_act_makes_a_strategy_act_twice() {
     check("S7/2", "avg", "66/36/180/0");
     check("S7/3", "multi-hit-3", "never/112/560/0");
     check("S7/5", "multi-hit", "55/34/170/20");
@@ -336,22 +333,22 @@ fn r10_a_report_older_than_the_last_act_makes_a_strategy_act_twice() {
 }
 
 #[test]
-fn r11_without_history_and_without_hits_noise_is_chased() {
-    let run = played("S4a", "threshold-fresh");
+fn without_history_and_without_hits_noise_is_chased() {
+    let run = simulate("S4a", "threshold-fresh");
     assert!(run.acting_rounds().count() >= 49 && run.points() > 250.0);
     check("S1w+50/1", "multi-hit", "15/14/56.88/0");
     check("S1w+50/1", "pair-fill", "0/0/0/0");
-    assert_eq!(played("S4a", "pair-fill").moves().count(), 0);
+    assert_eq!(simulate("S4a", "pair-fill").moves().count(), 0);
 }
 
 #[test]
-fn r12_hits_spent_with_nothing_moved_are_silent_but_in_pair_fill() {
+fn only_pair_fill_reports_hits_that_move_nothing() {
     for (strategy, events) in [("avg", 0), ("multi-hit", 0), ("pair-fill", 30)] {
-        let run = played("S5", strategy);
+        let run = simulate("S5", strategy);
         assert_eq!(run.hot_units().count(), events, "{strategy}");
         assert_eq!(run.final_gap(), 40.0, "{strategy}");
     }
-    let run = played("S5", "pair-fill");
+    let run = simulate("S5", "pair-fill");
     let first = run.hot_units().next().expect("30 of them");
     assert_eq!((first.round, first.shard, first.gap), (4, ShardId(0), 40.0));
     assert_eq!(
@@ -363,16 +360,16 @@ fn r12_hits_spent_with_nothing_moved_are_silent_but_in_pair_fill() {
 }
 
 #[test]
-fn r13_counters_keyed_by_pair_never_fire_where_two_shards_take_turns() {
+fn counters_keyed_by_pair_never_fire_where_two_shards_take_turns() {
     check("S3b", "avg-pair-keyed", "0/0/0/60");
     check("S3b", "avg", "10/18/45.3/15");
     check("S3b", "pair-fill", "2/16/40.2/0");
 }
 
 #[test]
-fn r14_load_that_cannot_move_is_relieved_once_reported_and_left_alone() {
+fn load_that_cannot_move_is_relieved_once_reported_and_left_alone() {
     check("S10", "pair-fill", "2/3/7.5/52.5");
-    assert_eq!(played("S10", "pair-fill").hot_units().count(), 30);
+    assert_eq!(simulate("S10", "pair-fill").hot_units().count(), 30);
     check("S10", "threshold-lower", "never/45/652.5/60");
     // The same with load that is no unit at all.
     let scenario = Scenario {
@@ -388,14 +385,14 @@ fn r14_load_that_cannot_move_is_relieved_once_reported_and_left_alone() {
 }
 
 #[test]
-fn r15_a_limit_on_the_distance_from_the_mean_hides_a_gap_of_twice_its_size() {
+fn a_limit_on_the_distance_from_the_mean_hides_a_gap_of_twice_its_size() {
     check("S11", "multi-hit", "0/0/0/18");
     check("S1+40/5", "multi-hit", "14/4/18/20");
     check("S11", "pair-fill", "8/8/20/2");
 }
 
 #[test]
-fn r16_rounding_down_at_donor_and_receiver_adds_up() {
+fn rounding_down_at_donor_and_receiver_adds_up() {
     check("S2b", "multi-hit", "1/20/50/25");
     check("S2b", "pair-fill", "2/29/72.5/2.5");
 }
@@ -414,7 +411,7 @@ fn planned(policy: &Policy) -> (State, Vec<Move>) {
 }
 
 #[test]
-fn what_is_under_way_is_planned_no_second_time_and_both_its_ends_are_left_alone() {
+fn running_move_blocks_its_unit_and_both_shards() {
     let policy = policy("pair-fill");
     let (mut state, moves) = planned(&policy);
     assert_eq!((moves.len(), state.running().len()), (30, 30));
@@ -425,7 +422,7 @@ fn what_is_under_way_is_planned_no_second_time_and_both_its_ends_are_left_alone(
             "round {round}"
         );
     }
-    // A report of the round in which they ended is not news yet.
+    // A report from the round in which the moves ended is stale.
     moves
         .iter()
         .for_each(|m| state.finish(m, 10, Outcome::Done));
@@ -476,7 +473,7 @@ fn an_aborted_move_waits_8_rounds_and_a_dropped_one_none() {
 }
 
 #[test]
-fn every_strategy_leaves_a_unit_alone_that_is_under_way() {
+fn no_strategy_replans_a_moving_unit() {
     let (policy, mut state) = (policy("avg"), State::default());
     let mut acts = Vec::new();
     for round in 1..=4 {
@@ -494,7 +491,7 @@ fn every_strategy_leaves_a_unit_alone_that_is_under_way() {
 }
 
 #[test]
-fn another_policy_starts_the_counters_over_and_leaves_the_grace() {
+fn policy_change_resets_counters_and_keeps_grace() {
     let first = policy("pair-fill");
     let second = Policy::new(Strategy::PairFill(PairFillParams {
         hits_low: 9,
@@ -584,7 +581,7 @@ fn a_report_of_8_rounds_ago_still_counts_and_one_of_9_does_not() {
 }
 
 #[test]
-fn where_a_move_costs_a_shard_must_be_further_over_the_mean_to_give() {
+fn move_cost_raises_the_donor_threshold() {
     // Shard 2 is 2.5 over the mean: enough where moves are free.
     let shards = [80.0, 20.0, 52.0, 46.0];
     for (policy, gives) in [
@@ -603,7 +600,7 @@ fn where_a_move_costs_a_shard_must_be_further_over_the_mean_to_give() {
 }
 
 #[test]
-fn a_move_costs_between_machines_and_what_is_smaller_stays() {
+fn units_below_the_move_cost_stay() {
     let mut reports = apart(1);
     reports[0].units.iter_mut().for_each(|unit| unit.load = 0.9);
     let plan_for = |policy: &Policy| {
@@ -623,7 +620,7 @@ fn a_move_costs_between_machines_and_what_is_smaller_stays() {
 }
 
 #[test]
-fn a_plan_is_cut_after_as_many_moves_as_a_round_may_have() {
+fn plan_is_truncated_to_max_moves() {
     let policy = Policy {
         max_moves_per_round: Some(3),
         ..policy("pair-fill")
@@ -634,7 +631,7 @@ fn a_plan_is_cut_after_as_many_moves_as_a_round_may_have() {
 }
 
 #[test]
-fn a_reason_says_what_was_seen() {
+fn reason_reports_the_scores() {
     let (_, moves) = planned(&policy("pair-fill"));
     assert_eq!(
         moves[0].reason.to_string(),

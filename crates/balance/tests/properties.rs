@@ -1,5 +1,5 @@
-//! Properties P2 to P11 of part B on random clusters. The generator and the 19 seeds are those of
-//! the oracle behind `vectors.rs`, so that its counts must come out too, not only its bounds.
+//! Properties checked on random clusters. The generator and seeds match the oracle behind
+//! `vectors.rs`, so its exact counts are checked too.
 
 use pelton_balance::{
     Policy, Report, Round, ShardId, State, Strategy, UnitId, UnitLoad, plan,
@@ -87,7 +87,7 @@ fn steady(shards: Vec<Vec<f64>>) -> Scenario {
 }
 
 fn named(name: &str) -> Policy {
-    Policy::new(Strategy::named(name).expect("a name of part B"))
+    Policy::new(Strategy::named(name).expect("a known name"))
 }
 
 fn highest(loads: &[f64]) -> f64 {
@@ -98,7 +98,7 @@ fn mean(loads: &[f64]) -> f64 {
     loads.iter().sum::<f64>() / loads.len() as f64
 }
 
-/// What a family of clusters came to under pair-fill.
+/// Aggregate pair-fill results for a family of clusters.
 #[derive(Debug, Default)]
 struct Found {
     plans: usize,
@@ -124,7 +124,7 @@ fn follow(family: Family) -> Found {
             for planned in &row.moves {
                 let past = row.loads_after[planned.to.0 as usize] - mean;
                 found.receiver_past_mean = found.receiver_past_mean.max(past);
-                // The projection of a plan is what comes of it.
+                // The projection must match the actual result.
                 let projected = planned.reason.projected_max;
                 assert!((projected - after).abs() < 1e-6, "{what}: {planned:?}");
             }
@@ -135,13 +135,13 @@ fn follow(family: Family) -> Found {
         found.points_over_excess = found.points_over_excess.max(over);
         if run.final_gap() >= 15.0 {
             found.large_gaps += 1;
-            assert!(told_of_the_highest(&run), "{what}: a silent gap");
+            assert!(highest_was_reported(&run), "{what}: a silent gap");
         }
     }
     found
 }
 
-/// P2: no unit moves twice within 30 rounds.
+/// Checks that no unit moves twice within 30 rounds.
 fn assert_grace(run: &Run, what: &str) {
     let moves: Vec<_> = run.moves().collect();
     for (i, (round, moved)) in moves.iter().enumerate() {
@@ -151,15 +151,15 @@ fn assert_grace(run: &Run, what: &str) {
     }
 }
 
-/// An event of the highest shard in the last 60 rounds.
-fn told_of_the_highest(run: &Run) -> bool {
+/// Returns whether the highest shard was reported as hot in the last 60 rounds.
+fn highest_was_reported(run: &Run) -> bool {
     let high = highest(&run.final_loads);
     let mut events = run.hot_units().filter(|hot| hot.round > ROUNDS - 60);
     events.any(|hot| run.final_loads[hot.shard.0 as usize] == high)
 }
 
 #[test]
-fn p2_p3_p4_fine_units_are_levelled_soon_with_little_moved_and_nothing_made_higher() {
+fn fine_units_are_levelled_soon_with_little_moved_and_nothing_made_higher() {
     let found = follow(Family::Fine);
     assert_eq!((found.large_gaps, found.last_round), (0, 8), "{found:?}");
     assert!(found.rise < 1e-6, "{found:?}");
@@ -168,7 +168,7 @@ fn p2_p3_p4_fine_units_are_levelled_soon_with_little_moved_and_nothing_made_high
 }
 
 #[test]
-fn p2_p3_p4_lumpy_units_settle_and_every_gap_that_stays_is_reported() {
+fn lumpy_units_settle_and_every_gap_that_stays_is_reported() {
     let found = follow(Family::Lumpy);
     assert_eq!(
         (found.large_gaps, found.last_round),
@@ -179,7 +179,7 @@ fn p2_p3_p4_lumpy_units_settle_and_every_gap_that_stays_is_reported() {
 }
 
 #[test]
-fn p5_the_same_input_gives_the_same_plan_and_a_copy_of_the_state_plans_alike() {
+fn the_same_input_gives_the_same_plan_and_a_copy_of_the_state_plans_alike() {
     for (what, shards) in clusters(Family::Lumpy).step_by(100) {
         for name in Strategy::NAMES {
             let policy = named(name);
@@ -240,7 +240,7 @@ fn first_plan(shards: &[Vec<f64>], names: &[usize]) -> Vec<(f64, usize, usize)> 
 }
 
 #[test]
-fn p6_renumbering_the_shards_renumbers_the_plan_unless_shards_are_tied() {
+fn renumbering_the_shards_renumbers_the_plan_unless_shards_are_tied() {
     let (mut compared, mut different) = (0, 0);
     for family in [Family::Fine, Family::Lumpy] {
         for seed in seeds() {
@@ -269,7 +269,7 @@ fn p6_renumbering_the_shards_renumbers_the_plan_unless_shards_are_tied() {
 }
 
 #[test]
-fn p7_nothing_moves_in_ten_thousand_rounds_with_every_gap_under_15() {
+fn nothing_moves_in_ten_thousand_rounds_with_every_gap_under_15() {
     let noise = LoadChanges::Noise { amplitude: 0.14 };
     let scenario = scenario(vec![vec![2.5; 20]; 4], 10_000, noise);
     let run = run(&scenario, &named("pair-fill"), 1);
@@ -280,7 +280,7 @@ fn p7_nothing_moves_in_ten_thousand_rounds_with_every_gap_under_15() {
 }
 
 #[test]
-fn p8_one_shard_or_one_unit_on_the_high_end_moves_nothing() {
+fn one_shard_or_one_unit_on_the_high_end_moves_nothing() {
     let policy = named("pair-fill");
     for (what, shards) in clusters(Family::Lumpy).step_by(10) {
         let alone = run(&steady(vec![shards[0].clone()]), &policy, 0);
@@ -293,7 +293,7 @@ fn p8_one_shard_or_one_unit_on_the_high_end_moves_nothing() {
 }
 
 #[test]
-fn p9_a_joined_or_lost_shard_starts_the_counters_over() {
+fn a_joined_or_lost_shard_starts_the_counters_over() {
     let policy = named("pair-fill");
     let three = reports(&[vec![5.0; 16], vec![5.0; 4], vec![5.0; 10]]);
     for (first, then) in [(2, 3), (3, 2)] {
@@ -308,7 +308,7 @@ fn p9_a_joined_or_lost_shard_starts_the_counters_over() {
 }
 
 #[test]
-fn p10_a_stale_report_is_neither_end_of_a_move() {
+fn a_stale_report_is_neither_end_of_a_move() {
     let mut acted = 0;
     for (what, shards) in clusters(Family::Lumpy).step_by(5) {
         let reports = reports(&shards);
@@ -329,7 +329,7 @@ fn p10_a_stale_report_is_neither_end_of_a_move() {
 }
 
 #[test]
-fn p11_multi_hit_acts_neither_early_nor_across_the_mean_and_leaves_gaps_that_pair_fill_closes() {
+fn multi_hit_acts_neither_early_nor_across_the_mean_and_leaves_gaps_that_pair_fill_closes() {
     let policy = named("multi-hit");
     for (family, expected) in [(Family::Fine, 42), (Family::Lumpy, 1690)] {
         let mut large_gaps = 0;

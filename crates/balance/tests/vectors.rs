@@ -1,6 +1,6 @@
-//! Every number of part B, against `balance_vectors.json`: the results of an independent oracle,
-//! written in Python from the rules of part B and not from this crate. The key `schema` of that file
-//! says what each field means. Counts, rounds and move lists compare exactly, points within 1e-6.
+//! Compares results with `balance_vectors.json`: the results of an independent oracle, written in
+//! Python from the strategy definitions and not from this crate. The key `schema` of that file
+//! describes each field. Counts, rounds and move lists compare exactly, points within 1e-6.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,6 @@ use pelton_balance::{
 };
 use serde_json::{Value, json};
 
-/// Whatever number `value` is.
 fn number(value: &Value) -> f64 {
     value
         .as_f64()
@@ -37,7 +36,7 @@ fn vectors() -> Value {
     serde_json::from_str(include_str!("balance_vectors.json")).expect("the file is JSON")
 }
 
-/// Equal but for numbers, which are equal within 1e-6; `5` and `5.0` are the same number.
+/// Asserts equality, comparing numbers by value within 1e-6.
 #[track_caller]
 fn assert_close(found: &Value, expected: &Value, what: &str) {
     let close = match (found, expected) {
@@ -219,7 +218,7 @@ fn every_run_of_the_file_is_reproduced() {
 }
 
 #[test]
-fn divisible_load_goes_the_way_of_the_worked_example() {
+fn divisible_load_matches_the_reference() {
     for expected in list(&vectors()["fluid"]) {
         let amount = match text(&expected["mode"]) {
             "half-gap" => Amount::HalfGap,
@@ -258,7 +257,7 @@ fn divisible_load_goes_the_way_of_the_worked_example() {
 }
 
 #[test]
-fn history_is_late_and_then_does_not_believe_the_repair() {
+fn history_delay_matches_the_reference() {
     let vectors = vectors();
     let expected = list(&vectors["history_delay"]);
     assert_eq!(expected.len(), 5);
@@ -277,7 +276,7 @@ fn history_is_late_and_then_does_not_believe_the_repair() {
     );
 }
 
-/// A strategy with one parameter set to what a decision says.
+/// Overrides one parameter of a strategy.
 fn change(strategy: &mut Strategy, key: &str, value: &Value) {
     match (strategy, key) {
         (Strategy::Avg(p), "low") => p.low = number(value),

@@ -1,19 +1,19 @@
 //! Every counter of a shard, in one table.
 
-/// What a counter counts, which decides how it is printed.
+/// The unit of a counter, which determines its formatting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Things; printed as they are.
+    /// A plain count.
     Count,
-    /// Nanoseconds; printed in seconds, to the last digit.
+    /// Nanoseconds, printed as seconds without rounding.
     Nanos,
 }
 
-/// Name, unit, label and help of a counter, one line each. Counters of one name stand together: a
-/// page announces a name once.
+/// Declares each counter's name, unit, label and help text. Counters that share a name must be
+/// adjacent, because a page declares each family once.
 macro_rules! counters {
     ($($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+) => {
-        /// A counter of a shard. The list is closed: what is counted is what stands here.
+        /// A per-shard counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Counter {
             $(#[doc = $help] $id,)+
@@ -42,7 +42,7 @@ counters! {
     EntriesIn = "pelton_entries_in_total", Count, None, "Entries appended.";
     MessagesIn = "pelton_messages_in_total", Count, None, "Messages in the appended entries.";
     BytesIn = "pelton_bytes_in_total", Count, None, "Bytes of the appended entries' bodies.";
-    ReceiptsSent = "pelton_receipts_total", Count, None, "Entries whose producer was told that they are stored.";
+    ReceiptsSent = "pelton_receipts_total", Count, None, "Entries confirmed to their producer.";
     RefusedTooLarge = "pelton_publish_refused_total", Count, Some(("reason", "too_large")), "Entries refused, by reason.";
     RefusedDiskFull = "pelton_publish_refused_total", Count, Some(("reason", "disk_full")), "Entries refused, by reason.";
     RefusedPoisoned = "pelton_publish_refused_total", Count, Some(("reason", "log_poisoned")), "Entries refused, by reason.";
@@ -51,60 +51,60 @@ counters! {
     RefusedFenced = "pelton_publish_refused_total", Count, Some(("reason", "fenced")), "Entries refused, by reason.";
     RefusedDelay = "pelton_publish_refused_total", Count, Some(("reason", "delay")), "Entries refused, by reason.";
     RefusedBacklog = "pelton_publish_refused_total", Count, Some(("reason", "backlog_quota")), "Entries refused, by reason.";
-    HeldNoRoom = "pelton_publish_held_total", Count, Some(("reason", "no_room")), "Times a producer's ring was left alone, by reason.";
+    HeldNoRoom = "pelton_publish_held_total", Count, Some(("reason", "no_room")), "Times a producer was paused by backpressure, by reason.";
 
     // Dispatched.
-    EntriesOut = "pelton_entries_out_total", Count, None, "Entries handed to consumers.";
-    MessagesOut = "pelton_messages_out_total", Count, None, "Messages handed to consumers.";
-    AcksOfNobody = "pelton_ack_ignored_total", Count, Some(("reason", "no_consumer")), "Acks and nacks that named nothing they could act on, by reason.";
-    AcksOfNoEntry = "pelton_ack_ignored_total", Count, Some(("reason", "no_entry")), "Acks and nacks that named nothing they could act on, by reason.";
-    AcksCumulativeOnShared = "pelton_ack_ignored_total", Count, Some(("reason", "cumulative_on_shared")), "Acks and nacks that named nothing they could act on, by reason.";
-    NacksNotHeld = "pelton_ack_ignored_total", Count, Some(("reason", "not_held")), "Acks and nacks that named nothing they could act on, by reason.";
-    AgainNacked = "pelton_redeliveries_total", Count, Some(("cause", "nack")), "Entries that came back and are owed again, by cause.";
-    AgainReleased = "pelton_redeliveries_total", Count, Some(("cause", "release")), "Entries that came back and are owed again, by cause.";
-    AgainEnded = "pelton_redeliveries_total", Count, Some(("cause", "consumer_ended")), "Entries that came back and are owed again, by cause.";
-    AgainRewound = "pelton_redeliveries_total", Count, Some(("cause", "rewind")), "Entries that came back and are owed again, by cause.";
+    EntriesOut = "pelton_entries_out_total", Count, None, "Entries delivered to consumers.";
+    MessagesOut = "pelton_messages_out_total", Count, None, "Messages delivered to consumers.";
+    AcksOfNobody = "pelton_ack_ignored_total", Count, Some(("reason", "no_consumer")), "Acks and nacks ignored, by reason.";
+    AcksOfNoEntry = "pelton_ack_ignored_total", Count, Some(("reason", "no_entry")), "Acks and nacks ignored, by reason.";
+    AcksCumulativeOnShared = "pelton_ack_ignored_total", Count, Some(("reason", "cumulative_on_shared")), "Acks and nacks ignored, by reason.";
+    NacksNotHeld = "pelton_ack_ignored_total", Count, Some(("reason", "not_held")), "Acks and nacks ignored, by reason.";
+    AgainNacked = "pelton_redeliveries_total", Count, Some(("cause", "nack")), "Entries scheduled for redelivery, by cause.";
+    AgainReleased = "pelton_redeliveries_total", Count, Some(("cause", "release")), "Entries scheduled for redelivery, by cause.";
+    AgainEnded = "pelton_redeliveries_total", Count, Some(("cause", "consumer_ended")), "Entries scheduled for redelivery, by cause.";
+    AgainRewound = "pelton_redeliveries_total", Count, Some(("cause", "rewind")), "Entries scheduled for redelivery, by cause.";
     DeadOfRedeliveries = "pelton_dead_letters_total", Count, Some(("cause", "max_redeliveries")), "Entries whose copy is durable in a dead-letter topic, by cause.";
     DeadOfDeliveries = "pelton_dead_letters_total", Count, Some(("cause", "max_deliveries")), "Entries whose copy is durable in a dead-letter topic, by cause.";
     DeadRejected = "pelton_dead_letters_total", Count, Some(("cause", "rejected")), "Entries whose copy is durable in a dead-letter topic, by cause.";
     DeadOfDeadline = "pelton_dead_letters_total", Count, Some(("cause", "deadline")), "Entries whose copy is durable in a dead-letter topic, by cause.";
-    LateByMessage = "pelton_deadline_dropped_total", Count, Some(("cause", "message")), "Entries dropped at their deadline, by whose it was.";
-    LateByPolicy = "pelton_deadline_dropped_total", Count, Some(("cause", "policy")), "Entries dropped at their deadline, by whose it was.";
-    PlanReturned = "pelton_plan_returned_entries_total", Count, None, "Entries that a pass looked at and put aside for their key or the owner of their chunks.";
-    PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Ends of consumers at which permits did not add up; must stay 0.";
-    WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Subscriptions that stood still for no reason and were woken; must stay 0.";
+    LateByMessage = "pelton_deadline_dropped_total", Count, Some(("cause", "message")), "Entries dropped at their deadline, by the deadline's source.";
+    LateByPolicy = "pelton_deadline_dropped_total", Count, Some(("cause", "policy")), "Entries dropped at their deadline, by the deadline's source.";
+    PlanReturned = "pelton_plan_returned_entries_total", Count, None, "Entries deferred for the consumer that owns their key or chunks.";
+    PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Permit accounting mismatches found when a consumer closed; must stay 0.";
+    WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Stalled subscriptions woken by the watchdog; must stay 0.";
 
     // The turn loop.
-    Turns = "pelton_turns_total", Count, None, "Turns that did something.";
-    BusyNs = "pelton_busy_seconds_total", Nanos, None, "Time spent in turns that did something.";
+    Turns = "pelton_turns_total", Count, None, "Busy event loop turns.";
+    BusyNs = "pelton_busy_seconds_total", Nanos, None, "Time spent in busy turns.";
     LongTurns = "pelton_long_turns_total", Count, None, "Turns longer than the threshold; each leaves a record.";
     ItemsControl = "pelton_lane_dispatched_total", Count, Some(("lane", "control")), "Items taken from a lane.";
     ItemsData = "pelton_lane_dispatched_total", Count, Some(("lane", "data")), "Items taken from a lane.";
     ForcedData = "pelton_lane_forced_data_total", Count, None, "Data items that went first because control had used up its credit.";
-    RejectedControlFull = "pelton_lane_rejected_total", Count, Some(("reason", "control_full")), "Pushes that were not taken, by reason.";
-    RejectedDataFull = "pelton_lane_rejected_total", Count, Some(("reason", "data_full")), "Pushes that were not taken, by reason.";
-    RejectedQuota = "pelton_lane_rejected_total", Count, Some(("reason", "quota")), "Pushes that were not taken, by reason.";
+    RejectedControlFull = "pelton_lane_rejected_total", Count, Some(("reason", "control_full")), "Pushes rejected, by reason.";
+    RejectedDataFull = "pelton_lane_rejected_total", Count, Some(("reason", "data_full")), "Pushes rejected, by reason.";
+    RejectedQuota = "pelton_lane_rejected_total", Count, Some(("reason", "quota")), "Pushes rejected, by reason.";
     QuotaNs = "pelton_lane_throttled_seconds_total", Nanos, None, "Time that sources over their quota of control requests were told to wait.";
     MeshFullControl = "pelton_mesh_full_total", Count, Some(("lane", "control")), "Items another shard's ring had no room for.";
     MeshFullData = "pelton_mesh_full_total", Count, Some(("lane", "data")), "Items another shard's ring had no room for.";
-    ClaimedUnpublishedNs = "pelton_claimed_unpublished_seconds_total", Nanos, None, "Time a lane stood behind a slot that was claimed and not published.";
+    ClaimedUnpublishedNs = "pelton_claimed_unpublished_seconds_total", Nanos, None, "Time a lane was blocked by a slot that was claimed and not published.";
     SpinNs = "pelton_spin_seconds_total", Nanos, None, "Time spent spinning before sleep.";
     Sleeps = "pelton_sleeps_total", Count, None, "Times the shard went to sleep.";
     Wakes = "pelton_wakes_total", Count, None, "Sleeps that a notification ended.";
-    WakesUseless = "pelton_wakes_useless_total", Count, None, "Of these, the ones that found no work.";
-    WakesSent = "pelton_wakes_sent_total", Count, None, "Sleepers this shard woke.";
-    Rescues = "pelton_rescues_total", Count, None, "Time-outs that found work nobody announced; must stay 0.";
+    WakesUseless = "pelton_wakes_useless_total", Count, None, "Wake-ups that found no work.";
+    WakesSent = "pelton_wakes_sent_total", Count, None, "Wake-ups sent by this shard.";
+    Rescues = "pelton_rescues_total", Count, None, "Sleep timeouts that revealed a missed wake-up; must stay 0.";
 
     // Balancing.
     HotTopics = "pelton_balance_hot_unit_total", Count, None, "Times a topic was found too hot for any move to help.";
     MovesBegun = "pelton_moves_begun_total", Count, None, "Moves of topics from this shard; those without an outcome are running.";
     MovesDone = "pelton_moves_total", Count, Some(("outcome", "done")), "Moves of topics from this shard, by outcome.";
     MovesAborted = "pelton_moves_total", Count, Some(("outcome", "aborted")), "Moves of topics from this shard, by outcome.";
-    MovePrepareNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "prepare")), "Time of the moves that were done, by phase.";
-    MoveReleaseNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "release")), "Time of the moves that were done, by phase.";
-    MoveTravelNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "travel")), "Time of the moves that were done, by phase.";
-    MoveResumeNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "resume")), "Time of the moves that were done, by phase.";
-    MoveSettleNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "settle")), "Time of the moves that were done, by phase.";
+    MovePrepareNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "prepare")), "Time spent in completed moves, by phase.";
+    MoveReleaseNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "release")), "Time spent in completed moves, by phase.";
+    MoveTravelNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "travel")), "Time spent in completed moves, by phase.";
+    MoveResumeNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "resume")), "Time spent in completed moves, by phase.";
+    MoveSettleNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "settle")), "Time spent in completed moves, by phase.";
 
     // The disk.
     Commits = "pelton_commits_total", Count, None, "Commit blocks written, seals and marks included.";
@@ -118,12 +118,12 @@ counters! {
     DiskReads = "pelton_disk_operations_total", Count, Some(("kind", "read")), "Disk operations, by kind.";
     DiskTasks = "pelton_disk_operations_total", Count, Some(("kind", "task")), "Disk operations, by kind.";
     DiskErrors = "pelton_disk_errors_total", Count, None, "Disk operations that failed.";
-    StaleCompletions = "pelton_stale_completions_total", Count, Some(("reason", "generation")), "Completions that nobody waited for any more, by reason.";
-    ShortTransfers = "pelton_disk_short_transfers_total", Count, None, "Reads and writes that moved less than asked and went on.";
+    StaleCompletions = "pelton_stale_completions_total", Count, Some(("reason", "generation")), "Stale I/O completions, by reason.";
+    ShortTransfers = "pelton_disk_short_transfers_total", Count, None, "Short reads and writes that were resumed.";
     ReadsOfOpenSegment = "pelton_reads_active_segment_total", Count, None, "Reads of the open segment; above 0 the tail memory is too small.";
     SegmentsRecycled = "pelton_segments_total", Count, Some(("origin", "recycled")), "Segments ready for use, by origin.";
     SegmentsMade = "pelton_segments_total", Count, Some(("origin", "made")), "Segments ready for use, by origin.";
-    SegmentsAllocated = "pelton_segments_allocated_total", Count, None, "Segments allocated in a hurry, because none was ready.";
+    SegmentsAllocated = "pelton_segments_allocated_total", Count, None, "Segments allocated on demand because none was ready.";
     SegmentsUnlinked = "pelton_segments_unlinked_total", Count, None, "Consumed segments unlinked.";
     ReadsRepeated = "pelton_disk_reads_repeated_total", Count, None, "Reads of entries that failed and were tried again.";
     EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries found damaged by three reads; their neighbours are served.";
@@ -132,25 +132,25 @@ counters! {
 }
 
 impl Counter {
-    /// The name on the Prometheus page.
+    /// Returns the name on the Prometheus page.
     #[must_use]
     pub fn name(self) -> &'static str {
         TABLE[self as usize].name
     }
 
-    /// The label that tells counters of one name apart.
+    /// Returns the label that distinguishes counters with the same name.
     #[must_use]
     pub fn label(self) -> Option<(&'static str, &'static str)> {
         TABLE[self as usize].label
     }
 
-    /// One sentence for whoever reads the page.
+    /// Returns the help text.
     #[must_use]
     pub fn help(self) -> &'static str {
         TABLE[self as usize].help
     }
 
-    /// The unit of the value.
+    /// Returns the unit of the value.
     #[must_use]
     pub fn unit(self) -> Unit {
         TABLE[self as usize].unit
@@ -159,16 +159,15 @@ impl Counter {
 
 /// The values of all counters of one shard, plain integers with one writer.
 ///
-/// A value only rises and has 64 bits. At `u64::MAX` it **saturates**: it stays there and never wraps,
-/// so a difference is never negative. Text shows every digit; a reader of JSON that keeps numbers as
-/// doubles loses the last digits above 2^53 and should take them from the text.
+/// Values are monotonic and **saturate** at `u64::MAX`. The Prometheus text is exact; JSON parsers
+/// that use doubles lose precision above 2^53.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counters {
     values: [u64; TABLE.len()],
 }
 
 impl Counters {
-    /// All zero.
+    /// Creates zeroed counters.
     #[must_use]
     pub const fn new() -> Counters {
         Counters {
@@ -189,13 +188,13 @@ impl Counters {
         self.add(counter, 1);
     }
 
-    /// The value.
+    /// Returns the value.
     #[must_use]
     pub fn get(&self, counter: Counter) -> u64 {
         self.values[counter as usize]
     }
 
-    /// Every counter in the order of the table with its value.
+    /// Returns every counter in the order of the table with its value.
     pub fn iter(&self) -> impl Iterator<Item = (Counter, u64)> + '_ {
         Counter::ALL
             .iter()
@@ -210,8 +209,7 @@ impl Counters {
         }
     }
 
-    /// What was added since `earlier`, an older copy of the same counters; never negative. Divided by
-    /// the time between the two it is a rate.
+    /// Returns the increase since the snapshot `earlier`, saturating at zero.
     #[must_use]
     pub fn since(&self, earlier: &Counters) -> Counters {
         let mut difference = Counters::new();
@@ -235,7 +233,6 @@ mod tests {
 
     const SEEDS: [u64; 4] = [(1 << 31) - 10, (1 << 32) - 10, (1 << 53) - 10, u64::MAX - 9];
 
-    /// COUNTER-32BIT: 64 bits everywhere, saturating at the end, in JSON as in Prometheus text.
     #[test]
     fn counter_32bit_no_value_is_ever_printed_negative_or_rounded() {
         for seed in SEEDS {
@@ -269,7 +266,6 @@ mod tests {
         }
     }
 
-    /// COUNTER-32BIT: the stated rule at 2^64 holds for every counter and every way to add.
     #[test]
     fn counter_32bit_every_counter_saturates_and_its_rate_is_zero_then() {
         let mut counters = Counters::new();
@@ -304,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_keeps_counters_of_one_name_together_and_every_series_apart() {
+    fn families_are_adjacent_and_series_are_unique() {
         let mut names: Vec<&str> = Vec::new();
         let mut series = Vec::new();
         for &counter in Counter::ALL {
@@ -324,7 +320,7 @@ mod tests {
             } else {
                 assert!(
                     !names.contains(&counter.name()),
-                    "{} stands twice",
+                    "{} is declared twice",
                     counter.name()
                 );
                 names.push(counter.name());

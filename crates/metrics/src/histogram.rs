@@ -1,11 +1,11 @@
-//! A latency histogram with fixed bounds that never refuses a value and never wraps a count.
+//! A fixed-range latency histogram with saturating counts.
 
 use std::fmt;
 
 /// The largest value that has a bucket, in nanoseconds: 60 s. Larger ones count in its bucket.
 pub const MAX_NS: u64 = 60_000_000_000;
 
-/// A quantile is printed only with at least this many samples above it; fewer say nothing.
+/// The samples needed above a quantile for it to be meaningful.
 const SAMPLES_ABOVE_MIN: u128 = 10;
 
 /// A latency histogram in nanoseconds, up to [`MAX_NS`], with a relative error of at most 1 % at two
@@ -15,9 +15,8 @@ const SAMPLES_ABOVE_MIN: u128 = 10;
 /// counts in the top bucket and in [`Histogram::clamped`]. `min` and the sum are exact, `max` is
 /// exact up to [`MAX_NS`]. Counts and sum saturate: they stay at their largest value, never wrap.
 ///
-/// The buckets are those of HdrHistogram, and tests hold them to the library's. Recording is our own
-/// because a shard records in every turn, and the generator every message: 30 instructions here (6
-/// for a zero), 100 through the library.
+/// The bucket layout matches HdrHistogram, which the tests verify. Recording is on the hot path, so
+/// it is implemented here: 30 instructions (6 for a zero) against the library's 100.
 #[derive(Clone)]
 pub struct Histogram {
     /// Records per bucket, in the order of [`index`].
@@ -25,9 +24,9 @@ pub struct Histogram {
     digits: u8,
     /// Each power of two is cut into 2^`half_bits` buckets of equal width.
     half_bits: u32,
-    /// Of the values as they came, not as they were clamped.
+    /// The sum of the values before clamping.
     sum_ns: u128,
-    /// Of the values above 0; `u64::MAX` while there is none.
+    /// The smallest non-zero value, or `u64::MAX` if there is none.
     min_ns: u64,
     max_ns: u64,
     clamped: u64,
@@ -42,7 +41,7 @@ pub(crate) struct Bucket {
 }
 
 impl Histogram {
-    /// An empty histogram that keeps `digits` significant decimal digits.
+    /// Creates an empty histogram that keeps `digits` significant decimal digits.
     ///
     /// # Panics
     /// If `digits` is not 1 to 5.
@@ -52,7 +51,7 @@ impl Histogram {
             (1..=5).contains(&digits),
             "a histogram keeps 1 to 5 digits, not {digits}"
         );
-        // Below 2 x 10^digits every value has a bucket of its own: that is what a digit means.
+        // The precision requires one bucket per value below 2 x 10^digits.
         let half_bits = (2 * 10_u64.pow(digits.into())).next_power_of_two().ilog2() - 1;
         let length = index(MAX_NS, half_bits) + 1;
         Histogram {
@@ -72,7 +71,7 @@ impl Histogram {
         self.record_n(value_ns, 1);
     }
 
-    /// Records the same value `count` times at the price of one; `count` of zero changes nothing.
+    /// Records a value `count` times in constant time.
     #[inline]
     pub fn record_n(&mut self, value_ns: u64, count: u64) {
         if value_ns == 0 || count == 0 {
@@ -93,8 +92,7 @@ impl Histogram {
         }
     }
 
-    /// Adds everything `other` holds. Percentiles are never averaged: histograms are added, then read.
-    /// `other` may keep another number of digits; the result is as exact as the coarser of the two.
+    /// Adds the samples of `other`. If the precisions differ, the result has the lower one.
     pub fn merge(&mut self, other: &Histogram) {
         for bucket in other.buckets() {
             let mine = &mut self.counts[index(bucket.high_ns, self.half_bits)];
@@ -106,38 +104,39 @@ impl Histogram {
         self.clamped = self.clamped.saturating_add(other.clamped);
     }
 
-    /// Empties it and keeps its memory.
+    /// Removes all samples, keeping the histogram memory.
     pub fn clear(&mut self) {
         self.counts.fill(0);
         (self.sum_ns, self.min_ns, self.max_ns, self.clamped) = (0, u64::MAX, 0, 0);
     }
 
-    /// How many values were recorded; saturates. Adds up all buckets: for reports, not for turns.
+    /// Returns the number of samples, saturating. Scans all buckets, so avoid it on hot paths.
     #[must_use]
     pub fn count(&self) -> u64 {
         u64::try_from(self.total()).unwrap_or(u64::MAX)
     }
 
-    /// The exact sum of all values, in nanoseconds, clamped ones with their true size; saturates.
+    /// Returns the exact sum of all values, in nanoseconds, clamped ones with their true size;
+    /// saturates.
     #[must_use]
     pub fn sum_ns(&self) -> u128 {
         self.sum_ns
     }
 
-    /// How many of the recorded values were above [`MAX_NS`]; saturates.
+    /// Returns the number of samples above [`MAX_NS`], saturating.
     #[must_use]
     pub fn clamped(&self) -> u64 {
         self.clamped
     }
 
-    /// Significant decimal digits kept.
+    /// Returns the number of significant decimal digits kept.
     #[must_use]
     pub fn digits(&self) -> u8 {
         self.digits
     }
 
-    /// The value in nanoseconds that `per_10_000` ten-thousandths of the records do not exceed
-    /// (9990 is p99.9), or `None` if fewer than 10 records lie above it.
+    /// Returns the value in nanoseconds that `per_10_000` ten-thousandths of the records do not
+    /// exceed (9990 is p99.9), or `None` if fewer than 10 records lie above it.
     ///
     /// # Panics
     /// If `per_10_000` is above 10,000.
@@ -146,7 +145,7 @@ impl Histogram {
         self.quantiles([per_10_000])[0]
     }
 
-    /// The usual quantiles in one pass.
+    /// Returns the usual quantiles in one pass.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let [p50, p90, p99, p999, p9999] = self.quantiles([5_000, 9_000, 9_900, 9_990, 9_999]);
@@ -168,8 +167,8 @@ impl Histogram {
         }
     }
 
-    /// The used buckets from low to high: the largest value a bucket stands for, in nanoseconds, and
-    /// how many records it holds.
+    /// Returns each non-empty bucket's upper bound in nanoseconds and its count, in ascending
+    /// order.
     pub fn recorded(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.buckets().map(|bucket| (bucket.high_ns, bucket.count))
     }
@@ -196,7 +195,8 @@ impl Histogram {
         self.counts.iter().map(|count| u128::from(*count)).sum()
     }
 
-    /// `wanted` rises. Ranks are integers: at 2^60 records a rank in floating point is off by 64.
+    /// `wanted` must be ascending. Ranks are integers: at 2^60 records a rank in floating point is
+    /// off by 64.
     fn quantiles<const N: usize>(&self, wanted: [u16; N]) -> [Option<u64>; N] {
         let total = self.total();
         let mut found = [None; N];
@@ -207,7 +207,7 @@ impl Histogram {
             while next < N {
                 assert!(
                     wanted[next] <= 10_000,
-                    "{} is more than all of 10,000",
+                    "quantile {} exceeds 10,000",
                     wanted[next]
                 );
                 let rank = (total * u128::from(wanted[next])).div_ceil(10_000).max(1);
@@ -224,11 +224,11 @@ impl Histogram {
     }
 }
 
-/// The bucket of a value. Below 2^(`half_bits` + 1) the value itself; above, each power of two has
-/// 2^`half_bits` buckets, told apart by the bits below its highest.
+/// Returns the bucket of a value. Below 2^(`half_bits` + 1) the value itself; above, each power of
+/// two has 2^`half_bits` buckets, told apart by the bits below its highest.
 #[inline]
 fn index(value_ns: u64, half_bits: u32) -> usize {
-    // Wrapping, because nothing can wrap and a check costs as much as the sum: `shift` is below 64.
+    // `shift` is below 64, so nothing overflows. Wrapping operations avoid the cost of checks.
     let shift = (value_ns | 1_u64.wrapping_shl(half_bits))
         .ilog2()
         .wrapping_sub(half_bits);
@@ -238,7 +238,7 @@ fn index(value_ns: u64, half_bits: u32) -> usize {
 
 impl fmt::Debug for Histogram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Thousands of buckets help nobody in a failed assertion.
+        // Omit the buckets, of which there are thousands.
         f.debug_struct("Histogram")
             .field("digits", &self.digits())
             .field("summary", &self.summary())
@@ -248,25 +248,25 @@ impl fmt::Debug for Histogram {
     }
 }
 
-/// What a report prints of a histogram; every value in nanoseconds.
+/// Summary statistics of a histogram, in nanoseconds.
 ///
 /// A quantile with fewer than 10 records above it is `None`, printed as "-". With a `count` of zero,
 /// `min` and `max` are 0 and mean nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// How many values were recorded.
+    /// The number of samples.
     pub count: u64,
     /// The exact minimum.
     pub min: u64,
     /// The median.
     pub p50: Option<u64>,
-    /// 90 % are not above it.
+    /// The 90th percentile.
     pub p90: Option<u64>,
-    /// 99 % are not above it.
+    /// The 99th percentile.
     pub p99: Option<u64>,
-    /// 99.9 % are not above it.
+    /// The 99.9th percentile.
     pub p999: Option<u64>,
-    /// 99.99 % are not above it.
+    /// The 99.99th percentile.
     pub p9999: Option<u64>,
     /// The exact maximum, at most [`MAX_NS`].
     pub max: u64,
@@ -286,7 +286,6 @@ mod tests {
         histogram
     }
 
-    /// HIST-CLAMP: a value above the maximum neither panics nor disappears, counts never wrap.
     #[test]
     fn hist_clamp_every_value_counts_and_none_panics() {
         for digits in 1..=5 {
@@ -309,7 +308,7 @@ mod tests {
         }
     }
 
-    /// HIST-CLAMP: histograms of shards that saw different ranges, and keep different digits.
+    /// The shards have different value ranges and precisions.
     #[test]
     fn hist_clamp_a_merged_maximum_is_at_least_each_of_the_shards() {
         let shards = [
@@ -342,7 +341,6 @@ mod tests {
         }
     }
 
-    /// HIST-CLAMP: counts saturate, by recording as by merging, and can still be read.
     #[test]
     fn hist_clamp_counts_saturate_and_quantiles_of_full_buckets_are_right() {
         let mut full = Histogram::new(2);
@@ -418,7 +416,7 @@ mod tests {
         let _ = Histogram::new(6);
     }
 
-    /// The library's histogram of the same values.
+    /// Returns the library's histogram of the same values.
     fn library(digits: u8, values: &[u64]) -> hdrhistogram::Histogram<u64> {
         let mut library = hdrhistogram::Histogram::new_with_bounds(1, MAX_NS, digits).unwrap();
         values
@@ -428,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_around_every_power_of_two_are_the_librarys() {
+    fn bucket_edges_match_hdrhistogram() {
         for digits in 1..=5 {
             let library = library(digits, &[]);
             let edges = (0..36).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
@@ -448,7 +446,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn every_bucket_in_use_is_the_librarys(
+        fn recorded_buckets_match_hdrhistogram(
             bits in prop::collection::vec((any::<u64>(), 0..64_u32), 1..500),
             digits in 1..=3_u8,
         ) {

@@ -1,15 +1,13 @@
-//! What a shard counts and times: one closed table of counters, HDR histograms, snapshots that merge,
-//! and the Prometheus page.
+//! Per-shard counters and HDR histograms, mergeable snapshots, and Prometheus output.
 //!
-//! What rate limits did to a subscription is counted by the subscription ([`Throttled`]); here it gets
-//! its names.
+//! Subscriptions keep their own rate limit counters; [`Throttled`] exports them.
 //!
 //! A shard owns one [`ShardMetrics`] and writes to it without atomics or locks; a collector gets a
 //! filled set by exchange, merges it and reads it. Recording takes a few nanoseconds and allocates
 //! nothing.
 //!
-//! Deliberately absent: a global registry, a clock (every duration is handed in as nanoseconds) and
-//! rates (a reader takes the difference of two snapshots, [`Counters::since`]).
+//! There is no global registry and no clock: callers pass durations in nanoseconds. Compute rates
+//! from two snapshots with [`Counters::since`].
 #![forbid(unsafe_code)]
 
 mod counter;

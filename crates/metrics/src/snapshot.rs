@@ -1,4 +1,4 @@
-//! Everything one shard measures, as one value that can be exchanged, merged and read.
+//! The metrics of one shard as a mergeable snapshot.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use crate::{counter::Counters, histogram::Histogram, stage::Stages};
 /// of those leave little of a core's L2.
 pub const SHARD_DIGITS: u8 = 2;
 
-/// What dispatch times of rare events.
+/// The timed, infrequent dispatch events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lapse {
-    /// From when a delayed entry was due until it was owed.
+    /// Time from a delayed entry's due time until it became deliverable.
     DelayedLate,
-    /// From an entry's deadline until it was done away with.
+    /// Time from an entry's deadline until it was discarded.
     DeadlineLate,
-    /// From when a held key got another owner until that could have it.
+    /// Time from a key's reassignment until its new owner could receive it.
     KeyDrain,
     /// From a change of the active consumer until the new one could start.
     FailoverGap,
@@ -31,14 +31,14 @@ impl Lapse {
     ];
 }
 
-/// What one shard measures. Plain fields without atomics: the shard is the only writer.
+/// The metrics of one shard. Plain fields without atomics: the shard is the only writer.
 ///
-/// On a request the shard exchanges its active set with an empty spare ([`std::mem::swap`]) and sends
-/// the filled one to the collector, which merges, clears and returns it. So an exchanged set holds
-/// what happened since the exchange before; the collector's sum of all holds what happened since start.
+/// On request, the shard swaps its active set with an empty spare and sends it to the collector,
+/// which merges, clears and returns it. Each set is therefore a delta, and the collector holds the
+/// totals.
 #[derive(Clone, Debug)]
 pub struct ShardMetrics {
-    /// Length of a turn that did something, in nanoseconds.
+    /// Duration of a busy turn, in nanoseconds.
     pub turn: Histogram,
     /// Submission to completion of a disk sync, in nanoseconds.
     pub sync: Histogram,
@@ -46,17 +46,17 @@ pub struct ShardMetrics {
     pub read: Histogram,
     /// Time an item waited in the control lane, in nanoseconds.
     pub control_wait: Histogram,
-    /// Time an entry waited in the ring of its producer, in nanoseconds: the first one of each turn, so
-    /// that an entry costs nothing for it.
+    /// Time an entry waited in its producer's ring, in nanoseconds. Only the first entry of each
+    /// turn is sampled, to avoid per-entry cost.
     pub data_wait: Histogram,
     /// Time a close, or another request that comes after the data of its source, waited for that data
     /// and in its lane, in nanoseconds.
     pub fenced_wait: Histogram,
-    /// Where the time of entries went, from arrival to ack: of one entry a millisecond, at most.
+    /// Time per stage from arrival to ack, sampled at most once per millisecond.
     pub stages: Stages,
-    /// Time for which a topic that was to leave this shard stood still, in nanoseconds.
+    /// Time a topic was paused while leaving this shard, in nanoseconds.
     pub move_pause: Histogram,
-    /// Entries that one pass handed over, of passes that handed over any.
+    /// Entries delivered per non-empty dispatch pass.
     pub plan_entries: Histogram,
     /// By [`Lapse`], in nanoseconds.
     pub lapses: [Histogram; Lapse::ALL.len()],
@@ -67,7 +67,7 @@ pub struct ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// An empty set; allocates about 700 KiB, recording a time allocates nothing more.
+    /// Creates an empty set; allocates about 700 KiB, recording a time allocates nothing more.
     #[must_use]
     pub fn new() -> ShardMetrics {
         let empty = || Histogram::new(SHARD_DIGITS);
@@ -87,9 +87,9 @@ impl ShardMetrics {
         }
     }
 
-    /// Adds everything `other` holds: of the same shard later, or of another shard.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &ShardMetrics) {
-        for (mine, theirs) in self.plain_mut().zip(other.plain()) {
+        for (mine, theirs) in self.histograms_mut().zip(other.histograms()) {
             mine.merge(theirs);
         }
         self.stages.merge(&other.stages);
@@ -99,15 +99,15 @@ impl ShardMetrics {
         self.counters.merge(&other.counters);
     }
 
-    /// Empties it and keeps its memory.
+    /// Removes all samples, keeping the histogram memory.
     pub fn clear(&mut self) {
-        self.plain_mut().for_each(Histogram::clear);
+        self.histograms_mut().for_each(Histogram::clear);
         self.stages.clear();
         self.hot_topics.clear();
         self.counters = Counters::new();
     }
 
-    fn plain(&self) -> impl Iterator<Item = &Histogram> {
+    fn histograms(&self) -> impl Iterator<Item = &Histogram> {
         let ShardMetrics {
             turn,
             sync,
@@ -136,7 +136,7 @@ impl ShardMetrics {
         .chain(lapses)
     }
 
-    fn plain_mut(&mut self) -> impl Iterator<Item = &mut Histogram> {
+    fn histograms_mut(&mut self) -> impl Iterator<Item = &mut Histogram> {
         let ShardMetrics {
             turn,
             sync,
@@ -177,10 +177,10 @@ mod tests {
     use super::*;
     use crate::Counter;
 
-    /// A set whose every part holds `value`.
+    /// Returns a set whose every part holds `value`.
     fn filled(value: u64) -> ShardMetrics {
         let mut set = ShardMetrics::new();
-        set.plain_mut()
+        set.histograms_mut()
             .for_each(|histogram| histogram.record(value));
         Counter::ALL
             .iter()
@@ -192,7 +192,11 @@ mod tests {
     fn merging_two_shards_adds_every_part_of_both() {
         let mut merged = filled(10);
         merged.merge(&filled(30));
-        assert!(merged.plain().all(|h| h.count() == 2 && h.sum_ns() == 40));
+        assert!(
+            merged
+                .histograms()
+                .all(|h| h.count() == 2 && h.sum_ns() == 40)
+        );
         assert!(merged.counters.iter().all(|(_, value)| value == 40));
     }
 
@@ -208,10 +212,18 @@ mod tests {
             std::mem::swap(&mut active, &mut spare);
             total.merge(&spare);
             spare.clear();
-            assert!(active.plain().all(|h| h.count() == 0 && h.sum_ns() == 0));
+            assert!(
+                active
+                    .histograms()
+                    .all(|h| h.count() == 0 && h.sum_ns() == 0)
+            );
             assert!(active.counters.iter().all(|(_, value)| value == 0));
         }
-        assert!(total.plain().all(|h| h.count() == 3 && h.sum_ns() == 6));
+        assert!(
+            total
+                .histograms()
+                .all(|h| h.count() == 3 && h.sum_ns() == 6)
+        );
         assert!(total.counters.iter().all(|(_, value)| value == 6));
     }
 }

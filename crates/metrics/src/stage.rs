@@ -2,28 +2,26 @@
 
 use crate::histogram::Histogram;
 
-/// What an entry waits for, at any instant between its arrival and its ack.
-///
-/// Source: rules D153 and D154.
+/// A stage of an entry between arrival and ack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// For a turn of its shard to take it into the log.
+    /// Waiting for the shard to pick it up.
     Received,
-    /// For that turn to have appended all that it takes.
+    /// Waiting for the turn's appends to finish.
     Appended,
-    /// To be as durable as its topic promises.
+    /// Waiting to reach the topic's durability level.
     Durable,
-    /// For the next pass of its dispatcher, or for the time at which it is due.
+    /// Waiting for the next dispatch pass or its delivery time.
     Planned,
-    /// For a read from disk: its own, or that of an entry in front of it.
+    /// Waiting for a disk read of this or an earlier entry.
     Read,
-    /// For a consumer that may have it: permits, room, an unacked cap, its key.
+    /// Waiting for an eligible consumer: permits, ring space, the unacked limit or its key.
     PermitWait,
-    /// For tokens of a rate limit.
+    /// Waiting for rate limit tokens.
     LimiterWait,
-    /// For the turn that plans it to have put it into the ring, or through the handler.
+    /// Being written to the consumer's ring or passed to its handler.
     HandedOver,
-    /// For the ack of the consumer that has it.
+    /// Waiting for the consumer's ack.
     Acked,
 }
 
@@ -31,7 +29,7 @@ pub enum Stage {
 pub type StageTimes = [u64; Stage::ALL.len()];
 
 impl Stage {
-    /// In the order in which an entry goes through them.
+    /// All stages, in chronological order.
     pub const ALL: [Stage; 9] = [
         Stage::Received,
         Stage::Appended,
@@ -44,7 +42,7 @@ impl Stage {
         Stage::Acked,
     ];
 
-    /// The name in reports and in the label `stage`.
+    /// Returns the name in reports and in the label `stage`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -71,7 +69,7 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// Empty histograms of `digits` significant digits.
+    /// Creates empty histograms of `digits` significant digits.
     ///
     /// # Panics
     /// If `digits` is not 1 to 5.
@@ -84,7 +82,7 @@ impl Stages {
         }
     }
 
-    /// Records an entry that stands for so many samples.
+    /// Records one entry's stage times with a weight of `samples`.
     pub fn record(&mut self, spent_ns: &StageTimes, samples: u64) {
         for (histogram, &ns) in self.each.iter_mut().zip(spent_ns) {
             histogram.record_n(ns, samples);
@@ -94,24 +92,24 @@ impl Stages {
         self.end_to_end.record_n(spent_ns.iter().sum(), samples);
     }
 
-    /// Every stage in order, with its histogram.
+    /// Returns every stage in order, with its histogram.
     pub fn iter(&self) -> impl Iterator<Item = (Stage, &Histogram)> {
         Stage::ALL.into_iter().zip(&self.each)
     }
 
-    /// Durable to handed over.
+    /// Returns the histogram of the time from durability to delivery.
     #[must_use]
     pub fn dispatch(&self) -> &Histogram {
         &self.dispatch
     }
 
-    /// Arrival to ack.
+    /// Returns the histogram of the time from arrival to ack.
     #[must_use]
     pub fn end_to_end(&self) -> &Histogram {
         &self.end_to_end
     }
 
-    /// Adds everything `other` holds.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Stages) {
         for (mine, theirs) in self.each.iter_mut().zip(&other.each) {
             mine.merge(theirs);
@@ -120,7 +118,7 @@ impl Stages {
         self.end_to_end.merge(&other.end_to_end);
     }
 
-    /// Empties it and keeps its memory.
+    /// Removes all samples, keeping the histogram memory.
     pub fn clear(&mut self) {
         self.each.iter_mut().for_each(Histogram::clear);
         self.dispatch.clear();

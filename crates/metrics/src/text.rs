@@ -8,8 +8,8 @@ use crate::{
     snapshot::{Lapse, ShardMetrics},
 };
 
-/// Upper bounds of the buckets in nanoseconds with their text in seconds: 1, 2, 5 x 10^k from 1 us to
-/// 10 s. Source: `dispatch.md` section 21. Text, because 2e-6 as a double prints as one pleases.
+/// Bucket upper bounds in nanoseconds, with labels in seconds. The labels are literals so that they
+/// do not depend on float formatting.
 const BOUNDS: [(u64, &str); 22] = [
     (1_000, "0.000001"),
     (2_000, "0.000002"),
@@ -35,7 +35,7 @@ const BOUNDS: [(u64, &str); 22] = [
     (10_000_000_000, "10"),
 ];
 
-/// The same for numbers of things.
+/// Bucket upper bounds for histograms of counts.
 const COUNT_BOUNDS: [(u64, &str); 10] = [
     (1, "1"),
     (2, "2"),
@@ -52,17 +52,17 @@ const COUNT_BOUNDS: [(u64, &str); 10] = [
 /// The type of a family of series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only rises.
+    /// A monotonic value.
     Counter,
-    /// Rises and falls.
+    /// A value that can rise and fall.
     Gauge,
     /// Buckets, a sum and a count.
     Histogram,
 }
 
-/// A page under construction: a family, then its samples, then the next family.
+/// A Prometheus page builder. Declare each family before writing its samples.
 ///
-/// Label values may hold anything; they are escaped. Names come from tables of ours and are not.
+/// Label values are escaped. Metric and label names are trusted and written as is.
 #[derive(Debug, Default)]
 pub struct Page {
     text: String,
@@ -70,7 +70,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// An empty page.
+    /// Creates an empty page.
     #[must_use]
     pub fn new() -> Page {
         Page::default()
@@ -95,25 +95,25 @@ impl Page {
         self.push("\n");
     }
 
-    /// One sample of a plain number.
+    /// Writes an integer sample.
     pub fn number(&mut self, labels: &[(&str, &str)], value: u64) {
         self.sample("", labels, None);
         self.line_end(format_args!("{value}"));
     }
 
-    /// One sample of a number that may have a fraction or be below zero.
+    /// Writes a floating-point sample.
     pub fn decimal(&mut self, labels: &[(&str, &str)], value: f64) {
         self.sample("", labels, None);
         self.line_end(format_args!("{value}"));
     }
 
-    /// One sample of nanoseconds, printed in seconds to the last digit.
+    /// Writes a duration in seconds, without rounding.
     pub fn seconds(&mut self, labels: &[(&str, &str)], value_ns: u128) {
         self.sample("", labels, None);
         self.seconds_end(value_ns);
     }
 
-    /// A histogram: cumulative buckets from 1 us to 10 s, then `+Inf`, sum and count.
+    /// Writes a histogram: cumulative buckets from 1 us to 10 s, then `+Inf`, sum and count.
     ///
     /// A value counts under a bound if it shares an HDR bucket with it, so up to 1 % above a bound
     /// still counts as within it; `_sum` and `_count` are exact.
@@ -121,7 +121,7 @@ impl Page {
         self.buckets(labels, histogram, &BOUNDS, Page::seconds_end);
     }
 
-    /// The same of numbers of things, from 1 to 1,000.
+    /// Writes a histogram of counts, with buckets from 1 to 1,000.
     fn histogram_of_counts(&mut self, labels: &[(&str, &str)], histogram: &Histogram) {
         self.buckets(labels, histogram, &COUNT_BOUNDS, |page, sum| {
             page.line_end(format_args!("{sum}"));
@@ -152,13 +152,13 @@ impl Page {
         self.line_end(format_args!("{}", histogram.count()));
     }
 
-    /// The finished text.
+    /// Returns the finished text.
     #[must_use]
     pub fn finish(self) -> String {
         self.text
     }
 
-    /// Name, suffix and labels, up to the space before the value.
+    /// Writes the name, suffix and labels, up to the space before the value.
     fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], bound: Option<&str>) {
         self.push(self.family);
         self.push(suffix);
@@ -184,7 +184,7 @@ impl Page {
     fn line_end(&mut self, value: std::fmt::Arguments<'_>) {
         self.text
             .write_fmt(value)
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         self.push("\n");
     }
 
@@ -212,7 +212,7 @@ impl Page {
     }
 }
 
-/// The families every shard has, for the given shards by number. Every series is there, zero or not.
+/// Renders the metrics of the given shards, including series that are zero.
 #[must_use]
 pub fn shard_page(shards: &[(u32, &ShardMetrics)]) -> String {
     let shards: Vec<(String, &ShardMetrics)> = shards
@@ -254,7 +254,7 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
 }
 
 fn plans(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
-    let help = "Entries that one pass handed over, if any.";
+    let help = "Entries delivered per non-empty dispatch pass.";
     page.family("pelton_plan_entries", Kind::Histogram, help);
     for (shard, metrics) in shards {
         page.histogram_of_counts(&[("shard", shard)], &metrics.plan_entries);
@@ -276,22 +276,22 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     const FAMILIES: [(&str, &str, Get); 11] = [
         (
             "pelton_dispatch_seconds",
-            "From when an entry is durable until it is handed over; sampled.",
+            "Time from durability to delivery; sampled.",
             |m| m.stages.dispatch(),
         ),
         (
             "pelton_delayed_late_seconds",
-            "From when a delayed entry was due until it was owed; whole milliseconds.",
+            "Time from due until deliverable, for delayed entries; whole milliseconds.",
             |m| &m.lapses[Lapse::DelayedLate as usize],
         ),
         (
             "pelton_deadline_late_seconds",
-            "From a deadline until its entry was done away with; whole milliseconds.",
+            "Time from a deadline until its entry was discarded; whole milliseconds.",
             |m| &m.lapses[Lapse::DeadlineLate as usize],
         ),
         (
             "pelton_key_drain_seconds",
-            "From when a held key got another owner until that could have it.",
+            "Time from a key's reassignment until its new owner could receive it.",
             |m| &m.lapses[Lapse::KeyDrain as usize],
         ),
         (
@@ -301,7 +301,7 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         ),
         (
             "pelton_move_pause_seconds",
-            "Time for which a moving topic stood still.",
+            "Time a moving topic was paused.",
             |m| &m.move_pause,
         ),
         (
@@ -309,13 +309,15 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
             "Arrival of an entry to its ack; sampled.",
             |m| m.stages.end_to_end(),
         ),
-        (
-            "pelton_turn_seconds",
-            "Length of a turn that did something.",
-            |m| &m.turn,
-        ),
-        ("pelton_sync_seconds", "Length of a disk sync.", |m| &m.sync),
-        ("pelton_read_seconds", "Length of a disk read.", |m| &m.read),
+        ("pelton_turn_seconds", "Duration of a busy turn.", |m| {
+            &m.turn
+        }),
+        ("pelton_sync_seconds", "Duration of a disk sync.", |m| {
+            &m.sync
+        }),
+        ("pelton_read_seconds", "Duration of a disk read.", |m| {
+            &m.read
+        }),
         (
             "pelton_lane_fenced_wait_seconds",
             "Wait of a request for the data its source sent before it.",

@@ -1,4 +1,4 @@
-//! What rate limits did to a subscription, under the names that operators know.
+//! Exports a subscription's rate limit counters under their Pulsar names.
 
 use serde::Serialize;
 
@@ -6,19 +6,18 @@ use crate::text::{Kind, Page};
 
 /// The counters of one subscription as plain numbers.
 ///
-/// Arrays are `[scope][unit]`: broker, topic, subscription; messages, bytes. Every value only rises,
-/// has one writer, the subscription's shard, and is given as it is: whoever counts lets it saturate
-/// at 2^63 - 1 and starts it at 0 with the engine or with a new subscription only. Source: rules D53
-/// to D56 of the dispatch specification.
+/// Arrays are `[scope][unit]`: broker, topic, subscription; messages, bytes. Values are monotonic,
+/// written only by the subscription's shard, and saturate at 2^63 - 1. They reset only with a new
+/// engine or subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Throttled {
     /// Passes that ended because a limit had no token.
     pub events: [[u64; 2]; 3],
-    /// Nanoseconds in which a limit held the subscription up.
+    /// Time spent throttled, in nanoseconds.
     pub throttled_ns: [[u64; 2]; 3],
-    /// Messages kept back.
+    /// Messages withheld by rate limits.
     pub withheld_messages: u64,
-    /// Bytes kept back.
+    /// Bytes withheld by rate limits.
     pub withheld_bytes: u64,
 }
 
@@ -28,7 +27,7 @@ pub struct Throttled {
 pub enum Field {
     /// A count.
     Count(u64),
-    /// Seconds; JSON has them as a double, the page to the last digit.
+    /// A duration in seconds.
     Seconds(f64),
 }
 
@@ -65,8 +64,8 @@ const SECONDS: [[&str; 2]; 3] = [
 ];
 
 impl Throttled {
-    /// Every value under its name in the JSON statistics of a subscription. Numbers above 2^53 lose
-    /// their last digits in readers that keep them as doubles: the page has them in full.
+    /// Returns every value under its name in the JSON statistics of a subscription. Numbers above
+    /// 2^53 lose their last digits in readers that keep them as doubles: the page has them in full.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, Field)> + '_ {
         let cells = (0..3).flat_map(|scope| (0..2).map(move |unit| (scope, unit)));
         let amounts = [
@@ -91,7 +90,7 @@ impl Throttled {
 /// as they are to be printed) and its counters.
 pub type ThrottledRow<'a> = (&'a [(&'a str, &'a str)], Throttled);
 
-/// Adds the families of rate limits; every series is there, zero or not.
+/// Writes the rate limit families, including series that are zero.
 pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     const FAMILIES: [(&str, &str); 2] = [
         (
@@ -117,7 +116,7 @@ pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     page.family(
         "pulsar_subscription_dispatch_throttled_msgs",
         Kind::Counter,
-        "Messages that would have gone but for rate limits, added up over passes.",
+        "Messages withheld by rate limits, summed over passes.",
     );
     for (labels, throttled) in rows {
         page.number(labels, throttled.withheld_messages);
@@ -125,7 +124,7 @@ pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     page.family(
         "pulsar_subscription_dispatch_throttled_bytes",
         Kind::Counter,
-        "Bytes that would have gone but for rate limits, added up over passes.",
+        "Bytes withheld by rate limits, summed over passes.",
     );
     for (labels, throttled) in rows {
         page.number(labels, throttled.withheld_bytes);
@@ -133,7 +132,7 @@ pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     page.family(
         "pelton_subscription_dispatch_throttled_seconds_total",
         Kind::Counter,
-        "Time in which a limit held the subscription up, by scope and unit.",
+        "Time the subscription was throttled, by scope and unit.",
     );
     for (labels, throttled) in rows {
         for (scope, reason) in REASONS.into_iter().enumerate() {
@@ -160,7 +159,7 @@ mod tests {
         ("subscription", "s"),
     ];
 
-    /// Every cell holds another number.
+    /// Returns counters with a distinct value in every cell.
     fn throttled() -> Throttled {
         Throttled {
             events: [[11, 12], [21, 22], [31, 32]],
@@ -220,7 +219,6 @@ mod tests {
         assert_eq!(samples, 2 * (3 + 3 + 1 + 1 + 6), "zeros are shown");
     }
 
-    /// COUNTER-32BIT for these counters, up to where they saturate.
     #[test]
     fn counter_32bit_no_throttle_counter_is_printed_negative_or_rounded() {
         for value in [1 << 31, 1 << 32, (1 << 53) + 1, i64::MAX.unsigned_abs()] {

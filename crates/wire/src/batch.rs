@@ -1,7 +1,7 @@
-//! Batches: the payload of an entry of several messages.
+//! Encoding and decoding of batch payloads.
 //!
 //! ```text
-//! for each message: [u32 BE s][SingleMessageMetadata, s bytes][payload, as many bytes as that says]
+//! for each message: [u32 BE s][SingleMessageMetadata, s bytes][payload, payload_size bytes]
 //! ```
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     protobuf::Reader,
 };
 
-/// Walks the messages of a batch, in order. Ends after its count, or with the first error.
+/// An iterator over the messages of a batch. Stops after the first error.
 #[derive(Clone, Debug)]
 pub struct Batch<'a> {
     rest: &'a [u8],
@@ -21,15 +21,15 @@ pub struct Batch<'a> {
 /// A message of a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Single<'a> {
-    /// What it says of itself.
+    /// The message's metadata.
     pub metadata: SingleMessageMetadata<'a>,
-    /// Its payload.
+    /// The message's payload.
     pub payload: &'a [u8],
 }
 
 impl<'a> Batch<'a> {
-    /// `payload` of an entry that [is a batch](crate::MessageMetadata::is_batch) of `message_count`,
-    /// after decryption and decompression.
+    /// Creates an iterator over the decrypted and decompressed payload of a
+    /// [batch](crate::MessageMetadata::is_batch).
     #[must_use]
     pub fn new(payload: &'a [u8], message_count: u32) -> Self {
         Self {

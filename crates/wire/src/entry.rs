@@ -11,36 +11,37 @@ use crate::{
     protobuf::Reader,
 };
 
-/// In front of a checksum.
+/// The magic number before a checksum.
 const MAGIC_CHECKSUM: [u8; 2] = [0x0e, 0x01];
 
-/// In front of what the server adds.
+/// The magic number before broker entry metadata.
 const MAGIC_SERVER: [u8; 2] = [0x0e, 0x02];
 
 /// Magic number and checksum.
 const CHECKSUM_BYTES: usize = 6;
 
-/// An entry, in the memory it was received or stored in.
+/// An entry borrowed from a receive or storage buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Entry<'a> {
-    /// What to store, and later to send with [`crate::encode_before`]: everything from the checksum
-    /// on. If `checksum` is not there, [`checksum_of`] these bytes belongs in front of them, because
-    /// clients refuse a MESSAGE without one.
+    /// The bytes to store and later send with [`crate::encode_before`], starting at the checksum.
+    /// If `checksum` is `None`, prepend [`checksum_of`] these bytes, because clients reject a
+    /// MESSAGE without one.
     pub stored: &'a [u8],
     /// CRC32C as its producer computed it.
     pub checksum: Option<u32>,
-    /// What it says of itself.
+    /// The entry's metadata.
     pub metadata: MessageMetadata<'a>,
-    /// A message or a [`crate::Batch`]; perhaps compressed, perhaps encrypted.
+    /// A message or a [`crate::Batch`], possibly compressed or encrypted.
     pub payload: &'a [u8],
-    /// What the server said of it, in a MESSAGE.
+    /// The broker entry metadata of a MESSAGE.
     pub server: Option<BrokerEntryMetadata>,
 }
 
 impl<'a> Entry<'a> {
-    /// Reads and verifies what followed a SEND or a MESSAGE.
+    /// Decodes the content of a SEND or MESSAGE and verifies its checksum.
     ///
-    /// Errors: a checksum that does not fit, and what [`Entry::trusted`] gives.
+    /// # Errors
+    /// On a checksum mismatch, and as for [`Entry::trusted`].
     pub fn received(content: &'a [u8]) -> Result<Self, ProtocolError> {
         let (server, rest) = server_part(content)?;
         let (checksum, covered) = checksum_part(rest)?;
@@ -53,9 +54,10 @@ impl<'a> Entry<'a> {
         Self::covered(rest, checksum, covered, server)
     }
 
-    /// Reads what was [`stored`](Self::stored) and needs no checking again.
+    /// Decodes [`stored`](Self::stored) bytes without verifying the checksum.
     ///
-    /// Errors: cut off, a length beyond its end, bad metadata.
+    /// # Errors
+    /// If the entry is truncated or has an invalid length or metadata.
     pub fn trusted(stored: &'a [u8]) -> Result<Self, ProtocolError> {
         let (checksum, covered) = checksum_part(stored)?;
         Self::covered(stored, checksum, covered, None)
@@ -68,7 +70,7 @@ impl<'a> Entry<'a> {
         server: Option<BrokerEntryMetadata>,
     ) -> Result<Self, ProtocolError> {
         let (metadata, payload) = sized("metadata", covered).map_err(|error| match error {
-            // A mark that is not known reads as a length of over 200 MiB.
+            // An unknown magic number reads as a length of over 200 MiB.
             ProtocolError::Length { .. } if checksum.is_none() && covered[0] == 0x0e => {
                 ProtocolError::Magic(u16::from_be_bytes([covered[0], covered[1]]))
             }
@@ -93,7 +95,7 @@ fn server_part(content: &[u8]) -> Result<(Option<BrokerEntryMetadata>, &[u8]), P
     Ok((Some(metadata), rest))
 }
 
-/// The checksum, and what it covers.
+/// Splits `content` into the checksum and the bytes it covers.
 fn checksum_part(content: &[u8]) -> Result<(Option<u32>, &[u8]), ProtocolError> {
     let Some(rest) = content.strip_prefix(&MAGIC_CHECKSUM) else {
         return Ok((None, content));
@@ -102,7 +104,7 @@ fn checksum_part(content: &[u8]) -> Result<(Option<u32>, &[u8]), ProtocolError> 
     Ok((Some(checksum), covered))
 }
 
-/// A part with its length in front, and what follows it.
+/// Splits off a length-prefixed part.
 pub(crate) fn sized<'a>(
     part: &'static str,
     bytes: &'a [u8],
@@ -116,7 +118,7 @@ pub(crate) fn sized<'a>(
         })
 }
 
-/// What belongs in front of an entry whose producer sent no checksum.
+/// Returns the magic number and checksum to prepend to an entry that has none.
 #[must_use]
 pub fn checksum_of(covered: &[u8]) -> [u8; CHECKSUM_BYTES] {
     prefix(crc_fast::crc32_iscsi(covered))
@@ -128,8 +130,7 @@ fn prefix(checksum: u32) -> [u8; CHECKSUM_BYTES] {
     [m0, m1, c0, c1, c2, c3]
 }
 
-/// Appends an entry of our own making up to its payload: it is stored, or follows a SEND, when
-/// `payload` follows it.
+/// Appends an entry's checksum and metadata. The caller writes `payload` after them.
 ///
 /// # Panics
 /// If the metadata have 4 GiB or more.
@@ -145,14 +146,14 @@ pub fn encode_entry_before(metadata: &MessageMetadata<'_>, payload: &[u8], out: 
     out[start..start + CHECKSUM_BYTES].copy_from_slice(&prefix(checksum));
 }
 
-/// Appends what goes in front of stored bytes for a client that reads broker entry metadata. Only for
-/// those: another one closes its connection. Source: wire spec 2.
+/// Appends broker entry metadata, which precedes the stored bytes. Clients that did not announce
+/// support close the connection on receiving it.
 pub fn encode_server_part(metadata: &BrokerEntryMetadata, out: &mut Vec<u8>) {
     out.extend(MAGIC_SERVER);
     put_sized(out, |out| metadata.write_fields(out));
 }
 
-/// Appends what `fill` appends, with its length in 4 bytes in front.
+/// Appends the output of `fill` with a 4-byte length prefix.
 pub(crate) fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend([0; 4]);
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_is_castagnoli_behind_its_mark() {
+    fn checksum_is_crc32c_after_the_magic_number() {
         // The check value of CRC-32C: RFC 3720, B.4, is the same polynomial.
         assert_eq!(
             checksum_of(b"123456789"),

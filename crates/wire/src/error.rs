@@ -1,82 +1,82 @@
-//! What can be wrong with received bytes.
+//! Decoding errors.
 
-/// Bytes that are not this protocol.
+/// A protocol violation in received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The frame claims to be larger than the limit that holds now.
+    /// The frame exceeds the current size limit.
     #[error("a frame of {frame_bytes} bytes, the limit is {frame_bytes_max}")]
     TooLarge {
-        /// What the frame claims, without its own 4 bytes.
+        /// The declared size, excluding the length prefix.
         frame_bytes: u32,
         /// The limit.
         frame_bytes_max: u32,
     },
     /// The frame has no room for the size of its command.
-    #[error("a frame of {0} bytes, the least is 4")]
+    #[error("frame of {0} bytes is below the minimum of 4")]
     TooShort(u32),
-    /// A part claims to be longer than what it is a part of.
+    /// A part's declared length exceeds the available bytes.
     #[error("{part} claims {claimed_bytes} bytes of {available_bytes}")]
     Length {
         /// The command, the metadata of a message and so on.
         part: &'static str,
-        /// What it claims.
+        /// The declared length.
         claimed_bytes: u64,
-        /// What there is.
+        /// The available length.
         available_bytes: usize,
     },
-    /// What a part must have at least is not there.
-    #[error("{0} is cut off")]
+    /// A part is truncated.
+    #[error("{0} is truncated")]
     CutOff(&'static str),
-    /// Two bytes in front of the metadata that look like a mark but are neither of the two known.
+    /// An unknown magic number precedes the metadata.
     #[error("unknown magic number {0:#06x}")]
     Magic(u16),
-    /// The content of a SEND is not what its producer computed the checksum of.
+    /// The content does not match its checksum.
     #[error("checksum {claimed:#010x}, the content has {computed:#010x}")]
     Checksum {
-        /// What was sent.
+        /// The checksum in the frame.
         claimed: u32,
-        /// CRC32C of what arrived.
+        /// The CRC32C of the received content.
         computed: u32,
     },
-    /// Not the protobuf encoding.
+    /// Invalid protobuf.
     #[error("bad protobuf: {0}")]
     Protobuf(#[from] Malformed),
     /// A required field is absent, or is an enum with an unknown number.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A number that no command has, or that of a refused one without a request to answer.
+    /// An unknown command number.
     #[error("unknown command {0}")]
     UnknownCommand(u32),
     /// A count of messages below 1.
-    #[error("a batch of {0} messages")]
+    #[error("invalid batch size {0}")]
     MessageCount(i32),
 }
 
-/// How bytes are not the protobuf encoding.
+/// A protobuf encoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// A varint goes on beyond the end of its message.
-    #[error("a varint is cut off")]
+    /// A truncated varint.
+    #[error("truncated varint")]
     VarintCutOff,
     /// A varint has more than 10 bytes.
     #[error("a varint over 10 bytes")]
     VarintTooLong,
-    /// The value of a field goes on beyond the end of its message.
-    #[error("a field is cut off")]
+    /// A truncated field value.
+    #[error("truncated field")]
     FieldCutOff,
-    /// 0, or above 2^29 - 1.
+    /// A field number of 0 or above 2^29 - 1.
     #[error("a field number out of range")]
     FieldNumber,
-    /// A layout that the encoding does not have (any more).
-    #[error("an unknown layout of a field")]
-    Layout,
-    /// A known field, but of another type.
-    #[error("a field of another type")]
+    /// An unknown or obsolete wire type.
+    #[error("unknown wire type")]
+    WireType,
+    /// A known field with the wrong wire type.
+    #[error("field has the wrong wire type")]
     FieldType,
     /// Text that is not UTF-8.
-    #[error("text that is not UTF-8")]
+    #[error("string is not valid UTF-8")]
     Text,
-    /// Messages within messages, more than 8 with the command.
+    /// More than 8 levels of nesting, including the command.
     #[error("messages nested too deep")]
     Depth,
 }

@@ -1,4 +1,4 @@
-//! Frames: a command with its length, and what may follow it.
+//! Length-prefixed framing.
 //!
 //! ```text
 //! [u32 BE frame bytes][u32 BE command bytes][command][content]      the first length counts neither
@@ -8,61 +8,61 @@
 
 use crate::{Command, ProtocolError};
 
-/// Bytes of each length.
+/// Size of a length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// What a frame may have beyond the largest message: metadata and command. Source: wire spec 9.
+/// Allowance for the command and metadata beyond the maximum message size.
 const OVERHEAD_BYTES_MAX: u32 = 10 << 10;
 
-/// The largest frame before CONNECTED, in bytes, unless configured otherwise: a stranger costs little.
-/// Source: wire spec 9.
+/// Default frame size limit before CONNECTED. Bounds the memory used by unauthenticated clients.
 pub const PRELOGIN_FRAME_BYTES_MAX: u32 = 64 << 10;
 
-/// The largest message, in bytes, unless configured otherwise; clients assume it when CONNECTED names
-/// none. Source: wire spec 3 and 9.
+/// Default message size limit, which clients assume if CONNECTED specifies none.
 pub const MESSAGE_BYTES_MAX: u32 = 5 << 20;
 
-/// Where a frame ends, as far as that can be told.
+/// The result of [`split`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "all of it borrows; a box would be an allocation for each frame"
 )]
 pub enum Split<'a> {
-    /// There is more to come. Every length that has arrived is within its limits, so it is safe to make
-    /// room for `bytes_needed`; but a length is a claim, so make it as bytes arrive.
+    /// The frame is incomplete. `bytes_needed` is within the limits but chosen by the peer, so grow
+    /// buffers only as data arrives.
     Partial {
-        /// Bytes from the start of the frame to have before asking again. More than there are now.
+        /// Total bytes needed before calling [`split`] again.
         bytes_needed: usize,
     },
     /// A whole frame.
     Whole {
-        /// What it says.
+        /// The decoded frame.
         frame: Frame<'a>,
-        /// Bytes of it; the next frame begins behind them.
+        /// The number of bytes consumed.
         bytes: usize,
     },
 }
 
-/// A frame, in the memory it was received in.
+/// A frame borrowed from a receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Frame<'a> {
-    /// What it says.
+    /// The decoded command.
     pub command: Command<'a>,
-    /// What follows the command.
+    /// The bytes after the command.
     pub content: &'a [u8],
 }
 
-/// The largest frame, in bytes, of a connection whose largest message is announced as
-/// `message_bytes_max`. Before CONNECTED it is [`PRELOGIN_FRAME_BYTES_MAX`].
+/// Returns the frame size limit for a message size limit. Before CONNECTED,
+/// [`PRELOGIN_FRAME_BYTES_MAX`] applies instead.
 #[must_use]
 pub const fn frame_bytes_max(message_bytes_max: u32) -> u32 {
     message_bytes_max.saturating_add(OVERHEAD_BYTES_MAX)
 }
 
-/// Looks for a frame at the start of `received`. How the bytes arrive changes no result.
+/// Decodes the frame at the start of `received`. The result does not depend on how the stream was
+/// segmented.
 ///
-/// Errors: as soon as the bytes that are wrong have arrived; lengths before the rest is waited for.
+/// # Errors
+/// If the frame is invalid. Lengths are checked without waiting for the rest of the frame.
 pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, ProtocolError> {
     let Some((frame_bytes, rest)) = length(received) else {
         let bytes_needed = LENGTH_BYTES;
@@ -99,7 +99,7 @@ pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, Protoco
     Ok(Split::Whole { frame, bytes })
 }
 
-/// The length in front of `bytes`, and what follows it.
+/// Splits off a big-endian `u32`.
 pub(crate) fn length(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     Some((u32::from_be_bytes(*length), rest))
@@ -110,8 +110,8 @@ pub fn encode<'a>(command: impl Into<Command<'a>>, out: &mut Vec<u8>) {
     encode_before(command, 0, out);
 }
 
-/// Appends the frame of a command but not its content: `content_bytes` must follow on the connection,
-/// from wherever they are. So an entry is sent as it was received, in a gathered write.
+/// Appends a frame without its content. The caller sends `content_bytes` after it, which allows a
+/// vectored write without copying the entry.
 ///
 /// # Panics
 /// If the frame would have 4 GiB or more.

@@ -1,13 +1,11 @@
-//! The part of Pulsar's binary protocol that a dispatch engine needs: bytes to commands, commands to
-//! bytes.
+//! A codec for Pulsar's binary protocol.
 //!
-//! [`split`] finds a frame in received bytes and gives its [`Command`], which borrows from them;
-//! [`Entry::received`] gives what a SEND is about, and the slice to store. [`encode`] and
-//! [`encode_before`] append frames to a buffer, the latter for content that is sent from where it is
-//! stored. Both directions of every command are here, so this serves servers and clients.
+//! [`split`] decodes a [`Command`] that borrows from the received bytes, and [`Entry::received`]
+//! decodes the content of a SEND. [`encode`] and [`encode_before`] append frames to a buffer. Every
+//! command can be encoded and decoded, so the crate serves both servers and clients.
 //!
-//! There is no connection, clock or thread here, no state, and no allocation in decoding. Nothing a
-//! peer sends panics. Source: `wire.md` of the specification, Pulsar's `PulsarApi.proto`.
+//! The codec is stateless and does no I/O. Decoding never allocates or panics. Field numbers follow
+//! Pulsar's `PulsarApi.proto`.
 #![forbid(unsafe_code)]
 
 mod batch;
@@ -39,10 +37,10 @@ pub use types::{
 };
 pub use values::{Iter, Values};
 
-/// The newest version of the protocol that is spoken here.
+/// The newest supported protocol version.
 const PROTOCOL_VERSION: i32 = 21;
 
-/// The version to speak with a client that announced `theirs`.
+/// Returns the protocol version to use with a client that announced `theirs`.
 #[must_use]
 pub fn negotiated_version(theirs: i32) -> i32 {
     theirs.min(PROTOCOL_VERSION)

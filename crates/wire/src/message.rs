@@ -1,16 +1,16 @@
-//! How a message is declared: a table of its fields, from which its type, decoding and encoding follow.
+//! Macros that generate protobuf message types and their codecs.
 
 use crate::{
     error::ProtocolError,
     protobuf::{Reader, Value},
 };
 
-/// A message: its fields without a length in front.
+/// A protobuf message, encoded without a length prefix.
 pub(crate) trait Message<'a>: Value<'a> {
     /// Reads to the end of `reader`.
     fn read_fields(reader: &mut Reader<'a>) -> Result<Self, ProtocolError>;
 
-    /// Appends the fields that are there.
+    /// Appends the fields that are present.
     fn write_fields(&self, out: &mut Vec<u8>);
 }
 
@@ -56,14 +56,14 @@ macro_rules! message {
                     let fields = reader.rest();
                     let Some(key) = reader.field()? else { break };
                     match key.0 {
-                        $($number => <$crate::message::labelled!($life $label $type) as $crate::values::Field<$life>>::meet(
+                        $($number => <$crate::message::labelled!($life $label $type) as $crate::values::Field<$life>>::merge(
                             &mut slots.$field, key, fields, reader,
                         )?,)*
                         _ => reader.skip(key.1)?,
                     }
                 }
                 Ok(Self {
-                    $($field: $crate::values::Field::settle(
+                    $($field: $crate::values::Field::finish(
                         slots.$field,
                         concat!(stringify!($name), ".", stringify!($field)),
                     )?,)*
@@ -78,7 +78,7 @@ macro_rules! message {
         }
 
         impl<$life> $crate::protobuf::Value<$life> for $($self)* {
-            const LAYOUT: $crate::protobuf::Layout = $crate::protobuf::Layout::Bytes;
+            const WIRE_TYPE: $crate::protobuf::WireType = $crate::protobuf::WireType::Bytes;
 
             #[inline]
             fn read(
@@ -120,7 +120,7 @@ macro_rules! labelled {
 
 /// Declares a closed enum with the numbers of the protocol; the first is the default. A number that is
 /// not among them counts as an unknown field.
-macro_rules! numbered {
+macro_rules! proto_enum {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $number:literal,)+ }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -130,7 +130,7 @@ macro_rules! numbered {
         }
 
         impl $name {
-            /// The one with that number.
+            /// Returns the variant with this number.
             #[must_use]
             pub const fn from_number(number: i32) -> Option<Self> {
                 match number {
@@ -141,7 +141,7 @@ macro_rules! numbered {
         }
 
         impl $crate::protobuf::Value<'_> for $name {
-            const LAYOUT: $crate::protobuf::Layout = $crate::protobuf::Layout::Varint;
+            const WIRE_TYPE: $crate::protobuf::WireType = $crate::protobuf::WireType::Varint;
 
             #[inline]
             fn read(
@@ -158,4 +158,4 @@ macro_rules! numbered {
     };
 }
 
-pub(crate) use {labelled, message, numbered};
+pub(crate) use {labelled, message, proto_enum};

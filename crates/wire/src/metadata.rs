@@ -1,4 +1,4 @@
-//! What stands in front of a payload: metadata of an entry, and of each message in a batch.
+//! Metadata of entries and of the messages in a batch.
 
 use std::borrow::Cow;
 
@@ -6,30 +6,31 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 
 use crate::{
     KeyValue, ProtocolError,
-    message::{Message, message, numbered},
+    message::{Message, message, proto_enum},
     protobuf::Reader,
 };
 
 message! {
-    /// The metadata of an entry, which is one message or a batch. `producer_name`, `sequence_id` and
-    /// `publish_time` are required: Java clients refuse a message without them, so it must not get in.
+    /// The metadata of an entry, which is one message or a batch. `producer_name`, `sequence_id`
+    /// and `publish_time` are required: Java clients refuse a message without them, so it must not
+    /// be stored.
     MessageMetadata<'a> {
         1 required producer_name: &'a str,
         2 required sequence_id: u64,
-        /// Milliseconds since 1970, by the producer's clock.
+        /// Milliseconds since the Unix epoch, by the producer's clock.
         3 required publish_time: u64,
         4 repeated properties: KeyValue<'a>,
         5 optional replicated_from: &'a str,
-        /// A C++ client takes any bytes for a key.
+        /// Bytes rather than text, because the C++ client allows any key.
         6 optional partition_key: &'a [u8],
         7 repeated replicate_to: &'a str,
-        /// A number and not the enum, so that one to come is not mistaken for none.
+        /// Kept as a number, so that an unknown codec is not mistaken for no compression.
         8 optional compression: i32 = 0,
         /// Bytes of the payload before it was compressed.
         9 optional uncompressed_size: u32 = 0,
-        /// There: the payload is a batch, be it of one.
+        /// If present, the payload is a batch, even of one message.
         11 optional num_messages_in_batch: i32 = 1,
-        /// Milliseconds since 1970, set by the application.
+        /// Milliseconds since the Unix epoch, set by the application.
         12 optional event_time: u64,
         13 repeated encryption_keys: EncryptionKey<'a>,
         14 optional encryption_algo: &'a str,
@@ -38,12 +39,12 @@ message! {
         16 optional schema_version: &'a [u8],
         17 optional partition_key_b64_encoded: bool = false,
         18 optional ordering_key: &'a [u8],
-        /// Milliseconds since 1970.
+        /// Milliseconds since the Unix epoch.
         19 optional deliver_at_time: i64,
         20 optional marker_type: i32,
         22 optional txnid_least_bits: u64,
         23 optional txnid_most_bits: u64,
-        /// Of the last message of a batch.
+        /// The sequence id of a batch's last message.
         24 optional highest_sequence_id: u64 = 0,
         25 optional null_value: bool = false,
         /// Common to the chunks of a message.
@@ -65,8 +66,8 @@ message! {
     }
 }
 
-numbered! {
-    /// How a payload is compressed.
+proto_enum! {
+    /// A compression codec.
     Compression {
         None = 0,
         Lz4 = 1,
@@ -83,7 +84,7 @@ message! {
         2 optional partition_key: &'a [u8],
         /// Bytes.
         3 required payload_size: i32,
-        /// Compaction took the payload; the place stays, so that batch indexes do not move.
+        /// Compaction removed the payload. The message remains so that batch indexes are stable.
         4 optional compacted_out: bool = false,
         5 optional event_time: u64,
         6 optional partition_key_b64_encoded: bool = false,
@@ -95,30 +96,31 @@ message! {
 }
 
 message! {
-    /// What a server may add in front of an entry for clients that announced that they read it.
+    /// Metadata that a server may prepend for clients that support it.
     BrokerEntryMetadata {
-        /// Milliseconds since 1970.
+        /// Milliseconds since the Unix epoch.
         1 optional broker_timestamp: u64,
-        /// Of the last message of the entry.
+        /// The index of the entry's last message.
         2 optional index: u64,
     }
 }
 
-/// Which part of a message an entry is.
+/// An entry's position within a chunked message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk<'a> {
     /// Common to all chunks of a message.
     pub uuid: &'a str,
-    /// From 0.
+    /// The zero-based chunk index.
     pub id: u32,
-    /// 2 or more.
+    /// The number of chunks, at least 2.
     pub count: u32,
 }
 
 impl<'a> MessageMetadata<'a> {
-    /// Decodes metadata that stands alone.
+    /// Decodes metadata without a length prefix.
     ///
-    /// Errors: bad protobuf, a missing field, a message count below 1.
+    /// # Errors
+    /// On invalid protobuf, a missing field or a message count below 1.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, ProtocolError> {
         let metadata = Self::read_fields(&mut Reader::new(bytes))?;
         match metadata.num_messages_in_batch {
@@ -127,38 +129,37 @@ impl<'a> MessageMetadata<'a> {
         }
     }
 
-    /// Appends it, without a length.
+    /// Appends the metadata without a length prefix.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.write_fields(out);
     }
 
-    /// Messages of the entry, at least 1.
+    /// Returns the number of messages of the entry, at least 1.
     #[must_use]
     pub fn message_count(&self) -> u32 {
         self.num_messages_in_batch().max(1).cast_unsigned()
     }
 
-    /// True if the payload is a row of messages with metadata of their own, which [`crate::Batch`]
-    /// walks. A batch of one is still a batch: clients go by the presence of the count.
+    /// Returns whether the payload is a [`crate::Batch`]. Clients test for the presence of the
+    /// count, so a batch of one is still a batch.
     #[must_use]
     pub fn is_batch(&self) -> bool {
         self.num_messages_in_batch.is_some()
     }
 
-    /// How the payload is compressed. Nothing: in a way not known here.
+    /// Returns the compression codec, or `None` if it is unknown.
     #[must_use]
     pub fn payload_compression(&self) -> Option<Compression> {
         Compression::from_number(self.compression())
     }
 
-    /// The sequence id of its last message: what a receipt names and deduplication compares.
-    /// Source: wire spec 6.1.
+    /// Returns the last message's sequence id, used for receipts and deduplication.
     #[must_use]
     pub fn last_sequence_id(&self) -> u64 {
         self.sequence_id.max(self.highest_sequence_id())
     }
 
-    /// The part it is, if it is one of several.
+    /// Returns the chunk position, if the entry is part of a chunked message.
     #[must_use]
     pub fn chunk(&self) -> Option<Chunk<'a>> {
         let (uuid, count, id) = (self.uuid?, self.num_chunks_from_msg?, self.chunk_id?);
@@ -166,9 +167,9 @@ impl<'a> MessageMetadata<'a> {
         (count > 1 && id < count).then_some(Chunk { uuid, id, count })
     }
 
-    /// What Key_Shared hashes: ordering key, else partition key (decoded, if it says that it is base64
-    /// and is), else producer and sequence. Of a batch it is the key of the entry; only clients that
-    /// batch by key get its messages right. Source: wire spec 6.5.
+    /// Returns the key that Key_Shared hashes: the ordering key, else the partition key (decoded if
+    /// it is flagged and valid base64), else the producer name and sequence id. A batch is routed
+    /// by the entry's key, so clients must batch by key.
     #[must_use]
     pub fn routing_key(&self) -> Cow<'a, [u8]> {
         if let Some(key) = self.ordering_key {
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_that_routes_is_the_ordering_key_then_the_partition_key_then_producer_and_sequence() {
+    fn routing_key_precedence() {
         let check = |metadata: MessageMetadata<'_>, expected: &[u8]| {
             assert_eq!(&*metadata.routing_key(), expected);
         };
@@ -209,7 +210,7 @@ mod tests {
         check(metadata, b"a2V5");
         metadata.partition_key_b64_encoded = Some(true);
         check(metadata, b"key");
-        // Said to be base64 and is not: as it stands, so that the message goes somewhere.
+        // Invalid base64 is used as is, so that the message can still be routed.
         metadata.partition_key = Some(b"k\xff");
         check(metadata, b"k\xff");
         metadata.ordering_key = Some(b"");
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_one_of_several_with_a_name_in_common() {
+    fn chunk_needs_a_uuid_and_a_valid_index() {
         let chunk = |uuid, id, count| {
             let metadata = MessageMetadata {
                 uuid,
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compression_that_is_not_known_is_not_taken_for_none() {
+    fn unknown_compression_is_not_treated_as_none() {
         let compression = |number| {
             let metadata = MessageMetadata {
                 compression: number,

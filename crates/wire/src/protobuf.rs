@@ -1,20 +1,20 @@
-//! The protobuf encoding: varints, fields, and what a field can hold.
+//! Protobuf encoding primitives.
 //!
-//! Own code and not a library because everything borrows from the receive buffer, absent is told
-//! from default, a required field that is missing is an error, and nothing is allocated.
-//! Source: <https://protobuf.dev/programming-guides/encoding/>.
+//! No library is used because everything borrows from the receive buffer, absent is distinguished
+//! from default, a required field that is missing is an error, and nothing is allocated. Source:
+//! <https://protobuf.dev/programming-guides/encoding/>.
 
 use crate::error::{Malformed, ProtocolError};
 
-/// Messages within messages, the command included. Source: wire spec 9.
+/// Maximum nesting depth, including the command.
 const DEPTH_MAX: u8 = 8;
 
 /// Bytes of the longest varint.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// How the value of a field is laid out. Groups (3, 4) died with protobuf 1; nobody sends them.
+/// A protobuf wire type. The obsolete group types (3 and 4) are not supported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Layout {
+pub(crate) enum WireType {
     Varint,
     Fixed64,
     Bytes,
@@ -29,40 +29,40 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Of an outermost message.
+    /// Creates a reader for a top-level message.
     #[inline]
     pub(crate) fn new(message: &'a [u8]) -> Self {
         let (rest, depth) = (message, 1);
         Self { rest, depth }
     }
 
-    /// What is not read yet.
+    /// Returns the unread bytes.
     #[inline]
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Number and layout of the next field; nothing at the end of the message.
+    /// Reads the next field's number and wire type, or returns `None` at the end.
     #[inline]
-    pub(crate) fn field(&mut self) -> Result<Option<(u32, Layout)>, Malformed> {
+    pub(crate) fn field(&mut self) -> Result<Option<(u32, WireType)>, Malformed> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let key = self.varint()?;
-        let layout = match key & 7 {
-            0 => Layout::Varint,
-            1 => Layout::Fixed64,
-            2 => Layout::Bytes,
-            5 => Layout::Fixed32,
-            _ => return Err(Malformed::Layout),
+        let wire_type = match key & 7 {
+            0 => WireType::Varint,
+            1 => WireType::Fixed64,
+            2 => WireType::Bytes,
+            5 => WireType::Fixed32,
+            _ => return Err(Malformed::WireType),
         };
         match u32::try_from(key >> 3) {
-            Ok(number @ 1..=0x1FFF_FFFF) => Ok(Some((number, layout))),
+            Ok(number @ 1..=0x1FFF_FFFF) => Ok(Some((number, wire_type))),
             _ => Err(Malformed::FieldNumber),
         }
     }
 
-    /// A varint. Of a tenth byte only the lowest bit counts, as in other implementations.
+    /// Reads a varint. As in other implementations, only the lowest bit of a tenth byte is used.
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<u64, Malformed> {
         match self.rest {
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The bytes of a field of that layout.
+    /// Reads a length-delimited value.
     #[inline]
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let bytes = self.varint()?;
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(bytes.try_into().expect("8 were taken")))
     }
 
-    /// A reader of the message in this field.
+    /// Returns a reader of the message in this field.
     #[inline]
     pub(crate) fn nested(&mut self) -> Result<Self, Malformed> {
         let (depth, rest) = (self.depth + 1, self.bytes()?);
@@ -123,14 +123,14 @@ impl<'a> Reader<'a> {
         Ok(Self { rest, depth })
     }
 
-    /// Passes over a value.
+    /// Skips a value.
     #[inline]
-    pub(crate) fn skip(&mut self, layout: Layout) -> Result<(), Malformed> {
-        match layout {
-            Layout::Varint => self.varint().map(drop),
-            Layout::Fixed64 => self.take(8).map(drop),
-            Layout::Bytes => self.bytes().map(drop),
-            Layout::Fixed32 => self.take(4).map(drop),
+    pub(crate) fn skip(&mut self, wire_type: WireType) -> Result<(), Malformed> {
+        match wire_type {
+            WireType::Varint => self.varint().map(drop),
+            WireType::Fixed64 => self.take(8).map(drop),
+            WireType::Bytes => self.bytes().map(drop),
+            WireType::Fixed32 => self.take(4).map(drop),
         }
     }
 }
@@ -158,22 +158,22 @@ fn put_long_varint(mut value: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends number and layout of a field.
+/// Appends a field's number and wire type.
 #[inline]
-pub(crate) fn put_key(number: u32, layout: Layout, out: &mut Vec<u8>) {
-    let layout = match layout {
-        Layout::Varint => 0,
-        Layout::Fixed64 => 1,
-        Layout::Bytes => 2,
-        Layout::Fixed32 => 5,
+pub(crate) fn put_key(number: u32, wire_type: WireType, out: &mut Vec<u8>) {
+    let wire_type = match wire_type {
+        WireType::Varint => 0,
+        WireType::Fixed64 => 1,
+        WireType::Bytes => 2,
+        WireType::Fixed32 => 5,
     };
-    put_varint(u64::from(number) << 3 | layout, out);
+    put_varint(u64::from(number) << 3 | wire_type, out);
 }
 
-/// Appends what `fill` appends, with its length in front.
+/// Appends the output of `fill` with a varint length prefix.
 #[inline]
 pub(crate) fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
-    // A byte is room for 127, which is nearly always enough; else what was appended moves up.
+    // One length byte nearly always suffices. Otherwise the content is shifted to make room.
     let start = out.len();
     out.push(0);
     fill(out);
@@ -187,15 +187,15 @@ pub(crate) fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     }
 }
 
-/// What one field can hold: numbers, truth, text, bytes, and the enums and messages of this crate.
+/// A field value: a scalar, string, byte string, enum or message.
 pub(crate) trait Value<'a>: Copy {
-    /// The layout it is written in.
-    const LAYOUT: Layout;
+    /// The value's wire type.
+    const WIRE_TYPE: WireType;
 
-    /// Reads one. Nothing: a number that an enum does not have, which counts as an unknown field.
+    /// Reads a value. Returns `None` for an unknown enum number, which counts as an unknown field.
     fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, ProtocolError>;
 
-    /// Appends it, without the key.
+    /// Appends the value without its key.
     fn write(&self, out: &mut Vec<u8>);
 }
 
@@ -203,7 +203,7 @@ pub(crate) trait Value<'a>: Copy {
 macro_rules! varints {
     ($($type:ty: $value:ident => $from:expr, $to:expr;)*) => { $(
         impl Value<'_> for $type {
-            const LAYOUT: Layout = Layout::Varint;
+            const WIRE_TYPE: WireType = WireType::Varint;
 
             #[inline]
             fn read(reader: &mut Reader<'_>) -> Result<Option<Self>, ProtocolError> {
@@ -220,8 +220,7 @@ macro_rules! varints {
     )* };
 }
 
-// Too large a number loses its upper bits, and a negative one is written in 10 bytes: both as the
-// encoding has it.
+// As protobuf specifies, oversized numbers are truncated and negative ones take 10 bytes.
 varints! {
     u64: value => value, value;
     i64: value => value.cast_signed(), value.cast_unsigned();
@@ -231,7 +230,7 @@ varints! {
 }
 
 impl Value<'_> for f64 {
-    const LAYOUT: Layout = Layout::Fixed64;
+    const WIRE_TYPE: WireType = WireType::Fixed64;
 
     fn read(reader: &mut Reader<'_>) -> Result<Option<Self>, ProtocolError> {
         Ok(Some(Self::from_bits(reader.fixed64()?)))
@@ -243,7 +242,7 @@ impl Value<'_> for f64 {
 }
 
 impl<'a> Value<'a> for &'a [u8] {
-    const LAYOUT: Layout = Layout::Bytes;
+    const WIRE_TYPE: WireType = WireType::Bytes;
 
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, ProtocolError> {
@@ -258,7 +257,7 @@ impl<'a> Value<'a> for &'a [u8] {
 }
 
 impl<'a> Value<'a> for &'a str {
-    const LAYOUT: Layout = Layout::Bytes;
+    const WIRE_TYPE: WireType = WireType::Bytes;
 
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, ProtocolError> {

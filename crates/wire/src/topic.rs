@@ -1,26 +1,26 @@
-//! Names of topics: parsed in every form that clients send, printed in the one that counts.
+//! Parsing and canonical formatting of topic names.
 
 use std::fmt;
 
 use crate::ServerError;
 
-/// Bytes of the longest name, in its canonical form. Source: wire spec 5.2.
+/// Bytes of the longest name, in its canonical form.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// In front of the number of a partition.
-const PARTITION_MARK: &str = "-partition-";
+/// The separator before a partition index.
+const PARTITION_INFIX: &str = "-partition-";
 
 /// Whether a topic keeps its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Domain {
     /// `persistent`.
     Persistent,
-    /// `non-persistent`: whoever is not there misses it.
+    /// `non-persistent`: only connected consumers receive messages.
     NonPersistent,
 }
 
 impl Domain {
-    /// As it stands in names.
+    /// Returns the scheme used in topic names.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -33,20 +33,23 @@ impl Domain {
 /// `tenant/name`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Namespace<'a> {
-    /// Who it belongs to.
+    /// The owning tenant.
     pub tenant: &'a str,
     /// Its name within the tenant.
     pub name: &'a str,
 }
 
 impl<'a> Namespace<'a> {
-    /// Where topics without a namespace are.
+    /// The namespace of unqualified topic names.
     pub const DEFAULT: Namespace<'static> = Namespace {
         tenant: "public",
         name: "default",
     };
 
-    /// Errors: not two parts, or other characters than letters, digits and `-=:._`.
+    /// Parses `tenant/name`.
+    ///
+    /// # Errors
+    /// Unless there are two parts, made of letters, digits and `-=:._`.
     pub fn parse(text: &'a str) -> Result<Self, InvalidName> {
         let (tenant, name) = text.split_once('/').ok_or(InvalidName)?;
         if !is_part(tenant) || !is_part(name) {
@@ -62,22 +65,23 @@ impl fmt::Display for Namespace<'_> {
     }
 }
 
-/// The name of a topic. Printed it is canonical: `persistent://public/default/orders`.
+/// A topic name. Displays in canonical form: `persistent://public/default/orders`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName<'a> {
-    /// Whether it keeps its entries.
+    /// The persistence domain.
     pub domain: Domain,
-    /// Where it is.
+    /// The topic's namespace.
     pub namespace: Namespace<'a>,
-    /// Its own name, with `-partition-N` if it is a partition.
+    /// The local name, including any `-partition-N` suffix.
     pub local: &'a str,
 }
 
 impl<'a> TopicName<'a> {
     /// Parses `local`, `tenant/namespace/local` or a full name.
     ///
-    /// Errors: another form (four parts are names of the time before namespaces lost their cluster), an
-    /// empty part, a character that a tenant or namespace cannot have, too long.
+    /// # Errors
+    /// If the name has another form (including the legacy one with a cluster), an empty part or an
+    /// invalid tenant or namespace, or is too long.
     pub fn parse(text: &'a str) -> Result<Self, InvalidName> {
         let (domain, path) = match text.split_once("://") {
             Some(("persistent", path)) => (Domain::Persistent, path),
@@ -108,13 +112,13 @@ impl<'a> TopicName<'a> {
         })
     }
 
-    /// N of `-partition-N`, written as N is printed; nothing if the topic is not a partition.
+    /// Returns N if the name ends in `-partition-N` with N in canonical decimal form.
     #[must_use]
     pub fn partition(&self) -> Option<u32> {
         self.split_partition().map(|(_, partition)| partition)
     }
 
-    /// The topic that this is a partition of; itself if it is none.
+    /// Returns the name without its partition suffix.
     #[must_use]
     pub fn parent(&self) -> Self {
         let local = self
@@ -124,7 +128,7 @@ impl<'a> TopicName<'a> {
     }
 
     fn split_partition(&self) -> Option<(&'a str, u32)> {
-        let (local, digits) = self.local.rsplit_once(PARTITION_MARK)?;
+        let (local, digits) = self.local.rsplit_once(PARTITION_INFIX)?;
         let canonical = digits == "0" || !digits.starts_with('0');
         let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
         // Ids of messages carry it as an i32.
@@ -144,25 +148,25 @@ impl fmt::Display for TopicName<'_> {
     }
 }
 
-/// The name of a partition of `topic`, in full.
+/// Returns the name of a partition of `topic`, in full.
 #[must_use]
 pub fn partition_name(topic: TopicName<'_>, partition: u32) -> String {
-    format!("{topic}{PARTITION_MARK}{partition}")
+    format!("{topic}{PARTITION_INFIX}{partition}")
 }
 
-/// True for what may be a tenant or a namespace.
+/// Returns whether `text` is a valid tenant or namespace name.
 fn is_part(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-=:._".contains(&byte);
     !text.is_empty() && text.bytes().all(allowed)
 }
 
-/// Not the name of a topic or of a namespace.
+/// An invalid topic or namespace name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a name: expected tenant/namespace, and topic or [domain://]tenant/namespace/topic")]
 pub struct InvalidName;
 
 impl InvalidName {
-    /// The code to answer with.
+    /// The error code to respond with.
     pub const CODE: ServerError = ServerError::InvalidTopicName;
 }
 
@@ -170,7 +174,7 @@ impl InvalidName {
 mod tests {
     use super::*;
 
-    /// Its canonical form, and that of what it is a partition of.
+    /// Checks the canonical name, parent and partition index.
     fn check(text: &str, expected: Option<(&str, &str, Option<u32>)>) {
         let parsed = TopicName::parse(text).ok().map(|name| {
             let again = name.to_string();
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
+    fn invalid_names_are_rejected() {
         let forms = "|a/b|a/b/c/d|persistent://|persistent://t|persistent://a/b|persistent://a/b/|\
                      persistent://a//t|persistent:///b/t|persistent://a/c/b/t|http://a/b/t|a/b/|/b/t|\
                      a b/c/t|ä/b/t|://a/b/t";
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_has_a_parent_and_a_number_written_in_one_way() {
+    fn partition_suffix_must_be_canonical() {
         let partition = |text: &str, parent: &str, partition| {
             check(text, Some((text, parent, Some(partition))));
         };

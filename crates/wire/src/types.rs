@@ -1,9 +1,9 @@
-//! What commands are made of: ids, schemas, flags, codes.
+//! Types shared by commands: ids, schemas, flags and error codes.
 
-use crate::message::{message, numbered};
+use crate::message::{message, proto_enum};
 
-/// "No id": the request of a command nobody asked for (server-initiated CLOSE_*, ERROR before
-/// CONNECTED), ledger and entry of what was not stored. Source: wire spec 5.1, 6.1.
+/// A placeholder id: the request id of unsolicited commands (server-initiated CLOSE_*, ERROR before
+/// CONNECTED), and the ledger and entry id of a message that was not stored.
 pub const NO_ID: u64 = u64::MAX;
 
 message! {
@@ -16,33 +16,33 @@ message! {
 }
 
 message! {
-    /// The name of a stored message.
+    /// The id of a stored message.
     MessageId<'a> {
         1 required ledger_id: u64,
         2 required entry_id: u64,
-        /// n on `-partition-n`.
+        /// The partition index.
         3 optional partition: i32 = -1,
-        /// Place in its batch.
+        /// The index within the batch.
         4 optional batch_index: i32 = -1,
         /// A bit for each message of the batch, lowest first, 1 = not acked.
         5 repeated ack_set: i64,
         /// Messages in the batch.
         6 optional batch_size: i32,
-        /// None or one: where a chunked message begins. Repeated, because that is how a message can
-        /// contain its own kind here.
+        /// The first chunk of a chunked message. Holds at most one id; declared as repeated because
+        /// that allows a recursive type.
         7 repeated first_chunk_message_id: MessageId<'a>,
     }
 }
 
 impl MessageId<'_> {
-    /// In front of the first entry; also the last id of an empty topic and that of what was not
-    /// stored.
+    /// The position before the first entry. Also the last id of an empty topic, and the id of a
+    /// message that was not stored.
     pub const EARLIEST: Self = Self::new(NO_ID, NO_ID);
 
-    /// Behind the last entry.
+    /// The position after the last entry.
     pub const LATEST: Self = Self::new(i64::MAX.cast_unsigned(), i64::MAX.cast_unsigned());
 
-    /// An entry as a whole, its partition not named.
+    /// Creates an id without a partition or batch index.
     #[must_use]
     pub const fn new(ledger_id: u64, entry_id: u64) -> Self {
         Self {
@@ -67,8 +67,8 @@ message! {
     }
 }
 
-numbered! {
-    /// What [`Schema::schema_data`] describes.
+proto_enum! {
+    /// The type of a [`Schema`].
     SchemaType {
         None = 0,
         String = 1,
@@ -91,14 +91,14 @@ numbered! {
         LocalTime = 18,
         LocalDateTime = 19,
         ProtobufNative = 20,
-        /// Whatever the topic has; registers nothing.
+        /// Uses the topic's schema without registering one.
         AutoConsume = 21,
         External = 22,
     }
 }
 
 message! {
-    /// What a client or a server can do beyond the protocol version.
+    /// Optional capabilities of a client or server.
     FeatureFlags {
         1 optional supports_auth_refresh: bool = false,
         2 optional supports_broker_entry_metadata: bool = false,
@@ -112,8 +112,8 @@ message! {
     }
 }
 
-numbered! {
-    /// Why a request was refused. What clients make of each: wire spec 4.
+proto_enum! {
+    /// The error code of a failed request.
     ServerError {
         Unknown = 0,
         Metadata = 1,
@@ -144,7 +144,7 @@ numbered! {
     }
 }
 
-/// Bytes that are never shown: credentials. `Debug` prints their number.
+/// Credentials. `Debug` prints only their length.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Secret<'a>(pub &'a [u8]);
 
@@ -155,7 +155,7 @@ impl std::fmt::Debug for Secret<'_> {
 }
 
 impl<'a> crate::protobuf::Value<'a> for Secret<'a> {
-    const LAYOUT: crate::protobuf::Layout = crate::protobuf::Layout::Bytes;
+    const WIRE_TYPE: crate::protobuf::WireType = crate::protobuf::WireType::Bytes;
 
     fn read(
         reader: &mut crate::protobuf::Reader<'a>,

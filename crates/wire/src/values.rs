@@ -1,20 +1,20 @@
-//! Fields: how often one may be there, and those that may be there many times.
+//! Required, optional and repeated fields.
 
 use crate::{
     error::{Malformed, ProtocolError},
-    protobuf::{Layout, Reader, Value, put_key},
+    protobuf::{Reader, Value, WireType, put_key},
 };
 
-/// The values of a repeated field, in order: those of a slice, or those of a received message, which
-/// are decoded while they are walked. Nothing is allocated for them.
+/// The values of a repeated field, backed by a slice or decoded lazily from a received message.
+/// Never allocates.
 #[derive(Clone, Copy)]
 pub struct Values<'a, T>(Source<'a, T>);
 
 #[derive(Clone, Copy)]
 enum Source<'a, T> {
-    Listed(&'a [T]),
-    /// The fields of a message from the first of that number on. All of it has been decoded once, so
-    /// decoding it again cannot fail.
+    Slice(&'a [T]),
+    /// The message's bytes from the field's first occurrence. They are already validated, so
+    /// decoding cannot fail.
     Encoded {
         fields: &'a [u8],
         number: u32,
@@ -23,12 +23,12 @@ enum Source<'a, T> {
 
 impl<'a, T> Values<'a, T> {
     /// No values.
-    pub const NONE: Self = Self(Source::Listed(&[]));
+    pub const NONE: Self = Self(Source::Slice(&[]));
 
-    /// The values of `listed`.
+    /// Wraps a slice.
     #[must_use]
     pub const fn new(listed: &'a [T]) -> Self {
-        Self(Source::Listed(listed))
+        Self(Source::Slice(listed))
     }
 }
 
@@ -44,8 +44,8 @@ impl<'a, T: Value<'a>> IntoIterator for Values<'a, T> {
 
     fn into_iter(self) -> Iter<'a, T> {
         Iter(match self.0 {
-            Source::Listed(listed) => Walk::Listed(listed.iter()),
-            Source::Encoded { fields, number } => Walk::Encoded {
+            Source::Slice(listed) => IterState::Slice(listed.iter()),
+            Source::Encoded { fields, number } => IterState::Encoded {
                 reader: Reader::new(fields),
                 packed: Reader::new(&[]),
                 number,
@@ -66,16 +66,16 @@ impl<'a, T: Value<'a> + std::fmt::Debug> std::fmt::Debug for Values<'a, T> {
     }
 }
 
-/// Walks [`Values`].
+/// An iterator over [`Values`].
 #[derive(Clone, Debug)]
-pub struct Iter<'a, T>(Walk<'a, T>);
+pub struct Iter<'a, T>(IterState<'a, T>);
 
 #[derive(Clone, Debug)]
-enum Walk<'a, T> {
-    Listed(std::slice::Iter<'a, T>),
+enum IterState<'a, T> {
+    Slice(std::slice::Iter<'a, T>),
     Encoded {
         reader: Reader<'a>,
-        /// What is left of the packed field last met.
+        /// The remainder of the current packed field.
         packed: Reader<'a>,
         number: u32,
     },
@@ -86,8 +86,8 @@ impl<'a, T: Value<'a>> Iterator for Iter<'a, T> {
 
     fn next(&mut self) -> Option<T> {
         match &mut self.0 {
-            Walk::Listed(listed) => listed.next().copied(),
-            Walk::Encoded {
+            IterState::Slice(listed) => listed.next().copied(),
+            IterState::Encoded {
                 reader,
                 packed,
                 number,
@@ -109,8 +109,8 @@ fn next_encoded<'a, T: Value<'a>>(
         }
         match reader.field()? {
             None => return Ok(None),
-            Some((number, layout)) if number != wanted => reader.skip(layout)?,
-            Some((_, layout)) if layout == T::LAYOUT => {
+            Some((number, wire_type)) if number != wanted => reader.skip(wire_type)?,
+            Some((_, wire_type)) if wire_type == T::WIRE_TYPE => {
                 if let Some(value) = T::read(reader)? {
                     return Ok(Some(value));
                 }
@@ -120,23 +120,23 @@ fn next_encoded<'a, T: Value<'a>>(
     }
 }
 
-/// How often a field may be there: a value is required, `Option` is optional, [`Values`] is repeated.
+/// A field's cardinality: a value is required, `Option` is optional, [`Values`] is repeated.
 pub(crate) trait Field<'a>: Copy {
-    /// What is known of it while its message is read.
+    /// The field's state during decoding.
     type Slot: Default;
 
     /// Reads one occurrence. `fields` begins at its key.
-    fn meet(
+    fn merge(
         slot: &mut Self::Slot,
-        key: (u32, Layout),
+        key: (u32, WireType),
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError>;
 
-    /// The field when its message has ended.
-    fn settle(slot: Self::Slot, name: &'static str) -> Result<Self, ProtocolError>;
+    /// Returns the field's value at the end of the message.
+    fn finish(slot: Self::Slot, name: &'static str) -> Result<Self, ProtocolError>;
 
-    /// Appends it with its key, as often as it is there.
+    /// Appends each occurrence with its key.
     fn put(&self, number: u32, out: &mut Vec<u8>);
 }
 
@@ -144,28 +144,28 @@ impl<'a, T: Value<'a>> Field<'a> for T {
     type Slot = Option<T>;
 
     #[inline]
-    fn meet(
+    fn merge(
         slot: &mut Option<T>,
-        (_, layout): (u32, Layout),
+        (_, wire_type): (u32, WireType),
         _: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
-        if layout != T::LAYOUT {
+        if wire_type != T::WIRE_TYPE {
             return Err(Malformed::FieldType.into());
         }
-        // The last one counts.
+        // The last occurrence wins.
         *slot = T::read(reader)?.or(*slot);
         Ok(())
     }
 
     #[inline]
-    fn settle(slot: Option<T>, name: &'static str) -> Result<T, ProtocolError> {
+    fn finish(slot: Option<T>, name: &'static str) -> Result<T, ProtocolError> {
         slot.ok_or(ProtocolError::Missing(name))
     }
 
     #[inline]
     fn put(&self, number: u32, out: &mut Vec<u8>) {
-        put_key(number, T::LAYOUT, out);
+        put_key(number, T::WIRE_TYPE, out);
         self.write(out);
     }
 }
@@ -174,17 +174,17 @@ impl<'a, T: Value<'a>> Field<'a> for Option<T> {
     type Slot = Self;
 
     #[inline]
-    fn meet(
+    fn merge(
         slot: &mut Self,
-        key: (u32, Layout),
+        key: (u32, WireType),
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
-        T::meet(slot, key, fields, reader)
+        T::merge(slot, key, fields, reader)
     }
 
     #[inline]
-    fn settle(slot: Self, _: &'static str) -> Result<Self, ProtocolError> {
+    fn finish(slot: Self, _: &'static str) -> Result<Self, ProtocolError> {
         Ok(slot)
     }
 
@@ -199,16 +199,16 @@ impl<'a, T: Value<'a>> Field<'a> for Option<T> {
 impl<'a, T: Value<'a>> Field<'a> for Values<'a, T> {
     type Slot = Self;
 
-    fn meet(
+    fn merge(
         slot: &mut Self,
-        (number, layout): (u32, Layout),
+        (number, wire_type): (u32, WireType),
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
-        // Numbers come one by one or packed.
-        if layout == T::LAYOUT {
+        // Numbers may be packed or unpacked.
+        if wire_type == T::WIRE_TYPE {
             T::read(reader)?;
-        } else if layout == Layout::Bytes {
+        } else if wire_type == WireType::Bytes {
             let mut packed = reader.nested()?;
             while !packed.rest().is_empty() {
                 T::read(&mut packed)?;
@@ -216,13 +216,13 @@ impl<'a, T: Value<'a>> Field<'a> for Values<'a, T> {
         } else {
             return Err(Malformed::FieldType.into());
         }
-        if let Source::Listed(_) = slot.0 {
+        if let Source::Slice(_) = slot.0 {
             slot.0 = Source::Encoded { fields, number };
         }
         Ok(())
     }
 
-    fn settle(slot: Self, _: &'static str) -> Result<Self, ProtocolError> {
+    fn finish(slot: Self, _: &'static str) -> Result<Self, ProtocolError> {
         Ok(slot)
     }
 
@@ -238,7 +238,6 @@ mod tests {
     use super::*;
     use crate::{MessageId, message::Message};
 
-    /// The message that these fields are.
     fn read(fields: &[u8]) -> Result<MessageId<'_>, ProtocolError> {
         MessageId::read_fields(&mut Reader::new(fields))
     }
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_numbers_come_one_by_one_or_packed_or_both() {
+    fn repeated_numbers_may_be_packed_or_unpacked() {
         assert_eq!(ack_set(&[]), []);
         assert_eq!(ack_set(&[0x28, 1, 0x28, 2]), [1, 2]);
         assert_eq!(ack_set(&[0x2a, 3, 1, 0x80, 1]), [1, 128]);
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_field_that_is_there_twice_the_last_counts() {
+    fn last_duplicate_field_wins() {
         let id = read(&[0x08, 1, 0x10, 2, 0x08, 3, 0x18, 4, 0x18, 5]).expect("a message id");
         assert_eq!((id.ledger_id, id.entry_id, id.partition()), (3, 2, 5));
     }

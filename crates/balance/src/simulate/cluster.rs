@@ -1,4 +1,4 @@
-//! The cluster of a scenario: units, where they live, and what their load is in this round.
+//! The simulated cluster: units, their owners and their loads.
 
 use crate::{
     Move, Report, Round, ShardId, UnitId, UnitLoad,
@@ -15,23 +15,23 @@ pub(super) struct Cluster {
     shard_factor: Vec<f64>,
     units: Vec<Unit>,
     noise: Lcg,
-    /// What the fields above come to.
+    /// Cached loads, derived from the fields above.
     loads: Vec<f64>,
     reports: Vec<Report>,
-    /// They no longer do.
+    /// Whether `loads` and `reports` are stale.
     changed: bool,
 }
 
 #[derive(Debug)]
 struct Unit {
     base_load: f64,
-    /// Scales its load wherever it lives.
+    /// The current load multiplier.
     factor: f64,
     owner: usize,
-    /// Where it began, for load changes of that shard's units.
-    first_home: usize,
-    /// Shards it has lived on.
-    homes: Vec<usize>,
+    /// The initial owner, which decides whether a spike applies.
+    first_owner: usize,
+    /// All owners so far.
+    owners: Vec<usize>,
 }
 
 impl Cluster {
@@ -42,8 +42,8 @@ impl Cluster {
                 base_load,
                 factor: 1.0,
                 owner: shard,
-                first_home: shard,
-                homes: vec![shard],
+                first_owner: shard,
+                owners: vec![shard],
             };
             units.iter().map(unit).collect::<Vec<_>>()
         };
@@ -73,13 +73,13 @@ impl Cluster {
         cluster
     }
 
-    /// Load per shard, now.
+    /// Returns the current load per shard.
     pub(super) fn loads(&mut self) -> &[f64] {
         self.refresh();
         &self.loads
     }
 
-    /// Load per shard without what scales a whole shard.
+    /// Returns the load per shard, ignoring per-shard factors.
     pub(super) fn calm_loads(&mut self) -> Vec<f64> {
         match self.shard_factor.iter().all(|factor| *factor == 1.0) {
             true => self.loads().to_vec(),
@@ -87,12 +87,12 @@ impl Cluster {
         }
     }
 
-    /// Load per shard without any load change.
+    /// Returns the load per shard, ignoring all load changes.
     pub(super) fn base_loads(&self) -> Vec<f64> {
         self.sums(|unit| unit.base_load)
     }
 
-    /// The reports of a round: scores as sampled, owners and unit loads of now.
+    /// Returns reports with the sampled scores and the current owners and unit loads.
     pub(super) fn reports(&mut self, scores: &[f64], as_of: Round) -> &[Report] {
         self.refresh();
         for (report, score) in self.reports.iter_mut().zip(scores) {
@@ -101,21 +101,21 @@ impl Cluster {
         &self.reports
     }
 
-    /// Carries a move out; true if the unit had lived there before.
-    pub(super) fn carry_out(&mut self, planned: &Move) -> bool {
+    /// Applies a move and returns whether the target is a previous owner.
+    pub(super) fn apply(&mut self, planned: &Move) -> bool {
         let unit = &mut self.units[planned.unit.0 as usize];
         let (from, to) = (planned.from.0 as usize, planned.to.0 as usize);
         assert_eq!(unit.owner, from, "a plan moves a unit from where it is");
-        let back = unit.homes.contains(&to);
+        let back = unit.owners.contains(&to);
         if !back {
-            unit.homes.push(to);
+            unit.owners.push(to);
         }
         unit.owner = to;
         self.changed = true;
         back
     }
 
-    /// The load changes of a round.
+    /// Applies the load changes of `round`.
     pub(super) fn change_load(&mut self, changes: &LoadChanges, round: Round) {
         match changes {
             LoadChanges::None => return,
@@ -126,7 +126,7 @@ impl Cluster {
                 rounds,
             } => {
                 let on = (*first_round..first_round.saturating_add(*rounds)).contains(&round);
-                let spiking = self.units.iter_mut().filter(|u| u.first_home == *shard);
+                let spiking = self.units.iter_mut().filter(|u| u.first_owner == *shard);
                 spiking.for_each(|unit| unit.factor = if on { *factor } else { 1.0 });
             }
             LoadChanges::Alternate {
@@ -149,7 +149,7 @@ impl Cluster {
         self.changed = true;
     }
 
-    /// Loads and reports are made anew only when something changed: most rounds change nothing.
+    /// Recomputes loads and reports if they are stale, which is rare.
     fn refresh(&mut self) {
         if !self.changed {
             return;

@@ -1,37 +1,37 @@
-//! The worked example of pulsar#18173: two shards, load that can be divided at will, and a balancer
-//! that judges by a score with history (rule B6).
+//! The example from apache/pulsar#18173: two shards with divisible load, balanced by smoothed
+//! scores.
 
 use crate::{Round, history::History, view::EPSILON};
 
-/// How much the higher shard gives.
+/// The amount that the higher shard sheds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Amount {
-    /// Half of what the scores are apart, as long as there is load.
+    /// Half the gap between the scores, up to the shard's load.
     HalfGap,
-    /// What `threshold` gives: a share of the load.
+    /// A share of the load, as in `threshold`.
     Share,
 }
 
 /// One round of two shards; scores and loads in points.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FluidRound {
-    /// Its number, from 1.
+    /// The round number, from 1.
     pub round: Round,
-    /// What each shard is judged by.
+    /// The score used for each shard.
     pub scores: [f64; 2],
-    /// What moved, from shard 0 to shard 1; below 0 back.
+    /// Load moved from shard 0 to shard 1. Negative for the other direction.
     pub moved: f64,
-    /// Load of each after that.
+    /// Load per shard after the move.
     pub loads: [f64; 2],
 }
 
-/// Weight of the past, and distance from the mean that makes a shard give.
+/// Weight of the previous score in the moving average.
 const HISTORY: f64 = 0.9;
 const MARGIN: f64 = 10.0;
-/// What `threshold` gives on top.
+/// The additional percentage that `threshold` sheds.
 const EXTRA: f64 = 5.0;
 
-/// Plays it from `loads`, for so many rounds.
+/// Simulates `rounds` rounds, starting from `loads`.
 #[must_use]
 pub fn run_fluid(amount: Amount, mut loads: [f64; 2], rounds: Round) -> Vec<FluidRound> {
     let mut history = History::new(HISTORY, 2);
@@ -63,8 +63,9 @@ pub fn run_fluid(amount: Amount, mut loads: [f64; 2], rounds: Round) -> Vec<Flui
     (1..=rounds).map(&mut step).collect()
 }
 
-/// Two shards whose loads are `gap` points apart: rounds until their scores are apart enough to act,
-/// and rounds for which a perfect repair is not believed. None if a gap is never enough, as up to 20.
+/// Returns the rounds until smoothed scores detect a load gap, and the rounds for which they still
+/// show it after it is closed. Returns `None` for gaps of up to 20 points, which are never
+/// detected.
 #[must_use]
 pub fn history_delay(gap: f64) -> Option<(Round, Round)> {
     if gap.is_nan() || gap <= 2.0 * MARGIN {
@@ -76,10 +77,10 @@ pub fn history_delay(gap: f64) -> Option<(Round, Round)> {
         score = score * HISTORY + (1.0 - HISTORY) * gap;
         rise += 1;
     }
-    let (mut accused, mut score) = (0, gap);
+    let (mut decay, mut score) = (0, gap);
     while score >= limit {
         score *= HISTORY;
-        accused += 1;
+        decay += 1;
     }
-    Some((rise, accused))
+    Some((rise, decay))
 }

@@ -1,17 +1,17 @@
-//! The named scenarios of part B, the same as in the reference vectors.
+//! The named scenarios of the reference vectors.
 
 use crate::Round;
 
-/// Length of a run (rule B2.3).
+/// Length of a run.
 const ROUNDS: Round = 240;
 const NOISE_ROUNDS: Round = 500;
 
-/// A cluster and what happens to it.
+/// An initial cluster and its load changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scenario {
     /// Short name.
     pub name: String,
-    /// What it is.
+    /// A one-line description.
     pub title: String,
     /// Per shard the loads of its units in points. Units count from 0 across the shards.
     pub shards: Vec<Vec<f64>>,
@@ -22,42 +22,42 @@ pub struct Scenario {
     pub rounds: Round,
     /// Age of reports.
     pub report_lag: Round,
-    /// What happens to the load.
+    /// The load changes during a run.
     pub changes: LoadChanges,
 }
 
-/// What happens to the load while a scenario runs.
+/// The load changes during a run.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LoadChanges {
-    /// Nothing.
+    /// Constant load.
     None,
-    /// The units that began on a shard grow for some rounds, wherever they live by then.
+    /// Temporarily scales the units that started on a shard, even after they move.
     Spike {
         /// The shard.
         shard: usize,
         /// Their load is multiplied by this.
         factor: f64,
-        /// From this round on.
+        /// The first round of the spike.
         first_round: Round,
-        /// For so many.
+        /// The duration in rounds.
         rounds: Round,
     },
-    /// All that a shard carries is multiplied, by one factor per shard.
+    /// Scales each shard's load by alternating factors.
     Alternate {
         /// In rounds 1, 3, and so on.
         odd_rounds: Vec<f64>,
         /// In rounds 2, 4, and so on.
         even_rounds: Vec<f64>,
     },
-    /// All that a shard carries is multiplied by a random factor, anew in each round.
+    /// Scales each shard's load by a new random factor every round.
     Noise {
-        /// Between 1 - this and 1 + this.
+        /// The factor's maximum deviation from 1.
         amplitude: f64,
     },
 }
 
 impl Scenario {
-    /// What exceeds the mean, summed over the shards: the least that has to move, in points.
+    /// Returns the total load above the mean in points, which is the minimum that must move.
     #[must_use]
     pub fn excess(&self) -> f64 {
         let foreign = self.foreign.iter().copied().chain(std::iter::repeat(0.0));
@@ -85,7 +85,7 @@ impl Scenario {
     }
 }
 
-/// Every named scenario, in the order of the tables.
+/// Returns all named scenarios.
 #[must_use]
 pub fn scenarios() -> Vec<Scenario> {
     let mut all = steady();
@@ -219,7 +219,7 @@ fn worked() -> Vec<Vec<f64>> {
     vec![equal(90.0, 5.0), equal(10.0, 5.0)]
 }
 
-/// So many shards of equal load in units of 2.5, and one that has just joined.
+/// Returns `old` equally loaded shards with units of 2.5, and one empty shard.
 fn new_shard(old: usize, load: f64) -> Vec<Vec<f64>> {
     let mut shards = vec![equal(load, 2.5); old];
     shards.push(Vec::new());

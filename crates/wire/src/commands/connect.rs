@@ -1,13 +1,13 @@
-//! A connection begins, proves who it is, and stays alive.
+//! Handshake, authentication and keep-alive commands.
 
 use crate::message::message;
 use crate::types::{FeatureFlags, Secret};
 
 message! {
-    /// The first command of a client. Only its version may be required of it.
+    /// A client's first command. Only the client version is required.
     Connect<'a> {
         1 required client_version: &'a str,
-        /// How clients of protocol versions below 6 name the method.
+        /// The authentication method, before protocol version 6.
         2 optional auth_method: i32,
         3 optional auth_data: Secret<'a>,
         4 optional protocol_version: i32 = 0,
@@ -22,7 +22,7 @@ message! {
 }
 
 message! {
-    /// The answer to CONNECT.
+    /// The response to CONNECT.
     Connected<'a> {
         1 required server_version: &'a str,
         /// [`crate::negotiated_version`].
@@ -34,17 +34,17 @@ message! {
 }
 
 message! {
-    /// Asks for a [`Pong`]; either side may.
+    /// Requests a [`Pong`]. Sent by either side.
     Ping {}
 }
 
 message! {
-    /// Says that this side is alive.
+    /// The response to PING.
     Pong {}
 }
 
 message! {
-    /// What a method needs to prove who a client is.
+    /// An authentication method and its credentials.
     AuthData<'a> {
         1 optional auth_method_name: &'a str,
         2 optional auth_data: Secret<'a>,
@@ -52,7 +52,7 @@ message! {
 }
 
 message! {
-    /// The server wants fresh credentials. Java needs both fields of the challenge.
+    /// Requests fresh credentials. The Java client needs both fields of the challenge.
     AuthChallenge<'a> {
         1 optional server_version: &'a str,
         2 optional challenge: AuthData<'a>,
@@ -61,7 +61,7 @@ message! {
 }
 
 message! {
-    /// The answer to AUTH_CHALLENGE.
+    /// The response to AUTH_CHALLENGE.
     AuthResponse<'a> {
         1 optional client_version: &'a str,
         2 optional response: AuthData<'a>,

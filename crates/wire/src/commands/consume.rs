@@ -1,6 +1,6 @@
-//! A consumer subscribes, is sent what it asked for, acks, seeks, and closes.
+//! Consumer commands.
 
-use crate::message::{message, numbered};
+use crate::message::{message, proto_enum};
 use crate::types::{KeyValue, MessageId, Schema, ServerError};
 
 message! {
@@ -15,7 +15,7 @@ message! {
         /// Lower is served first.
         7 optional priority_level: i32 = 0,
         8 optional durable: bool = true,
-        /// Where a subscription that is not durable begins, this entry included.
+        /// The inclusive start position of a non-durable subscription.
         9 optional start_message_id: MessageId<'a>,
         10 repeated metadata: KeyValue<'a>,
         11 optional read_compacted: bool = false,
@@ -31,15 +31,15 @@ message! {
 }
 
 impl<'a> Subscribe<'a> {
-    /// The name asked for; an empty one is none.
+    /// Returns the requested name, unless it is empty.
     #[must_use]
     pub fn name(&self) -> Option<&'a str> {
         self.consumer_name.filter(|name| !name.is_empty())
     }
 }
 
-numbered! {
-    /// Who of a subscription's consumers is sent what.
+proto_enum! {
+    /// The subscription type.
     SubType {
         Exclusive = 0,
         Shared = 1,
@@ -48,8 +48,8 @@ numbered! {
     }
 }
 
-numbered! {
-    /// Where a new subscription begins.
+proto_enum! {
+    /// The start position of a new subscription.
     InitialPosition {
         Latest = 0,
         Earliest = 1,
@@ -57,7 +57,7 @@ numbered! {
 }
 
 message! {
-    /// Which keys a Key_Shared consumer wants.
+    /// The settings of a Key_Shared consumer.
     KeySharedMeta<'a> {
         1 required key_shared_mode: KeySharedMode,
         3 repeated hash_ranges: IntRange,
@@ -65,8 +65,8 @@ message! {
     }
 }
 
-numbered! {
-    /// Who divides the keys: the server, or the consumers themselves.
+proto_enum! {
+    /// Whether the server or the consumers assign hash ranges.
     KeySharedMode {
         AutoSplit = 0,
         Sticky = 1,
@@ -74,7 +74,7 @@ numbered! {
 }
 
 message! {
-    /// Hashes from `start` to `end`, both included.
+    /// An inclusive range of key hashes.
     IntRange {
         1 required start: i32,
         2 required end: i32,
@@ -91,7 +91,7 @@ message! {
 }
 
 message! {
-    /// An entry for a consumer; what the SEND carried follows the command.
+    /// Delivers an entry to a consumer. The entry follows the command.
     Message<'a> {
         1 required consumer_id: u64,
         2 required message_id: MessageId<'a>,
@@ -112,23 +112,23 @@ message! {
         5 repeated properties: LongProperty<'a>,
         6 optional txnid_least_bits: u64,
         7 optional txnid_most_bits: u64,
-        /// There: an ACK_RESPONSE is wanted.
+        /// If present, requests an ACK_RESPONSE.
         8 optional request_id: u64,
     }
 }
 
-numbered! {
-    /// What an ACK covers.
+proto_enum! {
+    /// The acknowledgement type.
     AckType {
-        /// The ids it names.
+        /// Only the listed ids.
         Individual = 0,
-        /// Everything up to and with its id.
+        /// Everything up to and including the id.
         Cumulative = 1,
     }
 }
 
-numbered! {
-    /// Why a client gave a message up instead of handing it to its application.
+proto_enum! {
+    /// The reason why a client discarded a message.
     ValidationError {
         UncompressedSizeCorruption = 0,
         DecompressionError = 1,
@@ -139,7 +139,7 @@ numbered! {
 }
 
 message! {
-    /// A number with a name.
+    /// A property with an integer value.
     LongProperty<'a> {
         1 required key: &'a str,
         2 required value: u64,
@@ -147,7 +147,7 @@ message! {
 }
 
 message! {
-    /// The acks of one ACK are applied, or are not.
+    /// The response to an ACK with a request id.
     AckResponse<'a> {
         1 required consumer_id: u64,
         2 optional txnid_least_bits: u64,
@@ -159,7 +159,8 @@ message! {
 }
 
 message! {
-    /// A consumer ends. From the server: `request_id` is [`crate::NO_ID`], and the URLs say where to go on.
+    /// Closes a consumer. From the server: `request_id` is [`crate::NO_ID`], and the URLs name the
+    /// broker to reconnect to.
     CloseConsumer<'a> {
         1 required consumer_id: u64,
         2 required request_id: u64,
@@ -169,20 +170,20 @@ message! {
 }
 
 message! {
-    /// Ends a subscription.
+    /// Deletes a subscription.
     Unsubscribe {
         1 required consumer_id: u64,
         2 required request_id: u64,
-        /// Even while others are connected to it.
+        /// Deletes it even if other consumers are connected.
         3 optional force: bool = false,
     }
 }
 
 message! {
-    /// Sends unacked entries again.
+    /// Requests redelivery of unacked entries.
     RedeliverUnacknowledgedMessages<'a> {
         1 required consumer_id: u64,
-        /// None: all that this consumer holds.
+        /// If empty, all unacked entries of the consumer.
         2 repeated message_ids: MessageId<'a>,
         3 optional consumer_epoch: u64,
     }
@@ -194,13 +195,13 @@ message! {
         1 required consumer_id: u64,
         2 required request_id: u64,
         3 optional message_id: MessageId<'a>,
-        /// Milliseconds since 1970.
+        /// Milliseconds since the Unix epoch.
         4 optional message_publish_time: u64,
     }
 }
 
 message! {
-    /// What the last message of the topic is.
+    /// Requests the id of the topic's last message.
     GetLastMessageId {
         1 required consumer_id: u64,
         2 required request_id: u64,
@@ -208,7 +209,7 @@ message! {
 }
 
 message! {
-    /// The answer to GET_LAST_MESSAGE_ID.
+    /// The response to GET_LAST_MESSAGE_ID.
     GetLastMessageIdResponse<'a> {
         /// [`MessageId::EARLIEST`] if the topic is empty.
         1 required last_message_id: MessageId<'a>,
@@ -219,7 +220,7 @@ message! {
 }
 
 message! {
-    /// A Failover consumer is active from now on, or is not.
+    /// Notifies a Failover consumer that it became active or inactive.
     ActiveConsumerChange {
         1 required consumer_id: u64,
         2 optional is_active: bool = false,
@@ -227,14 +228,15 @@ message! {
 }
 
 message! {
-    /// The topic is terminated and the consumer has everything. Never to C++ or Go clients.
+    /// Notifies a consumer that it reached the end of a terminated topic. Must not be sent to C++
+    /// or Go clients.
     ReachedEndOfTopic {
         1 required consumer_id: u64,
     }
 }
 
 message! {
-    /// Asks for the state of a consumer.
+    /// Requests a consumer's statistics.
     ConsumerStats {
         1 required request_id: u64,
         4 required consumer_id: u64,
@@ -242,7 +244,7 @@ message! {
 }
 
 message! {
-    /// The answer to CONSUMER_STATS. Rates are per second.
+    /// The response to CONSUMER_STATS. Rates are per second.
     ConsumerStatsResponse<'a> {
         1 required request_id: u64,
         2 optional error_code: ServerError,
@@ -267,7 +269,7 @@ message! {
 }
 
 message! {
-    /// A request was carried out.
+    /// The generic success response.
     Success<'a> {
         1 required request_id: u64,
         2 optional schema: Schema<'a>,
@@ -275,7 +277,7 @@ message! {
 }
 
 message! {
-    /// A request was refused. Before CONNECTED: `request_id` is [`crate::NO_ID`].
+    /// The generic error response. Before CONNECTED, `request_id` is [`crate::NO_ID`].
     Error<'a> {
         1 required request_id: u64,
         2 required error: ServerError,

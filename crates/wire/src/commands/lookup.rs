@@ -1,10 +1,10 @@
-//! Where topics are, which there are, and what they contain.
+//! Topic lookup, listing and schema commands.
 
-use crate::message::{message, numbered};
+use crate::message::{message, proto_enum};
 use crate::types::{KeyValue, Schema, ServerError};
 
 message! {
-    /// How many partitions a topic has.
+    /// Requests a topic's partition count.
     PartitionedMetadata<'a> {
         1 required topic: &'a str,
         2 required request_id: u64,
@@ -13,7 +13,7 @@ message! {
 }
 
 message! {
-    /// The answer to PARTITIONED_METADATA. `response` always set: clients read absent as failed.
+    /// The response to PARTITIONED_METADATA. `response` always set: clients read absent as failed.
     PartitionedMetadataResponse<'a> {
         /// 0: not partitioned.
         1 optional partitions: u32,
@@ -24,8 +24,8 @@ message! {
     }
 }
 
-numbered! {
-    /// Whether PARTITIONED_METADATA could be answered.
+proto_enum! {
+    /// The status of a PARTITIONED_METADATA_RESPONSE.
     MetadataOutcome {
         Success = 0,
         Failed = 1,
@@ -33,7 +33,7 @@ numbered! {
 }
 
 message! {
-    /// Who serves a topic.
+    /// Requests the broker that serves a topic.
     Lookup<'a> {
         1 required topic: &'a str,
         2 required request_id: u64,
@@ -44,7 +44,7 @@ message! {
 }
 
 impl<'a> Lookup<'a> {
-    /// The listener asked for; an empty name is none.
+    /// Returns the requested listener name, unless it is empty.
     #[must_use]
     pub fn listener(&self) -> Option<&'a str> {
         self.advertised_listener_name
@@ -53,7 +53,7 @@ impl<'a> Lookup<'a> {
 }
 
 message! {
-    /// The answer to LOOKUP. Without TLS its URL is left out: empty is worse than none.
+    /// The response to LOOKUP. Without TLS, the TLS URL must be absent rather than empty.
     LookupResponse<'a> {
         1 optional broker_service_url: &'a str,
         2 optional broker_service_url_tls: &'a str,
@@ -66,19 +66,19 @@ message! {
     }
 }
 
-numbered! {
-    /// What to do with the URL of a LOOKUP_RESPONSE.
+proto_enum! {
+    /// The status of a LOOKUP_RESPONSE.
     LookupOutcome {
-        /// Ask there.
+        /// Repeat the lookup at the URL.
         Redirect = 0,
-        /// The owner is there.
+        /// Connect to the URL.
         Connect = 1,
         Failed = 2,
     }
 }
 
 message! {
-    /// Which topics a namespace has.
+    /// Lists the topics of a namespace.
     GetTopicsOfNamespace<'a> {
         1 required request_id: u64,
         /// `tenant/namespace`.
@@ -90,8 +90,8 @@ message! {
     }
 }
 
-numbered! {
-    /// Topics of which domain.
+proto_enum! {
+    /// The topic domains to list.
     TopicMode {
         Persistent = 0,
         NonPersistent = 1,
@@ -100,11 +100,11 @@ numbered! {
 }
 
 message! {
-    /// The answer to GET_TOPICS_OF_NAMESPACE: full names, each partition one.
+    /// The response to GET_TOPICS_OF_NAMESPACE: full names, one per partition.
     GetTopicsOfNamespaceResponse<'a> {
         1 required request_id: u64,
         2 repeated topics: &'a str,
-        /// True: only those that match the pattern are here.
+        /// Whether the server applied the pattern.
         3 optional filtered: bool = false,
         4 optional topics_hash: &'a str,
         5 optional changed: bool = true,
@@ -112,7 +112,7 @@ message! {
 }
 
 message! {
-    /// The schema of a topic: the last, or one version.
+    /// Requests the latest or a specific version of a topic's schema.
     GetSchema<'a> {
         1 required request_id: u64,
         2 required topic: &'a str,
@@ -122,7 +122,7 @@ message! {
 }
 
 message! {
-    /// The answer to GET_SCHEMA.
+    /// The response to GET_SCHEMA.
     GetSchemaResponse<'a> {
         1 required request_id: u64,
         2 optional error_code: ServerError,
@@ -134,7 +134,7 @@ message! {
 }
 
 message! {
-    /// Registers a schema unless it is there, and asks for its version.
+    /// Registers a schema if it is new, and requests its version.
     GetOrCreateSchema<'a> {
         1 required request_id: u64,
         2 required topic: &'a str,
@@ -144,7 +144,7 @@ message! {
 }
 
 message! {
-    /// The answer to GET_OR_CREATE_SCHEMA.
+    /// The response to GET_OR_CREATE_SCHEMA.
     GetOrCreateSchemaResponse<'a> {
         1 required request_id: u64,
         2 optional error_code: ServerError,

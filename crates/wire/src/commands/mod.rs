@@ -1,4 +1,4 @@
-//! All commands: which there are, their numbers, and the envelope they travel in.
+//! The protocol's commands and their `BaseCommand` envelope.
 
 mod connect;
 mod consume;
@@ -26,28 +26,28 @@ use crate::{
     ServerError,
     error::ProtocolError,
     message::{Message as _, message},
-    protobuf::{Layout, Reader, Value, put_key, put_varint},
+    protobuf::{Reader, Value, WireType, put_key, put_varint},
 };
 
-/// Who may send a command.
+/// The side that may send a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sender {
-    /// Clients alone.
+    /// Clients only.
     Client,
-    /// Servers alone; from a client it ends the connection.
+    /// Servers only. A client that sends it is disconnected.
     Server,
     /// Both.
     Either,
 }
 
-/// The number of the command is that of its field in the envelope.
+/// Declares [`Command`]. A command's number is also its field number in the envelope.
 macro_rules! commands {
     ($($number:literal $name:ident $(<$life:lifetime>)? $wire_name:literal $sender:ident,)+) => {
         /// A command. Field 1 of its envelope names the number, and the field of that number holds it.
         #[derive(Clone, Copy, Debug, PartialEq)]
         pub enum Command<'a> {
             $(#[doc = concat!("Command ", $number, ", ", $wire_name, ".")] $name($name $(<$life>)?),)+
-            /// One that is known well enough to be refused.
+            /// A recognised but unsupported request.
             Refused(Refused),
         }
 
@@ -59,7 +59,7 @@ macro_rules! commands {
         })+
 
         impl<'a> Command<'a> {
-            /// The number of the command.
+            /// Returns the number of the command.
             #[must_use]
             pub fn number(&self) -> u32 {
                 match self {
@@ -68,7 +68,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Its name in the protocol, for logs.
+            /// Returns the command's protocol name, for logs.
             #[must_use]
             pub fn name(&self) -> &'static str {
                 match self {
@@ -77,7 +77,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Who may send it.
+            /// Returns the side that may send the command.
             #[must_use]
             pub fn sender(&self) -> Sender {
                 match self {
@@ -151,15 +151,15 @@ impl<'a> Command<'a> {
     pub(crate) fn decode(envelope: &'a [u8]) -> Result<Self, ProtocolError> {
         let (mut number, mut body) = (None, None);
         let mut fields = Reader::new(envelope);
-        while let Some((field, layout)) = fields.field()? {
-            match layout {
-                Layout::Varint if field == 1 => (number, body) = (u32::read(&mut fields)?, None),
-                Layout::Bytes if Some(field) == number => body = Some(fields.nested()?),
-                _ => fields.skip(layout)?,
+        while let Some((field, wire_type)) = fields.field()? {
+            match wire_type {
+                WireType::Varint if field == 1 => (number, body) = (u32::read(&mut fields)?, None),
+                WireType::Bytes if Some(field) == number => body = Some(fields.nested()?),
+                _ => fields.skip(wire_type)?,
             }
         }
         let number = number.ok_or(ProtocolError::Missing("BaseCommand.type"))?;
-        // The type stands in front in what clients write, but it need not.
+        // Clients write the type before the body, but protobuf allows any order.
         if body.is_none() {
             body = find(number, Reader::new(envelope))?;
         }
@@ -170,47 +170,47 @@ impl<'a> Command<'a> {
     /// Appends the envelope.
     #[inline]
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_key(1, Layout::Varint, out);
+        put_key(1, WireType::Varint, out);
         put_varint(u64::from(self.number()), out);
-        put_key(self.number(), Layout::Bytes, out);
+        put_key(self.number(), WireType::Bytes, out);
         self.write_body(out);
     }
 }
 
-/// The message in the field of that number.
+/// Returns a reader for the last message in field `number`.
 fn find(number: u32, mut fields: Reader<'_>) -> Result<Option<Reader<'_>>, ProtocolError> {
     let mut found = None;
-    while let Some((field, layout)) = fields.field()? {
-        match layout {
-            Layout::Bytes if field == number => found = Some(fields.nested()?),
-            _ => fields.skip(layout)?,
+    while let Some((field, wire_type)) = fields.field()? {
+        match wire_type {
+            WireType::Bytes if field == number => found = Some(fields.nested()?),
+            _ => fields.skip(wire_type)?,
         }
     }
     Ok(found)
 }
 
-/// A request for something that is not offered: transactions, topic watchers, scalable topics. The
-/// answer is an ERROR with [`CODE`](Self::CODE) and [`text`](Self::text). Source: wire spec 3 and 8.
+/// A request for an unsupported feature: transactions, topic watchers, scalable topics. The
+/// response is an ERROR with [`CODE`](Self::CODE) and [`text`](Self::text).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The number of the command: 50 to 68, 70 to 81.
     pub number: u32,
-    /// The request to answer.
+    /// The request id to respond with.
     pub request_id: u64,
 }
 
 message! {
-    /// All that these requests have in common.
+    /// The field shared by all unsupported requests.
     Request {
         1 required request_id: u64,
     }
 }
 
 impl Refused {
-    /// A deliberate refusal; other codes look like a hang to clients, which try again.
+    /// The error code to respond with. Clients retry on other codes and appear to hang.
     pub const CODE: ServerError = ServerError::NotAllowed;
 
-    /// Why it is refused, in the words that clients show.
+    /// Returns the error message for the client.
     #[must_use]
     pub fn text(&self) -> &'static str {
         match self.number {

@@ -1,6 +1,6 @@
-//! A producer opens, sends, and closes.
+//! Producer commands.
 
-use crate::message::{message, numbered};
+use crate::message::{message, proto_enum};
 use crate::types::{KeyValue, MessageId, Schema, ServerError};
 
 message! {
@@ -13,7 +13,7 @@ message! {
         5 optional encrypted: bool = false,
         6 repeated metadata: KeyValue<'a>,
         7 optional schema: Schema<'a>,
-        /// Rises with each reconnect of the client.
+        /// Incremented on each reconnect.
         8 optional epoch: u64 = 0,
         9 optional user_provided_producer_name: bool = true,
         10 optional producer_access_mode: AccessMode,
@@ -24,13 +24,13 @@ message! {
 }
 
 impl<'a> Producer<'a> {
-    /// The name asked for; an empty one is none.
+    /// Returns the requested name, unless it is empty.
     #[must_use]
     pub fn name(&self) -> Option<&'a str> {
         self.producer_name.filter(|name| !name.is_empty())
     }
 
-    /// The subscription to create with the topic; an empty name is none.
+    /// Returns the subscription to create with the topic, unless its name is empty.
     #[must_use]
     pub fn initial_subscription(&self) -> Option<&'a str> {
         self.initial_subscription_name
@@ -38,8 +38,8 @@ impl<'a> Producer<'a> {
     }
 }
 
-numbered! {
-    /// Who else may produce.
+proto_enum! {
+    /// The producer access mode.
     AccessMode {
         Shared = 0,
         Exclusive = 1,
@@ -49,16 +49,16 @@ numbered! {
 }
 
 message! {
-    /// The answer to PRODUCER.
+    /// The response to PRODUCER.
     ProducerSuccess<'a> {
         1 required request_id: u64,
         2 required producer_name: &'a str,
-        /// The highest stored, -1 if none or not kept.
+        /// The highest stored sequence id, or -1 if unknown.
         3 optional last_sequence_id: i64 = -1,
         /// Always set, empty if there is none: Java throws otherwise.
         4 optional schema_version: &'a [u8],
         5 optional topic_epoch: u64,
-        /// False: it waits for its turn, and a second answer with true follows.
+        /// If false, the producer waits for exclusive access and a second response follows.
         6 optional producer_ready: bool = true,
     }
 }
@@ -68,20 +68,20 @@ message! {
     Send<'a> {
         1 required producer_id: u64,
         2 required sequence_id: u64,
-        /// A hint; the metadata counts.
+        /// A hint. The count in the metadata is authoritative.
         3 optional num_messages: i32 = 1,
         4 optional txnid_least_bits: u64,
         5 optional txnid_most_bits: u64,
         6 optional highest_sequence_id: u64 = 0,
         7 optional is_chunk: bool = false,
         8 optional marker: bool = false,
-        /// The id that a replicator wants for it.
+        /// The message id requested by a replicator.
         9 optional message_id: MessageId<'a>,
     }
 }
 
 message! {
-    /// The entry is as durable as its topic promises. In order for each producer.
+    /// Confirms that an entry reached its topic's durability level. Ordered per producer.
     SendReceipt<'a> {
         1 required producer_id: u64,
         /// As in the SEND.
@@ -103,7 +103,8 @@ message! {
 }
 
 message! {
-    /// A producer ends. From the server: `request_id` is [`crate::NO_ID`], and the URLs say where to go on.
+    /// Closes a producer. From the server: `request_id` is [`crate::NO_ID`], and the URLs name the
+    /// broker to reconnect to.
     CloseProducer<'a> {
         1 required producer_id: u64,
         2 required request_id: u64,

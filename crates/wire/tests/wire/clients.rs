@@ -1,4 +1,4 @@
-//! What real clients sent: decoded, verified, and encoded again to the same bytes.
+//! Decodes, verifies and re-encodes traffic recorded from real clients.
 
 use pelton_wire::{
     Batch, Command, Compression, Entry, Split, checksum_of, commands::Sender, encode_entry_before,
@@ -30,7 +30,7 @@ fn every_recorded_frame_is_its_command_and_encodes_to_the_same_bytes() {
 }
 
 #[test]
-fn a_frame_cut_anywhere_is_partial_and_says_how_far_to_read() {
+fn truncated_frame_reports_bytes_needed() {
     for recorded in transcripts() {
         let all = &recorded.bytes;
         for cut in 0..all.len() {
@@ -48,7 +48,7 @@ fn a_frame_cut_anywhere_is_partial_and_says_how_far_to_read() {
 }
 
 #[test]
-fn how_a_connection_is_cut_into_segments_changes_nothing() {
+fn decoding_is_independent_of_segmentation() {
     for recorded in connections() {
         let expected = frames(&recorded.bytes);
         assert!(!expected.is_empty());
@@ -120,7 +120,7 @@ fn entries_of_real_clients_verify_and_can_be_built_again() {
     assert_eq!(seen, expected);
 }
 
-/// The entry, made of what was decoded of it.
+/// Re-encodes a decoded entry.
 fn built(entry: &Entry<'_>) -> Vec<u8> {
     let compressed = entry.metadata.payload_compression() != Some(Compression::None);
     let mut payload = Vec::new();

@@ -4,12 +4,12 @@ use pelton_wire::{
     Command, Frame, MESSAGE_BYTES_MAX, Split, encode_before, frame_bytes_max, split,
 };
 
-/// The limit that holds while clients are told 5 MiB.
+/// The frame limit for the default 5 MiB message limit.
 pub(crate) const FRAME_BYTES_MAX: u32 = frame_bytes_max(MESSAGE_BYTES_MAX);
 
 /// A recorded frame, or all frames of one direction of a connection.
 pub(crate) struct Recorded {
-    /// Who recorded what: the columns in front.
+    /// The descriptive columns before the frame bytes.
     pub(crate) about: Vec<&'static str>,
     pub(crate) bytes: Vec<u8>,
 }
@@ -42,7 +42,7 @@ fn from_hex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// The frame that `bytes` are, all of them.
+/// Decodes `bytes`, which must be exactly one frame.
 pub(crate) fn whole(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, FRAME_BYTES_MAX) {
         Ok(Split::Whole { frame, bytes: n }) if n == bytes.len() => frame,
@@ -50,7 +50,6 @@ pub(crate) fn whole(bytes: &[u8]) -> Frame<'_> {
     }
 }
 
-/// All frames of a stream.
 pub(crate) fn frames(mut stream: &[u8]) -> Vec<Frame<'_>> {
     let mut frames = Vec::new();
     while !stream.is_empty() {
@@ -65,7 +64,6 @@ pub(crate) fn frames(mut stream: &[u8]) -> Vec<Frame<'_>> {
     frames
 }
 
-/// The frame of a command and its content.
 pub(crate) fn encoded(command: Command<'_>, content: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     encode_before(command, content.len(), &mut out);

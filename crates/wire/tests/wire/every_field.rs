@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::data::{encoded, every_field, whole};
 
 #[test]
-fn no_field_of_any_command_is_lost_or_called_by_another_name() {
+fn every_field_round_trips_under_its_protocol_name() {
     let recordings = every_field();
     let numbers: BTreeSet<u32> = recordings.iter().map(|r| number(r.about[0])).collect();
     assert_eq!(numbers, (2..=40).collect());
@@ -27,7 +27,7 @@ fn number(text: &str) -> u32 {
     text.parse().expect("a number")
 }
 
-/// The names of the fields that are set, in order, as `Debug` prints them.
+/// Returns the names of the fields that are set, in order, as `Debug` prints them.
 fn names(debug: &str) -> Vec<String> {
     let mut fields = debug.split(": ").collect::<Vec<_>>();
     let values = fields.split_off(1);

@@ -1,5 +1,4 @@
-//! Bytes that nobody should send: what is wrong is named, as early as it can be known, and nothing
-//! panics. The tests in capitals are cases of the catalogue.
+//! Malformed input must produce a specific error as early as possible, and never panic.
 
 use pelton_wire::{
     Batch, Command, Entry, Malformed, PRELOGIN_FRAME_BYTES_MAX, ProtocolError, ServerError, Split,
@@ -40,7 +39,7 @@ fn frame_huge_length() {
     check(&[0x16, 3, 1, 2], too_large(0x1603_0102));
     check(&[0, 0, 0, 0], Err(ProtocolError::TooShort(0)));
     check(&[0, 0, 0, 3], Err(ProtocolError::TooShort(3)));
-    // The command's length is judged before the rest has arrived.
+    // The command's length is checked before the rest has arrived.
     let length = |claimed_bytes, available_bytes| {
         Err(ProtocolError::Length {
             part: "the command",
@@ -77,7 +76,7 @@ fn frame_borderline_size() {
     }
 }
 
-/// A frame of an envelope.
+/// Wraps an envelope in a frame.
 fn framed(envelope: &[u8]) -> Vec<u8> {
     let bytes = u32::try_from(envelope.len()).expect("small");
     let lengths = [(bytes + 4).to_be_bytes(), bytes.to_be_bytes()];
@@ -109,7 +108,7 @@ fn producer_half_batch() {
     }
     let unknown = [0x08, 0x8f, 0x4e, 0xfa, 0xf0, 0x04, 0x02, 0x08, 0x01];
     check(&framed(&unknown), Err(ProtocolError::UnknownCommand(9_999)));
-    // An ACK of nothing is an ACK.
+    // An ACK without message ids is valid.
     let ack = framed(&[0x08, 10, 0x52, 4, 0x08, 1, 0x10, 0]);
     assert!(
         matches!(whole(&ack).command, Command::Ack(ack) if ack.message_id.into_iter().next().is_none())
@@ -126,7 +125,7 @@ fn key(number: u8) -> Vec<u8> {
 }
 
 #[test]
-fn requests_for_what_is_not_offered_can_be_answered() {
+fn unsupported_requests_keep_their_request_id() {
     for (number, text) in [
         (50, "Transactions are not enabled."),
         (64, "Not supported"),
@@ -148,8 +147,8 @@ fn requests_for_what_is_not_offered_can_be_answered() {
 }
 
 #[test]
-fn the_body_may_stand_in_front_of_the_type_and_fields_nobody_knows_are_skipped() {
-    // FLOW of 9 permits for consumer 5, with unknown fields of every layout.
+fn body_may_precede_type_and_unknown_fields_are_skipped() {
+    // FLOW of 9 permits for consumer 5, with unknown fields of every wire type.
     let unknown = [
         0xf8, 0x7f, 1, 0xf9, 0x7f, 1, 2, 3, 4, 5, 6, 7, 8, 0xfa, 0x7f, 2, 1, 2, 0xfd, 0x7f, 1, 2,
         3, 4,
@@ -167,14 +166,14 @@ fn the_body_may_stand_in_front_of_the_type_and_fields_nobody_knows_are_skipped()
 }
 
 #[test]
-fn of_two_types_the_last_counts_and_so_does_its_body() {
+fn last_command_type_wins() {
     // FLOW's body, PING and its body, then FLOW.
     let twice = framed(&[0x5a, 4, 0x08, 5, 0x10, 9, 0x08, 18, 0x92, 0x01, 0, 0x08, 11]);
     assert!(matches!(whole(&twice).command, Command::Flow(flow) if flow.message_permits == 9));
 }
 
 #[test]
-fn bad_protobuf_closes() {
+fn invalid_protobuf_is_rejected() {
     let flow = |body: &[u8]| framed(&[&[0x08, 11, 0x5a, body.len() as u8][..], body].concat());
     let bad = |reason| Err(ProtocolError::Protobuf(reason));
     let eleven_bytes = [
@@ -184,7 +183,7 @@ fn bad_protobuf_closes() {
     check(&flow(&[0x08, 0x80]), bad(Malformed::VarintCutOff));
     check(&flow(&[0x12, 5, 0]), bad(Malformed::FieldType));
     check(&flow(&[0x7a, 5, 0]), bad(Malformed::FieldCutOff));
-    check(&flow(&[0x0b]), bad(Malformed::Layout));
+    check(&flow(&[0x0b]), bad(Malformed::WireType));
     check(&flow(&[0x00, 1]), bad(Malformed::FieldNumber));
     let subscribe = framed(&[0x08, 4, 0x22, 3, 0x0a, 1, 0xff]);
     check(&subscribe, bad(Malformed::Text));
@@ -199,7 +198,7 @@ fn bad_protobuf_closes() {
 }
 
 #[test]
-fn messages_nested_over_8_deep_close() {
+fn nesting_deeper_than_8_is_rejected() {
     // SEEK to an id within an id within an id.
     for (ids, fits) in [(6, true), (7, false)] {
         let mut id = Vec::new();
@@ -219,7 +218,7 @@ fn messages_nested_over_8_deep_close() {
     }
 }
 
-/// The content of the first SEND there is.
+/// Returns the content of the first recorded SEND.
 fn content() -> Vec<u8> {
     let recorded = connections();
     let sends = recorded.iter().flat_map(|r| frames(&r.bytes));
@@ -253,13 +252,13 @@ fn an_entry_cut_anywhere_is_an_error() {
     }
 }
 
-/// With a checksum that fits.
+/// Prepends a valid checksum.
 fn sealed(covered: &[u8]) -> Vec<u8> {
     [&checksum_of(covered), covered].concat()
 }
 
 #[test]
-fn lengths_and_marks_within_an_entry_are_checked() {
+fn entry_lengths_and_magic_numbers_are_checked() {
     let length = |part, claimed_bytes, available_bytes| ProtocolError::Length {
         part,
         claimed_bytes,
@@ -359,7 +358,7 @@ fn every_recorded_frame_survives_100_mutations_without_a_panic() {
 }
 
 #[test]
-fn a_ping_is_ten_bytes_and_a_command_says_who_may_send_it() {
+fn ping_encoding_and_command_senders() {
     let mut out = Vec::new();
     encode(Ping {}, &mut out);
     assert_eq!(out, framed(&[0x08, 18, 0x92, 0x01, 0]));

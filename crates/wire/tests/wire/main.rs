@@ -1,5 +1,4 @@
-//! The protocol against what real clients sent, against an independent encoder, and against bytes that
-//! nobody should send.
+//! Tests the codec against real clients, an independent encoder and malformed input.
 #![forbid(unsafe_code)]
 
 mod clients;

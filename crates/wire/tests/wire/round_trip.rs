@@ -1,4 +1,4 @@
-//! What is encoded decodes to itself, whatever the values.
+//! Round-trip property tests.
 
 use pelton_wire::{
     Batch, BrokerEntryMetadata, Command, Entry, KeyValue, MessageId, MessageMetadata, Schema,
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_understood(bytes in vec(any::<u8>(), 0..400), count in any::<u32>()) {
+    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..400), count in any::<u32>()) {
         let _ = pelton_wire::split(&bytes, u32::MAX);
         let _ = Entry::received(&bytes);
         let _ = Entry::trusted(&bytes);

@@ -39,20 +39,9 @@ mod policy;
 mod state;
 mod view;
 
-mod avg;
-mod avg_pair_keyed;
 mod history;
-mod hits;
 mod lcg;
-mod multi_hit;
-mod multi_hit_3;
-mod overload;
-mod pair_fill;
-mod placement;
-mod planner;
-mod threshold;
-mod transfer;
-mod uniform;
+mod strategies;
 
 pub mod simulate;
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Move, Policy, Report, Round, ShardId, UnitId, planner::Planner};
+use crate::{Move, Policy, Report, Round, ShardId, UnitId, strategies::Planner};
 
 /// Rounds for which the unit of an aborted move stays where it is.
 const ABORT_BLOCK_ROUNDS: Round = 8;

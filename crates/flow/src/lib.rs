@@ -11,14 +11,12 @@ mod admission;
 mod average;
 mod lease;
 mod limiter;
-#[cfg(all(test, loom))]
-mod mutants;
 mod permits;
 mod rate;
 mod read_plan;
 mod scope;
 mod sync;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;
 mod throttle;
 mod token_bucket;

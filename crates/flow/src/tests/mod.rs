@@ -1,7 +1,15 @@
-//! Limits as a whole: a bucket against an exact model, and dispatchers on a virtual clock.
+//! Rate limit tests on a virtual clock, and loom mutants of the parking protocol.
 
+#[cfg(not(loom))]
 mod bucket;
+#[cfg(not(loom))]
 mod cases;
+#[cfg(not(loom))]
 mod scopes;
+#[cfg(not(loom))]
 mod shards;
+#[cfg(not(loom))]
 mod world;
+
+#[cfg(loom)]
+mod mutants;

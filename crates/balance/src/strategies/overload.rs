@@ -1,9 +1,9 @@
 //! `overload`: sheds load above an absolute limit. Kept for comparison: if all shards exceed the
 //! limit, units circulate forever.
 
+use super::placement::LeastRate;
 use crate::{
     OverloadParams,
-    placement::LeastRate,
     view::{Pick, View, at_least},
 };
 

@@ -4,9 +4,9 @@
 //! then fill those below it. If no unit fits, the strategy moves one that lowers the pair's
 //! maximum, or reports a hot unit.
 
+use super::hits::{HitCounters, Limits};
 use crate::{
     HotUnit, PairFillParams, Round,
-    hits::{HitCounters, Limits},
     view::{EPSILON, Pick, View, best, highest_first, largest_first, lowest, lowest_first, total},
 };
 

@@ -38,7 +38,7 @@ fn every_mutant_of_parking_fails() {
         let child = Command::new(&program)
             .args([
                 "--exact",
-                "mutants::run_case_in_child",
+                "tests::mutants::run_case_in_child",
                 "--ignored",
                 "--nocapture",
             ])

@@ -1,8 +1,8 @@
 //! `uniform`: the highest message rate against the lowest, one pair a round. Kept for comparison.
 
+use super::placement::LeastRate;
 use crate::{
     UniformParams,
-    placement::LeastRate,
     view::{Pick, View, highest},
 };
 

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use loom::thread::{self, Thread};
 
-use crate::models::check;
+use super::models::check;
 use crate::sync::{
     Arc, AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, UnsafeCell, fence,
 };
@@ -107,7 +107,7 @@ fn every_mutant_fails_and_the_protocol_without_fault_passes() {
         let child = Command::new(&program)
             .args([
                 "--exact",
-                "mutants::run_case_in_child",
+                "tests::mutants::run_case_in_child",
                 "--ignored",
                 "--nocapture",
             ])

@@ -1,10 +1,10 @@
 //! `threshold`: compares smoothed scores with the mean. Kept for comparison: the scores lag, so it
 //! keeps shedding after the imbalance is fixed (apache/pulsar#18173).
 
+use super::placement::LeastUsage;
 use crate::{
     ThresholdParams, UnitLoad,
     history::History,
-    placement::LeastUsage,
     view::{Pick, View, at_least, highest, mean},
 };
 

@@ -1,9 +1,9 @@
 //! `avg`: pairs the highest and lowest shards. A pair that stays imbalanced for enough rounds moves
 //! a share of its gap.
 
+use super::hits::{HitCounters, Limits};
 use crate::{
     AvgParams,
-    hits::{HitCounters, Limits},
     view::{Pick, View, at_most, lowest_first},
 };
 

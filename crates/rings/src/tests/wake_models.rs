@@ -2,7 +2,7 @@
 
 use loom::thread;
 
-use crate::models::{Popped, Ring, START, check};
+use super::models::{Popped, Ring, START, check};
 use crate::sync::Arc;
 use crate::{Doorbell, PriorityReceiver, ReadyWords, Wake, priority, spsc};
 

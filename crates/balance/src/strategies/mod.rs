@@ -1,16 +1,28 @@
 //! The balancing strategies and their state.
 
+mod avg;
+mod avg_pair_keyed;
+mod hits;
+mod multi_hit;
+mod multi_hit_3;
+mod overload;
+mod pair_fill;
+mod placement;
+mod threshold;
+mod transfer;
+mod uniform;
+
+use self::avg::Avg;
+use self::avg_pair_keyed::AvgPairKeyed;
+use self::multi_hit::MultiHit;
+use self::multi_hit_3::MultiHit3;
+use self::overload::Overload;
+use self::pair_fill::PairFill;
+use self::threshold::Threshold;
+use self::transfer::Transfer;
+use self::uniform::Uniform;
 use crate::{
     Plan, Policy, Round, Strategy,
-    avg::Avg,
-    avg_pair_keyed::AvgPairKeyed,
-    multi_hit::MultiHit,
-    multi_hit_3::MultiHit3,
-    overload::Overload,
-    pair_fill::PairFill,
-    threshold::Threshold,
-    transfer::Transfer,
-    uniform::Uniform,
     view::{Pick, View},
 };
 

@@ -1,0 +1,17 @@
+//! Ring tests. With `--cfg loom`, the concurrency models run instead.
+
+#[cfg(not(loom))]
+mod cases;
+#[cfg(not(loom))]
+mod lanes;
+#[cfg(not(loom))]
+mod slots;
+#[cfg(not(loom))]
+mod spsc;
+
+#[cfg(loom)]
+mod models;
+#[cfg(loom)]
+mod mutants;
+#[cfg(loom)]
+mod wake_models;

@@ -45,12 +45,12 @@ mod strategies;
 
 pub mod simulate;
 
-pub use plan::{HotUnit, Move, Plan, Reason, plan};
+pub use plan::{HotUnit, Move, Plan, Reason};
 pub use policy::{
     AvgParams, MultiHit3Params, MultiHitParams, OverloadParams, PairFillParams, Policy, Strategy,
     ThresholdParams, TransferParams, UniformParams,
 };
 pub use report::{Report, Round, ShardId, UnitId, UnitLoad};
 pub use sample::{MachineSample, MachineUnit, NetworkUse, ShardSample, ShardUnit};
-pub use state::{Outcome, State};
+pub use state::{Outcome, State, plan};
 pub use window::Window;

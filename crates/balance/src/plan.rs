@@ -2,11 +2,7 @@
 
 use std::fmt;
 
-use crate::{
-    Policy, Report, Round, ShardId, State, UnitId,
-    state::StrategyState,
-    view::{Pick, View},
-};
+use crate::report::{Round, ShardId, UnitId};
 
 /// The moves and events of one round.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -61,81 +57,6 @@ pub struct HotUnit {
     pub gap: f64,
     /// The round in which the shard's backoff ends.
     pub quiet_until: Round,
-}
-
-/// Plans the moves of `round`.
-///
-/// `reports` must hold one report per shard, with shards and units in ascending order. The result
-/// is deterministic. A change of shards or policy resets the counters.
-///
-/// Each move is in progress until it is passed to [`State::finish`].
-///
-/// # Panics
-/// When the reports are not in ascending order of their shards.
-#[must_use]
-pub fn plan(reports: &[Report], round: Round, policy: &Policy, state: &mut State) -> Plan {
-    assert!(
-        reports.is_sorted_by(|a, b| a.shard < b.shard),
-        "one report per shard, in ascending order of shards"
-    );
-    state.not_before.retain(|_, not_before| *not_before > round);
-    state.grace_rounds = policy.grace_rounds;
-    let State {
-        strategy,
-        running,
-        not_before,
-        ..
-    } = state;
-    let planner = StrategyState::planner(strategy, reports, policy);
-    let fresh = |&shard: &usize| reports[shard].as_of.saturating_add(policy.stale_rounds) >= round;
-    let shards: Vec<usize> = (0..reports.len()).filter(fresh).collect();
-    let mut plan = Plan::default();
-    if shards.is_empty() {
-        plan.scores = reports.iter().map(|report| report.score).collect();
-        return plan;
-    }
-    let view = View {
-        round,
-        reports,
-        shards: &shards,
-        running,
-        held: not_before,
-        move_cost: policy.move_cost,
-    };
-    let mut picks = planner.plan(&view, &mut plan);
-    // A random target may be the unit's own shard.
-    picks.retain(|pick| pick.from != pick.to);
-    picks.truncate(policy.max_moves_per_round.unwrap_or(usize::MAX));
-    plan.moves = with_reasons(&picks, reports, policy.strategy.family(), &plan.scores);
-    running.extend_from_slice(&plan.moves);
-    plan
-}
-
-fn with_reasons(
-    picks: &[Pick],
-    reports: &[Report],
-    strategy: &'static str,
-    scores: &[f64],
-) -> Vec<Move> {
-    let mut projected: Vec<f64> = reports.iter().map(|report| report.score).collect();
-    for pick in picks {
-        projected[pick.from] -= pick.unit.load;
-        projected[pick.to] += pick.unit.load;
-    }
-    let projected_max = projected.into_iter().fold(f64::MIN, f64::max);
-    let with_reason = |pick: &Pick| Move {
-        unit: pick.unit.unit,
-        from: reports[pick.from].shard,
-        to: reports[pick.to].shard,
-        reason: Reason {
-            strategy,
-            from_score: scores[pick.from],
-            to_score: scores[pick.to],
-            load: pick.unit.load,
-            projected_max,
-        },
-    };
-    picks.iter().map(with_reason).collect()
 }
 
 impl fmt::Display for Reason {

@@ -4,7 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Move, Policy, Report, Round, ShardId, UnitId, strategies::Planner};
+use crate::{
+    plan::{Move, Plan, Reason},
+    policy::Policy,
+    report::{Report, Round, ShardId, UnitId},
+    strategies::Planner,
+    view::{Pick, View},
+};
 
 /// Rounds for which the unit of an aborted move stays where it is.
 const ABORT_BLOCK_ROUNDS: Round = 8;
@@ -24,21 +30,21 @@ pub enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     /// The strategy's state, or `None` after a reset.
-    pub(crate) strategy: Option<StrategyState>,
+    strategy: Option<StrategyState>,
     /// Moves in progress.
-    pub(crate) running: Vec<Move>,
+    running: Vec<Move>,
     /// The last policy's grace period, which outlives the counters.
-    pub(crate) grace_rounds: Round,
+    grace_rounds: Round,
     /// The first round in which each unit may move again.
-    pub(crate) not_before: BTreeMap<UnitId, Round>,
+    not_before: BTreeMap<UnitId, Round>,
 }
 
 /// Counters indexed by report position. Valid for one policy and one list of shards.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct StrategyState {
-    pub(crate) policy: Policy,
-    pub(crate) members: Vec<ShardId>,
-    pub(crate) planner: Planner,
+struct StrategyState {
+    policy: Policy,
+    members: Vec<ShardId>,
+    planner: Planner,
 }
 
 impl State {
@@ -82,7 +88,7 @@ impl State {
 
 impl StrategyState {
     /// Returns the planner, recreating it if the policy or the shards changed.
-    pub(crate) fn planner<'a>(
+    fn planner<'a>(
         strategy: &'a mut Option<Self>,
         reports: &[Report],
         policy: &Policy,
@@ -103,4 +109,79 @@ impl StrategyState {
         // A shard that has left since has no counters any more.
         self.planner.moved(place(done.from), place(done.to), round);
     }
+}
+
+/// Plans the moves of `round`.
+///
+/// `reports` must hold one report per shard, with shards and units in ascending order. The result
+/// is deterministic. A change of shards or policy resets the counters.
+///
+/// Each move is in progress until it is passed to [`State::finish`].
+///
+/// # Panics
+/// When the reports are not in ascending order of their shards.
+#[must_use]
+pub fn plan(reports: &[Report], round: Round, policy: &Policy, state: &mut State) -> Plan {
+    assert!(
+        reports.is_sorted_by(|a, b| a.shard < b.shard),
+        "one report per shard, in ascending order of shards"
+    );
+    state.not_before.retain(|_, not_before| *not_before > round);
+    state.grace_rounds = policy.grace_rounds;
+    let State {
+        strategy,
+        running,
+        not_before,
+        ..
+    } = state;
+    let planner = StrategyState::planner(strategy, reports, policy);
+    let fresh = |&shard: &usize| reports[shard].as_of.saturating_add(policy.stale_rounds) >= round;
+    let shards: Vec<usize> = (0..reports.len()).filter(fresh).collect();
+    let mut plan = Plan::default();
+    if shards.is_empty() {
+        plan.scores = reports.iter().map(|report| report.score).collect();
+        return plan;
+    }
+    let view = View {
+        round,
+        reports,
+        shards: &shards,
+        running,
+        held: not_before,
+        move_cost: policy.move_cost,
+    };
+    let mut picks = planner.plan(&view, &mut plan);
+    // A random target may be the unit's own shard.
+    picks.retain(|pick| pick.from != pick.to);
+    picks.truncate(policy.max_moves_per_round.unwrap_or(usize::MAX));
+    plan.moves = with_reasons(&picks, reports, policy.strategy.family(), &plan.scores);
+    running.extend_from_slice(&plan.moves);
+    plan
+}
+
+fn with_reasons(
+    picks: &[Pick],
+    reports: &[Report],
+    strategy: &'static str,
+    scores: &[f64],
+) -> Vec<Move> {
+    let mut projected: Vec<f64> = reports.iter().map(|report| report.score).collect();
+    for pick in picks {
+        projected[pick.from] -= pick.unit.load;
+        projected[pick.to] += pick.unit.load;
+    }
+    let projected_max = projected.into_iter().fold(f64::MIN, f64::max);
+    let with_reason = |pick: &Pick| Move {
+        unit: pick.unit.unit,
+        from: reports[pick.from].shard,
+        to: reports[pick.to].shard,
+        reason: Reason {
+            strategy,
+            from_score: scores[pick.from],
+            to_score: scores[pick.to],
+            load: pick.unit.load,
+            projected_max,
+        },
+    };
+    picks.iter().map(with_reason).collect()
 }

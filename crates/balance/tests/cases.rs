@@ -616,7 +616,7 @@ fn units_below_the_move_cost_stay() {
     assert_eq!(plan_for(&policy("pair-fill")).moves.len(), 33);
     let between = plan_for(&Policy::between_machines(Strategy::default()));
     assert_eq!(between.moves, []);
-    assert_eq!(between.hot_units.len(), 1, "and somebody is told");
+    assert_eq!(between.hot_units.len(), 1, "the hot unit is reported");
 }
 
 #[test]

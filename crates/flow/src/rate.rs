@@ -136,7 +136,7 @@ impl DispatchRate {
         Ok(())
     }
 
-    /// Returns the effective limits, caps the publish rate in messages and bytes per second. The
+    /// Returns the effective limits, given the publish rate in messages and bytes per second. The
     /// default burst follows the effective rate.
     #[must_use]
     pub fn limits(&self, published: (u64, u64)) -> Limits {

@@ -191,7 +191,7 @@ impl Caps {
         }
     }
 
-    /// Returns the remaining limits, caps the remainder of the tightest ones.
+    /// Returns the remaining limits, given the remainder of the tightest ones.
     fn after(&self, least: Tightest) -> Self {
         let start = self.least();
         let messages = start.messages.saturating_sub(least.messages);

@@ -12,7 +12,7 @@ pub enum ProtocolError {
         frame_bytes_max: u32,
     },
     /// The frame has no room for the size of its command.
-    #[error("frame of {0} bytes is below the minimum of 4")]
+    #[error("a frame of {0} bytes, the least is 4")]
     TooShort(u32),
     /// A part's declared length exceeds the available bytes.
     #[error("{part} claims {claimed_bytes} bytes of {available_bytes}")]
@@ -25,7 +25,7 @@ pub enum ProtocolError {
         available_bytes: usize,
     },
     /// A part is truncated.
-    #[error("{0} is truncated")]
+    #[error("{0} is cut off")]
     CutOff(&'static str),
     /// An unknown magic number precedes the metadata.
     #[error("unknown magic number {0:#06x}")]
@@ -48,7 +48,7 @@ pub enum ProtocolError {
     #[error("unknown command {0}")]
     UnknownCommand(u32),
     /// A count of messages below 1.
-    #[error("invalid batch size {0}")]
+    #[error("a batch of {0} messages")]
     MessageCount(i32),
 }
 
@@ -56,25 +56,25 @@ pub enum ProtocolError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// A truncated varint.
-    #[error("truncated varint")]
+    #[error("a varint is cut off")]
     VarintCutOff,
     /// A varint has more than 10 bytes.
     #[error("a varint over 10 bytes")]
     VarintTooLong,
     /// A truncated field value.
-    #[error("truncated field")]
+    #[error("a field is cut off")]
     FieldCutOff,
     /// A field number of 0 or above 2^29 - 1.
     #[error("a field number out of range")]
     FieldNumber,
     /// An unknown or obsolete wire type.
-    #[error("unknown wire type")]
+    #[error("an unknown layout of a field")]
     WireType,
     /// A known field with the wrong wire type.
     #[error("field has the wrong wire type")]
     FieldType,
     /// Text that is not UTF-8.
-    #[error("string is not valid UTF-8")]
+    #[error("string is not UTF-8")]
     Text,
     /// More than 8 levels of nesting, including the command.
     #[error("messages nested too deep")]

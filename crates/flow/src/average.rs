@@ -32,18 +32,6 @@ impl Average {
     pub fn shown(&self) -> u64 {
         self.0.map_or(0, |average| average.round() as u64)
     }
-
-    /// Returns the best available estimate for a consumer: its own average, else the largest among
-    /// the subscription's other consumers, else the topic's.
-    #[must_use]
-    pub fn nearest(own: Self, others: impl IntoIterator<Item = Self>, topic: Self) -> Self {
-        let largest = |others: f64, other: f64| others.max(other);
-        let mut others = others.into_iter().filter_map(|other| other.0);
-        let found = own
-            .0
-            .or_else(|| others.next().map(|first| others.fold(first, largest)));
-        Self(found.or(topic.0))
-    }
 }
 
 #[cfg(test)]
@@ -82,21 +70,6 @@ mod tests {
                 assert!(value.is_finite() && value >= 1.0, "{value}");
             }
         }
-    }
-
-    #[test]
-    fn ema_estimate_comes_from_the_nearest_that_has_one() {
-        let of = |messages| {
-            let mut average = Average::default();
-            average.observe(Messages(messages), Entries(1));
-            average
-        };
-        let unset = Average::default();
-        let others = [of(50), unset, of(7)];
-        assert_eq!(Average::nearest(of(3), others, of(20)).get(), Some(3.0));
-        assert_eq!(Average::nearest(unset, others, of(20)).get(), Some(50.0));
-        assert_eq!(Average::nearest(unset, [unset], of(20)).get(), Some(20.0));
-        assert_eq!(Average::nearest(unset, [], unset).get(), None);
     }
 
     #[test]

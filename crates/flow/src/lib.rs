@@ -28,7 +28,7 @@ pub use lease::{Ask, Coordinator, Lease, Lessee};
 pub use limiter::{Allowance, Closed, Limiter, Reservation, Terms};
 pub use permits::{AVAILABLE_MAX, Account, Grant, Granter, Permits};
 pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};
-pub use read_plan::{Budget, Stop, estimated_entries, estimated_entries_of_bytes};
+pub use read_plan::{Budget, Stop};
 pub use scope::{Scope, ScopeKind, Unit, Wake};
 pub use throttle::{Throttle, ThrottleCounts, Withheld};
 pub use token_bucket::TokenBucket;

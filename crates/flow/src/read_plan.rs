@@ -1,7 +1,7 @@
 //! Decides how many entries a dispatch pass may read.
 
 use crate::limiter::{Step, TokensLeft};
-use crate::{Allowance, Average, Bytes, Entries, Messages, Withheld};
+use crate::{Allowance, Bytes, Entries, Messages, Withheld};
 
 /// The remaining limits of one read plan for one consumer.
 ///
@@ -246,30 +246,6 @@ fn admit_within(
     Ok((caps.after(least), step))
 }
 
-/// Estimates the entries to read for `messages` from a store without message counts. For positive
-/// `messages`, returns from 1 to `limit`, and 1 if there is no average yet (apache/pulsar#18553).
-#[must_use]
-pub fn estimated_entries(messages: i64, average: Average, limit: Entries) -> Entries {
-    let Some(average) = average.get().filter(|_| messages > 0) else {
-        return Entries(u64::from(messages > 0));
-    };
-    let entries = (messages as f64 / average).ceil();
-    Entries((entries as u64).clamp(1, limit.0.max(1)))
-}
-
-/// Like [`estimated_entries`], for `bytes`, using the ledger's mean entry size.
-#[must_use]
-pub fn estimated_entries_of_bytes(bytes: i64, ledger: (Entries, Bytes), limit: Entries) -> Entries {
-    let (entries, size) = ledger;
-    if bytes <= 0 || entries.0 == 0 || size.0 == 0 {
-        return Entries(u64::from(bytes > 0));
-    }
-    // bytes / (size / entries), rounded up.
-    let found = u128::from(bytes.unsigned_abs()) * u128::from(entries.0);
-    let found = u64::try_from(found.div_ceil(u128::from(size.0))).unwrap_or(u64::MAX);
-    Entries(found.clamp(1, limit.0.max(1)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn one_permit_takes_a_whole_entry_and_debt_takes_none() {
+    fn permit_zero_read_one_permit_takes_a_whole_entry_and_debt_takes_none() {
         assert_eq!(taken(1, &[100; 3]), (1, Stop::Permits));
         assert_eq!(taken(0, &[100; 3]), (0, Stop::Permits));
         assert_eq!(taken(-99, &[100; 3]), (0, Stop::Permits));
@@ -335,43 +311,6 @@ mod tests {
             (0..3).for_each(|_| assert_eq!(budget.admit(one.0, one.1), Ok(())));
             assert_eq!(budget.admit(one.0, one.1), Err(stop), "after three");
         }
-    }
-
-    #[test]
-    fn permit_zero_read_without_counts_the_read_is_never_empty_and_starts_at_one() {
-        let mut average = Average::default();
-        assert_eq!(estimated_entries(1000, average, PASS.0), Entries(1));
-        average.observe(Messages(100), Entries(1));
-        assert_eq!(estimated_entries(1000, average, PASS.0), Entries(10));
-        for (permits, sizes) in [
-            (1000, [10, 500, 1]),
-            (4, [1, 4, 1]),
-            (-1, [0; 3]),
-            (2, [1, 2, 1]),
-        ] {
-            for (batch, entries) in [100, 1, 1000].into_iter().zip(sizes) {
-                let mut average = Average::default();
-                average.observe(Messages(batch), Entries(1));
-                assert_eq!(
-                    estimated_entries(permits, average, PASS.0),
-                    Entries(entries)
-                );
-            }
-        }
-        assert_eq!(estimated_entries(i64::MAX, average, Entries(0)), Entries(1));
-        assert_eq!(estimated_entries(i64::MIN, average, PASS.0), Entries(0));
-    }
-
-    #[test]
-    fn without_counts_bytes_become_entries_by_the_mean_size_of_the_ledger() {
-        let ledger = (Entries(3), Bytes(100));
-        let entries = |bytes| estimated_entries_of_bytes(bytes, ledger, PASS.0).0;
-        assert_eq!(
-            [-1, 0, 1, 33, 34, 100, i64::MAX].map(entries),
-            [0, 0, 1, 1, 2, 3, 500]
-        );
-        let empty = estimated_entries_of_bytes(100, (Entries(0), Bytes(0)), PASS.0);
-        assert_eq!(empty, Entries(1), "one entry teaches the size");
     }
 
     proptest! {

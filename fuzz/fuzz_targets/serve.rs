@@ -81,8 +81,7 @@ impl Served {
             limits: Limits::default(),
             default_partitions: 0,
         };
-        let (log, _nobody_listens) = crossbeam_channel::bounded(1);
-        let server = Server::start(&runtime, &serving, log).expect("a port");
+        let server = Server::start(&runtime, &serving).expect("a port");
         let url = server.urls()[0].as_str();
         let address = url.strip_prefix("pulsar://").unwrap_or(url).to_owned();
         let mut witness = connect(&address);

@@ -124,7 +124,7 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 
-    /// Disk driver (default: what the environment's DISK says, else auto)
+    /// Disk driver (default: what the environment's PELTON_DISK says, else auto)
     #[arg(long, value_enum)]
     pub(crate) disk: Option<Disk>,
 

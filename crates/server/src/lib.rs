@@ -5,6 +5,7 @@
 //! | `args`, `config` | the command line and the file that may stand for it |
 //! | `admin` | the interface for operators, over HTTP |
 //! | `commands` | one thin module per subcommand |
+//! | `logging` | log output of the server |
 //! | `security` | TLS, credentials and rights, for both |
 //! | `serve` | the server: connections of Pulsar clients on the shards' own threads |
 //! | `files`, `outcome` | what a command writes, and how it ends |
@@ -16,6 +17,7 @@ mod commands;
 mod config;
 mod entry_format;
 mod files;
+mod logging;
 mod outcome;
 mod security;
 mod serve;

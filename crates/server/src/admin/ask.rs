@@ -112,8 +112,15 @@ impl State {
     /// Why subscriptions and consumers get nothing, those of all shards.
     pub(super) async fn explanations(&self) -> Result<Vec<Explanation>, Failure> {
         let mut all = Vec::new();
-        for shard in &self.shared.handles {
-            all.extend(explain(shard, None).await?);
+        for _ in 0..=pelton_shard::Router::EXPLAIN_RETRIES {
+            let moves = self.shared.router.moves();
+            all.clear();
+            for shard in &self.shared.handles {
+                all.extend(explain(shard, None).await?);
+            }
+            if self.shared.router.explains_all(moves, &all) {
+                break;
+            }
         }
         all.retain(|one: &Explanation| self.is_visible(&one.topic));
         Ok(all)

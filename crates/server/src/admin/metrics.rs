@@ -18,11 +18,19 @@ const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const CLUSTER: (&str, &str) = ("cluster", "pelton");
 
 pub(super) async fn page(state: &State, asked: &Asked<'_>) -> Answered {
-    let all = state.stats().await?;
+    // A shard that is stuck or dead gives no statistics, and the page must still show that.
+    let all = match state.shared.handles.iter().all(|shard| shard.is_alive()) {
+        true => state.stats().await.ok(),
+        false => None,
+    };
+    let mut page = Page::new();
+    super::health::metrics(&mut page, state);
+    connections(&mut page, state);
+    let Some(all) = all else {
+        return Ok(Answer::text(CONTENT_TYPE, page.finish()));
+    };
     let collector = state.collector.borrow();
     let shards: Vec<_> = collector.totals().collect();
-    let mut page = Page::new();
-    connections(&mut page, state);
     lanes(&mut page, &all);
     let topics = Topics::of(&all);
     topics.count(&mut page);

@@ -11,6 +11,7 @@ mod collector;
 mod contract;
 mod delete;
 mod explain;
+mod health;
 mod hosts;
 mod metrics;
 mod overview;
@@ -127,7 +128,7 @@ pub(crate) fn start(
             restricted_to: None,
         };
         if let Err(error) = run(listener, state) {
-            shared.say(format!("the admin interface ended: {error}"));
+            pelton_shard::log!(ERROR, "admin_failed", "the admin interface ended: {error}");
         }
     };
     spawn_named("pelton-admin", thread)

@@ -40,7 +40,7 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
         ["metrics"] => metrics::page(state, &asked).await,
         ["pelton", "overview"] => overview::answer(state).await,
         ["pelton", "explain"] => explain::answer(state, &asked).await,
-        ["admin", "v2", "brokers", "health" | "ready"] => health(state),
+        ["admin", "v2", "brokers", "health" | "ready"] => super::health::check(state),
         ["admin", "v2", "brokers", "dispatchRate"] => rates::of_server(state, &asked).await,
         ["admin", "v2", "brokers", "configuration", ref row @ ..] => {
             policies::of_server(state, &asked, row).await
@@ -238,18 +238,6 @@ async fn resolve(
         }
     }
     Ok(literal.named)
-}
-
-/// Whether every shard takes turns. None is asked, so that no load delays the answer.
-fn health(state: &State) -> Answered {
-    let mut shards = state.shared.handles.iter();
-    match shards.find(|shard| !shard.is_alive()) {
-        None => Ok(Answer::text("text/plain", "ok")),
-        Some(shard) => Err(Failure::broken(format!(
-            "shard {} has taken no turn for a second or more",
-            shard.index()
-        ))),
-    }
 }
 
 /// As a broker is called: without the scheme of its URL.

@@ -9,6 +9,7 @@ use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 
 use super::{Disk, Durability, at_least_1, shards};
+use crate::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on a port of its own, and clients find the one of their topic: they are given
 /// the address of --listen alone.
@@ -65,6 +66,14 @@ pub(crate) struct Serve {
     /// Limits /metrics, /pelton/*, the page and lists to the namespaces in which the caller's role has a right
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) restrict_metrics: bool,
+
+    /// Least severe level that is logged to standard error
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = LogLevel::Info)]
+    pub(crate) log_level: LogLevel,
+
+    /// Format of log lines
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
+    pub(crate) log_format: LogFormat,
 
     /// Shards, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]

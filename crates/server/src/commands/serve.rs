@@ -1,6 +1,6 @@
 //! `pelton serve`: opens the engine, listens, and ends in order at a signal.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -8,22 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::bounded;
 use pelton_shard::broker::Retention;
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
-use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, spawn_named};
+use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, log};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level::pipe};
 
 use crate::admin;
 use crate::args::Serve;
 use crate::config;
+use crate::logging::{self, LogFormat};
 use crate::outcome::{Failure, print};
 use crate::security::SecurityOptions;
 use crate::serve::{Entrances, Limits, Server, Serving};
-
-/// Lines that may wait to be printed; more are dropped, for a shard does not wait.
-const LINES_MAX: usize = 1_000;
 
 /// How long connections have to take what they are owed, and how long the engine has to end.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -33,6 +31,18 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
     if serve.print_config {
         return print(&config::printed(serve)?);
     }
+    let _flush = logging::init(serve.log_level, serve.log_format);
+    match serve_until_signal(serve) {
+        // A log collector expects nothing but JSON.
+        Err(Failure::Error(line)) if serve.log_format == LogFormat::Json => {
+            log!(ERROR, "fatal", "{line}");
+            Err(Failure::Told)
+        }
+        result => result,
+    }
+}
+
+fn serve_until_signal(serve: &Serve) -> Result<(), Failure> {
     let mut signals = Signals::watch().map_err(|error| {
         let text =
             format!("watching for SIGTERM failed: {error}; run it where signals are handled");
@@ -54,11 +64,9 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
         ..EngineOptions::default()
     })
     .map_err(|error| Failure::Error(not_opened(&error, &serve.data)))?;
-    let (log, lines) = bounded(LINES_MAX);
-    let started = Server::start_at(entrances, &runtime, &serving, log);
+    let started = Server::start_at(entrances, &runtime, &serving);
     let server = started.map_err(Failure::Error)?;
     admin::start(admin_port, server.shared(), runtime.clock()).map_err(Failure::Error)?;
-    spawn_named("pelton-log", move || tell(&lines)).map_err(Failure::error)?;
     if runtime.shards() > 1 {
         let rounds = match serve.balance {
             true => Rounds::Act,
@@ -69,11 +77,24 @@ pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
     }
     warn_of_others(serve, &server);
     let urls = [server.urls(), server.tls_urls()].concat().join(" ");
+    let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
+    log!(
+        INFO,
+        "started",
+        "pelton {version} is serving {data} at {urls}"
+    );
+    for note in runtime.notes() {
+        log!(DEBUG, "engine_note", "{note}");
+    }
     print(&format!("ready: {urls} http://{admin}\n"))?;
     while signals.wait().map_err(Failure::error)? == Signal::Reload {
         match server.reload() {
-            Ok(()) => eprintln!("pelton: certificates, keys and passwords were read again"),
-            Err(why) => eprintln!("pelton: nothing was changed: {why}"),
+            Ok(()) => log!(
+                INFO,
+                "reloaded",
+                "certificates, keys and passwords were read again"
+            ),
+            Err(why) => log!(ERROR, "reload_failed", "nothing was changed: {why}"),
         }
     }
     end(&server, &runtime)
@@ -95,7 +116,7 @@ fn not_opened(error: &OpenError, dir: &Path) -> String {
                 "{why}; put them back from a copy, or see what is left with `pelton log dump {dir}`"
             )
         }
-        OpenError::Driver(_) => text.replace("DISK=auto", "--disk auto"),
+        OpenError::Driver(_) => text.replace("PELTON_DISK=auto", "--disk auto"),
         _ => text,
     }
 }
@@ -113,7 +134,11 @@ fn warn_of_others(serve: &Serve, server: &Server) {
             (true, false) => "takes tokens and passwords in the clear",
             (true, true) => continue,
         };
-        eprintln!("pelton: {address} is open to others, and {what}");
+        log!(
+            WARN,
+            "insecure_listener",
+            "{address} is open to others, and {what}"
+        );
     }
 }
 
@@ -198,6 +223,7 @@ fn addresses(serve: &Serve, first: SocketAddr, above: u16) -> Vec<SocketAddr> {
 
 /// Stops in order: nobody new, receipts that are owed, then the engine.
 fn end(server: &Server, runtime: &Runtime) -> Result<(), Failure> {
+    log!(INFO, "stopping", "shutting down");
     server.drain();
     let clock = runtime.clock();
     let until_ns = clock.now_ns() + pelton_shard::nanos(DRAIN);
@@ -254,14 +280,6 @@ impl Signals {
                 Ok(_) => return Ok(Signal::Reload),
             }
         }
-    }
-}
-
-fn tell(lines: &Receiver<String>) {
-    let mut err = io::stderr();
-    for line in lines {
-        // Nobody is left who could be told that it cannot be told.
-        let _ = writeln!(err, "pelton: {line}");
     }
 }
 

@@ -273,10 +273,12 @@ impl Connection {
         count(&cx.shared.counters.flow_for_nobody);
         if cx.now.mono_ns >= self.says_flow_ns {
             self.says_flow_ns = cx.now.mono_ns + SAY_FLOW_NS;
-            cx.shared.say(format!(
+            pelton_shard::log!(
+                WARN,
+                "flow_ignored",
                 "connection of {}: FLOW for consumer {consumer_id}, which is not attached, is ignored",
                 self.peer
-            ));
+            );
         }
     }
 

@@ -39,8 +39,6 @@ pub(crate) struct Shared {
     pub(crate) hosts: Vec<OnceLock<(Sender<Demand>, Waker)>>,
     /// Of topics that clients make by asking how many they have; 0: such topics have none.
     pub(crate) default_partitions: u32,
-    /// Lines for whoever runs the server. A full channel drops them: a shard does not wait for it.
-    pub(crate) log: Sender<String>,
     pub(crate) counters: Counters,
     /// The server stops: nobody new is let in, and everybody is told.
     pub(crate) draining: AtomicBool,
@@ -141,11 +139,6 @@ pub(crate) fn count(counter: &AtomicU64) {
 }
 
 impl Shared {
-    /// Says a line, unless too many wait to be said.
-    pub(crate) fn say(&self, line: String) {
-        let _ = self.log.try_send(line);
-    }
-
     /// The URL of the port with TLS of the shard that owns a topic.
     pub(crate) fn tls_url_of(&self, topic: &str) -> Option<&str> {
         let owner = self.router.shard_of(topic) as usize;

@@ -156,9 +156,11 @@ impl Host {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     count(&self.cx.shared.counters.accept_errors);
-                    self.cx
-                        .shared
-                        .say(format!("accepting a connection failed: {error}"));
+                    pelton_shard::log!(
+                        ERROR,
+                        "accept_failed",
+                        "accepting a connection failed: {error}"
+                    );
                     self.accepts_from_ns = Some(now_ns + ACCEPT_AGAIN_NS);
                 }
             }
@@ -200,8 +202,11 @@ impl Host {
         let socket = match watched.and_then(|()| Socket::new(stream, tls)) {
             Ok(socket) => socket,
             Err(error) => {
-                let shared = &self.cx.shared;
-                shared.say(format!("taking in {peer} failed: {error}"));
+                pelton_shard::log!(
+                    WARN,
+                    "connection_failed",
+                    "taking in {peer} failed: {error}"
+                );
                 self.free.push(index);
                 return;
             }
@@ -262,7 +267,12 @@ impl Host {
             count(&shared.counters.malformed);
         }
         if !matches!(end, End::Gone) {
-            shared.say(format!("connection of {} closed: {end}", connection.peer));
+            pelton_shard::log!(
+                WARN,
+                "connection_closed",
+                "connection of {} closed: {end}",
+                connection.peer
+            );
         }
         shared.counters.open.fetch_sub(1, Ordering::Relaxed);
         let queued = &shared.counters.queued_bytes;

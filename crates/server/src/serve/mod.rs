@@ -38,7 +38,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crossbeam_channel::Sender;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::net::TcpListener;
 use pelton_shard::{
@@ -120,13 +119,9 @@ impl Server {
     ///
     /// # Errors
     /// One line: which address was taken, or what else was not to be had.
-    pub fn start(
-        runtime: &Runtime,
-        serving: &Serving,
-        log: Sender<String>,
-    ) -> Result<Server, String> {
+    pub fn start(runtime: &Runtime, serving: &Serving) -> Result<Server, String> {
         let entrances = Entrances::take(serving, runtime.clock())?;
-        Server::start_at(entrances, runtime, serving, log)
+        Server::start_at(entrances, runtime, serving)
     }
 
     /// The same with ports that were taken before.
@@ -134,7 +129,6 @@ impl Server {
         entrances: Entrances,
         runtime: &Runtime,
         serving: &Serving,
-        log: Sender<String>,
     ) -> Result<Server, String> {
         let Entrances {
             security,
@@ -156,7 +150,6 @@ impl Server {
             bars: Claims::default(),
             hosts: plain.iter().map(|_| OnceLock::new()).collect(),
             default_partitions: serving.default_partitions,
-            log,
             counters: Counters::default(),
             draining: AtomicBool::new(false),
             started_ms: runtime.clock().wall_ms(),

@@ -45,8 +45,7 @@ fn a_draining_server_accepts_acks_until_its_grace_period_ends() {
         ..EngineOptions::default()
     };
     let runtime = pelton_shard::open(options).expect("an engine");
-    let (log, _lines) = crossbeam_channel::unbounded();
-    let server = pelton_server::Server::start(&runtime, &serving(), log).expect("a server");
+    let server = pelton_server::Server::start(&runtime, &serving()).expect("a server");
     let mut client = Client::at(server.urls()[0].trim_start_matches("pulsar://"), None);
     client.connect();
     assert!(ack_after_close(&mut client, || server.drain()));

@@ -14,6 +14,7 @@ mod client;
 mod compat;
 mod driven;
 mod end_to_end;
+mod failures;
 mod faults;
 mod hostile;
 mod limits;

@@ -53,9 +53,8 @@ fn is_there(driver: &mut Driver, clock: &Clock, mut resting: Work) -> bool {
 fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
     let (runtime, mut driver) = open_driven(EngineOptions::default()).expect("an engine");
     let serving = serving();
-    let (log, _said) = crossbeam_channel::unbounded();
     let server = thread::scope(|scope| {
-        let starting = scope.spawn(|| Server::start(&runtime, &serving, log));
+        let starting = scope.spawn(|| Server::start(&runtime, &serving));
         while !starting.is_finished() {
             driver.run_once();
             thread::yield_now();

@@ -1,0 +1,283 @@
+//! Every failure gives a log line and a metric, and the health check follows it.
+
+use std::fs;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use pelton_wire::commands::{Command as Frame, SubType};
+use serde_json::Value;
+
+use crate::client::Client;
+use crate::server::{PATIENCE, Server};
+
+/// Starts a server from a shell that runs `setup` first.
+fn start_after(setup: &str, flags: &[&str]) -> Server {
+    let script = format!("{setup}; exec \"$0\" \"$@\"");
+    Server::start_as(&["bash", "-c", &script, crate::binary()], flags)
+}
+
+fn durable(dir: &Path) -> [&str; 3] {
+    ["--durability=synced", "--data", dir.to_str().unwrap()]
+}
+
+#[track_caller]
+fn metric(server: &Server, series: &str) -> u64 {
+    let (_, page) = server.http("GET", "/metrics", "");
+    let value = page.lines().find_map(|line| line.strip_prefix(series));
+    value.expect(series).trim().parse().unwrap()
+}
+
+/// Returns the log line of a failure, which must also be counted.
+#[track_caller]
+fn reported(server: &Server, kind: &str) -> String {
+    let series = format!("pelton_failures_total{{shard=\"0\",kind=\"{kind}\"}}");
+    assert!(metric(server, &series) > 0, "{series}");
+    server.says(&[&format!("event=\"{kind}\"")])
+}
+
+#[track_caller]
+fn wait_for_health(server: &Server, status: u16, reason: &str) {
+    let began = Instant::now();
+    loop {
+        let answer = server.http("GET", "/admin/v2/brokers/health", "");
+        if answer.0 == status && answer.1.contains(reason) {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "{answer:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Returns whether the message was receipted.
+fn send(client: &mut Client, sequence: u64, payload: &[u8]) -> bool {
+    client.publish(1, sequence, payload);
+    let answer = client.find(|frame, _| match frame {
+        Frame::SendReceipt(_) => Some(true),
+        Frame::SendError(_) | Frame::CloseProducer(_) => Some(false),
+        _ => None,
+    });
+    answer == Some(true)
+}
+
+/// Limits the file offset that the server may write at. It must ignore SIGXFSZ.
+fn limit_file_size(server: &Server, limit: &str) {
+    let flags = [
+        format!("--pid={}", server.child.id()),
+        format!("--fsize={limit}:"),
+    ];
+    assert!(
+        Command::new("prlimit")
+            .args(flags)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+/// Overwrites the stored `payload`, and returns its file and offset.
+fn corrupt(dir: &Path, payload: &[u8]) -> (PathBuf, u64) {
+    let files = fs::read_dir(dir.join("shard-0")).unwrap();
+    let path = files.map(|file| file.unwrap().path()).min().unwrap();
+    let file = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .unwrap();
+    let mut bytes = vec![0; 1 << 18];
+    file.read_exact_at(&mut bytes, 0).unwrap();
+    let offset = bytes
+        .windows(payload.len())
+        .position(|it| it == payload)
+        .unwrap() as u64;
+    file.write_all_at(b"????", offset).unwrap();
+    file.sync_all().unwrap();
+    (path, offset)
+}
+
+#[test]
+fn a_poisoned_log_and_a_failed_metadata_write_are_reported() {
+    let server = start_after("trap '' XFSZ", &["--durability=synced"]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    wait_for_health(&server, 200, "ok");
+    limit_file_size(&server, "1");
+    assert!(Client::connected(&server).produce("new", 1, "q").is_err());
+    assert!(!send(&mut client, 1, b"x"));
+    assert!(metric(&server, "pelton_metadata_write_failures_total") > 0);
+    server.says(&["ERROR", "metadata_write_failed", ".redb"]);
+    assert!(reported(&server, "log_poisoned").contains("shard-0/seg-"));
+    wait_for_health(&server, 503, "shard 0: the log is poisoned");
+    assert_eq!(metric(&server, "pelton_shard_healthy{shard=\"0\"}"), 0);
+}
+
+#[test]
+fn health_recovers_when_segments_can_be_created_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&durable(dir.path()));
+    let mut client = server.backlog(SubType::Shared, 1);
+    let (shard, away) = (dir.path().join("shard-0"), dir.path().join(".away"));
+    fs::rename(&shard, &away).unwrap();
+    let payload = vec![7; 256 << 10];
+    assert!((1..4_000).any(|sequence| !send(&mut client, sequence, &payload)));
+    assert!(reported(&server, "no_segment").contains("No such file"));
+    wait_for_health(&server, 503, "no segment file can be created");
+    fs::rename(&away, &shard).unwrap();
+    wait_for_health(&server, 200, "ok");
+    server.says(&["INFO", "log_resumed"]);
+}
+
+#[test]
+fn a_cut_tail_and_a_damaged_entry_are_reported_with_file_and_offset() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&durable(dir.path()));
+    let mut client = server.backlog(SubType::Shared, 0);
+    for (sequence, payload) in (0..).zip(["to be damaged", "intact", "to be torn"]) {
+        assert!(send(&mut client, sequence, payload.as_bytes()));
+    }
+    drop(server);
+    let (path, offset) = corrupt(dir.path(), b"to be torn");
+    // Later blocks would prove that the torn one had been synced.
+    let (block, file) = (
+        offset / 4_096 * 4_096,
+        fs::File::options().write(true).open(&path),
+    );
+    file.unwrap()
+        .write_all_at(&[0; 16 << 10], block + 4_096)
+        .unwrap();
+    let server = Server::start(&durable(dir.path()));
+    let place = format!("{} at offset ", path.display());
+    let line = reported(&server, "tail_cut");
+    assert!(line.contains(&format!("{place}{block} ")), "{line}");
+
+    let (_, offset) = corrupt(dir.path(), b"to be damaged");
+    let mut client = server.backlog(SubType::Shared, 0);
+    client.flow(2, 10);
+    assert_eq!(client.receive(), b"intact");
+    let line = reported(&server, "damaged_entry");
+    let (_, rest) = line.split_once(&place).expect(&line);
+    let entry: u64 = rest.split(' ').next().unwrap().parse().unwrap();
+    assert!((entry..entry + 200).contains(&offset), "{offset}: {line}");
+    assert!(line.contains("public/default/t "), "{line}");
+}
+
+#[test]
+fn a_failed_pin_is_reported() {
+    let one_cpu = "taskset -pc $(cut -d' ' -f39 /proc/self/stat) $$ >/dev/null";
+    let server = start_after(one_cpu, &["--pin", "--shards=2"]);
+    assert!(reported(&server, "pin_failed").contains("2 shards on 1 allowed CPUs"));
+    wait_for_health(&server, 200, "ok");
+}
+
+#[test]
+fn a_fallback_from_io_uring_is_reported_unless_the_pool_was_chosen() {
+    // A ring needs locked memory, unless the process has CAP_IPC_LOCK.
+    let setup = r#"ulimit -l 0; [ $EUID != 0 ] || exec setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock "$0" "$@""#;
+    let server = start_after(setup, &[]);
+    assert!(reported(&server, "io_uring_fallback").contains("pread pool"));
+    let server = start_after(setup, &["--disk=pread"]);
+    let series = "pelton_failures_total{shard=\"0\",kind=\"io_uring_fallback\"}";
+    assert_eq!(metric(&server, series), 0);
+}
+
+#[test]
+fn json_lines_have_time_and_level_and_escaped_text() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("a\n\x1b[2J");
+    let flags = ["--log-format=json", "--log-level=error"];
+    let server = start_after("trap '' XFSZ", &[&flags[..], &durable(&data)].concat());
+    limit_file_size(&server, "1");
+    assert!(Client::connected(&server).produce("t", 1, "p").is_err());
+    // The first line, because the one about the start is below the level.
+    let line: Value = serde_json::from_str(&server.says(&[])).unwrap();
+    assert_eq!(line["level"], "ERROR");
+    assert_eq!(line["event"], "metadata_write_failed");
+    assert!(line["timestamp"].as_str().unwrap().ends_with('Z'));
+    assert!(
+        line["message"].as_str().unwrap().contains(r"a\n\u{1b}[2J"),
+        "{line}"
+    );
+}
+
+#[test]
+fn a_full_stderr_blocks_neither_clients_nor_the_exit() {
+    let dir = tempfile::tempdir().unwrap();
+    let pipe = dir.path().join("pipe").display().to_string();
+    let fill = format!("dd if=/dev/zero of='{pipe}' oflag=nonblock 2>/dev/null");
+    let mut server = start_after(&format!("mkfifo '{pipe}'; exec 2<>'{pipe}'; {fill}"), &[]);
+    server.reload();
+    for _ in 0..150 {
+        let mut client = Client::stranger(&server);
+        client.write(&[0xff; 8]);
+        client.is_closed();
+    }
+    drop(server.backlog(SubType::Shared, 3));
+    assert!(metric(&server, "pelton_log_lines_suppressed_total") >= 50);
+    server.terminate();
+    assert!(
+        server
+            .out
+            .recv_timeout(PATIENCE)
+            .unwrap()
+            .starts_with("clean shutdown")
+    );
+    assert!(server.child.wait().unwrap().success());
+}
+
+#[test]
+fn data_is_accessible_to_its_owner_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let server = start_after("umask 0", &durable(&data));
+    server.backlog(SubType::Shared, 1);
+    drop(server);
+    let (mut paths, mut files) = (vec![data], 0);
+    while let Some(path) = paths.pop() {
+        let mode = path.metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
+        match fs::read_dir(&path) {
+            Ok(entries) => paths.extend(entries.map(|entry| entry.unwrap().path())),
+            Err(_) => files += 1,
+        }
+    }
+    assert!(files >= 4, "the lock, two stores and a segment");
+}
+
+#[test]
+fn pelton_disk_wins_and_foreign_values_of_disk_are_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let driver = |pelton_disk: &str, disk: &str| {
+        let mut check = Command::new(crate::binary());
+        check.arg("check").current_dir(&dir);
+        let out = check
+            .env("PELTON_DISK", pelton_disk)
+            .env("DISK", disk)
+            .output()
+            .unwrap();
+        let out = String::from_utf8(out.stdout).unwrap();
+        let line = out.lines().find(|line| line.contains("disk driver"));
+        line.expect(&out).to_owned()
+    };
+    assert!(!driver("", "50G").contains("50G"));
+    assert!(driver("", "pread").contains("it is chosen"));
+    assert!(driver("pread", "uring").contains("it is chosen"));
+    assert!(driver("50G", "pread").contains("not \"50G\""));
+}
+
+#[test]
+fn explain_reports_no_consumer_while_a_producer_runs() {
+    let server = Server::start(&["--durability=written"]);
+    let mut client = server.backlog(SubType::Shared, 0);
+    client.close_consumer(2);
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| {
+            for _ in 0..300 {
+                let (status, answer) = server.http("GET", "/pelton/explain", "");
+                assert!(status == 429 || answer.contains("no_consumer"), "{answer}");
+            }
+        });
+        for sequence in (0..).take_while(|_| !asking.is_finished()) {
+            assert!(send(&mut client, sequence, b"x"));
+        }
+    });
+}

@@ -280,7 +280,10 @@ impl Shard {
         let monitor = &self.shared.monitor;
         let event = match answer {
             Answer::Disk(done) => {
-                if let Err(error) = &done.result {
+                // A shutdown cancels whatever is still in flight.
+                if let Err(error) = &done.result
+                    && !self.shared.inbox.is_closed()
+                {
                     monitor.report(FailureKind::DiskError, format_args!("{error}"));
                 }
                 Event::Disk(done)

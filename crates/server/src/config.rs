@@ -161,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_but_two_is_a_key_and_there_are_at_most_31() {
+    fn every_flag_but_two_is_a_key_and_there_are_at_most_32() {
         let command = command();
         let keys: Vec<_> = command
             .get_arguments()
             .map(|a| a.get_id().as_str())
             .filter(|key| is_key(key))
             .collect();
-        assert!((10..=31).contains(&keys.len()), "{keys:?}");
+        assert!((10..=32).contains(&keys.len()), "{keys:?}");
         for not in NOT_KEYS {
             let error = merged(&format!("{not} = true"), Vec::new()).unwrap_err();
             assert!(error.contains("there is no key"), "{error}");

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use pelton_wire::commands::{Command as Frame, SubType};
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde_json::Value;
 
 use crate::client::Client;
@@ -16,6 +17,21 @@ use crate::server::{PATIENCE, Server};
 fn start_after(setup: &str, flags: &[&str]) -> Server {
     let script = format!("{setup}; exec \"$0\" \"$@\"");
     Server::start_as(&["bash", "-c", &script, crate::binary()], flags)
+}
+
+/// Starts a server under a seccomp filter that denies io_uring, as container runtimes do.
+fn start_without_io_uring(flags: &[&str]) -> Server {
+    let rules = [(nix::libc::SYS_io_uring_setup, Vec::new())].into();
+    let deny = SeccompAction::Errno(nix::libc::EPERM.cast_unsigned());
+    let arch = std::env::consts::ARCH.try_into().unwrap();
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, deny, arch).unwrap();
+    let program = BpfProgram::try_from(filter).unwrap();
+    // The filter applies to the thread that installs it, and to its children.
+    let start = || {
+        seccompiler::apply_filter(&program).unwrap();
+        Server::start(flags)
+    };
+    std::thread::scope(|scope| scope.spawn(start).join().unwrap())
 }
 
 fn durable(dir: &Path) -> [&str; 3] {
@@ -171,11 +187,9 @@ fn a_failed_pin_is_reported() {
 
 #[test]
 fn a_fallback_from_io_uring_is_reported_unless_the_pool_was_chosen() {
-    // A ring needs locked memory, unless the process has CAP_IPC_LOCK.
-    let setup = r#"ulimit -l 0; [ $EUID != 0 ] || exec setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock "$0" "$@""#;
-    let server = start_after(setup, &[]);
+    let server = start_without_io_uring(&[]);
     assert!(reported(&server, "io_uring_fallback").contains("pread pool"));
-    let server = start_after(setup, &["--disk=pread"]);
+    let server = start_without_io_uring(&["--disk=pread"]);
     let series = "pelton_failures_total{shard=\"0\",kind=\"io_uring_fallback\"}";
     assert_eq!(metric(&server, series), 0);
 }

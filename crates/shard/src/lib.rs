@@ -92,7 +92,7 @@ pub use pelton_broker as broker;
 pub use pelton_fakes::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
-    Clock, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
+    Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
     Verdict as FactVerdict, host_report, log, logging, nanos, raise_open_files, spawn_named,
 };
 

@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use crate::descriptors::SegmentDescriptors;
 use crate::memory::{MEMORY_ALIGN, Memory};
 use crate::syscall::{at, check_size, effect, retry};
 
@@ -61,6 +62,7 @@ pub struct SegmentFile {
     mode: AtomicU8,
     /// What O_DIRECT asks of memory, offset and length, in bytes.
     align: usize,
+    _counted: SegmentDescriptors,
 }
 
 impl SegmentFile {
@@ -86,6 +88,7 @@ impl SegmentFile {
         let align = direct.as_ref().map_or(1, alignment);
         let mode = AtomicU8::new(mode as u8);
         Ok(Self {
+            _counted: SegmentDescriptors::new(1 + u64::from(direct.is_some())),
             path: path.to_owned(),
             buffered,
             direct,

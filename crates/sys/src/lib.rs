@@ -27,6 +27,7 @@ pub mod logging;
 mod affinity;
 mod cgroup;
 mod clock;
+mod descriptors;
 mod disk;
 #[cfg(test)]
 mod fault;
@@ -59,6 +60,7 @@ mod uring;
 pub use affinity::{CpuSet, cpus_allowed, current_cpu, pin};
 pub use cgroup::{Quota, quota};
 pub use clock::{Clock, ManualClock, nanos};
+pub use descriptors::DescriptorBudget;
 pub use disk::{Disk, DiskStats, Shutdown};
 pub use file::{
     Access, IoMode, SegmentFile, create_private_dir, drop_page_cache, private_file, sync_dir,

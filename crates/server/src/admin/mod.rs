@@ -43,7 +43,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use pelton_shard::broker::flow::{Admission, CONTROL_BURST, ControlQuota};
-use pelton_shard::{Clock, spawn_named};
+use pelton_shard::{Clock, DescriptorBudget, spawn_named};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::LocalSet;
@@ -56,9 +56,6 @@ use crate::serve::Shared;
 use access::Peer;
 use answer::{Answer, Failure};
 use collector::Collector;
-
-/// Requests at a time; more wait in the backlog of the socket.
-const REQUESTS_MAX: usize = 64;
 
 /// From accept to the last byte of the answer.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
@@ -145,7 +142,9 @@ fn run(listener: std::net::TcpListener, state: State) -> io::Result<()> {
 }
 
 async fn accept(listener: TcpListener, state: Rc<State>) -> io::Result<()> {
-    let places = Arc::new(Semaphore::new(REQUESTS_MAX));
+    // Further connections wait in the backlog of the socket.
+    let budget = DescriptorBudget::new(state.shared.handles.len());
+    let places = Arc::new(Semaphore::new(budget.admin_connections()));
     loop {
         let place = Arc::clone(&places).acquire_owned().await;
         let place = place.map_err(io::Error::other)?;

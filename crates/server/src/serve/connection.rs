@@ -4,6 +4,8 @@
 //! what comes back wakes it by a bit; it never waits. What each command means is in `produce.rs`,
 //! `consume.rs` and `lookup.rs`.
 
+mod linger;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -15,6 +17,7 @@ use pelton_shard::nanos;
 use pelton_wire::commands::{CloseConsumer, Command, Error, Ping, Pong, Refused};
 use pelton_wire::{NO_ID, ProtocolError, Split, frame_bytes_max, split};
 
+use self::linger::Linger;
 use super::acks::Acker;
 use super::consumer::{Consumer, Told};
 use super::context::{ConnectionId, Context, count};
@@ -56,6 +59,8 @@ pub(crate) enum End {
     Protocol(ProtocolError),
     /// It broke a rule of the server, or the server is stopping.
     Rule(&'static str),
+    /// The server drops it at once, without waiting for receipts.
+    Aborted(&'static str),
     /// Its client did not prove who it is.
     Unproven(crate::security::AuthError),
 }
@@ -66,7 +71,7 @@ impl std::fmt::Display for End {
             End::Gone => f.write_str("its client closed it"),
             End::Io(error) => error.fmt(f),
             End::Protocol(error) => error.fmt(f),
-            End::Rule(rule) => f.write_str(rule),
+            End::Rule(rule) | End::Aborted(rule) => f.write_str(rule),
             End::Unproven(why) => write!(f, "nobody known: {why}"),
         }
     }
@@ -154,6 +159,9 @@ pub(crate) struct Connection {
     pub(crate) listed: bool,
     /// Since when its client knows that the server stops.
     farewell_ns: Option<u64>,
+    /// Whether it ever had a producer.
+    pub(crate) has_produced: bool,
+    linger: Option<Linger>,
 }
 
 impl Connection {
@@ -199,12 +207,17 @@ impl Connection {
             stuck_ns: None,
             listed: false,
             farewell_ns: None,
+            has_produced: false,
+            linger: None,
         }
     }
 
     /// Reads and carries out what is there, within the share of one turn. How many frames.
     pub(crate) fn take_in(&mut self, cx: &mut Context, scratch: &mut [u8]) -> Result<u32, End> {
         let mut frames = self.publish_aside(cx.now.mono_ns);
+        if self.is_lingering() {
+            return self.discard_input(scratch, cx.now.mono_ns).map(|()| frames);
+        }
         if self.blocked.take().is_some() {
             frames += self.take_received(cx)?;
         }
@@ -247,6 +260,9 @@ impl Connection {
 
     /// When it is to be looked at although nothing happens.
     pub(crate) fn waits_until_ns(&self) -> Option<u64> {
+        if let Some(linger) = &self.linger {
+            return Some(linger.deadline_ns());
+        }
         let quota = match self.blocked {
             Some(Blocked::Quota { until_ns }) => Some(until_ns),
             _ => None,
@@ -313,6 +329,9 @@ impl Connection {
             }
         }
         self.look_at_queue(cx);
+        if self.is_lingering() && self.poll_linger(cx.now.mono_ns) {
+            return Err(End::Gone);
+        }
         Ok((count + usize::from(before > self.out.len())) as u32)
     }
 
@@ -347,6 +366,9 @@ impl Connection {
 
     /// What time alone decides. True if there is something to write.
     pub(crate) fn on_time(&mut self, cx: &mut Context) -> Result<bool, End> {
+        if self.is_lingering() {
+            return Ok(false);
+        }
         let (now_ns, limits) = (cx.now.mono_ns, cx.shared.limits);
         let since = |then_ns: u64| now_ns.saturating_sub(then_ns);
         if self.client.is_none() && since(self.accepted_ns) > limits.handshake_ns {
@@ -358,7 +380,7 @@ impl Connection {
             .is_some_and(|stuck_ns| since(stuck_ns) > STUCK_NS)
         {
             count(&cx.shared.counters.evicted);
-            return Err(End::Rule("it takes nothing"));
+            return Err(End::Aborted("it takes nothing"));
         }
         if self.blocked.is_some() {
             self.heard_ns = now_ns; // it is we who do not listen
@@ -366,7 +388,7 @@ impl Connection {
         // Asked, and silent since: a shard that was late to ask has nobody pay for it.
         if self.pinged_ns > self.heard_ns && since(self.pinged_ns) > limits.keep_alive_ns {
             count(&cx.shared.counters.evicted);
-            return Err(End::Rule("it is silent"));
+            return Err(End::Aborted("it is silent"));
         }
         let mut has_news = self.give_up_parked(now_ns) | self.look_at_expiry(cx)?;
         has_news |= self.is_astray && self.look_at_routes(cx);
@@ -454,6 +476,7 @@ impl Connection {
                 .any(|it| matches!(it.then, Then::Detached(_) | Then::Acked { .. }))
             && self.out.is_empty()
             && !self.socket.owes()
+            && !self.is_lingering()
     }
 
     pub(crate) fn write(&mut self, now_ns: u64) -> Result<(), End> {
@@ -537,6 +560,8 @@ impl Connection {
     ) -> Result<Next, End> {
         match command {
             Command::Ping(_) => self.out.push(Pong {}),
+            #[cfg(test)]
+            Command::Success(_) => panic!("injected by a test"),
             Command::Pong(_) => {}
             // Until it is known who it is.
             _ if self.is_proving() => return Ok(Next::Later),

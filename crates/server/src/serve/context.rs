@@ -98,6 +98,9 @@ pub(crate) struct Counters {
     pub(crate) unproven: AtomicU64,
     pub(crate) evicted: AtomicU64,
     pub(crate) accept_errors: AtomicU64,
+    /// Closed to free file descriptors for the log.
+    pub(crate) shed: AtomicU64,
+    pub(crate) panics: AtomicU64,
     /// FLOW of nothing or of too much (rule D18), and for a consumer that is not there (rule D19).
     pub(crate) flow_out_of_range: AtomicU64,
     pub(crate) flow_for_nobody: AtomicU64,
@@ -107,7 +110,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Those of connections, each with its name; all but the first only rise.
-    pub(crate) fn all(&self) -> [(&'static str, u64); 8] {
+    pub(crate) fn all(&self) -> [(&'static str, u64); 10] {
         let Counters {
             accepted,
             open,
@@ -117,6 +120,8 @@ impl Counters {
             unproven,
             evicted,
             accept_errors,
+            shed,
+            panics,
             ..
         } = self;
         [
@@ -128,6 +133,8 @@ impl Counters {
             ("unproven", unproven),
             ("evicted", evicted),
             ("accept_errors", accept_errors),
+            ("shed", shed),
+            ("panics", panics),
         ]
         .map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
     }

@@ -1,6 +1,9 @@
 //! The connections of one shard, on its own thread: accepts, reads at the start of a turn, writes at
 //! its end.
 
+mod panics;
+
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 use std::io;
 use std::net::IpAddr;
@@ -9,9 +12,9 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crossbeam_channel::{Receiver, unbounded};
-use pelton_shard::Resident;
 use pelton_shard::broker::Now;
 use pelton_shard::net::{Ready, Sockets, TcpListener};
+use pelton_shard::{DescriptorBudget, Resident, log};
 
 use super::connection::{Connection, End, FAREWELL_NS};
 use super::context::{ConnectionId, Context, Shared, count};
@@ -77,6 +80,9 @@ pub(crate) struct Host {
     /// Since when the server stops.
     draining_ns: Option<u64>,
     scratch: Box<[u8]>,
+    descriptors: DescriptorBudget,
+    /// The connection whose code ran last: a panic closes it.
+    serving: Option<usize>,
 }
 
 impl Host {
@@ -97,6 +103,8 @@ impl Host {
         let (demands, new_demands) = unbounded();
         shared.hosts[shard as usize].get_or_init(|| (demands, woken.waker(connections_max)));
         Ok(Host {
+            descriptors: DescriptorBudget::new(shared.handles.len()),
+            serving: None,
             new_demands,
             demands: Vec::new(),
             moves: 0,
@@ -156,7 +164,7 @@ impl Host {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     count(&self.cx.shared.counters.accept_errors);
-                    pelton_shard::log!(
+                    log!(
                         ERROR,
                         "accept_failed",
                         "accepting a connection failed: {error}"
@@ -170,6 +178,15 @@ impl Host {
 
     /// Whether one more connection from there is too many.
     fn is_full(&self, from: IpAddr) -> bool {
+        let allowed = self.descriptors.connections();
+        if self.open_on_all_shards() >= allowed {
+            log!(
+                WARN,
+                "descriptor_limit",
+                "refused a connection from {from}: the open file limit leaves room for {allowed} connections beside the log; raise it with ulimit -n"
+            );
+            return true;
+        }
         let limits = &self.cx.shared.limits;
         let per_address = limits.connections_per_address_max;
         self.open >= limits.connections_max
@@ -202,10 +219,10 @@ impl Host {
         let socket = match watched.and_then(|()| Socket::new(stream, tls)) {
             Ok(socket) => socket,
             Err(error) => {
-                pelton_shard::log!(
+                log!(
                     WARN,
                     "connection_failed",
-                    "taking in {peer} failed: {error}"
+                    "setting up the connection of {peer} failed: {error}"
                 );
                 self.free.push(index);
                 return;
@@ -258,31 +275,79 @@ impl Host {
         }
     }
 
+    fn open_on_all_shards(&self) -> u64 {
+        self.cx.shared.counters.open.load(Ordering::Relaxed)
+    }
+
+    /// Closes connections when the log has grown into its reserve of descriptors, the newest first.
+    fn shed(&mut self) {
+        let (allowed, reserve) = (self.descriptors.connections(), self.descriptors.reserve());
+        if self.open_on_all_shards() <= allowed {
+            return;
+        }
+        let is_active = |it: &Connection| !it.producers.is_empty() || !it.consumers.is_empty();
+        let all = self.connections.iter().flatten();
+        let mut candidates: Vec<_> = all
+            .map(|it| {
+                (
+                    is_active(it),
+                    it.owed > 0,
+                    Reverse(it.id.serial),
+                    it.id.index,
+                )
+            })
+            .collect();
+        candidates.sort_unstable();
+        for (is_active, _, _, index) in candidates {
+            // The margin gives other shards time to close their idle connections first.
+            let margin = if is_active { reserve / 2 } else { 0 };
+            if self.open_on_all_shards() <= allowed + margin {
+                break;
+            }
+            count(&self.cx.shared.counters.shed);
+            self.close(
+                index,
+                &End::Aborted("the log needs its file descriptor; raise ulimit -n"),
+            );
+        }
+    }
+
+    /// Closes a connection, after the receipts it is owed if it can still carry them.
     fn close(&mut self, index: usize, end: &End) {
+        let Some(connection) = &mut self.connections[index] else {
+            return;
+        };
+        self.orphan_waker.wake_by_ref();
+        if !connection.is_lingering() {
+            if matches!(end, End::Protocol(_)) {
+                count(&self.cx.shared.counters.malformed);
+            }
+            if !matches!(end, End::Gone) {
+                log!(
+                    WARN,
+                    "connection_closed",
+                    "connection of {} closed: {end}",
+                    connection.peer
+                );
+            }
+            if matches!(end, End::Unproven(_)) {
+                *self.unproven.entry(connection.peer.ip()).or_default() += 1;
+            }
+            if connection.start_linger(end, &mut self.cx) {
+                return self.list(index);
+            }
+        }
+        self.remove(index);
+    }
+
+    fn remove(&mut self, index: usize) {
         let Some(mut connection) = self.connections[index].take() else {
             return;
         };
-        let shared = &self.cx.shared;
-        if matches!(end, End::Protocol(_)) {
-            count(&shared.counters.malformed);
-        }
-        if !matches!(end, End::Gone) {
-            pelton_shard::log!(
-                WARN,
-                "connection_closed",
-                "connection of {} closed: {end}",
-                connection.peer
-            );
-        }
-        shared.counters.open.fetch_sub(1, Ordering::Relaxed);
-        let queued = &shared.counters.queued_bytes;
+        let counters = &self.cx.shared.counters;
+        counters.open.fetch_sub(1, Ordering::Relaxed);
+        let queued = &counters.queued_bytes;
         queued.fetch_sub(connection.queued_bytes, Ordering::Relaxed);
-        if matches!(end, End::Unproven(_)) {
-            *self.unproven.entry(connection.peer.ip()).or_default() += 1;
-        }
-        connection.socket.close();
-        let _ = self.sockets.remove(connection.socket.stream());
-        connection.abandon(&mut self.cx);
         self.open -= 1;
         if let Entry::Occupied(mut open) = self.from.entry(connection.peer.ip()) {
             *open.get_mut() -= 1;
@@ -291,7 +356,10 @@ impl Host {
             }
         }
         self.free.push(index);
-        self.orphan_waker.wake_by_ref();
+        // Last, so that a panic in connection code leaves the counts right.
+        let _ = self.sockets.remove(connection.socket.stream());
+        connection.abandon(&mut self.cx);
+        connection.socket.close();
     }
 
     /// What time alone decides.
@@ -301,10 +369,12 @@ impl Host {
             return;
         }
         self.sweep_ns = now_ns + SWEEP_NS;
+        self.shed();
         for index in 0..self.connections.len() {
             let Some(connection) = &mut self.connections[index] else {
                 continue;
             };
+            self.serving = Some(index);
             match connection.on_time(&mut self.cx) {
                 Ok(true) => self.list(index),
                 Ok(false) => {}
@@ -316,6 +386,7 @@ impl Host {
     /// Topics have moved: their clients are to follow.
     fn look_at_routes(&mut self) {
         for index in 0..self.connections.len() {
+            self.serving = Some(index);
             let connection = self.connections[index].as_mut();
             if connection.is_some_and(|connection| connection.look_at_routes(&self.cx)) {
                 self.list(index);
@@ -335,10 +406,11 @@ impl Host {
             let mut is_kept = now_ns >= self.demand_end_ns(&demand);
             // The names of one that is gone are free as soon as its topics have heard of it.
             if let Some(connection) = of_mut(&mut self.connections, holder) {
+                self.serving = Some(holder.index);
                 let is_silent = connection.heard_ns(now_ns) <= demand.since_ns;
                 if is_kept && is_silent && demand.what == Demanded::Sign {
                     count(&self.cx.shared.counters.evicted);
-                    let end = End::Rule("it is silent, and another wants a name that it holds");
+                    let end = End::Aborted("it is silent, and another wants a name that it holds");
                     self.close(holder.index, &end);
                     is_kept = false;
                 } else if demand.told {
@@ -372,6 +444,7 @@ impl Host {
             let Some(connection) = &mut self.connections[index] else {
                 continue;
             };
+            self.serving = Some(index);
             let is_told_now = connection.say_farewell(now_ns);
             if connection.is_settled(now_ns) {
                 self.close(index, &End::Rule("the server is stopping"));
@@ -380,10 +453,8 @@ impl Host {
             }
         }
     }
-}
 
-impl Resident for Host {
-    fn take_in(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
+    fn read_turn(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
         self.cx.now = now;
         for Ready {
             id,
@@ -413,6 +484,7 @@ impl Resident for Host {
             let Some(connection) = &mut self.connections[index] else {
                 continue;
             };
+            self.serving = Some(index);
             match connection.take_in(&mut self.cx, &mut self.scratch) {
                 Ok(frames) => done += frames,
                 Err(end) => self.close(index, &end),
@@ -421,7 +493,7 @@ impl Resident for Host {
         done
     }
 
-    fn give_out(&mut self, now: Now) -> u32 {
+    fn write_turn(&mut self, now: Now) -> u32 {
         self.cx.now = now;
         let mut done = 0;
         let mut woken = std::mem::take(&mut self.taken);
@@ -450,6 +522,7 @@ impl Resident for Host {
             let Some(connection) = &mut self.connections[index] else {
                 continue;
             };
+            self.serving = Some(index);
             connection.listed = false;
             match connection.give_out(&mut self.cx) {
                 Ok(given) => {
@@ -473,6 +546,16 @@ impl Resident for Host {
         }
         done
     }
+}
+
+impl Resident for Host {
+    fn take_in(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
+        self.contain(|host| host.read_turn(ready, now))
+    }
+
+    fn give_out(&mut self, now: Now) -> u32 {
+        self.contain(|host| host.write_turn(now))
+    }
 
     fn has_work(&self) -> bool {
         let accepts = self.accepts_from_ns.is_some_and(|from_ns| from_ns == 0);
@@ -485,6 +568,7 @@ impl Resident for Host {
         let demands = self.demands.iter().map(|it| self.demand_end_ns(it));
         let drained = self.draining_ns.filter(|_| self.open > 0);
         let drained = drained.map(|since_ns| since_ns + FAREWELL_NS);
+        let drained = drained.filter(|&at_ns| at_ns > self.cx.now.mono_ns);
         let quota = self.waiting.first().map(|&(until_ns, _)| until_ns);
         let others = accept.into_iter().chain(drained).chain(quota);
         (others.chain(sweep).chain(demands)).min()

@@ -260,6 +260,7 @@ impl Connection {
             answered,
         );
         self.producers.insert(producer_id, producer);
+        self.has_produced = true;
     }
 
     fn give_producer(&mut self, request_id: u64, name: &str, answered: &Answered) {

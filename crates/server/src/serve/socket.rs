@@ -85,8 +85,8 @@ impl Socket {
         if let Socket::Tls(tls) = self {
             tls.session.send_close_notify();
             let _ = tls.flush();
-            let _ = tls.stream.shutdown(Shutdown::Write);
         }
+        let _ = self.stream().shutdown(Shutdown::Write);
     }
 }
 

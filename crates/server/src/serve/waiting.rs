@@ -227,18 +227,15 @@ impl Connection {
 
     /// Looks for answers, and acts on them; how many there were.
     pub(crate) fn take_answers(&mut self, cx: &mut Context) -> Result<usize, End> {
-        let mut count = 0;
-        let mut all = std::mem::take(&mut self.waiting).into_iter();
-        while let Some(waiting) = all.next() {
-            match waiting.poll(&self.waker) {
-                Poll::Pending => self.waiting.push(waiting),
+        // Requests stay in the list, so that an error or a panic still detaches what they attach.
+        let (mut count, mut at) = (0, 0);
+        for _ in 0..self.waiting.len() {
+            match self.waiting[at].poll(&self.waker) {
+                Poll::Pending => at += 1,
                 Poll::Ready(answer) => {
                     count += 1;
-                    if let Err(end) = self.on_answer(waiting.then, answer, cx) {
-                        // What they attach is to be detached.
-                        self.waiting.extend(all);
-                        return Err(end);
-                    }
+                    let then = self.waiting.remove(at).then;
+                    self.on_answer(then, answer, cx)?;
                 }
             }
         }

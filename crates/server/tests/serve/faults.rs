@@ -17,13 +17,13 @@ const FAREWELL: Duration = Duration::from_millis(150);
 
 #[test]
 fn accepting_goes_on_after_descriptors_have_run_out() {
-    let limited = [
-        "bash",
-        "-c",
-        "ulimit -n 64; exec \"$0\" \"$@\"",
-        crate::binary(),
-    ];
-    let server = Server::start_as(&limited, &[]);
+    let server = Server::start(&[]);
+    // The server budgets with the limit it started with, so a later cut takes it by surprise.
+    let pid = format!("--pid={}", server.child.id());
+    let cut = std::process::Command::new("prlimit")
+        .args([&pid, "--nofile=64"])
+        .status();
+    assert!(cut.expect("util-linux is installed").success());
     let mut witness = Client::connected(&server);
     let crowd: Vec<TcpStream> = (0..100)
         .map(|_| TcpStream::connect(&server.address).expect("the backlog takes it"))

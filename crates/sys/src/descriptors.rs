@@ -1,0 +1,78 @@
+//! Divides the process's file descriptors between the log and connections.
+//!
+//! Segments stay open, so the log's share grows with the log. Connections get what is left after a
+//! reserve for new segments.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::syscall::check;
+
+static SEGMENT_DESCRIPTORS: AtomicU64 = AtomicU64::new(0);
+
+/// Standard streams, the lock, metadata stores, signal pipes and the admin listener's runtime.
+const PER_PROCESS: u64 = 20;
+/// Listeners, the poller and the ring.
+const PER_SHARD: u64 = 8;
+
+/// Counts the descriptors of a segment file until it is dropped.
+#[derive(Debug)]
+pub(crate) struct SegmentDescriptors(u64);
+
+impl SegmentDescriptors {
+    pub(crate) fn new(count: u64) -> Self {
+        SEGMENT_DESCRIPTORS.fetch_add(count, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for SegmentDescriptors {
+    fn drop(&mut self) {
+        SEGMENT_DESCRIPTORS.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
+/// How many connections `RLIMIT_NOFILE` allows beside the log.
+#[derive(Clone, Copy, Debug)]
+pub struct DescriptorBudget {
+    limit: u64,
+    shards: u64,
+}
+
+impl DescriptorBudget {
+    /// Reads the current soft limit.
+    #[must_use]
+    pub fn new(shards: usize) -> Self {
+        let mut limit = libc::rlimit {
+            rlim_cur: 0,
+            rlim_max: 0,
+        };
+        // SAFETY: the pointer covers one rlimit that is ours to write.
+        let read = check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) });
+        Self {
+            limit: read.map_or(u64::MAX, |_| limit.rlim_cur),
+            shards: shards as u64,
+        }
+    }
+
+    /// Descriptors kept free for new segments.
+    #[must_use]
+    pub fn reserve(self) -> u64 {
+        (self.limit / 8).clamp(8 * self.shards, 256 * self.shards)
+    }
+
+    /// The limit of concurrent admin connections.
+    #[must_use]
+    pub fn admin_connections(self) -> usize {
+        (self.limit / 16).clamp(2, 64) as usize
+    }
+
+    /// The limit of client connections on all shards, at the log's current size.
+    #[must_use]
+    pub fn connections(self) -> u64 {
+        let admin = self.admin_connections() as u64;
+        let fixed = PER_PROCESS + PER_SHARD * self.shards + admin + self.reserve();
+        let used = fixed + SEGMENT_DESCRIPTORS.load(Ordering::Relaxed);
+        // However large the log is, some consumers must be able to connect and drain it.
+        self.limit.saturating_sub(used).max(admin)
+    }
+}

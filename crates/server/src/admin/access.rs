@@ -14,8 +14,8 @@ use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::ask::{awaited, record};
 use super::route::{Asked, segments};
-use crate::security::{AuthError, Credentials, Principal, Right};
-use crate::serve::Ask;
+use crate::auth::{AuthError, Credentials, Principal, Right};
+use crate::catalog::Ask;
 
 /// The client of an admin connection.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use pelton_shard::broker::flow::ControlQuota;
 use pelton_wire::ServerError;
 use serde::Serialize;
 
-use crate::serve::Refusal;
+use crate::error::Refusal;
 
 /// Status, content type and body.
 #[derive(Debug)]

@@ -14,7 +14,8 @@ use tokio::time;
 
 use super::State;
 use super::answer::Failure;
-use crate::serve::{Ask, Demanded, Held, Record};
+use crate::catalog::{Ask, Record};
+use crate::registry::{Demanded, Held};
 
 /// Until a control lane that was full is tried again.
 const PUSH_AGAIN: Duration = Duration::from_millis(1);

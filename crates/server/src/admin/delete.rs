@@ -9,7 +9,9 @@ use super::ask::awaited;
 use super::partitions;
 use super::route::Asked;
 use super::topics::On;
-use crate::serve::{Claim, Demanded, Held, Named, Operation};
+use crate::catalog::Operation;
+use crate::registry::{Claim, Demanded, Held};
+use crate::topic::Named;
 
 /// Deletes all `partitions` of a topic, or with 0 the topic itself.
 pub(super) async fn topic(on: &On<'_>, partitions: u32, asked: &Asked<'_>) -> Answered {

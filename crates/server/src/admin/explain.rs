@@ -7,7 +7,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::route::Asked;
 use super::topics::On;
 use super::{State, ask, partitions, stats};
-use crate::serve::Named;
+use crate::topic::Named;
 
 pub(super) async fn answer(state: &State, asked: &Asked<'_>) -> Answered {
     let Some(topic) = asked.of_query("topic") else {

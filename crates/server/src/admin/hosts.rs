@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 
 use super::answer::Failure;
-use crate::serve::Shared;
+use crate::state::Shared;
 
 /// The hosts and origins that the admin interface accepts.
 #[derive(Debug)]

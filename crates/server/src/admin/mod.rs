@@ -50,8 +50,8 @@ use tokio::task::LocalSet;
 use tokio::time;
 use tokio_rustls::TlsAcceptor;
 
-use crate::security::common_name;
-use crate::serve::Shared;
+use crate::auth::common_name;
+use crate::state::Shared;
 
 use access::Peer;
 use answer::{Answer, Failure};

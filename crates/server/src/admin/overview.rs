@@ -9,7 +9,7 @@ use super::State;
 use super::answer::{Answer, Answered};
 use super::collector::Collector;
 use super::stats::{reasons_of, sum};
-use crate::serve::Counters;
+use crate::state::Counters;
 
 /// Topics that the overview lists: those with the largest backlog.
 const TOPICS_SHOWN: usize = 100;

@@ -10,7 +10,7 @@ use super::ask::record;
 use super::delete;
 use super::route::Asked;
 use super::topics::{On, refuse_properties};
-use crate::serve::{Ask, Operation, Record};
+use crate::catalog::{Ask, Operation, Record};
 
 /// `{T}/partitions`.
 pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {

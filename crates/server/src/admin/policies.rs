@@ -9,7 +9,7 @@ use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
 use super::{State, rates};
-use crate::serve::{Ask, PARTS, Part, QUOTA_POLICY, Quotas, Record};
+use crate::catalog::{Ask, PARTS, Part, QUOTA_POLICY, Quotas, Record};
 
 /// The backlog quotas by type.
 const QUOTA_MAP: &str = "backlogQuotaMap";

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::answer::Failure;
 use super::topics::refuse_properties;
-use crate::serve::Named;
+use crate::topic::Named;
 
 /// Unknown fields are accepted, because clients serialize their message id classes whole.
 #[derive(Deserialize)]

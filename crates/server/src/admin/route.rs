@@ -12,7 +12,8 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::topics::On;
 use super::{State, access, contract, explain, metrics, overview, policies, rates, schemas};
-use crate::serve::{Ask, Named, Record};
+use crate::catalog::{Ask, Record};
+use crate::topic::Named;
 
 /// The one cluster there is.
 pub(super) const CLUSTER: &str = "pelton";

@@ -11,7 +11,8 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
-use crate::serve::{Ask, Named, Record, Stored};
+use crate::catalog::{Ask, Record, Stored};
+use crate::topic::Named;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -16,7 +16,7 @@ use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::collector::Collector;
 use super::route::Asked;
-use crate::serve::Held;
+use crate::registry::Held;
 
 /// A count that is shown as a rate: its name in JSON, its name and help on `/metrics` if it is there.
 type Rate<T> = (

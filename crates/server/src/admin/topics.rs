@@ -10,7 +10,9 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
 use super::{State, delete, explain, partitions, policies, position, rates, stats};
-use crate::serve::{Ask, Demanded, Named, Operation, Record, made_subscription};
+use crate::catalog::{Ask, Operation, Record};
+use crate::registry::Demanded;
+use crate::topic::{Named, made_subscription};
 
 /// One topic, whether it exists or not.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use pelton_wire::TopicName;
 
 use super::State;
 use super::answer::Failure;
-use crate::security::Right;
+use crate::auth::Right;
 
 impl State {
     /// Whether the caller may see `topic`, given by its full name.

@@ -1,0 +1,349 @@
+//! Creates and deletes topics, partitions and their subscriptions, all or nothing.
+//!
+//! An operation checks its preconditions, stores an [`Intent`], and then runs its steps. It runs on the
+//! records thread, which also admits clients to partitions, so no client attaches halfway through and
+//! an admin client that disconnects cannot cancel it.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use pelton_shard::broker::storage::Durability;
+use pelton_shard::broker::{InitialPosition, Request, SkipTo, check_name};
+use pelton_wire::ServerError;
+
+use super::intents::Intent;
+use super::{Answer, Keeper, Record, unfinished};
+use crate::error::Refusal;
+use crate::registry::Claim;
+use crate::topic::Named;
+
+/// A change to a topic. `bars` keep new clients out; the caller has dealt with attached ones.
+#[derive(Debug)]
+pub(crate) enum Operation {
+    /// Creates a topic without partitions.
+    Create,
+    /// Creates a topic with this many partitions.
+    CreatePartitioned(u32),
+    /// Raises the partition count.
+    Grow(u32),
+    /// Deletes all `partitions`, or with 0 the topic itself.
+    Delete {
+        partitions: u32,
+        keep_schema: bool,
+        force: bool,
+        bars: Vec<Claim>,
+    },
+    /// Creates a subscription on every partition.
+    Subscribe { name: String, earliest: bool },
+    /// Deletes a subscription from all `partitions`.
+    Unsubscribe {
+        partitions: u32,
+        name: String,
+        bars: Vec<Claim>,
+    },
+    /// Acks the oldest part of the backlog of each subscription.
+    Skip {
+        subscriptions: Vec<String>,
+        to: SkipTo,
+    },
+    /// Only completes the topic's unfinished operation, if it has one.
+    Resume,
+}
+
+impl Keeper {
+    pub(super) fn operate(&mut self, topic: &Named, operation: Operation) -> Answer {
+        self.complete(&topic.parent)?;
+        self.complete(&topic.name)?;
+        let count = self.partitions.of(&topic.name);
+        match operation {
+            Operation::Resume => Ok(Record::Done),
+            Operation::Skip { subscriptions, to } => {
+                let targets = self.shards.plan_skip(topic, subscriptions, to)?;
+                if targets.is_empty() {
+                    return Ok(Record::Done);
+                }
+                match self.commit(topic, Intent::Skip(targets.clone()), Vec::new()) {
+                    // Skipping is how an operator frees a full disk, so it must work without an intent.
+                    Err(_) if self.intents.get(&topic.name).is_none() => {
+                        self.shards.skip(topic, &targets).map(|()| Record::Done)
+                    }
+                    answer => answer,
+                }
+            }
+            Operation::Create if self.partitions.contains(topic) => {
+                self.repair(&topic.parent).map(|()| Record::Done)
+            }
+            Operation::Create | Operation::CreatePartitioned(_)
+                if count > 0 || self.shards.exists(topic)? =>
+            {
+                Ok(Record::Exists)
+            }
+            Operation::Create => {
+                self.admit(topic, true)?;
+                self.create_missing(std::slice::from_ref(topic), &BTreeSet::new())?;
+                Ok(Record::Done)
+            }
+            Operation::Grow(_) if count == 0 => Err(no_topic(topic)),
+            Operation::CreatePartitioned(to) | Operation::Grow(to) => self.grow(topic, to),
+            Operation::Delete { partitions, .. } | Operation::Unsubscribe { partitions, .. }
+                if partitions > 0 && partitions != count =>
+            {
+                Err(Refusal::not_allowed(
+                    "the partition count changed during the request; try again",
+                ))
+            }
+            Operation::Delete {
+                partitions,
+                keep_schema,
+                force,
+                bars,
+            } => {
+                if partitions == 0 && !self.shards.exists(topic)? {
+                    return Err(no_topic(topic));
+                }
+                let has_records = self.policies.has(&topic.name) || self.schemas.has(&topic.parent);
+                if partitions == 0 && !force && !has_records && !self.partitions.contains(topic) {
+                    // A single step needs no intent, and so no extra space on a full disk.
+                    return self
+                        .shards
+                        .delete(std::slice::from_ref(topic))
+                        .map(|()| Record::Done);
+                }
+                self.commit(
+                    topic,
+                    Intent::Delete {
+                        partitions,
+                        keep_schema,
+                    },
+                    bars,
+                )
+            }
+            Operation::Subscribe { name, earliest } => {
+                check_name("subscription", &name)?;
+                self.repair(&topic.name)?;
+                let partitions = topic.partitions(0..count);
+                let found = self.shards.find(&partitions)?;
+                if found.is_empty() {
+                    return Err(no_topic(topic));
+                }
+                if found.iter().all(|(_, it)| it.subscriptions.contains(&name)) {
+                    return Ok(Record::Exists);
+                }
+                self.commit(topic, Intent::Subscribe { name, earliest }, Vec::new())
+            }
+            Operation::Unsubscribe { name, bars, .. } => {
+                if !self.subscriptions(topic, count)?.contains(&name) {
+                    return Err(Refusal::new(
+                        ServerError::SubscriptionNotFound,
+                        format!("no subscription {name:?}"),
+                    ));
+                }
+                self.commit(topic, Intent::Unsubscribe { name }, bars)
+            }
+        }
+    }
+
+    /// Creates a topic with the default partition count, unless it exists or cannot have partitions.
+    pub(super) fn auto_partition(&mut self, topic: &Named, count: u32) -> Answer {
+        // A consumer may open a dead-letter topic before the policy that feeds it is set.
+        if !topic.has_dead_letter_suffix() && self.check_growth(topic, count).is_ok() {
+            self.operate(topic, Operation::CreatePartitioned(count))?;
+        }
+        Ok(Record::Partitions(self.partitions.of(&topic.name)))
+    }
+
+    /// Checks that clients may attach to `topic`, which exists or may be created if `exists` is set.
+    pub(super) fn admit(&self, topic: &Named, exists: bool) -> Result<(), Refusal> {
+        check_name("topic", &topic.name)?;
+        for name in [&topic.name, &topic.parent] {
+            let is_blocked = match self.intents.get(name) {
+                Some(Intent::Delete { .. }) => true,
+                Some(Intent::Grow { .. }) => !self.partitions.contains(topic),
+                _ => false,
+            };
+            if is_blocked {
+                return Err(Refusal::not_ready(format!(
+                    "topic {name} is being created or deleted; try again"
+                )));
+            }
+        }
+        if self.partitions.contains(topic) && !self.shards.exists(topic)? {
+            return self.repair(&topic.parent);
+        }
+        match self.partitions.admit(topic, exists) {
+            // A topic stays usable when a partitioned topic later claims its name.
+            Err(_) if self.shards.exists(topic)? => Ok(()),
+            admitted => admitted,
+        }
+    }
+
+    /// Retries unfinished work. A failure is not fatal: on a full disk, consumers must still be served.
+    pub(super) fn retry(&mut self) {
+        for topic in self.intents.topics() {
+            if let Err(refusal) = self.complete(&topic) {
+                tracing::warn!(?topic, error = ?refusal.text, "admin operation is unfinished");
+            }
+        }
+        if let Err(refusal) = self.policies.apply_pending() {
+            tracing::warn!(error = ?refusal.text, "policy is not yet applied to every topic");
+        }
+    }
+
+    /// Creates declared partitions that do not exist: those held in memory before a restart, and those
+    /// of older versions, which created a partition on first use.
+    pub(super) fn repair_all(&self) {
+        for topic in self.partitions.topics() {
+            if self.intents.get(topic).is_none()
+                && let Err(refusal) = self.repair(topic)
+            {
+                tracing::warn!(?topic, error = ?refusal.text, "failed to create missing partitions");
+            }
+        }
+    }
+
+    fn repair(&self, topic: &str) -> Result<(), Refusal> {
+        let (count, topic) = (self.partitions.of(topic), Named::parse(topic)?);
+        let mut partitions = topic.partitions(0..count);
+        // Older versions declared partitions whose names no topic can have.
+        partitions.retain(|it| check_name("topic", &it.name).is_ok());
+        self.create_missing(&partitions, &self.subscriptions(&topic, count)?)
+    }
+
+    fn check_growth(&self, topic: &Named, to: u32) -> Result<(), Refusal> {
+        self.partitions.check_growth(topic, to)?;
+        if self.partitions.of(&topic.name) == 0 && self.policies.sends_dead_letters_to(topic) {
+            return Err(Refusal::not_allowed(format!(
+                "topic {:?} is the target of a deadLetter policy and cannot have partitions",
+                topic.name
+            )));
+        }
+        Ok(())
+    }
+
+    fn grow(&mut self, topic: &Named, to: u32) -> Answer {
+        self.check_growth(topic, to)?;
+        let from = self.partitions.of(&topic.name);
+        self.commit(topic, Intent::Grow { from, to }, Vec::new())
+    }
+
+    fn commit(&mut self, topic: &Named, intent: Intent, bars: Vec<Claim>) -> Answer {
+        self.any_partitioned.store(true, Ordering::Release);
+        self.intents
+            .insert(self.store.as_ref(), &topic.name, intent, bars)?;
+        self.complete(&topic.name).map(|()| Record::Done)
+    }
+
+    fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
+        let Some(intent) = self.intents.get(topic).cloned() else {
+            return Ok(());
+        };
+        self.run_steps(&Named::parse(topic)?, intent)
+            .and_then(|()| self.intents.remove(self.store.as_ref(), topic))
+            .map_err(|refusal| unfinished(&refusal))
+    }
+
+    fn run_steps(&mut self, topic: &Named, intent: Intent) -> Result<(), Refusal> {
+        let all = topic.partitions(0..self.partitions.of(&topic.name));
+        match intent {
+            Intent::Skip(targets) => self.shards.skip(topic, &targets),
+            Intent::Grow { from, to } => {
+                let (new, subscriptions) =
+                    (topic.partitions(from..to), self.subscriptions(topic, from)?);
+                self.create_missing(&new, &subscriptions)?;
+                // For topics that already had the name of a new partition.
+                for name in &subscriptions {
+                    self.shards
+                        .subscribe(&new, name, InitialPosition::Earliest)?;
+                }
+                // Last, because producers may use the new partitions from here on.
+                self.partitions
+                    .grow(self.store.as_ref(), topic, to)
+                    .map(drop)
+            }
+            Intent::Delete {
+                partitions,
+                keep_schema,
+            } => self.delete(topic, partitions, keep_schema),
+            Intent::Subscribe { name, earliest } => {
+                let initial = match earliest {
+                    true => InitialPosition::Earliest,
+                    false => InitialPosition::Latest,
+                };
+                self.shards.subscribe(&all, &name, initial)
+            }
+            Intent::Unsubscribe { name } => self.shards.unsubscribe(&all, |it| it == name),
+        }
+    }
+
+    fn delete(&mut self, topic: &Named, partitions: u32, keep_schema: bool) -> Result<(), Refusal> {
+        let (store, topics) = (self.store.as_ref(), topic.or_partitions(partitions));
+        if self.shards.delete(&topics).is_err() {
+            // A producer that waits for backlog space cannot close until the subscriptions are gone.
+            self.shards.unsubscribe(&topics, |_| true)?;
+            self.shards.delete(&topics)?;
+        }
+        if partitions > 0 {
+            self.partitions.forget(store, topic)?;
+        }
+        for deleted in topics.iter().chain([topic]) {
+            if self.partitions.of(&deleted.name) == 0 {
+                self.policies.forget(store, &deleted.name)?;
+            }
+        }
+        if self.partitions.of(&topic.parent) > 0 {
+            // Producers still route to a partition that was deleted on its own, so it comes back empty.
+            return self.repair(&topic.parent);
+        }
+        let shares_schema = |other: &Named| other.parent == topic.parent;
+        if !keep_schema
+            && self.schemas.has(&topic.parent)
+            && !self.policies.topics()?.iter().any(shares_schema)
+        {
+            self.schemas.purge(store, &topic.parent)?;
+        }
+        Ok(())
+    }
+
+    /// The durable subscriptions of any of the first `count` partitions.
+    fn subscriptions(&self, topic: &Named, count: u32) -> Result<BTreeSet<String>, Refusal> {
+        let partitions = topic.partitions(0..count);
+        let found = self.shards.find(&partitions)?;
+        Ok(found
+            .into_iter()
+            .flat_map(|(_, it)| it.subscriptions)
+            .collect())
+    }
+
+    fn create_missing(
+        &self,
+        topics: &[Named],
+        subscriptions: &BTreeSet<String>,
+    ) -> Result<(), Refusal> {
+        let existing: BTreeSet<_> = self
+            .shards
+            .find(topics)?
+            .into_iter()
+            .map(|(it, _)| &it.name)
+            .collect();
+        let missing = topics.iter().filter(|it| !existing.contains(&it.name));
+        self.shards.run(missing.map(|topic| {
+            let request = Request::CreateTopic {
+                name: topic.name.clone(),
+                durability: match topic.persistent {
+                    true => self.durability,
+                    false => Durability::NonPersistent,
+                },
+                subscriptions: subscriptions.clone(),
+            };
+            (topic, request)
+        }))?;
+        self.policies.govern(topics)
+    }
+}
+
+fn no_topic(topic: &Named) -> Refusal {
+    Refusal::new(
+        ServerError::TopicNotFound,
+        format!("no topic {:?}", topic.name),
+    )
+}

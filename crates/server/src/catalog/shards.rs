@@ -1,0 +1,142 @@
+//! Blocking requests from the records thread to the shards that own topics.
+
+use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError};
+use pelton_shard::{Answer, Ports, ReplyFrom, Router, Runtime, ShardHandle};
+
+use crate::error::Refusal;
+use crate::pulsar::waiting::send;
+use crate::topic::{Named, made_subscription};
+
+/// Requests are sent in batches, so that the shards can group their metadata writes.
+pub(crate) struct Shards {
+    handles: Vec<ShardHandle>,
+    router: Router,
+}
+
+impl Shards {
+    pub(crate) fn new(runtime: &Runtime) -> Shards {
+        Shards {
+            handles: runtime.handles().to_vec(),
+            router: runtime.router(),
+        }
+    }
+
+    /// Sends a request to every shard in turn.
+    pub(crate) fn broadcast(&self, request: impl Fn() -> Request) -> Result<Vec<Reply>, Refusal> {
+        let replies = self
+            .handles
+            .iter()
+            .map(|shard| wait(send(shard, request(), Ports::None)));
+        replies.filter_map(Result::transpose).collect()
+    }
+
+    /// Waits for all requests, even if one fails. A reply is `None` if its subject does not exist.
+    pub(crate) fn run<'a>(
+        &self,
+        requests: impl IntoIterator<Item = (&'a Named, Request)>,
+    ) -> Result<Vec<Option<Reply>>, Refusal> {
+        let sent: Vec<_> = requests
+            .into_iter()
+            .map(|(topic, request)| send(self.owner(topic), request, Ports::None))
+            .collect();
+        let replies: Vec<_> = sent.into_iter().map(wait).collect();
+        replies.into_iter().collect()
+    }
+
+    /// Those of `topics` that exist.
+    pub(crate) fn find<'a>(
+        &self,
+        topics: &'a [Named],
+    ) -> Result<Vec<(&'a Named, Box<FoundTopic>)>, Refusal> {
+        let find = |topic: &'a Named| {
+            (
+                topic,
+                Request::FindTopic {
+                    name: topic.name.clone(),
+                },
+            )
+        };
+        let replies = topics.iter().zip(self.run(topics.iter().map(find))?);
+        let found = replies.filter_map(|(topic, reply)| match reply {
+            Some(Reply::Found(found)) => Some((topic, found)),
+            _ => None,
+        });
+        Ok(found.collect())
+    }
+
+    pub(super) fn exists(&self, topic: &Named) -> Result<bool, Refusal> {
+        Ok(!self.find(std::slice::from_ref(topic))?.is_empty())
+    }
+
+    /// Creates a durable subscription on each topic that lacks it.
+    pub(super) fn subscribe(
+        &self,
+        topics: &[Named],
+        name: &str,
+        initial: InitialPosition,
+    ) -> Result<(), Refusal> {
+        let mut sent = Vec::new();
+        for (topic, found) in self.find(topics)? {
+            if !found.subscriptions.iter().any(|it| it == name) {
+                let (request, ports) = made_subscription(found.id, name.to_owned(), initial);
+                sent.push((topic, send(self.owner(topic), request, ports)));
+            }
+        }
+        let (mut closes, mut result) = (Vec::new(), Ok(()));
+        for (topic, from) in sent {
+            match wait(from) {
+                Ok(Some(Reply::Consumer(consumer))) => {
+                    closes.push((topic, Request::CloseConsumer { consumer }))
+                }
+                other => result = result.and(other.map(drop)),
+            }
+        }
+        self.run(closes).and(result)
+    }
+
+    /// Deletes the selected durable subscriptions of each topic.
+    pub(super) fn unsubscribe(
+        &self,
+        topics: &[Named],
+        selects: impl Fn(&str) -> bool,
+    ) -> Result<(), Refusal> {
+        let mut requests = Vec::new();
+        for (named, found) in self.find(topics)? {
+            let topic = found.id;
+            for subscription in found.subscriptions.into_iter().filter(|name| selects(name)) {
+                requests.push((
+                    named,
+                    Request::Unsubscribe {
+                        topic,
+                        subscription,
+                    },
+                ));
+            }
+        }
+        self.run(requests).map(drop)
+    }
+
+    pub(super) fn delete(&self, topics: &[Named]) -> Result<(), Refusal> {
+        let requests = topics.iter().map(|topic| {
+            (
+                topic,
+                Request::DeleteTopic {
+                    name: topic.name.clone(),
+                },
+            )
+        });
+        self.run(requests).map(drop)
+    }
+
+    fn owner(&self, topic: &Named) -> &ShardHandle {
+        &self.handles[self.router.shard_of(&topic.name) as usize]
+    }
+}
+
+fn wait(from: ReplyFrom<Answer>) -> Result<Option<Reply>, Refusal> {
+    match from.wait() {
+        Ok(Err(RequestError::NotFound { .. })) => Ok(None),
+        Ok(answer) => Ok(Some(answer?)),
+        Err(_) => Err(Refusal::not_ready("the server is stopping")),
+    }
+}

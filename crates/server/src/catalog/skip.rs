@@ -1,0 +1,90 @@
+//! Skips and expires backlogs, all or nothing.
+//!
+//! A shard acks a long backlog in parts. The target is resolved to a position first, so that repeating
+//! the operation after a crash skips exactly the same messages.
+
+use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{Reply, Request, SkipTo, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::Shards;
+use crate::error::Refusal;
+use crate::topic::Named;
+
+/// The last entry that a subscription skips.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Target {
+    subscription: String,
+    ledger: u64,
+    entry: u64,
+}
+
+impl Shards {
+    /// Resolves `to` for each subscription that has something to skip. Changes nothing.
+    pub(super) fn plan_skip(
+        &self,
+        named: &Named,
+        subscriptions: Vec<String>,
+        to: SkipTo,
+    ) -> Result<Vec<Target>, Refusal> {
+        let mut targets = Vec::new();
+        let Some(topic) = self.id_of(named)? else {
+            return Ok(targets);
+        };
+        for subscription in subscriptions {
+            let (mut next, mut after) = (Some(to), None);
+            while let Some(to) = next.take() {
+                let request = Request::PlanSkip {
+                    topic,
+                    subscription: subscription.clone(),
+                    to,
+                    after,
+                };
+                if let [Some(Reply::SkipPlan { last, rest })] = self.run([(named, request)])?[..] {
+                    (next, after) = (rest, last.or(after));
+                }
+            }
+            targets.extend(after.map(|Position { ledger, entry }| Target {
+                subscription,
+                ledger,
+                entry,
+            }));
+        }
+        Ok(targets)
+    }
+
+    /// Acks through each target, and waits until that is durable.
+    pub(super) fn skip(&self, named: &Named, targets: &[Target]) -> Result<(), Refusal> {
+        let Some(topic) = self.id_of(named)? else {
+            return Ok(());
+        };
+        for &Target {
+            ref subscription,
+            ledger,
+            entry,
+        } in targets
+        {
+            let to = SkipTo::Through(Position { ledger, entry });
+            let skip = || Request::Skip {
+                topic,
+                subscription: subscription.clone(),
+                to,
+            };
+            while let [Some(Reply::Skipped { more: true, .. })] = self.run([(named, skip())])?[..] {
+            }
+        }
+        let flush = |target: &Target| Request::FlushSubscription {
+            topic,
+            subscription: target.subscription.clone(),
+        };
+        self.run(targets.iter().map(|target| (named, flush(target))))
+            .map(drop)
+    }
+
+    fn id_of(&self, topic: &Named) -> Result<Option<TopicId>, Refusal> {
+        Ok(self
+            .find(std::slice::from_ref(topic))?
+            .pop()
+            .map(|(_, found)| found.id))
+    }
+}

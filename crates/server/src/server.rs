@@ -2,19 +2,17 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::net::TcpListener;
-use pelton_shard::{
-    Clock, Control, Kv, MakeResident, PushError, Resident, Runtime, SERVER_FILE, reply,
-};
+use pelton_shard::{Clock, Kv, Runtime, SERVER_FILE};
 
 use crate::auth::{Security, SecurityOptions};
-use crate::catalog::Records;
-use crate::pulsar::host::Host;
-use crate::registry::Claims;
+use crate::catalog::Catalog;
+use crate::pulsar;
+use crate::registry::Registry;
 use crate::state::{Counters, Limits, Shared};
 
 /// What a server is to do.
@@ -90,7 +88,7 @@ impl Server {
             plain: (urls, plain),
             tls: (tls_urls, tls),
         } = entrances;
-        let records = records(runtime, serving.durability).map_err(|error| no_records(&error))?;
+        let catalog = records(runtime, serving.durability).map_err(|error| no_records(&error))?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
@@ -99,11 +97,8 @@ impl Server {
             security,
             durability: serving.durability,
             limits: serving.limits,
-            records,
-            producers: Claims::default(),
-            consumers: Claims::default(),
-            bars: Claims::default(),
-            hosts: plain.iter().map(|_| OnceLock::new()).collect(),
+            catalog,
+            registry: Registry::new(plain.len()),
             default_partitions: serving.default_partitions,
             counters: Counters::default(),
             draining: AtomicBool::new(false),
@@ -112,7 +107,7 @@ impl Server {
         let mut tls = tls.into_iter();
         for (shard, listener) in (0..).zip(plain) {
             let listeners = [listener].into_iter().chain(tls.next());
-            settle(&shared, shard, listeners.collect()).map_err(|error| {
+            pulsar::start(&shared, shard, listeners.collect()).map_err(|error| {
                 format!("starting the network of shard {shard} failed: {error}")
             })?;
         }
@@ -207,10 +202,10 @@ fn host_name() -> String {
     }
 }
 
-fn records(runtime: &Runtime, durability: Durability) -> io::Result<Records> {
+fn records(runtime: &Runtime, durability: Durability) -> io::Result<Catalog> {
     let path = runtime.dir().map(|dir| dir.join(SERVER_FILE));
     let store = path.map(|path| Kv::open(&path)).transpose()?;
-    Records::start(store, runtime, durability)
+    Catalog::start(store, runtime, durability)
 }
 
 fn no_records(error: &io::Error) -> String {
@@ -223,20 +218,4 @@ fn no_records(error: &io::Error) -> String {
     format!(
         "opening {SERVER_FILE} (partitions, rights, policies, schemas) failed: {error}; {remedy}"
     )
-}
-
-/// Puts listeners on their shard's thread.
-fn settle(shared: &Arc<Shared>, shard: u32, listeners: Vec<TcpListener>) -> io::Result<()> {
-    let (to, made) = reply();
-    let own = Arc::clone(shared);
-    let make = MakeResident::new(move |sockets| {
-        let host = Host::new(own, shard, listeners, sockets)?;
-        Ok(Box::new(host) as Box<dyn Resident>)
-    });
-    let control = Control::Settle { make, reply: to };
-    let handle = &shared.handles[shard as usize];
-    if let Err(PushError::Full(control)) = handle.control(control) {
-        let _stopped = handle.keep_control(control);
-    }
-    made.wait().map_err(io::Error::other)?
 }

@@ -1,22 +1,16 @@
 //! What the connections of one shard have in common, and what those of all shards have.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::task::Waker;
 
-use crossbeam_channel::Sender;
-use pelton_shard::broker::Now;
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Router, ShardHandle};
 use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
 use crate::auth::{Principal, Right, Security};
-use crate::catalog::Records;
+use crate::catalog::Catalog;
 use crate::error::Refusal;
-use crate::pulsar::demand::Demand;
-use crate::pulsar::waiting::Waiting;
-use crate::registry::claims::Claims;
-use crate::topic::Named;
+use crate::registry::Registry;
+use crate::topic::TopicPath;
 
 /// What all connections of a server share; nothing in it is written on the path of a message.
 #[derive(Debug)]
@@ -30,13 +24,8 @@ pub(crate) struct Shared {
     pub(crate) security: Security,
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
-    pub(crate) records: Records,
-    /// Names of producers in use, subscriptions that are consumed of, and what is being deleted.
-    pub(crate) producers: Claims,
-    pub(crate) consumers: Claims,
-    pub(crate) bars: Claims,
-    /// The way to the connections of each shard, once it has its port.
-    pub(crate) hosts: Vec<OnceLock<(Sender<Demand>, Waker)>>,
+    pub(crate) catalog: Catalog,
+    pub(crate) registry: Registry,
     /// Of topics that clients make by asking how many they have; 0: such topics have none.
     pub(crate) default_partitions: u32,
     pub(crate) counters: Counters,
@@ -103,7 +92,7 @@ pub(crate) struct Counters {
     pub(crate) panics: AtomicU64,
     /// FLOW of nothing or of too much (rule D18), and for a consumer that is not there (rule D19).
     pub(crate) flow_out_of_range: AtomicU64,
-    pub(crate) flow_for_nobody: AtomicU64,
+    pub(crate) flow_without_consumer: AtomicU64,
     /// What sockets have not taken yet.
     pub(crate) queued_bytes: AtomicU64,
 }
@@ -153,7 +142,7 @@ impl Shared {
     }
 
     /// Whether somebody has one of the rights for a namespace, `tenant/name`.
-    pub(crate) fn check(
+    pub(crate) fn authorize(
         &self,
         who: Option<&Principal>,
         any_of: &[Right],
@@ -163,7 +152,7 @@ impl Shared {
             return Ok(());
         }
         let role = who.map_or("", |who| &who.role);
-        match self.records.rights().has(role, any_of, namespace) {
+        match self.catalog.rights().has(role, any_of, namespace) {
             true => Ok(()),
             false => Err(Refusal::new(
                 ServerError::Authorization,
@@ -177,66 +166,10 @@ impl Shared {
     }
 
     /// What a topic is made with.
-    pub(crate) fn durability_of(&self, named: &Named) -> Durability {
+    pub(crate) fn durability_of(&self, named: &TopicPath) -> Durability {
         match named.persistent {
             true => self.durability,
             false => Durability::NonPersistent,
         }
-    }
-}
-
-/// A connection of a shard. `index` is reused; `serial` tells its lives apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConnectionId {
-    pub(crate) shard: u32,
-    pub(crate) index: usize,
-    pub(crate) serial: u64,
-}
-
-/// What the connections of one shard share.
-#[derive(Debug)]
-pub(crate) struct Context {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) shard: u32,
-    pub(crate) now: Now,
-    /// What connections that are gone had asked for.
-    pub(crate) orphans: Vec<Waiting>,
-    pub(crate) names_made: u64,
-}
-
-impl Context {
-    pub(crate) fn new(shared: Arc<Shared>, shard: u32) -> Context {
-        Context {
-            shared,
-            shard,
-            now: Now::default(),
-            orphans: Vec::new(),
-            names_made: 0,
-        }
-    }
-
-    /// The handle of the shard on whose thread this is.
-    pub(crate) fn own_shard(&self) -> &ShardHandle {
-        &self.shared.handles[self.shard as usize]
-    }
-
-    /// The shard that owns a topic, and the URL of its port.
-    pub(crate) fn owner_of(&self, topic: &str) -> (u32, &str) {
-        let owner = self.shared.router.shard_of(topic);
-        (owner, &self.shared.urls[owner as usize])
-    }
-
-    /// The handle of the shard that owns a topic.
-    pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
-        &self.shared.handles[self.shared.router.shard_of(topic) as usize]
-    }
-
-    /// A name for a producer that has none.
-    pub(crate) fn new_name(&mut self) -> String {
-        self.names_made += 1;
-        format!(
-            "pelton-{:x}-{}-{}",
-            self.shared.started_ms, self.shard, self.names_made
-        )
     }
 }

@@ -1,48 +1,22 @@
 //! A topic as a connection knows it.
 
 use std::ops::Range;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use pelton_shard::broker::{
     InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId, flow::Granter,
 };
 use pelton_shard::rings::spsc;
-use pelton_shard::{ConsumerSignal, Ports, ShardHandle};
+use pelton_shard::{
+    Answer, ConsumerSignal, Control, Ports, PushError, ReplyFrom, ShardHandle, reply,
+};
 use pelton_wire::{Domain, TopicName};
 
 use crate::error::Refusal;
 
-/// An open topic, and the way to its shard. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(crate) struct Topic {
-    /// In full: `persistent://public/default/orders`.
-    pub(crate) name: Rc<str>,
-    pub(crate) id: TopicId,
-    /// Of the shard that had it when it was opened. If it moves, that one passes on what comes for it.
-    pub(crate) handle: ShardHandle,
-    /// Its moves that who opened it had been told of on this connection. Who comes back to a port from which
-    /// he was sent away is served there.
-    pub(crate) known_moves: u64,
-    /// n of `-partition-n`; message ids carry it.
-    pub(crate) partition: Option<i32>,
-}
-
-impl Topic {
-    pub(crate) fn new(named: &Named, id: TopicId, handle: &ShardHandle) -> Topic {
-        Topic {
-            name: named.name.as_str().into(),
-            id,
-            handle: handle.clone(),
-            known_moves: 0,
-            partition: named.partition,
-        }
-    }
-}
-
 /// A name that was parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct TopicPath {
     pub(crate) name: String,
     /// The same without `-partition-n`: what has the schemas.
     pub(crate) parent: String,
@@ -50,14 +24,14 @@ pub(crate) struct Named {
     pub(crate) persistent: bool,
 }
 
-impl Named {
+impl TopicPath {
     /// In the one form that counts, whatever form the client sent.
-    pub(crate) fn parse(text: &str) -> Result<Named, Refusal> {
+    pub(crate) fn parse(text: &str) -> Result<TopicPath, Refusal> {
         let parsed = TopicName::parse(text).map_err(|error| {
             let code = pelton_wire::InvalidName::CODE;
             Refusal::new(code, format!("topic name {text:?}: {error}"))
         })?;
-        Ok(Named {
+        Ok(TopicPath {
             name: parsed.to_string(),
             parent: parsed.parent().to_string(),
             partition: parsed.partition().map(u32::cast_signed),
@@ -66,8 +40,8 @@ impl Named {
     }
 
     /// The partitions with these numbers. Their names are not validated.
-    pub(crate) fn partitions(&self, numbers: Range<u32>) -> Vec<Named> {
-        let partition = |number: u32| Named {
+    pub(crate) fn partitions(&self, numbers: Range<u32>) -> Vec<TopicPath> {
+        let partition = |number: u32| TopicPath {
             name: format!("{}-partition-{number}", self.name),
             parent: self.name.clone(),
             partition: Some(number.cast_signed()),
@@ -77,7 +51,7 @@ impl Named {
     }
 
     /// The topic itself if `count` is 0, or else its partitions.
-    pub(crate) fn or_partitions(&self, count: u32) -> Vec<Named> {
+    pub(crate) fn or_partitions(&self, count: u32) -> Vec<TopicPath> {
         match count {
             0 => vec![self.clone()],
             _ => self.partitions(0..count),
@@ -103,7 +77,7 @@ pub(crate) fn namespace_of(topic: &str) -> &str {
 
 /// What makes a subscription that is kept, unless there is one: a consumer that is to be closed at
 /// once.
-pub(crate) fn made_subscription(
+pub(crate) fn create_subscription(
     topic: TopicId,
     subscription: String,
     initial: InitialPosition,
@@ -125,3 +99,24 @@ pub(crate) fn made_subscription(
     let signal = Arc::new(ConsumerSignal::that_follows());
     (request, Ports::Consumer { ring, signal })
 }
+
+/// Pushes a request; it waits on the heap if the lane is full, for this thread must not.
+pub(crate) fn send_request(
+    shard: &ShardHandle,
+    request: Request,
+    ports: Ports,
+) -> ReplyFrom<Answer> {
+    let (to, from) = reply();
+    let control = Control::Request {
+        request,
+        ports,
+        reply: to,
+    };
+    if let Err(PushError::Full(control)) = shard.control(control) {
+        let _stopped = shard.keep_control(control);
+    }
+    from
+}
+
+/// How long a list of topics waits for those between two shards.
+pub(crate) const LISTING_TIMEOUT_NS: u64 = 5_000_000_000;

@@ -15,7 +15,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{awaited, record};
 use super::route::{Asked, segments};
 use crate::auth::{AuthError, Credentials, Principal, Right};
-use crate::catalog::Ask;
+use crate::catalog::CatalogRequest;
 
 /// The client of an admin connection.
 #[derive(Clone, Debug)]
@@ -66,7 +66,9 @@ pub(super) async fn authorize(
             .restrict_metrics
             .then_some(principal.role)),
         Access::Right(any_of, namespace) => {
-            state.shared.check(Some(&principal), any_of, &namespace)?;
+            state
+                .shared
+                .authorize(Some(&principal), any_of, &namespace)?;
             Ok(None)
         }
         Access::Superuser => Err(Failure::forbidden(format!(
@@ -167,7 +169,7 @@ pub(super) async fn permissions(
     let rights: BTreeSet<Right> = match (request.method.as_str(), role) {
         ("GET", []) => {
             return Ok(Answer::json(
-                &state.shared.records.rights().grants(namespace),
+                &state.shared.catalog.rights().grants(namespace),
             ));
         }
         ("POST" | "PUT", [_]) => serde_json::from_slice(request.body).map_err(|error| {
@@ -184,7 +186,7 @@ pub(super) async fn permissions(
             return Err(Failure::not_allowed(reason));
         }
     };
-    let ask = Ask::Grant {
+    let ask = CatalogRequest::Grant {
         namespace: namespace.to_owned(),
         role: role.concat(),
         rights,

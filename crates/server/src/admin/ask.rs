@@ -14,14 +14,14 @@ use tokio::time;
 
 use super::State;
 use super::answer::Failure;
-use crate::catalog::{Ask, Record};
-use crate::registry::{Demanded, Held};
+use crate::catalog::{CatalogReply, CatalogRequest};
+use crate::registry::{OwnerRequest, Registration};
 
 /// Until a control lane that was full is tried again.
 const PUSH_AGAIN: Duration = Duration::from_millis(1);
 
 /// How long statistics wait for a topic that is between two shards.
-const STILL_NS: u64 = 5_000_000_000;
+const LISTING_TIMEOUT_NS: u64 = 5_000_000_000;
 
 /// A topic that exists, and whom to ask about it.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl State {
 
     /// What every shard counts; what it measured since the last time goes to the collector.
     pub(super) async fn stats(&self) -> Result<Vec<ShardStats>, Failure> {
-        let until_ns = self.clock.now_ns() + STILL_NS;
+        let until_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
         loop {
             let moves = self.shared.router.moves();
             let all = self.stats_of_each().await?;
@@ -102,8 +102,14 @@ impl State {
     }
 
     /// Demands it of all of them, and waits until each has gone or has had its time.
-    pub(super) async fn demand(&self, of: Vec<Arc<Held>>, what: Demanded) -> Result<(), Failure> {
-        let asked = of.into_iter().map(|held| self.shared.demand(held, what));
+    pub(super) async fn demand(
+        &self,
+        of: Vec<Arc<Registration>>,
+        what: OwnerRequest,
+    ) -> Result<(), Failure> {
+        let asked = of
+            .into_iter()
+            .map(|held| self.shared.registry.request(held, what));
         for from in asked.collect::<Vec<_>>() {
             awaited(from).await?;
         }
@@ -180,8 +186,8 @@ pub(super) fn unexpected(reply: &Reply) -> Failure {
 }
 
 /// Asks for what is kept beside the data.
-pub(super) async fn record(state: &State, ask: Ask) -> Result<Record, Failure> {
-    Ok(awaited(state.shared.records.ask(ask)).await??)
+pub(super) async fn record(state: &State, ask: CatalogRequest) -> Result<CatalogReply, Failure> {
+    Ok(awaited(state.shared.catalog.request(ask)).await??)
 }
 
 async fn push(shard: &ShardHandle, mut control: Control) -> Result<(), Failure> {

@@ -10,8 +10,8 @@ use super::partitions;
 use super::route::Asked;
 use super::topics::On;
 use crate::catalog::Operation;
-use crate::registry::{Claim, Demanded, Held};
-use crate::topic::Named;
+use crate::registry::{Claim, OwnerRequest, Registration};
+use crate::topic::TopicPath;
 
 /// Deletes all `partitions` of a topic, or with 0 the topic itself.
 pub(super) async fn topic(on: &On<'_>, partitions: u32, asked: &Asked<'_>) -> Answered {
@@ -23,9 +23,9 @@ pub(super) async fn topic(on: &On<'_>, partitions: u32, asked: &Asked<'_>) -> An
     // Earlier work first, so that a 503 below can only mean that this deletion is committed.
     on.operate(Operation::Resume).await?;
     let clients = |topic: &str| {
-        let mut clients = shared.consumers.of_topic(topic);
+        let mut clients = shared.registry.consumers().of_topic(topic);
         if !force {
-            clients.extend(shared.producers.of_topic(topic));
+            clients.extend(shared.registry.producers().of_topic(topic));
         }
         clients
     };
@@ -35,9 +35,9 @@ pub(super) async fn topic(on: &On<'_>, partitions: u32, asked: &Asked<'_>) -> An
     let producers = topics
         .iter()
         .filter(|_| force)
-        .flat_map(|it| shared.producers.of_topic(&it.name));
+        .flat_map(|it| shared.registry.producers().of_topic(&it.name));
     let closing: Vec<_> = producers
-        .map(|held| shared.demand(held, Demanded::End))
+        .map(|held| shared.registry.request(held, OwnerRequest::Close))
         .collect();
     match on
         .operate(Operation::Delete {
@@ -62,7 +62,7 @@ pub(super) async fn topic(on: &On<'_>, partitions: u32, asked: &Asked<'_>) -> An
 pub(super) async fn subscription(on: &On<'_>, name: &str, force: bool) -> Answered {
     let partitions = partitions::count(on).await?;
     let topics = on.named.or_partitions(partitions);
-    let consumers = |topic: &str| on.state.shared.consumers.of(topic, name);
+    let consumers = |topic: &str| on.state.shared.registry.consumers().of(topic, name);
     let bars = exclude_clients(on, &topics, Some(name), force, consumers).await?;
     let name = name.to_owned();
     if partitions > 0 {
@@ -87,19 +87,19 @@ pub(super) async fn subscription(on: &On<'_>, name: &str, force: bool) -> Answer
 /// Bars new clients, closes attached ones if `force` is set, and fails if any remain.
 async fn exclude_clients(
     on: &On<'_>,
-    topics: &[Named],
+    topics: &[TopicPath],
     subscription: Option<&str>,
     force: bool,
-    clients: impl Fn(&str) -> Vec<Arc<Held>>,
+    clients: impl Fn(&str) -> Vec<Arc<Registration>>,
 ) -> Result<Vec<Claim>, Failure> {
     // A client registers before it checks for a bar, so it either sees the bar or is seen below.
     let bars = topics
         .iter()
-        .map(|it| on.state.shared.bar(&it.name, subscription))
+        .map(|it| on.state.shared.registry.fence(&it.name, subscription))
         .collect();
     if force {
         let attached = topics.iter().flat_map(|it| clients(&it.name)).collect();
-        on.state.demand(attached, Demanded::End).await?;
+        on.state.demand(attached, OwnerRequest::Close).await?;
     }
     for topic in topics {
         let users = clients(&topic.name).len();

@@ -7,7 +7,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::route::Asked;
 use super::topics::On;
 use super::{State, ask, partitions, stats};
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 pub(super) async fn answer(state: &State, asked: &Asked<'_>) -> Answered {
     let Some(topic) = asked.of_query("topic") else {
@@ -17,7 +17,7 @@ pub(super) async fn answer(state: &State, asked: &Asked<'_>) -> Answered {
         }
         return explained(state, &all);
     };
-    let named = Named::parse(&topic).map_err(|refusal| Failure::bad(refusal.text))?;
+    let named = TopicPath::parse(&topic).map_err(|refusal| Failure::bad(refusal.text))?;
     state.require_visible(&named.name)?;
     let on = On { state, named };
     let partitions = partitions::names(&on).await?;

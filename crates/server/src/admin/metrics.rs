@@ -81,7 +81,7 @@ fn connections(page: &mut Page, state: &State) {
     let counters = &state.shared.counters;
     for (reason, counter) in [
         ("out_of_range", &counters.flow_out_of_range),
-        ("no_consumer", &counters.flow_for_nobody),
+        ("no_consumer", &counters.flow_without_consumer),
     ] {
         page.number(&[("reason", reason)], counter.load(Ordering::Relaxed));
     }

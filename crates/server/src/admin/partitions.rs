@@ -10,7 +10,7 @@ use super::ask::record;
 use super::delete;
 use super::route::Asked;
 use super::topics::{On, refuse_properties};
-use crate::catalog::{Ask, Operation, Record};
+use crate::catalog::{CatalogReply, CatalogRequest, Operation};
 
 /// `{T}/partitions`.
 pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
@@ -40,7 +40,7 @@ async fn auto_create(on: &On<'_>) -> Result<u32, Failure> {
     let (named, partitions) = (on.named.clone(), on.state.shared.default_partitions);
     // Clients probe the system namespace to learn whether there are transactions.
     if partitions > 0 && named.namespace() != "pulsar/system" {
-        record(on.state, Ask::Partition { named, partitions }).await?;
+        record(on.state, CatalogRequest::Partition { named, partitions }).await?;
     }
     count(on).await
 }
@@ -82,8 +82,8 @@ fn none(name: &str) -> Failure {
 
 pub(super) async fn count(on: &On<'_>) -> Result<u32, Failure> {
     let named = on.named.clone();
-    match record(on.state, Ask::Partitions { named }).await? {
-        Record::Partitions(partitions) => Ok(partitions),
+    match record(on.state, CatalogRequest::Partitions { named }).await? {
+        CatalogReply::Partitions(partitions) => Ok(partitions),
         _ => Ok(0),
     }
 }

@@ -9,7 +9,7 @@ use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
 use super::{State, rates};
-use crate::catalog::{Ask, PARTS, Part, QUOTA_POLICY, Quotas, Record};
+use crate::catalog::{CatalogReply, CatalogRequest, PARTS, Part, QUOTA_POLICY, Quotas};
 
 /// The backlog quotas by type.
 const QUOTA_MAP: &str = "backlogQuotaMap";
@@ -79,8 +79,10 @@ pub(super) async fn of_server(state: &State, asked: &Asked<'_>, row: &[&str]) ->
         ("GET", []) => return Ok(Answer::json(&[UNACKED_LIMIT])),
         ("GET", ["values"]) => {
             return Ok(Answer::json(
-                &match record(state, Ask::UnackedLimit).await? {
-                    Record::Policy(Some(limit)) => json!({ UNACKED_LIMIT: limit.to_string() }),
+                &match record(state, CatalogRequest::UnackedLimit).await? {
+                    CatalogReply::Policy(Some(limit)) => {
+                        json!({ UNACKED_LIMIT: limit.to_string() })
+                    }
                     _ => json!({}),
                 },
             ));
@@ -93,7 +95,7 @@ pub(super) async fn of_server(state: &State, asked: &Asked<'_>, row: &[&str]) ->
             )));
         }
     };
-    record(state, Ask::SetUnackedLimit(limit)).await?;
+    record(state, CatalogRequest::SetUnackedLimit(limit)).await?;
     Ok(Answer::done())
 }
 
@@ -118,7 +120,7 @@ impl Scope<'_> {
             method => return Err(rates::not_offered(method)),
         };
         let scope = self.name.to_owned();
-        record(self.state, Ask::SetPolicy { scope, part, value }).await?;
+        record(self.state, CatalogRequest::SetPolicy { scope, part, value }).await?;
         Ok(Answer::done())
     }
 
@@ -144,7 +146,7 @@ impl Scope<'_> {
         let scope = self.name.to_owned();
         record(
             self.state,
-            Ask::SetQuotas {
+            CatalogRequest::SetQuotas {
                 scope,
                 only,
                 quotas,
@@ -199,8 +201,8 @@ impl Scope<'_> {
 
     async fn set_for(&self, scope: &str, part: &'static Part) -> Result<Option<Value>, Failure> {
         let scope = scope.to_owned();
-        match record(self.state, Ask::Policy { scope, part }).await? {
-            Record::Policy(value) => Ok(value),
+        match record(self.state, CatalogRequest::Policy { scope, part }).await? {
+            CatalogReply::Policy(value) => Ok(value),
             _ => Ok(None),
         }
     }

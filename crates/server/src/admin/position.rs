@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::answer::Failure;
 use super::topics::refuse_properties;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// Unknown fields are accepted, because clients serialize their message id classes whole.
 #[derive(Deserialize)]
@@ -25,7 +25,7 @@ struct MessageId {
 }
 
 /// Parses `"earliest"`, `"latest"` or a message id of `topic`. An empty body means latest.
-pub(super) fn parse(body: &[u8], topic: &Named) -> Result<SeekTo, Failure> {
+pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
     if body.is_empty() {
         return Ok(InitialPosition::Latest.into());
     }

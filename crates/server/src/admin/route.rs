@@ -12,8 +12,8 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::topics::On;
 use super::{State, access, contract, explain, metrics, overview, policies, rates, schemas};
-use crate::catalog::{Ask, Record};
-use crate::topic::Named;
+use crate::catalog::{CatalogReply, CatalogRequest};
+use crate::topic::TopicPath;
 
 /// The one cluster there is.
 pub(super) const CLUSTER: &str = "pelton";
@@ -97,8 +97,8 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
             Some(domain_of(domain)?),
         )),
         ["admin", "v2", domain, tenant, name, "partitioned"] if asked.method == Method::GET => {
-            let names = match record(state, Ask::PartitionedTopics).await? {
-                Record::Names(names) => names,
+            let names = match record(state, CatalogRequest::PartitionedTopics).await? {
+                CatalogReply::Names(names) => names,
                 _ => Vec::new(),
             };
             Ok(topics_of(&names, tenant, name, Some(domain_of(domain)?)))
@@ -225,10 +225,10 @@ async fn resolve(
     state: &State,
     asked: &Asked<'_>,
     [domain, tenant, namespace, local]: [&str; 4],
-) -> Result<Named, Failure> {
+) -> Result<TopicPath, Failure> {
     let domain = domain_of(domain)?.as_str();
     let on = |local: &str| {
-        Named::parse(&format!("{domain}://{tenant}/{namespace}/{local}"))
+        TopicPath::parse(&format!("{domain}://{tenant}/{namespace}/{local}"))
             .map(|named| On { state, named })
     };
     let literal = on(local)?;

@@ -11,8 +11,8 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
-use crate::catalog::{Ask, Record, Stored};
-use crate::topic::Named;
+use crate::catalog::{CatalogReply, CatalogRequest, StoredSchema};
+use crate::topic::TopicPath;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -25,37 +25,37 @@ struct Upload {
 
 pub(super) async fn answer(
     state: &State,
-    named: Named,
+    named: TopicPath,
     version: &[&str],
     asked: &Asked<'_>,
 ) -> Answered {
     let ask = match asked.method.as_str() {
-        "POST" => Ask::Register {
+        "POST" => CatalogRequest::Register {
             schema: parse(asked.body, &named)?,
             named,
         },
-        "DELETE" => Ask::DeleteSchema {
+        "DELETE" => CatalogRequest::DeleteSchema {
             named,
             purge: asked.flag("force", false)?,
         },
-        _ => Ask::Schema {
+        _ => CatalogRequest::Schema {
             named,
             version: version.first().copied().map(number).transpose()?,
         },
     };
     let body = match record(state, ask).await? {
         // Pulsar nests the version in the response to an upload.
-        Record::Version(Some(version)) if asked.method == "POST" => {
+        CatalogReply::Version(Some(version)) if asked.method == "POST" => {
             json!({ "version": { "version": version } })
         }
-        Record::Version(Some(version)) => json!({ "version": version }),
-        Record::Schema(Some(found)) => describe(found.version, &found.schema),
+        CatalogReply::Version(Some(version)) => json!({ "version": version }),
+        CatalogReply::Schema(Some(found)) => describe(found.version, &found.schema),
         _ => return Err(Failure::not_found("the topic has no such schema")),
     };
     Ok(Answer::json(&body))
 }
 
-fn describe(version: u64, schema: &Stored) -> Value {
+fn describe(version: u64, schema: &StoredSchema) -> Value {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let properties: Map<_, _> = schema
         .properties
@@ -73,7 +73,7 @@ fn describe(version: u64, schema: &Stored) -> Value {
     })
 }
 
-fn parse(body: &[u8], topic: &Named) -> Result<Stored, Failure> {
+fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema, Failure> {
     let upload: Upload = serde_json::from_slice(body)
         .map_err(|error| Failure::bad(format!("invalid schema upload: {error}")))?;
     let wanted = upload
@@ -104,7 +104,7 @@ fn parse(body: &[u8], topic: &Named) -> Result<Stored, Failure> {
     };
     let local = topic.parent.rsplit('/').next().unwrap_or_default();
     let properties = upload.properties.into_iter().flatten();
-    Ok(Stored {
+    Ok(StoredSchema {
         name: upload.name.unwrap_or_else(|| local.to_owned()),
         type_number: schema_type as i32,
         data,

@@ -16,7 +16,7 @@ use super::State;
 use super::answer::{Answer, Answered, Failure};
 use super::collector::Collector;
 use super::route::Asked;
-use crate::registry::Held;
+use crate::registry::Registration;
 
 /// A count that is shown as a rate: its name in JSON, its name and help on `/metrics` if it is there.
 type Rate<T> = (
@@ -165,8 +165,8 @@ async fn topic(
     let name = &topic.name;
     let policy = state.topic(name).await?.found.policy;
     let collector = state.collector.borrow();
-    let producers = state.shared.producers.of_topic(name);
-    let consumers = state.shared.consumers.of_topic(name);
+    let producers = state.shared.registry.producers().of_topic(name);
+    let consumers = state.shared.registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(explanations, name, &sub.name);
         let mut value = subscription(&collector, name, sub, reasons);
@@ -180,7 +180,7 @@ async fn topic(
     let through_mesh = clients.filter(|held| held.shard() != Some(shard)).count();
     let publishers = producers
         .iter()
-        .map(|held| with_client(json!({ "producerName": held.name }), Some(held)));
+        .map(|held| with_client(json!({ "producerName": held.name() }), Some(held)));
     Ok(json!({
         "msgRateIn": collector.rate_in(topic),
         "msgRateOut": rate_out(&collector, topic),
@@ -269,14 +269,14 @@ struct Own<'a> {
     ranges: Vec<[u16; 2]>,
     draining: Vec<Draining>,
     reasons: Vec<&'a Reason>,
-    client: Option<&'a Held>,
+    client: Option<&'a Registration>,
 }
 
 /// By slot, with one look at each list: there may be thousands of consumers.
 fn by_consumer<'a>(
     sub: &SubscriptionStats,
     reasons: &'a [Reason],
-    clients: &'a [Arc<Held>],
+    clients: &'a [Arc<Registration>],
 ) -> BTreeMap<u32, Own<'a>> {
     let all = sub.consumers.iter().map(|it| (it.id.slot, Own::default()));
     let mut all: BTreeMap<_, _> = all.collect();
@@ -296,8 +296,8 @@ fn by_consumer<'a>(
             all.entry(id.slot).or_default().reasons.push(reason);
         }
     }
-    for held in clients.iter().filter(|held| held.name == sub.name) {
-        if let Some(client) = held.client.get() {
+    for held in clients.iter().filter(|held| held.name() == sub.name) {
+        if let Some(client) = held.client() {
             all.entry(client.slot).or_default().client = Some(held);
         }
     }
@@ -355,8 +355,8 @@ fn with_drains_and_times(
     value
 }
 
-fn with_client(mut value: Value, held: Option<&Held>) -> Value {
-    if let Some(client) = held.and_then(|held| held.client.get()) {
+fn with_client(mut value: Value, held: Option<&Registration>) -> Value {
+    if let Some(client) = held.and_then(|held| held.client()) {
         value["address"] = format!("/{}", client.peer).into();
         value["clientVersion"] = client.version.as_str().into();
     }

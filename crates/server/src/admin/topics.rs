@@ -10,15 +10,15 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
 use super::{State, delete, explain, partitions, policies, position, rates, stats};
-use crate::catalog::{Ask, Operation, Record};
-use crate::registry::Demanded;
-use crate::topic::{Named, made_subscription};
+use crate::catalog::{CatalogReply, CatalogRequest, Operation};
+use crate::registry::OwnerRequest;
+use crate::topic::{TopicPath, create_subscription};
 
 /// One topic, whether it exists or not.
 #[derive(Debug)]
 pub(super) struct On<'a> {
     pub(super) state: &'a State,
-    pub(super) named: Named,
+    pub(super) named: TopicPath,
 }
 
 impl On<'_> {
@@ -94,8 +94,8 @@ impl On<'_> {
             Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
             _ => format!("topic {:?}", named.name),
         };
-        match record(self.state, Ask::Operate { named, operation }).await? {
-            Record::Exists => Err(Failure::exists(format!("{subject} exists"))),
+        match record(self.state, CatalogRequest::Operate { named, operation }).await? {
+            CatalogReply::Exists => Err(Failure::exists(format!("{subject} exists"))),
             _ => Ok(Answer::done()),
         }
     }
@@ -118,9 +118,10 @@ impl On<'_> {
         let shards = self.state.shared.handles.len() as u32;
         if shards == 1 {
             let (_exists, shared) = (self.topic().await?, &self.state.shared);
-            let clients = [&shared.producers, &shared.consumers].map(|all| all.of_topic(name));
+            let clients = [shared.registry.producers(), shared.registry.consumers()]
+                .map(|all| all.of_topic(name));
             self.state
-                .demand(clients.concat(), Demanded::Return)
+                .demand(clients.concat(), OwnerRequest::Reconnect)
                 .await?;
             return Ok(Answer::done());
         }
@@ -158,7 +159,7 @@ impl On<'_> {
         if stats.subscriptions.iter().any(|sub| sub.name == name) {
             return Err(Failure::exists(format!("subscription {name:?} exists")));
         }
-        let (request, ports) = made_subscription(topic.id(), name.to_owned(), initial);
+        let (request, ports) = create_subscription(topic.id(), name.to_owned(), initial);
         match ask(topic.shard, request, ports).await? {
             Reply::Consumer(consumer) => {
                 // It may have moved meanwhile.

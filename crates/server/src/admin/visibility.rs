@@ -13,7 +13,7 @@ impl State {
         self.restricted_to.as_ref().is_none_or(|role| {
             TopicName::parse(topic).is_ok_and(|name| {
                 let namespace = format!("{}/{}", name.namespace.tenant, name.namespace.name);
-                let rights = self.shared.records.rights();
+                let rights = self.shared.catalog.rights();
                 rights.has(role, Right::ANY, &namespace)
             })
         })

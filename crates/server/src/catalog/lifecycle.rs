@@ -12,10 +12,10 @@ use pelton_shard::broker::{InitialPosition, Request, SkipTo, check_name};
 use pelton_wire::ServerError;
 
 use super::intents::Intent;
-use super::{Answer, Keeper, Record, unfinished};
+use super::{Answer, CatalogReply, Keeper, unfinished};
 use crate::error::Refusal;
 use crate::registry::Claim;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// A change to a topic. `bars` keep new clients out; the caller has dealt with attached ones.
 #[derive(Debug)]
@@ -51,37 +51,38 @@ pub(crate) enum Operation {
 }
 
 impl Keeper {
-    pub(super) fn operate(&mut self, topic: &Named, operation: Operation) -> Answer {
+    pub(super) fn operate(&mut self, topic: &TopicPath, operation: Operation) -> Answer {
         self.complete(&topic.parent)?;
         self.complete(&topic.name)?;
         let count = self.partitions.of(&topic.name);
         match operation {
-            Operation::Resume => Ok(Record::Done),
+            Operation::Resume => Ok(CatalogReply::Done),
             Operation::Skip { subscriptions, to } => {
                 let targets = self.shards.plan_skip(topic, subscriptions, to)?;
                 if targets.is_empty() {
-                    return Ok(Record::Done);
+                    return Ok(CatalogReply::Done);
                 }
                 match self.commit(topic, Intent::Skip(targets.clone()), Vec::new()) {
                     // Skipping is how an operator frees a full disk, so it must work without an intent.
-                    Err(_) if self.intents.get(&topic.name).is_none() => {
-                        self.shards.skip(topic, &targets).map(|()| Record::Done)
-                    }
+                    Err(_) if self.intents.get(&topic.name).is_none() => self
+                        .shards
+                        .skip(topic, &targets)
+                        .map(|()| CatalogReply::Done),
                     answer => answer,
                 }
             }
             Operation::Create if self.partitions.contains(topic) => {
-                self.repair(&topic.parent).map(|()| Record::Done)
+                self.repair(&topic.parent).map(|()| CatalogReply::Done)
             }
             Operation::Create | Operation::CreatePartitioned(_)
                 if count > 0 || self.shards.exists(topic)? =>
             {
-                Ok(Record::Exists)
+                Ok(CatalogReply::Exists)
             }
             Operation::Create => {
                 self.admit(topic, true)?;
                 self.create_missing(std::slice::from_ref(topic), &BTreeSet::new())?;
-                Ok(Record::Done)
+                Ok(CatalogReply::Done)
             }
             Operation::Grow(_) if count == 0 => Err(no_topic(topic)),
             Operation::CreatePartitioned(to) | Operation::Grow(to) => self.grow(topic, to),
@@ -107,7 +108,7 @@ impl Keeper {
                     return self
                         .shards
                         .delete(std::slice::from_ref(topic))
-                        .map(|()| Record::Done);
+                        .map(|()| CatalogReply::Done);
                 }
                 self.commit(
                     topic,
@@ -127,7 +128,7 @@ impl Keeper {
                     return Err(no_topic(topic));
                 }
                 if found.iter().all(|(_, it)| it.subscriptions.contains(&name)) {
-                    return Ok(Record::Exists);
+                    return Ok(CatalogReply::Exists);
                 }
                 self.commit(topic, Intent::Subscribe { name, earliest }, Vec::new())
             }
@@ -144,16 +145,16 @@ impl Keeper {
     }
 
     /// Creates a topic with the default partition count, unless it exists or cannot have partitions.
-    pub(super) fn auto_partition(&mut self, topic: &Named, count: u32) -> Answer {
+    pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Answer {
         // A consumer may open a dead-letter topic before the policy that feeds it is set.
         if !topic.has_dead_letter_suffix() && self.check_growth(topic, count).is_ok() {
             self.operate(topic, Operation::CreatePartitioned(count))?;
         }
-        Ok(Record::Partitions(self.partitions.of(&topic.name)))
+        Ok(CatalogReply::Partitions(self.partitions.of(&topic.name)))
     }
 
     /// Checks that clients may attach to `topic`, which exists or may be created if `exists` is set.
-    pub(super) fn admit(&self, topic: &Named, exists: bool) -> Result<(), Refusal> {
+    pub(super) fn admit(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         check_name("topic", &topic.name)?;
         for name in [&topic.name, &topic.parent] {
             let is_blocked = match self.intents.get(name) {
@@ -202,14 +203,14 @@ impl Keeper {
     }
 
     fn repair(&self, topic: &str) -> Result<(), Refusal> {
-        let (count, topic) = (self.partitions.of(topic), Named::parse(topic)?);
+        let (count, topic) = (self.partitions.of(topic), TopicPath::parse(topic)?);
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name("topic", &it.name).is_ok());
         self.create_missing(&partitions, &self.subscriptions(&topic, count)?)
     }
 
-    fn check_growth(&self, topic: &Named, to: u32) -> Result<(), Refusal> {
+    fn check_growth(&self, topic: &TopicPath, to: u32) -> Result<(), Refusal> {
         self.partitions.check_growth(topic, to)?;
         if self.partitions.of(&topic.name) == 0 && self.policies.sends_dead_letters_to(topic) {
             return Err(Refusal::not_allowed(format!(
@@ -220,29 +221,29 @@ impl Keeper {
         Ok(())
     }
 
-    fn grow(&mut self, topic: &Named, to: u32) -> Answer {
+    fn grow(&mut self, topic: &TopicPath, to: u32) -> Answer {
         self.check_growth(topic, to)?;
         let from = self.partitions.of(&topic.name);
         self.commit(topic, Intent::Grow { from, to }, Vec::new())
     }
 
-    fn commit(&mut self, topic: &Named, intent: Intent, bars: Vec<Claim>) -> Answer {
+    fn commit(&mut self, topic: &TopicPath, intent: Intent, bars: Vec<Claim>) -> Answer {
         self.any_partitioned.store(true, Ordering::Release);
         self.intents
             .insert(self.store.as_ref(), &topic.name, intent, bars)?;
-        self.complete(&topic.name).map(|()| Record::Done)
+        self.complete(&topic.name).map(|()| CatalogReply::Done)
     }
 
     fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
         let Some(intent) = self.intents.get(topic).cloned() else {
             return Ok(());
         };
-        self.run_steps(&Named::parse(topic)?, intent)
+        self.run_steps(&TopicPath::parse(topic)?, intent)
             .and_then(|()| self.intents.remove(self.store.as_ref(), topic))
             .map_err(|refusal| unfinished(&refusal))
     }
 
-    fn run_steps(&mut self, topic: &Named, intent: Intent) -> Result<(), Refusal> {
+    fn run_steps(&mut self, topic: &TopicPath, intent: Intent) -> Result<(), Refusal> {
         let all = topic.partitions(0..self.partitions.of(&topic.name));
         match intent {
             Intent::Skip(targets) => self.shards.skip(topic, &targets),
@@ -275,7 +276,12 @@ impl Keeper {
         }
     }
 
-    fn delete(&mut self, topic: &Named, partitions: u32, keep_schema: bool) -> Result<(), Refusal> {
+    fn delete(
+        &mut self,
+        topic: &TopicPath,
+        partitions: u32,
+        keep_schema: bool,
+    ) -> Result<(), Refusal> {
         let (store, topics) = (self.store.as_ref(), topic.or_partitions(partitions));
         if self.shards.delete(&topics).is_err() {
             // A producer that waits for backlog space cannot close until the subscriptions are gone.
@@ -294,7 +300,7 @@ impl Keeper {
             // Producers still route to a partition that was deleted on its own, so it comes back empty.
             return self.repair(&topic.parent);
         }
-        let shares_schema = |other: &Named| other.parent == topic.parent;
+        let shares_schema = |other: &TopicPath| other.parent == topic.parent;
         if !keep_schema
             && self.schemas.has(&topic.parent)
             && !self.policies.topics()?.iter().any(shares_schema)
@@ -305,7 +311,7 @@ impl Keeper {
     }
 
     /// The durable subscriptions of any of the first `count` partitions.
-    fn subscriptions(&self, topic: &Named, count: u32) -> Result<BTreeSet<String>, Refusal> {
+    fn subscriptions(&self, topic: &TopicPath, count: u32) -> Result<BTreeSet<String>, Refusal> {
         let partitions = topic.partitions(0..count);
         let found = self.shards.find(&partitions)?;
         Ok(found
@@ -316,7 +322,7 @@ impl Keeper {
 
     fn create_missing(
         &self,
-        topics: &[Named],
+        topics: &[TopicPath],
         subscriptions: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
         let existing: BTreeSet<_> = self
@@ -341,7 +347,7 @@ impl Keeper {
     }
 }
 
-fn no_topic(topic: &Named) -> Refusal {
+fn no_topic(topic: &TopicPath) -> Refusal {
     Refusal::new(
         ServerError::TopicNotFound,
         format!("no topic {:?}", topic.name),

@@ -31,7 +31,7 @@ use crate::auth::{Right, Rights};
 use crate::catalog::partitions::Partitions;
 use crate::catalog::policies::{Policies, is_dead_letter_target};
 use crate::error::Refusal;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 use intents::Intents;
 pub(crate) use lifecycle::Operation;
@@ -40,7 +40,7 @@ pub(crate) use policy_fields::{PARTS, Part};
 use quotas::QuotaType;
 pub(crate) use quotas::{QUOTA_POLICY, Quotas};
 use schemas::Schemas;
-pub(crate) use schemas::{Found, Stored};
+pub(crate) use schemas::{Found, StoredSchema};
 use shards::Shards;
 
 /// How often a committed change is retried after one of its steps failed.
@@ -48,8 +48,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A way to the thread that keeps them. Cheap to clone; never blocks.
 #[derive(Clone, Debug)]
-pub(crate) struct Records {
-    asks: Sender<(Ask, ReplyTo<Answer>)>,
+pub(crate) struct Catalog {
+    asks: Sender<(CatalogRequest, ReplyTo<Answer>)>,
     /// Set while a topic has partitions or an unfinished operation. Until then clients need no admission.
     any_partitioned: Arc<AtomicBool>,
     /// The same of policies.
@@ -59,36 +59,45 @@ pub(crate) struct Records {
 }
 
 /// What was asked for, or why not.
-pub(crate) type Answer = Result<Record, Refusal>;
+pub(crate) type Answer = Result<CatalogReply, Refusal>;
 
 /// What can be asked.
 #[derive(Debug)]
-pub(crate) enum Ask {
+pub(crate) enum CatalogRequest {
     /// Whether somebody may produce to a topic or consume from it; registers the schema that comes along.
     Admit {
-        named: Named,
+        named: TopicPath,
         /// The topic is there, or may be made.
         exists: bool,
-        schema: Option<Stored>,
+        schema: Option<StoredSchema>,
     },
     /// Like `Admit`, for a client that may not change the schema: its own is only checked.
     AdmitReadOnly {
-        named: Named,
+        named: TopicPath,
         exists: bool,
-        schema: Option<Stored>,
+        schema: Option<StoredSchema>,
     },
     /// Deletes the current schema; `purge` also erases all earlier versions.
-    DeleteSchema { named: Named, purge: bool },
+    DeleteSchema { named: TopicPath, purge: bool },
     /// The version of a schema, made if it is new.
-    Register { named: Named, schema: Stored },
+    Register {
+        named: TopicPath,
+        schema: StoredSchema,
+    },
     /// The last schema, or one version.
-    Schema { named: Named, version: Option<u64> },
+    Schema {
+        named: TopicPath,
+        version: Option<u64>,
+    },
     /// How many partitions a topic has; 0: it has none.
-    Partitions { named: Named },
+    Partitions { named: TopicPath },
     /// Creates a missing topic with the default partition count, and returns the count it has.
-    Partition { named: Named, partitions: u32 },
+    Partition { named: TopicPath, partitions: u32 },
     /// Creates or deletes a topic, its partitions or their subscriptions.
-    Operate { named: Named, operation: Operation },
+    Operate {
+        named: TopicPath,
+        operation: Operation,
+    },
     /// The names of all partitioned topics.
     PartitionedTopics,
     /// Every partition there is.
@@ -106,7 +115,7 @@ pub(crate) enum Ask {
     /// Sets it, or unsets it.
     SetUnackedLimit(Option<u64>),
     /// Has a topic that may be new go by what is set for it.
-    Govern { named: Named },
+    ApplyPolicies { named: TopicPath },
     /// Replaces one type of backlog quota, or both.
     SetQuotas {
         scope: String,
@@ -123,7 +132,7 @@ pub(crate) enum Ask {
 
 /// What is answered.
 #[derive(Debug)]
-pub(crate) enum Record {
+pub(crate) enum CatalogReply {
     /// Of the schema, if there was one.
     Version(Option<u64>),
     Schema(Option<Found>),
@@ -135,7 +144,7 @@ pub(crate) enum Record {
     Done,
 }
 
-impl Records {
+impl Catalog {
     /// Reads what is kept and starts the thread.
     ///
     /// # Errors
@@ -144,7 +153,7 @@ impl Records {
         store: Option<Kv>,
         runtime: &Runtime,
         durability: Durability,
-    ) -> io::Result<Records> {
+    ) -> io::Result<Catalog> {
         let kept = match &store {
             Some(store) => store.load()?,
             None => Vec::new(),
@@ -174,7 +183,7 @@ impl Records {
         keeper.update_admission();
         let (asks, asked) = unbounded();
         spawn_named("pelton-records", move || keeper.run(&asked))?;
-        Ok(Records {
+        Ok(Catalog {
             asks,
             any_partitioned,
             any_policies,
@@ -182,7 +191,7 @@ impl Records {
         })
     }
 
-    pub(crate) fn ask(&self, ask: Ask) -> ReplyFrom<Answer> {
+    pub(crate) fn request(&self, ask: CatalogRequest) -> ReplyFrom<Answer> {
         let (to, from) = reply();
         // A thread that is gone drops the end it would answer by.
         let _ = self.asks.send((ask, to));
@@ -220,7 +229,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn run(&mut self, asked: &Receiver<(Ask, ReplyTo<Answer>)>) {
+    fn run(&mut self, asked: &Receiver<(CatalogRequest, ReplyTo<Answer>)>) {
         let (retries, idle) = (tick(RETRY_INTERVAL), never());
         loop {
             let has_work = !self.intents.is_empty() || self.policies.has_pending();
@@ -242,10 +251,13 @@ impl Keeper {
 
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
     fn check_dead_letter(&self, scope: &str, policy: &Value) -> Result<(), Refusal> {
-        if let Some(Ok(named)) = policy["topic"].as_str().map(Named::parse) {
+        if let Some(Ok(named)) = policy["topic"].as_str().map(TopicPath::parse) {
             return self.partitions.admit(&named, true);
         }
-        let mut partitioned = self.partitions.topics().flat_map(|name| Named::parse(name));
+        let mut partitioned = self
+            .partitions
+            .topics()
+            .flat_map(|name| TopicPath::parse(name));
         match partitioned.find(|topic| is_dead_letter_target(scope, policy, topic)) {
             Some(topic) => Err(Refusal::not_allowed(format!(
                 "the default dead-letter topic {:?} has partitions: name another topic in deadLetter",
@@ -255,74 +267,88 @@ impl Keeper {
         }
     }
 
-    fn answer(&mut self, ask: Ask) -> Answer {
+    fn answer(&mut self, ask: CatalogRequest) -> Answer {
         let store = self.store.as_ref();
         match ask {
-            Ask::Admit {
+            CatalogRequest::Admit {
                 named,
                 exists,
                 schema,
             } => {
                 self.admit(&named, exists)?;
                 let version = schema.map(|schema| self.schemas.register(store, &named, schema));
-                Ok(Record::Version(version.transpose()?))
+                Ok(CatalogReply::Version(version.transpose()?))
             }
-            Ask::AdmitReadOnly {
+            CatalogRequest::AdmitReadOnly {
                 named,
                 exists,
                 schema,
             } => {
                 self.admit(&named, exists)?;
                 let version = schema.map_or(Ok(None), |schema| self.schemas.check(&named, &schema));
-                version.map(Record::Version)
+                version.map(CatalogReply::Version)
             }
-            Ask::DeleteSchema { named, purge } => Ok(Record::Version(match purge {
-                true => self.schemas.purge(store, &named.parent)?,
-                false => self.schemas.delete(store, &named.parent)?,
-            })),
-            Ask::Register { named, schema } => {
+            CatalogRequest::DeleteSchema { named, purge } => {
+                Ok(CatalogReply::Version(match purge {
+                    true => self.schemas.purge(store, &named.parent)?,
+                    false => self.schemas.delete(store, &named.parent)?,
+                }))
+            }
+            CatalogRequest::Register { named, schema } => {
                 if self.partitions.of(&named.name) == 0 {
                     check_name("topic", &named.name)?;
                 }
                 let version = self.schemas.register(store, &named, schema)?;
-                Ok(Record::Version(Some(version)))
+                Ok(CatalogReply::Version(Some(version)))
             }
-            Ask::Schema { named, version } => {
-                Ok(Record::Schema(self.schemas.find(&named.parent, version)))
+            CatalogRequest::Schema { named, version } => Ok(CatalogReply::Schema(
+                self.schemas.find(&named.parent, version),
+            )),
+            CatalogRequest::Partitions { named } => {
+                Ok(CatalogReply::Partitions(self.partitions.of(&named.name)))
             }
-            Ask::Partitions { named } => Ok(Record::Partitions(self.partitions.of(&named.name))),
-            Ask::Partition { named, partitions } => self.auto_partition(&named, partitions),
-            Ask::Operate { named, operation } => self.operate(&named, operation),
-            Ask::PartitionedTopics => {
-                Ok(Record::Names(self.partitions.topics().cloned().collect()))
+            CatalogRequest::Partition { named, partitions } => {
+                self.auto_partition(&named, partitions)
             }
-            Ask::EachPartition => Ok(Record::Names(self.partitions.each().collect())),
-            Ask::Policy { scope, part } => Ok(Record::Policy(self.policies.get(&scope, part))),
-            Ask::SetPolicy { scope, part, value } => {
+            CatalogRequest::Operate { named, operation } => self.operate(&named, operation),
+            CatalogRequest::PartitionedTopics => Ok(CatalogReply::Names(
+                self.partitions.topics().cloned().collect(),
+            )),
+            CatalogRequest::EachPartition => {
+                Ok(CatalogReply::Names(self.partitions.each().collect()))
+            }
+            CatalogRequest::Policy { scope, part } => {
+                Ok(CatalogReply::Policy(self.policies.get(&scope, part)))
+            }
+            CatalogRequest::SetPolicy { scope, part, value } => {
                 if let Some(policy) = value.as_ref().filter(|_| part.name == "deadLetter") {
                     self.check_dead_letter(&scope, policy)?;
                 }
                 // Before topics are listed: one that is made later asks for itself.
                 self.any_policies.store(true, Ordering::Release);
                 self.policies.set(store, &scope, part, value)?;
-                Ok(Record::Done)
+                Ok(CatalogReply::Done)
             }
-            Ask::UnackedLimit => Ok(Record::Policy(self.policies.unacked_limit.map(Value::from))),
-            Ask::SetUnackedLimit(limit) => {
+            CatalogRequest::UnackedLimit => Ok(CatalogReply::Policy(
+                self.policies.unacked_limit.map(Value::from),
+            )),
+            CatalogRequest::SetUnackedLimit(limit) => {
                 self.policies.set_unacked_limit(store, limit)?;
-                Ok(Record::Done)
+                Ok(CatalogReply::Done)
             }
-            Ask::Govern { named } => self.policies.govern(&[named]).map(|()| Record::Done),
-            Ask::SetQuotas {
+            CatalogRequest::ApplyPolicies { named } => {
+                self.policies.govern(&[named]).map(|()| CatalogReply::Done)
+            }
+            CatalogRequest::SetQuotas {
                 scope,
                 only,
                 quotas,
             } => {
                 self.any_policies.store(true, Ordering::Release);
                 self.policies.set_quotas(store, &scope, only, quotas)?;
-                Ok(Record::Done)
+                Ok(CatalogReply::Done)
             }
-            Ask::Grant {
+            CatalogRequest::Grant {
                 namespace,
                 role,
                 rights,
@@ -331,7 +357,7 @@ impl Keeper {
                 (all.grant(store, &namespace, role, rights))
                     .map_err(|error| not_kept("rights", &error))?;
                 self.rights.store(Arc::new(all));
-                Ok(Record::Done)
+                Ok(CatalogReply::Done)
             }
         }
     }

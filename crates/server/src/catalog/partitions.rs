@@ -11,7 +11,7 @@ use pelton_wire::{ServerError, TopicName, partition_name};
 
 use crate::catalog::not_kept;
 use crate::error::Refusal;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// Of keys in the server's store; behind it the topic.
 const KEY_PREFIX: &str = "partitions/";
@@ -49,7 +49,7 @@ impl Partitions {
     }
 
     /// Whether `named` is a declared partition.
-    pub(crate) fn contains(&self, named: &Named) -> bool {
+    pub(crate) fn contains(&self, named: &TopicPath) -> bool {
         named
             .partition
             .is_some_and(|number| number.cast_unsigned() < self.of(&named.parent))
@@ -71,7 +71,7 @@ impl Partitions {
     ///
     /// # Errors
     /// It is one of partitions, not a partition; it is a partition that there is not, or no topic at all.
-    pub(crate) fn admit(&self, named: &Named, exists: bool) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self, named: &TopicPath, exists: bool) -> Result<(), Refusal> {
         let name = &named.name;
         if self.of(name) > 0 {
             return Err(Refusal::not_allowed(format!(
@@ -95,7 +95,7 @@ impl Partitions {
     }
 
     /// Checks that a topic may have this many partitions.
-    pub(crate) fn check_growth(&self, named: &Named, partitions: u32) -> Result<(), Refusal> {
+    pub(crate) fn check_growth(&self, named: &TopicPath, partitions: u32) -> Result<(), Refusal> {
         let (name, has) = (&named.name, self.of(&named.name));
         if named.partition.is_some() {
             let text = format!("topic {name} is a partition: it has none");
@@ -120,7 +120,7 @@ impl Partitions {
     pub(crate) fn grow(
         &mut self,
         store: Option<&Kv>,
-        named: &Named,
+        named: &TopicPath,
         partitions: u32,
     ) -> Result<u32, Refusal> {
         self.check_growth(named, partitions)?;
@@ -135,7 +135,7 @@ impl Partitions {
     }
 
     /// It has none any more; its partitions were deleted before.
-    pub(crate) fn forget(&mut self, store: Option<&Kv>, named: &Named) -> Result<(), Refusal> {
+    pub(crate) fn forget(&mut self, store: Option<&Kv>, named: &TopicPath) -> Result<(), Refusal> {
         if let Some(store) = store {
             keep(store, &named.name, None)?;
         }
@@ -155,8 +155,8 @@ fn keep(store: &Kv, topic: &str, partitions: Option<u32>) -> Result<(), Refusal>
 mod tests {
     use super::*;
 
-    fn named(topic: &str) -> Named {
-        Named::parse(topic).expect("a name")
+    fn named(topic: &str) -> TopicPath {
+        TopicPath::parse(topic).expect("a name")
     }
 
     #[test]

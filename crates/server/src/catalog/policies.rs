@@ -15,8 +15,8 @@ use crate::catalog::policy_fields::{PARTS, Part};
 use crate::catalog::quotas::{QUOTA_POLICY, QuotaType, Quotas};
 use crate::catalog::{Shards, not_kept, unfinished};
 use crate::error::Refusal;
-use crate::pulsar::lookup::STILL_NS;
-use crate::topic::Named;
+use crate::topic::LISTING_TIMEOUT_NS;
+use crate::topic::TopicPath;
 
 /// Of keys in the server's store; behind it the scope.
 const KEY_PREFIX: &str = "policies/";
@@ -72,7 +72,7 @@ impl Policies {
         !self.pending.is_empty()
     }
 
-    pub(crate) fn sends_dead_letters_to(&self, topic: &Named) -> bool {
+    pub(crate) fn sends_dead_letters_to(&self, topic: &TopicPath) -> bool {
         self.scopes.iter().any(|(scope, values)| {
             matches!(values.get("deadLetter"), Some(Some(policy)) if is_dead_letter_target(scope, policy, topic))
         })
@@ -92,9 +92,9 @@ impl Policies {
     ) -> Result<(), Refusal> {
         let topic = scope
             .contains("://")
-            .then(|| Named::parse(scope))
+            .then(|| TopicPath::parse(scope))
             .transpose()?;
-        let namespace = topic.as_ref().map_or(scope, Named::namespace);
+        let namespace = topic.as_ref().map_or(scope, TopicPath::namespace);
         let whole = value.map(|value| part.whole(value, namespace));
         self.put(store, scope, part.name, whole.transpose()?)
     }
@@ -197,7 +197,7 @@ impl Policies {
     }
 
     /// Has those of the topics that exist go by what is set. Shards are asked about all at once.
-    pub(crate) fn govern(&self, topics: &[Named]) -> Result<(), Refusal> {
+    pub(crate) fn govern(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
         let mut changes = Vec::new();
         for (named, found) in self.shards.find(topics)? {
             let topic = found.id;
@@ -217,7 +217,7 @@ impl Policies {
     }
 
     /// Parts that nobody has ever set here stay as they are.
-    fn policy_of(&self, named: &Named, mut policy: Policy) -> Result<Policy, Refusal> {
+    fn policy_of(&self, named: &TopicPath, mut policy: Policy) -> Result<Policy, Refusal> {
         for part in PARTS.iter().filter(|part| part.name != QUOTA_POLICY) {
             let said = scopes_of(named).map(|scope| self.scopes.get(scope)?.get(part.name));
             if said.iter().any(Option::is_some) {
@@ -235,9 +235,9 @@ impl Policies {
     }
 
     /// All that clients can reach.
-    pub(crate) fn topics(&self) -> Result<Vec<Named>, Refusal> {
+    pub(crate) fn topics(&self) -> Result<Vec<TopicPath>, Refusal> {
         let mut names = BTreeSet::new();
-        let until_ns = self.clock.now_ns() + STILL_NS;
+        let until_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
         while self.clock.now_ns() < until_ns {
             let moves = self.router.moves();
             for reply in self.shards.broadcast(|| Request::Stats)? {
@@ -246,7 +246,10 @@ impl Policies {
                 }
             }
             if self.router.is_still_since(moves) {
-                return Ok(names.iter().flat_map(|name| Named::parse(name)).collect());
+                return Ok(names
+                    .iter()
+                    .flat_map(|name| TopicPath::parse(name))
+                    .collect());
             }
         }
         Err(Refusal::not_ready(
@@ -256,18 +259,18 @@ impl Policies {
 }
 
 /// The nearest first.
-fn scopes_of(named: &Named) -> [&str; 3] {
+fn scopes_of(named: &TopicPath) -> [&str; 3] {
     [&named.name, &named.parent, named.namespace()]
 }
 
 /// Whether a `deadLetter` policy of `scope` can write to `topic`, by name or by default.
-pub(super) fn is_dead_letter_target(scope: &str, policy: &Value, topic: &Named) -> bool {
+pub(super) fn is_dead_letter_target(scope: &str, policy: &Value, topic: &TopicPath) -> bool {
     if let Some(name) = policy["topic"].as_str() {
-        return Named::parse(name).is_ok_and(|it| it == *topic);
+        return TopicPath::parse(name).is_ok_and(|it| it == *topic);
     }
-    let is_source = |source: Named| topic.name.starts_with(&format!("{}-", source.parent));
+    let is_source = |source: TopicPath| topic.name.starts_with(&format!("{}-", source.parent));
     topic.has_dead_letter_suffix()
-        && (scope == topic.namespace() || Named::parse(scope).is_ok_and(is_source))
+        && (scope == topic.namespace() || TopicPath::parse(scope).is_ok_and(is_source))
 }
 
 fn keep(store: Option<&Kv>, scope: &str, values: Option<&Values>) -> Result<(), Refusal> {

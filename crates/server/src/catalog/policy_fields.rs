@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::error::Refusal;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// One part: how it is read and set.
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Part {
 fn place_letters(letters: &mut DeadLetter, namespace: &str) -> Result<(), String> {
     check_name("subscription", &letters.initial_subscription).map_err(|error| error.to_string())?;
     if let Some(topic) = &mut letters.topic {
-        let named = Named::parse(topic).map_err(|refusal| refusal.text)?;
+        let named = TopicPath::parse(topic).map_err(|refusal| refusal.text)?;
         if !named.persistent || named.namespace() != namespace {
             return Err(format!("its topic is to be persistent://{namespace}/NAME"));
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::not_kept;
 use crate::error::Refusal;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// Of keys in the server's store; behind it topic and version.
 const KEY_PREFIX: &str = "schema/";
@@ -22,12 +22,12 @@ const KEY_PREFIX: &str = "schema/";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) version: u64,
-    pub(crate) schema: Stored,
+    pub(crate) schema: StoredSchema,
 }
 
 /// As it came.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredSchema {
     pub(crate) name: String,
     /// Its number in the protocol.
     pub(crate) type_number: i32,
@@ -35,10 +35,10 @@ pub(crate) struct Stored {
     pub(crate) properties: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Stored {
-    pub(crate) fn of(schema: &Schema<'_>) -> Stored {
+impl StoredSchema {
+    pub(crate) fn of(schema: &Schema<'_>) -> StoredSchema {
         let pairs = schema.properties.into_iter();
-        Stored {
+        StoredSchema {
             name: schema.name.to_owned(),
             type_number: schema.schema_type as i32,
             data: schema.schema_data.to_owned(),
@@ -56,12 +56,12 @@ impl Stored {
 /// All versions of all topics, in order. `None` marks a deletion: earlier versions no longer constrain
 /// new ones, but keep their numbers, because stored messages refer to them.
 #[derive(Debug, Default)]
-pub(crate) struct Schemas(BTreeMap<String, Vec<Option<Stored>>>);
+pub(crate) struct Schemas(BTreeMap<String, Vec<Option<StoredSchema>>>);
 
 impl Schemas {
     /// Keys rise by topic, then version.
     pub(crate) fn load(kept: &[(String, Vec<u8>)]) -> io::Result<Schemas> {
-        let mut topics: BTreeMap<String, Vec<Option<Stored>>> = BTreeMap::new();
+        let mut topics: BTreeMap<String, Vec<Option<StoredSchema>>> = BTreeMap::new();
         for (key, value) in kept {
             let key = key.strip_prefix(KEY_PREFIX);
             if let Some((topic, _version)) = key.and_then(|key| key.rsplit_once('\n')) {
@@ -77,7 +77,11 @@ impl Schemas {
     }
 
     /// Checks that a schema is compatible, and returns its version if it is already registered.
-    pub(crate) fn check(&self, named: &Named, schema: &Stored) -> Result<Option<u64>, Refusal> {
+    pub(crate) fn check(
+        &self,
+        named: &TopicPath,
+        schema: &StoredSchema,
+    ) -> Result<Option<u64>, Refusal> {
         let versions = self.versions(&named.parent).iter().enumerate().rev();
         for (version, old) in versions.map_while(|(version, old)| Some((version, old.as_ref()?))) {
             if old.type_number != schema.type_number {
@@ -96,8 +100,8 @@ impl Schemas {
     pub(crate) fn register(
         &mut self,
         store: Option<&Kv>,
-        named: &Named,
-        schema: Stored,
+        named: &TopicPath,
+        schema: StoredSchema,
     ) -> Result<u64, Refusal> {
         match self.check(named, &schema)? {
             Some(version) => Ok(version),
@@ -148,7 +152,7 @@ impl Schemas {
         })
     }
 
-    fn versions(&self, topic: &str) -> &[Option<Stored>] {
+    fn versions(&self, topic: &str) -> &[Option<StoredSchema>] {
         self.0.get(topic).map_or(&[], Vec::as_slice)
     }
 
@@ -156,7 +160,7 @@ impl Schemas {
         &mut self,
         store: Option<&Kv>,
         topic: &str,
-        schema: Option<Stored>,
+        schema: Option<StoredSchema>,
     ) -> Result<u64, Refusal> {
         let version = self.versions(topic).len();
         let value = serde_json::to_vec(&schema).expect("a schema has no map keys");
@@ -186,8 +190,8 @@ fn write(
 mod tests {
     use super::*;
 
-    fn schema(schema_type: SchemaType, data: &str) -> Stored {
-        Stored {
+    fn schema(schema_type: SchemaType, data: &str) -> StoredSchema {
+        StoredSchema {
             name: "s".into(),
             type_number: schema_type as i32,
             data: data.into(),
@@ -199,7 +203,7 @@ mod tests {
     fn versions_rise_and_the_same_bytes_are_the_same_version_after_a_restart_too() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = Kv::open(&dir.path().join("server.redb")).expect("a store");
-        let topic = Named::parse("t-partition-1").expect("a name");
+        let topic = TopicPath::parse("t-partition-1").expect("a name");
         let register = |schemas: &mut Schemas, data| {
             let schema = schema(SchemaType::String, data);
             schemas.register(Some(&store), &topic, schema)

@@ -4,8 +4,8 @@ use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestE
 use pelton_shard::{Answer, Ports, ReplyFrom, Router, Runtime, ShardHandle};
 
 use crate::error::Refusal;
-use crate::pulsar::waiting::send;
-use crate::topic::{Named, made_subscription};
+use crate::topic::send_request;
+use crate::topic::{TopicPath, create_subscription};
 
 /// Requests are sent in batches, so that the shards can group their metadata writes.
 pub(crate) struct Shards {
@@ -26,18 +26,18 @@ impl Shards {
         let replies = self
             .handles
             .iter()
-            .map(|shard| wait(send(shard, request(), Ports::None)));
+            .map(|shard| wait(send_request(shard, request(), Ports::None)));
         replies.filter_map(Result::transpose).collect()
     }
 
     /// Waits for all requests, even if one fails. A reply is `None` if its subject does not exist.
     pub(crate) fn run<'a>(
         &self,
-        requests: impl IntoIterator<Item = (&'a Named, Request)>,
+        requests: impl IntoIterator<Item = (&'a TopicPath, Request)>,
     ) -> Result<Vec<Option<Reply>>, Refusal> {
         let sent: Vec<_> = requests
             .into_iter()
-            .map(|(topic, request)| send(self.owner(topic), request, Ports::None))
+            .map(|(topic, request)| send_request(self.owner(topic), request, Ports::None))
             .collect();
         let replies: Vec<_> = sent.into_iter().map(wait).collect();
         replies.into_iter().collect()
@@ -46,9 +46,9 @@ impl Shards {
     /// Those of `topics` that exist.
     pub(crate) fn find<'a>(
         &self,
-        topics: &'a [Named],
-    ) -> Result<Vec<(&'a Named, Box<FoundTopic>)>, Refusal> {
-        let find = |topic: &'a Named| {
+        topics: &'a [TopicPath],
+    ) -> Result<Vec<(&'a TopicPath, Box<FoundTopic>)>, Refusal> {
+        let find = |topic: &'a TopicPath| {
             (
                 topic,
                 Request::FindTopic {
@@ -64,22 +64,22 @@ impl Shards {
         Ok(found.collect())
     }
 
-    pub(super) fn exists(&self, topic: &Named) -> Result<bool, Refusal> {
+    pub(super) fn exists(&self, topic: &TopicPath) -> Result<bool, Refusal> {
         Ok(!self.find(std::slice::from_ref(topic))?.is_empty())
     }
 
     /// Creates a durable subscription on each topic that lacks it.
     pub(super) fn subscribe(
         &self,
-        topics: &[Named],
+        topics: &[TopicPath],
         name: &str,
         initial: InitialPosition,
     ) -> Result<(), Refusal> {
         let mut sent = Vec::new();
         for (topic, found) in self.find(topics)? {
             if !found.subscriptions.iter().any(|it| it == name) {
-                let (request, ports) = made_subscription(found.id, name.to_owned(), initial);
-                sent.push((topic, send(self.owner(topic), request, ports)));
+                let (request, ports) = create_subscription(found.id, name.to_owned(), initial);
+                sent.push((topic, send_request(self.owner(topic), request, ports)));
             }
         }
         let (mut closes, mut result) = (Vec::new(), Ok(()));
@@ -97,7 +97,7 @@ impl Shards {
     /// Deletes the selected durable subscriptions of each topic.
     pub(super) fn unsubscribe(
         &self,
-        topics: &[Named],
+        topics: &[TopicPath],
         selects: impl Fn(&str) -> bool,
     ) -> Result<(), Refusal> {
         let mut requests = Vec::new();
@@ -116,7 +116,7 @@ impl Shards {
         self.run(requests).map(drop)
     }
 
-    pub(super) fn delete(&self, topics: &[Named]) -> Result<(), Refusal> {
+    pub(super) fn delete(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
         let requests = topics.iter().map(|topic| {
             (
                 topic,
@@ -128,7 +128,7 @@ impl Shards {
         self.run(requests).map(drop)
     }
 
-    fn owner(&self, topic: &Named) -> &ShardHandle {
+    fn owner(&self, topic: &TopicPath) -> &ShardHandle {
         &self.handles[self.router.shard_of(&topic.name) as usize]
     }
 }

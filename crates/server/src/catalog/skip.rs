@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Shards;
 use crate::error::Refusal;
-use crate::topic::Named;
+use crate::topic::TopicPath;
 
 /// The last entry that a subscription skips.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ impl Shards {
     /// Resolves `to` for each subscription that has something to skip. Changes nothing.
     pub(super) fn plan_skip(
         &self,
-        named: &Named,
+        named: &TopicPath,
         subscriptions: Vec<String>,
         to: SkipTo,
     ) -> Result<Vec<Target>, Refusal> {
@@ -54,7 +54,7 @@ impl Shards {
     }
 
     /// Acks through each target, and waits until that is durable.
-    pub(super) fn skip(&self, named: &Named, targets: &[Target]) -> Result<(), Refusal> {
+    pub(super) fn skip(&self, named: &TopicPath, targets: &[Target]) -> Result<(), Refusal> {
         let Some(topic) = self.id_of(named)? else {
             return Ok(());
         };
@@ -81,7 +81,7 @@ impl Shards {
             .map(drop)
     }
 
-    fn id_of(&self, topic: &Named) -> Result<Option<TopicId>, Refusal> {
+    fn id_of(&self, topic: &TopicPath) -> Result<Option<TopicId>, Refusal> {
         Ok(self
             .find(std::slice::from_ref(topic))?
             .pop()

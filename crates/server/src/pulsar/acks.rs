@@ -14,8 +14,8 @@ use super::consumer::{Consumer, position_of, still_of};
 use super::waiting::Then;
 use crate::auth::Right;
 use crate::error::Refusal;
-use crate::state::Context;
-use crate::topic::{Topic, namespace_of};
+use crate::pulsar::context::Context;
+use crate::pulsar::topic::{Topic, namespace_of};
 
 /// Ids of one request to a shard, which has others to serve between two of them.
 const IDS_MAX: usize = 1_000;

@@ -20,19 +20,19 @@ use pelton_wire::{MessageId, NO_ID, ServerError};
 
 use super::connection::Connection;
 use super::consumer::{Consumer, Ends, RING_RUNS, Told, position_of, still_of};
-use super::demand::Demanded;
 use super::leave::Closing;
 use super::login::Client;
-use super::opening::Opened;
 use super::produce::{check_length, registers};
 use super::waiting::{Then, Waiting};
 use crate::auth::Right;
-use crate::catalog::Ask;
-use crate::catalog::Stored;
+use crate::catalog::CatalogRequest;
+use crate::catalog::StoredSchema;
 use crate::error::Refusal;
-use crate::registry::{Claim, Held};
-use crate::state::{Context, count};
-use crate::topic::{Named, Topic};
+use crate::pulsar::context::{Context, count};
+use crate::pulsar::topic::{Topic, TopicPath};
+use crate::registry::Opened;
+use crate::registry::OwnerRequest;
+use crate::registry::{Claim, Registration};
 
 /// Consumers of one connection. Source: wire spec 9.
 pub(super) const CONSUMERS_MAX: usize = 10_000;
@@ -48,7 +48,7 @@ const SAY_FLOW_NS: u64 = 60_000_000_000;
 pub(crate) struct OpeningConsumer {
     pub(crate) request_id: u64,
     pub(crate) consumer_id: u64,
-    pub(crate) named: Named,
+    pub(crate) named: TopicPath,
     pub(crate) subscription: String,
     pub(crate) kind: SubscriptionKind,
     pub(crate) durable: bool,
@@ -58,7 +58,7 @@ pub(crate) struct OpeningConsumer {
     pub(crate) epoch: Option<u64>,
     priority_level: i32,
     key_shared: KeyShared,
-    schema: Option<Stored>,
+    schema: Option<StoredSchema>,
     pub(crate) topic: Option<Topic>,
 }
 
@@ -115,18 +115,18 @@ impl Connection {
     ) {
         let schema = opening.schema.take();
         let durability = exists.unwrap_or_else(|| cx.shared.durability_of(&opening.named));
-        if schema.is_none() && exists.is_some() && !cx.shared.records.any_partitioned() {
+        if schema.is_none() && exists.is_some() && !cx.shared.catalog.any_partitioned() {
             return self.consumer_admitted(opening, durability, cx);
         }
         let (named, exists) = (opening.named.clone(), exists.is_some());
         // The first schema decides what producers may send, so consuming alone does not allow setting it.
         let ask = match self.check(&[Right::Produce, Right::Admin], named.namespace(), cx) {
-            Ok(()) => Ask::Admit {
+            Ok(()) => CatalogRequest::Admit {
                 named,
                 exists,
                 schema,
             },
-            Err(_) => Ask::AdmitReadOnly {
+            Err(_) => CatalogRequest::AdmitReadOnly {
                 named,
                 exists,
                 schema,
@@ -141,7 +141,7 @@ impl Connection {
         &self,
         asked: &Asked<'_>,
         cx: &Context,
-    ) -> Result<(OpeningConsumer, Option<Arc<Held>>), Refusal> {
+    ) -> Result<(OpeningConsumer, Option<Arc<Registration>>), Refusal> {
         let named = self.named(asked.topic, &[Right::Consume], cx)?;
         let kind = match asked.sub_type {
             SubType::Exclusive => SubscriptionKind::Exclusive,
@@ -160,8 +160,14 @@ impl Connection {
             return Err(Refusal::not_allowed("the connection has 10,000 consumers"));
         }
         let by = self.holder(Opened::Consumer(asked.consumer_id));
-        let (claim, other) = (cx.shared.consumers).claim(&named.name, asked.subscription, Some(by));
-        cx.shared.check_bar(&named.name, Some(asked.subscription))?;
+        let (claim, other) =
+            cx.shared
+                .registry
+                .consumers()
+                .claim(&named.name, asked.subscription, Some(by));
+        cx.shared
+            .registry
+            .check_bar(&named.name, Some(asked.subscription))?;
         let opening = OpeningConsumer {
             claim,
             epoch: asked.consumer_epoch,
@@ -177,7 +183,7 @@ impl Connection {
             key_shared: key_shared_of(asked, kind)?,
             schema: (asked.schema.as_ref())
                 .filter(|schema| registers(schema.schema_type))
-                .map(Stored::of),
+                .map(StoredSchema::of),
             topic: None,
         };
         Ok((opening, other))
@@ -241,7 +247,11 @@ impl Connection {
         let Some(mut topic) = opening.topic.take() else {
             return;
         };
-        opening.claim.attached(id.slot, self);
+        opening.claim.attached(
+            id.slot,
+            self.peer,
+            self.client.as_ref().map_or("", |it| &it.version),
+        );
         self.attached_to(Opened::Consumer(consumer_id), &mut topic, cx);
         let consumer = Consumer::new(topic, opening, id, ends, cx.now.mono_ns);
         self.consumers.insert(consumer_id, consumer);
@@ -270,7 +280,7 @@ impl Connection {
             return;
         }
         // A client may send it behind our close of its consumer.
-        count(&cx.shared.counters.flow_for_nobody);
+        count(&cx.shared.counters.flow_without_consumer);
         if cx.now.mono_ns >= self.says_flow_ns {
             self.says_flow_ns = cx.now.mono_ns + SAY_FLOW_NS;
             pelton_shard::log!(
@@ -341,12 +351,18 @@ impl Connection {
             return;
         };
         let (topic, subscription) = (consumer.topic.clone(), consumer.subscription.clone());
-        let has_others = cx.shared.consumers.of(&topic.name, &subscription).len() > 1;
+        let has_others = cx
+            .shared
+            .registry
+            .consumers()
+            .of(&topic.name, &subscription)
+            .len()
+            > 1;
         if has_others && !asked.force() {
             let text = "Other consumers are connected: close them first";
             return self.refuse(request_id, &Refusal::new(ServerError::ConsumerBusy, text));
         }
-        let bar = has_others.then(|| cx.shared.bar(&topic.name, Some(&subscription)));
+        let bar = has_others.then(|| cx.shared.registry.fence(&topic.name, Some(&subscription)));
         self.end_consumer(asked.consumer_id, Closing::Quiet);
         self.ended.remove(&asked.consumer_id);
         let going = Unsubscribing {
@@ -365,9 +381,13 @@ impl Connection {
         has_ended: bool,
         cx: &Context,
     ) {
-        let mut others = (cx.shared.consumers).of(&going.topic.name, &going.subscription);
+        let mut others = cx
+            .shared
+            .registry
+            .consumers()
+            .of(&going.topic.name, &going.subscription);
         if let Some(held) = others.pop().filter(|_| has_ended && going.bar.is_some()) {
-            let from = cx.shared.demand(held, Demanded::End);
+            let from = cx.shared.registry.request(held, OwnerRequest::Close);
             return self.wait_for(Waiting::demanded(from, Then::Unsubscribing(going)));
         }
         let request = Request::Unsubscribe {

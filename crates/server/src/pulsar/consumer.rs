@@ -17,8 +17,8 @@ use super::consume::OpeningConsumer;
 use super::leave::Leaving;
 use super::meter::Meter;
 use super::outbox::Outbox;
+use crate::pulsar::topic::Topic;
 use crate::registry::Claim;
-use crate::topic::Topic;
 
 /// Runs in the ring; a consumer whose ring is full is held back. What one pass brings comes on top.
 pub(crate) const RING_RUNS: usize = 64;

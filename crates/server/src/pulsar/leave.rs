@@ -20,11 +20,11 @@ use pelton_wire::commands::{CloseConsumer, CloseProducer};
 use super::connection::Connection;
 use super::consumer::Consumer;
 use super::login::Client;
-use super::opening::Opened;
 use super::waiting::{Then, Waiting};
+use crate::pulsar::context::Context;
+use crate::pulsar::topic::Topic;
 use crate::registry::Claim;
-use crate::state::Context;
-use crate::topic::Topic;
+use crate::registry::Opened;
 
 /// A consumer that is to leave gets nothing for so long after its last ack: clients group acks for 100 ms.
 const ACKS_NS: u64 = 300_000_000;
@@ -266,7 +266,12 @@ impl Connection {
 
 /// Not one of several of a Failover subscription: another one would take over, and give back unacked.
 fn may_leave(consumer: &Consumer, cx: &Context) -> bool {
-    let all = || (cx.shared.consumers).of(&consumer.topic.name, &consumer.subscription);
+    let all = || {
+        cx.shared
+            .registry
+            .consumers()
+            .of(&consumer.topic.name, &consumer.subscription)
+    };
     consumer.can_leave
         && consumer.stays_until_ns <= cx.now.mono_ns
         && (consumer.kind != SubscriptionKind::Failover || all().len() == 1)

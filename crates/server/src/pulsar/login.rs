@@ -7,8 +7,8 @@ use super::connection::{Connection, End};
 use super::waiting::{Then, Waiting};
 use crate::auth::{AuthError, AuthResult, Credentials, Principal, Right};
 use crate::error::Refusal;
-use crate::state::{Context, count};
-use crate::topic::Named;
+use crate::pulsar::context::{Context, count};
+use crate::pulsar::topic::TopicPath;
 
 const SERVER_VERSION: &str = concat!("Pelton ", env!("CARGO_PKG_VERSION"));
 
@@ -192,8 +192,8 @@ impl Connection {
         topic: &str,
         any_of: &[Right],
         cx: &Context,
-    ) -> Result<Named, Refusal> {
-        let named = Named::parse(topic)?;
+    ) -> Result<TopicPath, Refusal> {
+        let named = TopicPath::parse(topic)?;
         self.check(any_of, named.namespace(), cx)?;
         Ok(named)
     }
@@ -206,6 +206,6 @@ impl Connection {
         cx: &Context,
     ) -> Result<(), Refusal> {
         let who = self.client.as_ref().and_then(|client| client.who.as_ref());
-        cx.shared.check(who, any_of, namespace)
+        cx.shared.authorize(who, any_of, namespace)
     }
 }

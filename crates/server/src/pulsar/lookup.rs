@@ -14,23 +14,21 @@ use pelton_wire::{Domain, KeyValue, Namespace, Schema, ServerError, TopicName, V
 use super::connection::Connection;
 use super::waiting::Then;
 use crate::auth::Right;
-use crate::catalog::{Ask, Record};
-use crate::catalog::{Found, Stored};
+use crate::catalog::{CatalogReply, CatalogRequest};
+use crate::catalog::{Found, StoredSchema};
 use crate::error::Refusal;
-use crate::state::Context;
-use crate::topic::Named;
+use crate::pulsar::context::Context;
+use crate::pulsar::topic::TopicPath;
+use crate::topic::LISTING_TIMEOUT_NS;
 
 /// Clients ask for topics in it to see whether there are transactions.
 const OWN_NAMESPACE: &str = "://pulsar/system/";
-
-/// How long a list of topics waits for those between two shards.
-pub(crate) const STILL_NS: u64 = 5_000_000_000;
 
 /// Somebody asks how many partitions a topic has.
 #[derive(Debug)]
 pub(crate) struct AskedPartitions {
     request_id: u64,
-    named: Named,
+    named: TopicPath,
     /// It is made with some, if it is not there.
     may_make: bool,
 }
@@ -59,10 +57,10 @@ impl Connection {
         let may_make = shared.default_partitions > 0
             && asked.metadata_auto_creation_enabled()
             && !named.name.contains(OWN_NAMESPACE);
-        if named.partition.is_some() || !(may_make || shared.records.any_partitioned()) {
+        if named.partition.is_some() || !(may_make || shared.catalog.any_partitioned()) {
             return self.give_partitions_of(request_id, Ok(0));
         }
-        let ask = Ask::Partitions {
+        let ask = CatalogRequest::Partitions {
             named: named.clone(),
         };
         let asked = AskedPartitions {
@@ -76,17 +74,17 @@ impl Connection {
     pub(crate) fn on_partitions(
         &mut self,
         mut asked: AskedPartitions,
-        answer: Result<Record, Refusal>,
+        answer: Result<CatalogReply, Refusal>,
         cx: &Context,
     ) {
         match answer {
-            Ok(Record::Partitions(0)) if std::mem::take(&mut asked.may_make) => {
+            Ok(CatalogReply::Partitions(0)) if std::mem::take(&mut asked.may_make) => {
                 let name = asked.named.name.clone();
                 let owner = cx.shared.handles[cx.owner_of(&name).0 as usize].clone();
                 let request = Request::FindTopic { name };
                 self.ask(&owner, request, Ports::None, Then::PlainTopic(asked));
             }
-            Ok(Record::Partitions(partitions)) => {
+            Ok(CatalogReply::Partitions(partitions)) => {
                 self.give_partitions_of(asked.request_id, Ok(partitions));
             }
             Ok(_) => {}
@@ -104,7 +102,7 @@ impl Connection {
         match reply {
             Ok(_) => self.give_partitions_of(asked.request_id, Ok(0)),
             Err(refusal) if refusal.code == ServerError::TopicNotFound => {
-                let ask = Ask::Partition {
+                let ask = CatalogRequest::Partition {
                     named: asked.named.clone(),
                     partitions: cx.shared.default_partitions,
                 };
@@ -188,9 +186,9 @@ impl Connection {
                 }
             }
             // Each of them is one, whether somebody has used it or not.
-            None if cx.shared.records.any_partitioned() => {
+            None if cx.shared.catalog.any_partitioned() => {
                 let then = Then::EachPartition(Box::new(listing));
-                self.ask_record(Ask::EachPartition, then, cx);
+                self.ask_record(CatalogRequest::EachPartition, then, cx);
             }
             None => self.give_listed(&listing),
         }
@@ -199,10 +197,10 @@ impl Connection {
     pub(crate) fn give_partitions(
         &mut self,
         mut listing: Listing,
-        answer: Result<Record, Refusal>,
+        answer: Result<CatalogReply, Refusal>,
     ) {
         match answer {
-            Ok(Record::Names(names)) => {
+            Ok(CatalogReply::Names(names)) => {
                 listing.take(names);
                 self.give_listed(&listing);
             }
@@ -245,7 +243,7 @@ impl Connection {
         let version = version.map(|version| version.try_into().map(u64::from_be_bytes));
         match (named, version.transpose()) {
             (Ok(named), Ok(version)) => {
-                let ask = Ask::Schema { named, version };
+                let ask = CatalogRequest::Schema { named, version };
                 self.ask_record(ask, Then::Schema { request_id }, cx);
             }
             (Err(refusal), _) => self.give_no_schema(request_id, &refusal),
@@ -288,17 +286,21 @@ impl Connection {
         let request_id = asked.request_id;
         match self.named(asked.topic, &[Right::Produce], cx) {
             Ok(named) => {
-                let schema = Stored::of(&asked.schema);
-                let ask = Ask::Register { named, schema };
+                let schema = StoredSchema::of(&asked.schema);
+                let ask = CatalogRequest::Register { named, schema };
                 self.ask_record(ask, Then::SchemaMade { request_id }, cx);
             }
             Err(refusal) => self.give_schema_version(request_id, Err(refusal)),
         }
     }
 
-    pub(crate) fn give_schema_version(&mut self, request_id: u64, made: Result<Record, Refusal>) {
+    pub(crate) fn give_schema_version(
+        &mut self,
+        request_id: u64,
+        made: Result<CatalogReply, Refusal>,
+    ) {
         let version = match &made {
-            Ok(Record::Version(version)) => version.map(u64::to_be_bytes),
+            Ok(CatalogReply::Version(version)) => version.map(u64::to_be_bytes),
             _ => None,
         };
         let refusal = made.as_ref().err();
@@ -314,7 +316,7 @@ impl Connection {
 impl Listing {
     /// Begins the walk once more, unless its time is up: a client keeps its old list then.
     fn again(&mut self, moves: u64, shards: &[ShardHandle], now_ns: u64) -> Result<(), Refusal> {
-        if now_ns >= self.asked_ns + STILL_NS {
+        if now_ns >= self.asked_ns + LISTING_TIMEOUT_NS {
             return Err(Refusal::not_ready("topics are moving; ask again"));
         }
         (self.moves, self.left) = (moves, shards.to_vec());
@@ -355,8 +357,8 @@ mod tests {
             asked_ns: 7,
             found: BTreeSet::new(),
         };
-        assert_eq!(listing.again(1, &[], STILL_NS + 6), Ok(()));
-        let late = listing.again(2, &[], STILL_NS + 7);
+        assert_eq!(listing.again(1, &[], LISTING_TIMEOUT_NS + 6), Ok(()));
+        let late = listing.again(2, &[], LISTING_TIMEOUT_NS + 7);
         assert_eq!(
             late.map_err(|it| it.code),
             Err(ServerError::ServiceNotReady)

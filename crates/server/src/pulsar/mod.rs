@@ -5,21 +5,53 @@
 //! LOOKUP names the port of a topic's owner. Read `connection.rs` first, then `produce.rs` and
 //! `consume.rs`.
 
-pub(crate) mod acks;
-pub(crate) mod connection;
-pub(crate) mod consume;
-pub(crate) mod consumer;
-pub(crate) mod demand;
+mod acks;
+mod connection;
+mod consume;
+mod consumer;
+mod context;
+mod demand;
 pub(crate) mod entry_format;
-pub(crate) mod host;
-pub(crate) mod leave;
-pub(crate) mod login;
-pub(crate) mod lookup;
-pub(crate) mod meter;
-pub(crate) mod opening;
-pub(crate) mod outbox;
-pub(crate) mod produce;
-pub(crate) mod producer;
-pub(crate) mod socket;
-pub(crate) mod waiting;
-pub(crate) mod wake;
+mod host;
+mod leave;
+mod login;
+mod lookup;
+mod meter;
+mod opening;
+mod outbox;
+mod produce;
+mod producer;
+mod socket;
+mod topic;
+mod waiting;
+mod wake;
+
+pub(crate) use host::Host;
+
+use std::io;
+use std::sync::Arc;
+
+use pelton_shard::net::TcpListener;
+use pelton_shard::{Control, MakeResident, PushError, Resident, reply};
+
+use crate::state::Shared;
+
+/// Puts listeners on their shard's thread.
+pub(crate) fn start(
+    shared: &Arc<Shared>,
+    shard: u32,
+    listeners: Vec<TcpListener>,
+) -> io::Result<()> {
+    let (to, made) = reply();
+    let own = Arc::clone(shared);
+    let make = MakeResident::new(move |sockets| {
+        let host = Host::new(own, shard, listeners, sockets)?;
+        Ok(Box::new(host) as Box<dyn Resident>)
+    });
+    let control = Control::Settle { make, reply: to };
+    let handle = &shared.handles[shard as usize];
+    if let Err(PushError::Full(control)) = handle.control(control) {
+        let _stopped = handle.keep_control(control);
+    }
+    made.wait().map_err(io::Error::other)?
+}

@@ -8,12 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pelton_wire::Command;
 
-/// Of a producer or a consumer, as its client numbers it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Opened {
-    Producer(u64),
-    Consumer(u64),
-}
+use crate::registry::Opened;
 
 /// Those that are on their way in, with the frames that came for them since.
 #[derive(Debug, Default)]

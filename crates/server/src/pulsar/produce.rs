@@ -13,16 +13,16 @@ use pelton_wire::{SchemaType, ServerError};
 
 use super::connection::{Connection, End, Next, OWED_BYTES_MAX, OWED_MAX};
 use super::leave::Closing;
-use super::opening::Opened;
 use super::producer::{Answered, ClientKind, Producer, RING_ENTRIES, entry_of};
 use super::waiting::Then;
 use crate::auth::Right;
-use crate::catalog::Ask;
-use crate::catalog::Stored;
+use crate::catalog::CatalogRequest;
+use crate::catalog::StoredSchema;
 use crate::error::Refusal;
-use crate::registry::{Claim, Held};
-use crate::state::Context;
-use crate::topic::{Named, Topic, made_subscription};
+use crate::pulsar::context::Context;
+use crate::pulsar::topic::{Topic, TopicPath, create_subscription};
+use crate::registry::Opened;
+use crate::registry::{Claim, Registration};
 
 /// Producers of one connection. Source: wire spec 9.
 const PRODUCERS_MAX: usize = 10_000;
@@ -35,7 +35,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 256;
 pub(crate) struct OpeningProducer {
     request_id: u64,
     pub(crate) producer_id: u64,
-    pub(crate) named: Named,
+    pub(crate) named: TopicPath,
     pub(crate) name: String,
     pub(crate) claim: Claim,
     pub(crate) access: ProducerAccess,
@@ -98,7 +98,7 @@ impl Connection {
         &self,
         asked: &Asked<'_>,
         cx: &mut Context,
-    ) -> Result<(OpeningProducer, Option<Arc<Held>>), Refusal> {
+    ) -> Result<(OpeningProducer, Option<Arc<Registration>>), Refusal> {
         let named = self.named(asked.topic, &[Right::Produce], cx)?;
         if let Some(subscription) = asked.initial_subscription() {
             check_name("subscription", subscription)?;
@@ -113,8 +113,12 @@ impl Connection {
             None => cx.new_name(),
         };
         let by = self.holder(Opened::Producer(asked.producer_id));
-        let (claim, other) = cx.shared.producers.claim(&named.name, &name, Some(by));
-        cx.shared.check_bar(&named.name, None)?;
+        let (claim, other) = cx
+            .shared
+            .registry
+            .producers()
+            .claim(&named.name, &name, Some(by));
+        cx.shared.registry.check_bar(&named.name, None)?;
         let version = self.client.as_ref().map_or("", |client| &client.version);
         let opening = OpeningProducer {
             client: ClientKind::from_version(version),
@@ -139,13 +143,13 @@ impl Connection {
 
     fn begin_producer(&mut self, opening: OpeningProducer, asked: &Asked<'_>, cx: &mut Context) {
         let schema = asked.schema.filter(|schema| registers(schema.schema_type));
-        if schema.is_none() && !cx.shared.records.any_partitioned() {
+        if schema.is_none() && !cx.shared.catalog.any_partitioned() {
             return self.open_producer_topic(opening, cx);
         }
-        let ask = Ask::Admit {
+        let ask = CatalogRequest::Admit {
             named: opening.named.clone(),
             exists: true,
-            schema: schema.as_ref().map(Stored::of),
+            schema: schema.as_ref().map(StoredSchema::of),
         };
         self.ask_record(ask, Then::ProducerAdmitted(Box::new(opening)), cx);
     }
@@ -214,7 +218,8 @@ impl Connection {
     /// A durable subscription at the first entry, unless there is one: what a dead-letter producer
     /// wants, so that nothing it sends is let go.
     fn make_subscription(&mut self, topic: &Topic, subscription: String) {
-        let (request, ports) = made_subscription(topic.id, subscription, InitialPosition::Earliest);
+        let (request, ports) =
+            create_subscription(topic.id, subscription, InitialPosition::Earliest);
         let then = Then::InitialSubscription(topic.clone());
         self.ask(&topic.handle, request, ports, then);
     }
@@ -226,7 +231,11 @@ impl Connection {
         opened: OpenedProducer,
         cx: &Context,
     ) {
-        opening.claim.attached(opened.id.slot, self);
+        opening.claim.attached(
+            opened.id.slot,
+            self.peer,
+            self.client.as_ref().map_or("", |it| &it.version),
+        );
         let OpeningProducer {
             request_id,
             producer_id,

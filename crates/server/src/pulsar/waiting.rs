@@ -8,7 +8,7 @@ use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{
     ConsumerId, ConsumerStats, ProducerAccess, Reply, Request, RequestError, TopicId,
 };
-use pelton_shard::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, ShardHandle, reply};
+use pelton_shard::{Answer, NoReply, Ports, ReplyFrom, ShardHandle};
 use pelton_wire::ServerError;
 use pelton_wire::commands::Success;
 
@@ -18,15 +18,15 @@ use super::consumer::{Consumer, Ends};
 use super::leave::{Closing, Detached};
 use super::login::Client;
 use super::lookup::{AskedPartitions, Listing};
-use super::opening::Opened;
 use super::produce::{OpeningProducer, ProducerEnds};
 use super::producer::Producer;
 use crate::auth::AuthResult;
-use crate::catalog::{self, Ask, Record};
+use crate::catalog::{self, CatalogReply, CatalogRequest};
 use crate::error::Refusal;
+use crate::pulsar::context::Context;
+use crate::pulsar::topic::Topic;
 use crate::registry::Claim;
-use crate::state::Context;
-use crate::topic::Topic;
+use crate::registry::Opened;
 
 /// A question, and its purpose.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Waiting {
 #[derive(Debug)]
 enum From {
     Shard(ReplyFrom<Answer>),
-    Record(ReplyFrom<catalog::Answer>),
+    CatalogReply(ReplyFrom<catalog::Answer>),
     Prover(ReplyFrom<AuthResult>),
     Holder(ReplyFrom<bool>),
 }
@@ -47,7 +47,7 @@ enum From {
 #[derive(Debug)]
 pub(crate) enum Answered {
     Shard(Answer),
-    Record(catalog::Answer),
+    CatalogReply(catalog::Answer),
     Proven(AuthResult),
     /// Whether the name is free.
     Freed(bool),
@@ -124,7 +124,7 @@ pub(crate) enum Then {
 impl Waiting {
     /// Asks a shard.
     fn asked(shard: &ShardHandle, request: Request, ports: Ports, then: Then) -> Waiting {
-        let from = From::Shard(send(shard, request, ports));
+        let from = From::Shard(crate::topic::send_request(shard, request, ports));
         Waiting { from, then }
     }
 
@@ -181,13 +181,13 @@ impl Waiting {
                 topic: topic.id,
                 name: opening.name.clone(),
             };
-            let _nobody_waits = send(&topic.handle, request, Ports::None);
+            let _nobody_waits = crate::topic::send_request(&topic.handle, request, Ports::None);
         }
     }
 
     /// Asks for a record.
     pub(crate) fn record(from: ReplyFrom<catalog::Answer>, then: Then) -> Waiting {
-        let from = From::Record(from);
+        let from = From::CatalogReply(from);
         Waiting { from, then }
     }
 
@@ -200,7 +200,7 @@ impl Waiting {
     pub(crate) fn poll(&self, waker: &Waker) -> Poll<Result<Answered, NoReply>> {
         match &self.from {
             From::Shard(from) => from.poll(waker).map_ok(Answered::Shard),
-            From::Record(from) => from.poll(waker).map_ok(Answered::Record),
+            From::CatalogReply(from) => from.poll(waker).map_ok(Answered::CatalogReply),
             From::Prover(from) => from.poll(waker).map_ok(Answered::Proven),
             From::Holder(from) => from.poll(waker).map_ok(Answered::Freed),
         }
@@ -214,8 +214,8 @@ impl Connection {
     }
 
     /// Asks for a record; the answer wakes this connection.
-    pub(crate) fn ask_record(&mut self, ask: Ask, then: Then, cx: &Context) {
-        self.wait_for(Waiting::record(cx.shared.records.ask(ask), then));
+    pub(crate) fn ask_record(&mut self, ask: CatalogRequest, then: Then, cx: &Context) {
+        self.wait_for(Waiting::record(cx.shared.catalog.request(ask), then));
     }
 
     pub(crate) fn wait_for(&mut self, waiting: Waiting) {
@@ -264,15 +264,15 @@ impl Connection {
                 self.proven(client, who, cx)?;
             }
             (Then::ProducerAdmitted(opening), answer) => match record(answer) {
-                Ok(Record::Version(version)) => self.producer_admitted(*opening, version, cx),
+                Ok(CatalogReply::Version(version)) => self.producer_admitted(*opening, version, cx),
                 Ok(_) => self.refuse_producer(&opening, &stopping()),
                 Err(refusal) => self.refuse_producer(&opening, &refusal),
             },
             (Then::ProducerTopic(opening), answer) => match shard_answer(answer) {
-                Ok(Reply::Topic(topic)) if cx.shared.records.any_policies() => {
+                Ok(Reply::Topic(topic)) if cx.shared.catalog.any_policies() => {
                     let named = opening.named.clone();
                     let then = Then::ProducerGoverned(opening, topic);
-                    self.ask_record(Ask::Govern { named }, then, cx);
+                    self.ask_record(CatalogRequest::ApplyPolicies { named }, then, cx);
                 }
                 Ok(Reply::Topic(topic)) => self.producer_topic(*opening, topic, cx),
                 Ok(_) => self.refuse_producer(&opening, &stopping()),
@@ -318,10 +318,10 @@ impl Connection {
                 Err(refusal) => self.refuse_consumer(&boxed.0, &refusal),
             },
             (Then::ConsumerTopic(opening), answer) => match shard_answer(answer) {
-                Ok(Reply::Topic(topic)) if cx.shared.records.any_policies() => {
+                Ok(Reply::Topic(topic)) if cx.shared.catalog.any_policies() => {
                     let named = opening.named.clone();
                     let then = Then::ConsumerGoverned(opening, topic);
-                    self.ask_record(Ask::Govern { named }, then, cx);
+                    self.ask_record(CatalogRequest::ApplyPolicies { named }, then, cx);
                 }
                 Ok(Reply::Topic(topic)) => self.consumer_topic(*opening, topic, cx),
                 Ok(_) => self.refuse_consumer(&opening, &stopping()),
@@ -426,7 +426,7 @@ impl Connection {
                 self.on_plain_topic(asked, shard_answer(answer), cx)
             }
             (Then::Schema { request_id }, answer) => match record(answer) {
-                Ok(Record::Schema(found)) => self.give_schema(request_id, found),
+                Ok(CatalogReply::Schema(found)) => self.give_schema(request_id, found),
                 Ok(_) => self.refuse(request_id, &stopping()),
                 Err(refusal) => self.refuse(request_id, &refusal),
             },
@@ -463,7 +463,8 @@ impl Connection {
 
 /// Detaches a consumer that nobody uses, nor counts.
 fn let_go(shard: &ShardHandle, consumer: ConsumerId) {
-    let _nobody_waits = send(shard, Request::CloseConsumer { consumer }, Ports::None);
+    let _nobody_waits =
+        crate::topic::send_request(shard, Request::CloseConsumer { consumer }, Ports::None);
 }
 
 /// Looks at what connections that are gone had asked for: what was attached for them is detached.
@@ -501,20 +502,6 @@ pub(crate) fn settle_orphans(cx: &mut Context, waker: &Waker) {
     }
 }
 
-/// Pushes a request; it waits on the heap if the lane is full, for this thread must not.
-pub(crate) fn send(shard: &ShardHandle, request: Request, ports: Ports) -> ReplyFrom<Answer> {
-    let (to, from) = reply();
-    let control = Control::Request {
-        request,
-        ports,
-        reply: to,
-    };
-    if let Err(PushError::Full(control)) = shard.control(control) {
-        let _stopped = shard.keep_control(control);
-    }
-    from
-}
-
 /// Those of a consumer, if it is attached.
 fn counts(answer: Result<Answered, NoReply>) -> Option<ConsumerStats> {
     match shard_answer(answer) {
@@ -526,7 +513,7 @@ fn counts(answer: Result<Answered, NoReply>) -> Option<ConsumerStats> {
 /// The record, or why there is none.
 fn record(answer: Result<Answered, NoReply>) -> catalog::Answer {
     match answer {
-        Ok(Answered::Record(answer)) => answer,
+        Ok(Answered::CatalogReply(answer)) => answer,
         _ => Err(Refusal::not_ready("the server is stopping")),
     }
 }
@@ -545,7 +532,7 @@ mod tests {
 
     use super::super::socket::Socket;
     use super::*;
-    use crate::state::ConnectionId;
+    use crate::pulsar::context::ConnectionId;
 
     #[test]
     fn an_answer_that_is_there_before_somebody_waits_for_it_is_not_lost() {
@@ -559,14 +546,14 @@ mod tests {
         };
         let socket = Socket::Plain(stream);
         let mut connection = Connection::new(socket, peer, Waker::noop().clone(), id, 0);
-        let (to, from) = reply();
-        to.send(Ok(Record::Schema(None)));
+        let (to, from) = pelton_shard::reply();
+        to.send(Ok(CatalogReply::Schema(None)));
         connection.wait_for(Waiting::record(from, Then::Schema { request_id: 1 }));
         let answer = connection.waiting[0].poll(Waker::noop());
         assert!(
             matches!(
                 answer,
-                Poll::Ready(Ok(Answered::Record(Ok(Record::Schema(None)))))
+                Poll::Ready(Ok(Answered::CatalogReply(Ok(CatalogReply::Schema(None)))))
             ),
             "{answer:?}"
         );

@@ -10,14 +10,12 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use pelton_shard::broker::producer_number;
 
-use crate::pulsar::connection::Connection;
-use crate::pulsar::opening::Opened;
-use crate::state::ConnectionId;
+use super::{ConnectionId, Opened};
 
 /// A change copies one of so many lists.
 const LISTS: usize = 1_024;
 
-type List = Arc<ArcSwap<Vec<Arc<Held>>>>;
+type List = Arc<ArcSwap<Vec<Arc<Registration>>>>;
 
 /// Names within topics, each with who holds it.
 #[derive(Debug)]
@@ -25,7 +23,7 @@ pub(crate) struct Claims(Vec<List>);
 
 /// A name within a topic.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct Registration {
     topic: String,
     pub(crate) name: String,
     /// `None`: the server itself.
@@ -55,7 +53,7 @@ pub(crate) struct Holder {
 #[derive(Debug)]
 pub(crate) struct Claim {
     list: List,
-    held: Arc<Held>,
+    held: Arc<Registration>,
 }
 
 impl Default for Claims {
@@ -71,8 +69,8 @@ impl Claims {
         topic: &str,
         name: &str,
         by: Option<Holder>,
-    ) -> (Claim, Option<Arc<Held>>) {
-        let held = Arc::new(Held {
+    ) -> (Claim, Option<Arc<Registration>>) {
+        let held = Arc::new(Registration {
             topic: topic.to_owned(),
             name: name.to_owned(),
             by,
@@ -86,14 +84,14 @@ impl Claims {
     }
 
     /// All who hold a name, in the order they came.
-    pub(crate) fn of(&self, topic: &str, name: &str) -> Vec<Arc<Held>> {
+    pub(crate) fn of(&self, topic: &str, name: &str) -> Vec<Arc<Registration>> {
         let all = self.list(topic, name).load();
         let found = all.iter().filter(|held| held.is(topic, name));
         found.cloned().collect()
     }
 
     /// All who hold any name within a topic. It looks at everything: for operators.
-    pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<Held>> {
+    pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<Registration>> {
         let mut found = Vec::new();
         for list in &self.0 {
             let all = list.load();
@@ -108,7 +106,15 @@ impl Claims {
     }
 }
 
-impl Held {
+impl Registration {
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn client(&self) -> Option<&Attached> {
+        self.client.get()
+    }
+
     fn is(&self, topic: &str, name: &str) -> bool {
         self.name == name && self.topic == topic
     }
@@ -124,16 +130,15 @@ impl Held {
 }
 
 impl Claim {
-    pub(crate) fn attached(&self, slot: u32, by: &Connection) {
-        let version = by.client.as_ref().map(|client| client.version.clone());
+    pub(crate) fn attached(&self, slot: u32, peer: SocketAddr, version: &str) {
         self.held.client.get_or_init(|| Attached {
             slot,
-            peer: by.peer,
-            version: version.unwrap_or_default(),
+            peer,
+            version: version.to_owned(),
         });
     }
 
-    pub(crate) fn is(&self, held: &Arc<Held>) -> bool {
+    pub(crate) fn is(&self, held: &Arc<Registration>) -> bool {
         Arc::ptr_eq(&self.held, held)
     }
 }

@@ -22,13 +22,14 @@ use super::acks::Acker;
 use super::consumer::{Consumer, Told};
 use super::leave::Closing;
 use super::login::Client;
-use super::opening::{Opened, Opening};
+use super::opening::Opening;
 use super::outbox::Outbox;
 use super::producer::Producer;
 use super::socket::Socket;
 use super::waiting::{Then, Waiting};
 use crate::error::Refusal;
-use crate::state::{ConnectionId, Context, count};
+use crate::pulsar::context::{ConnectionId, Context, count};
+use crate::registry::Opened;
 
 /// A connection gets nothing more from its consumers while so many bytes wait to be written.
 const OUT_BYTES_MAX: usize = 1 << 20;

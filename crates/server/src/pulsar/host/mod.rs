@@ -17,11 +17,11 @@ use pelton_shard::net::{Ready, Sockets, TcpListener};
 use pelton_shard::{DescriptorBudget, Resident, log};
 
 use super::connection::{Connection, End, FAREWELL_NS};
-use super::demand::{Demand, Demanded};
 use super::socket::Socket;
 use super::waiting::settle_orphans;
 use super::wake::Woken;
-use crate::state::{ConnectionId, Context, Shared, count};
+use crate::pulsar::context::{ConnectionId, Context, Shared, count};
+use crate::registry::{Demand, OwnerRequest};
 
 /// The numbers of the listeners among the sockets are 0 and, with TLS, 1; a connection has its own plus
 /// this.
@@ -101,7 +101,8 @@ impl Host {
         // One more than there are connections: for what those that are gone had asked for, and demands.
         let woken = Woken::new(connections_max + 1, handle);
         let (demands, new_demands) = unbounded();
-        shared.hosts[shard as usize].get_or_init(|| (demands, woken.waker(connections_max)));
+        shared.registry.hosts[shard as usize]
+            .get_or_init(|| (demands, woken.waker(connections_max)));
         Ok(Host {
             descriptors: DescriptorBudget::new(shared.handles.len()),
             serving: None,
@@ -408,7 +409,7 @@ impl Host {
             if let Some(connection) = of_mut(&mut self.connections, holder) {
                 self.serving = Some(holder.index);
                 let is_silent = connection.heard_ns(now_ns) <= demand.since_ns;
-                if is_kept && is_silent && demand.what == Demanded::Sign {
+                if is_kept && is_silent && demand.what == OwnerRequest::Ping {
                     count(&self.cx.shared.counters.evicted);
                     let end = End::Aborted("it is silent, and another wants a name that it holds");
                     self.close(holder.index, &end);

@@ -24,8 +24,8 @@ use pelton_wire::{
 use super::leave::Closing;
 use super::outbox::Outbox;
 use super::produce::ProducerEnds;
+use crate::pulsar::topic::Topic;
 use crate::registry::Claim;
-use crate::topic::Topic;
 
 use chunk_names::ChunkNames;
 pub(crate) use send_error::ClientKind;

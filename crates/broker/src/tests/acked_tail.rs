@@ -17,7 +17,7 @@ fn open(disk: FakeDisk, acked_tail_entries: u64) -> World {
 }
 
 #[test]
-fn the_last_entries_are_kept_for_seeks_and_are_no_backlog() {
+fn acked_tail_is_seekable_but_not_backlog() {
     let mut world = open(FakeDisk::default(), 10);
     let consumer = world.attach(0);
     world.publish(25, 1);
@@ -78,7 +78,7 @@ fn tails_of_idle_topics_pin_two_segments_at_most() {
 }
 
 #[test]
-fn tails_give_way_on_a_full_disk() {
+fn tails_are_released_on_a_full_disk() {
     let mut world = open(FakeDisk::default(), 1_000);
     // The active segment and its two spares.
     world.disk.files_max = Some(3);

@@ -1,4 +1,4 @@
-//! A topic that goes from core to core behaves as one that stays.
+//! Topic migration between brokers is invisible to clients.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl World {
-    /// Takes the topic to a core that is new.
+    /// Migrates the topic to a new broker.
     fn carry(&mut self) {
         let carried = self
             .broker
@@ -27,7 +27,7 @@ impl World {
     }
 }
 
-/// Chance for a test.
+/// A seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -42,12 +42,12 @@ impl Dice {
 
 type Got = Vec<(ConsumerId, u64, u32, u32)>;
 
-/// Some hundred steps of chance; what was delivered, by number of the entry, and who was told what.
+/// Runs a few hundred random steps. Returns the deliveries, by entry number, and the notifications.
 fn run(seed: u64, kind: SubscriptionKind, carries: bool) -> (Got, Vec<(ConsumerId, bool)>, String) {
     let mut dice = Dice(seed);
     let mut world = World::new();
     world.wish.capped = true;
-    // Where several take turns, a pass that finds no tokens may change whose it is.
+    // With several consumers, a throttled pass may advance the round-robin.
     let limited = kind == SubscriptionKind::Exclusive && seed.is_multiple_of(2);
     let policy = Box::new(Policy {
         max_unacked_messages_per_consumer: 12,
@@ -141,7 +141,7 @@ fn run(seed: u64, kind: SubscriptionKind, carries: bool) -> (Got, Vec<(ConsumerI
 }
 
 #[test]
-fn a_topic_that_goes_from_core_to_core_behaves_as_one_that_stays() {
+fn migration_does_not_change_deliveries() {
     for kind in [
         SubscriptionKind::Exclusive,
         SubscriptionKind::Failover,
@@ -159,7 +159,7 @@ fn a_topic_that_goes_from_core_to_core_behaves_as_one_that_stays() {
 }
 
 #[test]
-fn a_topic_stays_while_something_is_under_way() {
+fn migration_waits_for_operations_in_flight() {
     let mut world = World::new();
     assert_eq!(
         world.broker.release_topic("u").unwrap_err(),
@@ -181,9 +181,9 @@ fn a_topic_stays_while_something_is_under_way() {
     ));
 }
 
-/// T24, and a move on the way: tokens, debt and counters go with the topic.
+/// Tokens, debt and counters migrate with the topic.
 #[test]
-fn a_limit_holds_on_through_a_move() {
+fn rate_limit_survives_migration() {
     let mut world = World::new();
     world.wish.capped = true;
     world.policy(Policy {

@@ -1,4 +1,4 @@
-//! Parts of cases of `docs/CASES.md` that the tests beside the rules leave out.
+//! Cases from `docs/CASES.md` that the other modules cover only in part.
 
 use pelton_storage::{Durability, Position};
 
@@ -22,7 +22,7 @@ fn ack_part(world: &mut World, consumer: ConsumerId, position: Position, still: 
     world.stats().unacked_messages
 }
 
-/// Messages that each consumer holds, by the slot it has.
+/// Returns the unacked message count of each consumer, by slot.
 fn held(world: &mut World) -> Vec<u64> {
     let consumers = world.stats().consumers;
     consumers.iter().map(|c| c.unacked_messages).collect()
@@ -43,7 +43,7 @@ fn ack_unacked_owner_falls_index_by_index() {
 }
 
 #[test]
-fn ack_unacked_owner_is_whoever_holds_the_rest() {
+fn ack_unacked_owner_is_the_current_holder() {
     let mut world = World::new();
     let c = [0, 1].map(|slot| world.attach(slot));
     world.publish(1, 5);
@@ -51,7 +51,7 @@ fn ack_unacked_owner_is_whoever_holds_the_rest() {
     let position = world.got[0].1;
     world.nack(c[0], position);
     world.flow(c[1], 5);
-    // The first one still has something to say of what the second one holds.
+    // The first consumer acks part of a batch that the second now holds.
     assert_eq!(ack_part(&mut world, c[0], position, &[!0b110]), 3);
     assert_eq!(held(&mut world), [0, 3]);
     world.nack(c[1], position);
@@ -88,7 +88,7 @@ fn ack_blocked_never_cleared_is_cleared_when_a_holder_leaves() {
     assert!(world.why().iter().any(at_cap));
     world.got.clear();
     world.close(c[0]);
-    // What came back goes first, and is as much as the cap has room for.
+    // Redeliveries are dispatched first, up to the unacked limit.
     let back: Vec<_> = (0..60).map(|entry| (1, entry)).collect();
     assert_eq!(world.take_entries(), back);
     assert_eq!(held(&mut world), [100]);
@@ -117,7 +117,7 @@ fn ack_set_words_of_one_word_too_many_and_none() {
 }
 
 #[test]
-fn credit_double_grant_after_a_restart_nobody_holds_anything() {
+fn credit_double_grant_restart_clears_consumer_state() {
     let mut world = World::with(Durability::Synced);
     let c = world.attach(0);
     world.publish(40, 1);
@@ -131,7 +131,7 @@ fn credit_double_grant_after_a_restart_nobody_holds_anything() {
 }
 
 #[test]
-fn unacked_after_delete_what_has_expired_frees_the_window_and_the_replay_set() {
+fn unacked_after_delete_expiry_frees_window_and_replay_set() {
     let mut world = capped(Policy {
         max_unacked_messages_per_consumer: 10,
         message_ttl_seconds: 1,
@@ -145,7 +145,7 @@ fn unacked_after_delete_what_has_expired_frees_the_window_and_the_replay_set() {
     world.publish(10, 1);
     assert_eq!(world.settle(), 10, "with no ack");
     assert_eq!(world.stats().unacked_messages, 10);
-    // Given back while the permits are used up, and gone before there are any again.
+    // These entries are queued for redelivery and expire before more permits arrive.
     world.publish(5, 1);
     let five: Vec<Position> = world.got[10..15].iter().map(|got| got.1).collect();
     for position in five {

@@ -1,4 +1,4 @@
-//! Changes of metadata are made when they are stored; what comes meanwhile for the same topic waits.
+//! Metadata changes apply once stored. Meanwhile, other requests for the topic are queued.
 
 use pelton_storage::Durability;
 
@@ -45,7 +45,7 @@ fn subscribe(world: &World, name: &str, slot: u32) -> Request {
     }))
 }
 
-/// How all that was answered since was.
+/// Returns the outcomes of the replies since the last call.
 fn answers(world: &mut World) -> Vec<&'static str> {
     world.settle();
     let replies = std::mem::take(&mut world.replies);
@@ -64,11 +64,11 @@ fn answers(world: &mut World) -> Vec<&'static str> {
     replies.into_iter().map(name).collect()
 }
 
-/// A stored topic with ten entries and a subscription that has acked four of them; nobody is attached,
-/// and metadata is held back from now on.
+/// Creates a durable topic with ten entries, four of them acked, and no clients. Later metadata
+/// writes stay in flight.
 fn world() -> World {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true; // what is not stored yet is not sent
+    world.wish.capped = true; // entries are not delivered until stored
     let consumer = world.attach(0);
     world.publish(10, 1);
     world.store();
@@ -85,7 +85,7 @@ fn world() -> World {
 }
 
 impl World {
-    /// Until all is stored: a log that writes inline does so slice by slice, each in a turn.
+    /// Runs until everything is stored. An inline log writes one slice per turn.
     fn store(&mut self) {
         for _ in 0..4 {
             self.settle();
@@ -93,7 +93,7 @@ impl World {
     }
 }
 
-/// What a new consumer of the subscription gets.
+/// Returns the entries delivered to a new consumer.
 fn rest(world: &mut World) -> Vec<u64> {
     world.disk.holds_meta = false;
     let consumer = world.attach(0);
@@ -103,7 +103,7 @@ fn rest(world: &mut World) -> Vec<u64> {
 }
 
 #[test]
-fn a_removal_that_could_not_be_stored_removed_nothing() {
+fn failed_removal_changes_nothing() {
     for ask in [
         |_: &World| delete(),
         |world: &World| unsubscribe(world, "s"),
@@ -121,12 +121,12 @@ fn a_removal_that_could_not_be_stored_removed_nothing() {
 }
 
 #[test]
-fn a_removal_is_made_once_it_is_stored() {
+fn removal_applies_once_stored() {
     let mut deleted = world();
     deleted.begin(delete());
     assert_eq!(answers(&mut deleted), [""; 0]);
     deleted.disk.end_meta(true);
-    // At once gone, with all that its log had.
+    // Its state in the log is removed at the same time.
     assert_eq!(
         deleted.ask(delete()).unwrap_err().to_string(),
         "no topic \"t\""
@@ -143,7 +143,7 @@ fn a_removal_is_made_once_it_is_stored() {
 }
 
 #[test]
-fn what_comes_for_a_busy_topic_goes_on_in_its_order() {
+fn requests_for_a_busy_topic_run_in_order() {
     let last_position = |world: &World| Request::LastPosition {
         topic: world.topic,
         subscription: "s".to_owned(),
@@ -181,7 +181,7 @@ fn what_comes_for_a_busy_topic_goes_on_in_its_order() {
 }
 
 #[test]
-fn who_named_a_topic_that_was_removed_does_not_get_the_next_one_of_its_name() {
+fn stale_request_does_not_reach_a_recreated_topic() {
     let mut world = world();
     world.begin(delete());
     world.begin(subscribe(&world, "s", 0));
@@ -196,7 +196,7 @@ fn who_named_a_topic_that_was_removed_does_not_get_the_next_one_of_its_name() {
 }
 
 #[test]
-fn publishes_acks_and_closes_go_on_while_a_write_is_under_way() {
+fn data_path_continues_during_a_metadata_write() {
     let mut world = World::with(Durability::Synced);
     world.wish.capped = true;
     let (a, b) = (world.attach(0), world.attach(1));
@@ -211,7 +211,7 @@ fn publishes_acks_and_closes_go_on_while_a_write_is_under_way() {
         world.broker.stats().topics[0].subscriptions[0].backlog_messages,
         2
     );
-    // What it holds is owed to the other one at once.
+    // Its unacked entries are redelivered immediately.
     assert_eq!(world.flow(b, 1), 1);
     let got = world.got.len();
     world.begin(Request::CloseConsumer { consumer: b });
@@ -223,7 +223,7 @@ fn publishes_acks_and_closes_go_on_while_a_write_is_under_way() {
 }
 
 #[test]
-fn a_topic_takes_entries_until_its_end_is_stored() {
+fn topic_accepts_entries_until_termination_is_stored() {
     let mut world = World::with(Durability::Synced);
     world.disk.holds_meta = true;
     let topic = world.topic;
@@ -257,7 +257,7 @@ fn a_topic_takes_entries_until_its_end_is_stored() {
 }
 
 #[test]
-fn a_fence_that_could_not_be_stored_fences_nobody_off() {
+fn failed_fence_leaves_producers_attached() {
     let mut world = World::with(Durability::Synced);
     let take = |access, slot| -> Request {
         OpenProducer {
@@ -283,7 +283,7 @@ fn a_fence_that_could_not_be_stored_fences_nobody_off() {
         world.receipts.pop().unwrap().outcome,
         Outcome::Stored(_)
     ));
-    // The last one leaves while the topic is busy: who waits has it when that write has failed.
+    // The last producer closes during the write. The waiting one attaches after it fails.
     world.begin(second);
     let producer = world.producer;
     world.begin(Request::CloseProducer { producer });
@@ -295,7 +295,7 @@ fn a_fence_that_could_not_be_stored_fences_nobody_off() {
 }
 
 #[test]
-fn what_was_removed_stays_so_though_the_log_had_no_time_to_forget_it() {
+fn removal_survives_a_crash_before_the_log_records_it() {
     let mut world = world();
     world.begin(delete());
     world.settle();
@@ -321,7 +321,7 @@ fn what_was_removed_stays_so_though_the_log_had_no_time_to_forget_it() {
 }
 
 #[test]
-fn a_stop_waits_for_what_is_under_way_and_what_waits_behind_it() {
+fn shutdown_waits_for_active_and_queued_changes() {
     let mut world = world();
     world.begin(unsubscribe(&world, "s"));
     world.begin(subscribe(&world, "s", 0));
@@ -341,7 +341,7 @@ fn a_stop_waits_for_what_is_under_way_and_what_waits_behind_it() {
 }
 
 #[test]
-fn keys_that_cannot_be_had_are_refused_before_anything_is_written() {
+fn unavailable_key_ranges_are_rejected_before_any_write() {
     let mut world = world();
     let Request::Subscribe(mut asked) = subscribe(&world, "new", 0) else {
         unreachable!()
@@ -360,7 +360,7 @@ fn keys_that_cannot_be_had_are_refused_before_anything_is_written() {
     assert_eq!(world.broker.stats().topics[0].subscriptions.len(), 1);
 }
 
-/// Subscription "s" was just confirmed, behind five entries that another one keeps.
+/// Creates subscription "s" after five entries that another subscription retains.
 fn latest() -> World {
     let mut world = World::with(Durability::Synced);
     world.subscribe("keeps", 1, |_| {}).unwrap();
@@ -399,7 +399,7 @@ fn a_confirmed_subscription_keeps_its_start_through_crashes_and_other_changes() 
 }
 
 #[test]
-fn a_seek_to_before_the_start_holds_however_much_is_written_later() {
+fn seek_before_the_start_survives_later_checkpoints() {
     let mut world = latest();
     world.seek_earliest();
     for life in 1..4 {

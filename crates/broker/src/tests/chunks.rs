@@ -1,4 +1,4 @@
-//! Chunked messages on Shared subscriptions: T58, and any order of grants, ends and messages.
+//! Chunked messages on Shared subscriptions.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -39,7 +39,7 @@ fn chunks_wait_for_the_consumer_of_the_first_one_and_other_entries_pass() {
 }
 
 #[test]
-fn grants_bring_what_was_put_aside_one_by_one_and_in_order() {
+fn permits_release_deferred_chunks_in_order() {
     let (mut world, c) = world(2);
     (0..5).for_each(|id| publish(&mut world, 7, id, 6));
     world.flow(c[0], 1);
@@ -47,7 +47,7 @@ fn grants_bring_what_was_put_aside_one_by_one_and_in_order() {
     for _ in 0..3 {
         world.flow(c[0], 1);
     }
-    // The last one comes while another waits.
+    // The last chunk arrives while another is deferred.
     publish(&mut world, 7, 5, 6);
     world.settle();
     world.flow(c[0], 100);
@@ -56,7 +56,7 @@ fn grants_bring_what_was_put_aside_one_by_one_and_in_order() {
 }
 
 #[test]
-fn what_is_left_of_a_message_whose_first_chunk_is_acked_is_as_any_entry() {
+fn chunks_dispatch_normally_once_the_first_is_acked() {
     let (mut world, c) = world(2);
     publish(&mut world, 7, 0, 3);
     world.flow(c[0], 1);
@@ -69,7 +69,7 @@ fn what_is_left_of_a_message_whose_first_chunk_is_acked_is_as_any_entry() {
 }
 
 #[test]
-fn chunks_that_are_acked_while_they_wait_are_gone() {
+fn acked_deferred_chunks_are_not_delivered() {
     let (mut world, c) = world(2);
     (0..4).for_each(|id| publish(&mut world, 7, id, 4));
     world.flow(c[0], 1);
@@ -84,7 +84,7 @@ fn chunks_that_are_acked_while_they_wait_are_gone() {
 }
 
 #[test]
-fn a_restart_knows_chunks_from_other_entries() {
+fn chunks_are_recognized_after_restart() {
     let mut before = World::with(Durability::Synced);
     before.attach(0);
     before.settle();
@@ -100,7 +100,7 @@ fn a_restart_knows_chunks_from_other_entries() {
     assert_eq!(world.take_entries(), [(0, 1), (0, 2), (0, 3)]);
 }
 
-/// Messages under way at a time, and chunks of each.
+/// Number of interleaved messages, and chunks per message.
 const MESSAGES: u64 = 4;
 const CHUNKS: u32 = 3;
 
@@ -110,7 +110,7 @@ proptest! {
         steps in prop::collection::vec((0u8..8, 0u32..3, 1u32..4), 1..120),
     ) {
         let (mut world, mut c) = world(3);
-        // By entry: message and number of the chunk.
+        // Message and chunk index of each entry.
         let (mut chunks, mut sent) = (Vec::new(), [0u32; MESSAGES as usize]);
         for (what, who, many) in steps {
             match what {
@@ -138,7 +138,7 @@ proptest! {
         for &id in &c {
             world.flow(id, 1_000);
         }
-        // By message: who has it, and the chunk that comes next.
+        // Consumer and next expected chunk of each message.
         let mut of = BTreeMap::new();
         for (consumer, position, ..) in &world.got {
             let Some((message, id)) = chunks[position.entry as usize] else {

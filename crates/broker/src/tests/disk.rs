@@ -1,4 +1,4 @@
-//! A disk that does at once what it is asked, holds syncs back, or fails them; and the metadata.
+//! An in-memory disk and metadata store whose operations can be delayed or failed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,13 +17,12 @@ pub(super) struct FakeDisk {
     pub(super) holds_syncs: bool,
     /// Reads stay in flight.
     pub(super) holds_reads: bool,
-    /// The disk is full with so many segments.
+    /// Number of segments that fills the disk.
     pub(super) files_max: Option<usize>,
-    /// Reads fail.
     pub(super) fails_reads: bool,
-    /// Reads fail that would bring these bytes.
+    /// Reads that cover these bytes fail.
     pub(super) bad_bytes: Option<[u8; 8]>,
-    /// Of the next log that is opened on it.
+    /// Read buffer count for the next log opened on this disk.
     pub(super) read_buffers: Option<u32>,
     /// The next metadata operation fails and changes nothing.
     pub(super) fails_meta: bool,
@@ -35,7 +34,7 @@ pub(super) struct FakeDisk {
 }
 
 impl FakeDisk {
-    /// What a process finds that opens it after another one died.
+    /// Returns the disk as it is after a process crash.
     pub(super) fn reopened(self) -> FakeDisk {
         FakeDisk {
             files: self.files,
@@ -73,7 +72,7 @@ impl FakeDisk {
         Log::recover(options, &segments, &mut read).expect("nothing was damaged")
     }
 
-    /// Spoils every place where `bytes` are stored.
+    /// Corrupts every occurrence of `bytes`.
     pub(super) fn spoil(&mut self, bytes: &[u8]) {
         for file in self.files.values_mut() {
             let places = 0..=file.len() - bytes.len();
@@ -116,7 +115,7 @@ impl FakeDisk {
         }
     }
 
-    /// The first metadata operation that was held back ends; later ones are still held.
+    /// Completes only the oldest held metadata operation.
     pub(super) fn end_meta(&mut self, well: bool) {
         let op = self.held_meta.pop_front().expect("one is held back");
         let token = op.token;
@@ -130,7 +129,7 @@ impl FakeDisk {
         self.done.push_back(Event::Meta(MetaDone { token, result }));
     }
 
-    /// It is stored, and the process dies before anybody hears of it.
+    /// Applies the metadata write without reporting completion, as before a crash.
     pub(super) fn store_unheard(&mut self) {
         let op = self.held_meta.pop_front().expect("one is held back");
         self.store(op);
@@ -219,7 +218,7 @@ impl FakeDisk {
         self.done.push_back(Event::Disk(done));
     }
 
-    /// What was held back ends, well or badly; what comes later is not held.
+    /// Completes or fails the held operations and stops holding new ones.
     pub(super) fn let_go(&mut self, well: bool) {
         (self.holds_syncs, self.holds_reads) = (false, false);
         for mut done in self.held.drain(..) {

@@ -1,4 +1,4 @@
-//! Terminated and non-persistent topics (rules D132 and D138).
+//! Terminated and non-persistent topics.
 
 use pelton_storage::Durability;
 
@@ -24,7 +24,7 @@ fn seek(world: &World, to: InitialPosition) -> Request {
 }
 
 #[test]
-fn a_terminated_topic_serves_its_backlog_and_says_when_it_ends() {
+fn terminated_topic_drains_then_reports_end_of_topic() {
     let mut world = World::new();
     let (a, b) = (world.attach(0), world.attach(1));
     world.subscribe("keeper", 9, |_| {}).unwrap();
@@ -46,7 +46,7 @@ fn a_terminated_topic_serves_its_backlog_and_says_when_it_ends() {
     assert_eq!(world.ended.len(), 2, "once for each attachment");
     let c = world.attach(2);
     assert_eq!(world.ended[2..], [c]);
-    // Back again, and to the end again: new attachments.
+    // Each seek creates a new attachment, which is notified again.
     world.ask(seek(&world, InitialPosition::Earliest)).unwrap();
     world.settle();
     assert_eq!(world.ended.len(), 3);
@@ -76,7 +76,7 @@ fn a_topic_stays_terminated_after_a_restart() {
 }
 
 #[test]
-fn a_non_persistent_entry_goes_to_who_can_take_it_or_nobody() {
+fn non_persistent_entry_is_dropped_without_a_ready_consumer() {
     let mut world = World::with(Durability::NonPersistent);
     let c = world.attach(0);
     let other = world.subscribe("other", 1, |_| {}).unwrap();
@@ -96,7 +96,7 @@ fn a_non_persistent_entry_goes_to_who_can_take_it_or_nobody() {
     assert_eq!((counts, topic.entries), (vec![(3, 2), (0, 5)], 0));
     let stats = world.stats();
     assert_eq!((stats.unacked_messages, stats.backlog_messages), (0, 0));
-    // Nothing is owed: neither acks nor nacks nor grants bring any of it back.
+    // Acks, nacks and permits trigger no redelivery.
     let (_, position, ..) = world.got[0];
     world.nack(c, position);
     world.ack(c, position);
@@ -112,7 +112,7 @@ fn a_non_persistent_entry_goes_to_who_can_take_it_or_nobody() {
 }
 
 #[test]
-fn non_persistent_entries_are_shared_out_by_kind() {
+fn non_persistent_dispatch_follows_subscription_kind() {
     for kind in [
         SubscriptionKind::Shared,
         SubscriptionKind::Failover,
@@ -141,7 +141,7 @@ fn non_persistent_entries_are_shared_out_by_kind() {
 }
 
 #[test]
-fn a_seek_of_nobody_is_refused() {
+fn seek_on_an_unknown_subscription_is_rejected() {
     let mut world = World::new();
     let to: SeekTo = InitialPosition::Latest.into();
     let (topic, subscription) = (world.topic, "nobody".to_owned());

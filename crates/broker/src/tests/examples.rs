@@ -1,11 +1,11 @@
-//! Exact examples of permits, turns, caps and acks: T15 to T17, T32, T33, T41, T47 and T60.
+//! Worked examples of permits, round-robin dispatch, unacked limits and acks.
 
 use super::explain::{kinds, settle_all, whys};
 use super::reads::{Rng, cold, numbers};
 use super::world::World;
 use crate::{ConsumerId, Event, Reply, Request, RequestError, SubscriptionKind, Why};
 
-/// One consumer for each (level, permits).
+/// Attaches one consumer per (priority level, permits) pair.
 fn attach(world: &mut World, all: &[(i32, u32)]) -> Vec<ConsumerId> {
     let one = |(slot, &(level, permits))| {
         world.wish.priority_level = level;
@@ -16,14 +16,14 @@ fn attach(world: &mut World, all: &[(i32, u32)]) -> Vec<ConsumerId> {
     (0..).zip(all).map(one).collect()
 }
 
-/// Entries that each has got.
+/// Returns the number of entries delivered to each consumer.
 fn shares(world: &World, all: &[ConsumerId]) -> Vec<usize> {
     let share = |c: &ConsumerId| world.got.iter().filter(|got| got.0 == *c).count();
     all.iter().map(share).collect()
 }
 
 #[test]
-fn a_turn_is_not_lost_to_the_end_of_a_pass() {
+fn round_robin_resumes_after_a_pass() {
     for consumers in [2, 6] {
         let mut world = World::new();
         let all = attach(&mut world, &vec![(0, 1_000); consumers]);
@@ -34,7 +34,7 @@ fn a_turn_is_not_lost_to_the_end_of_a_pass() {
 }
 
 #[test]
-fn a_turn_is_not_lost_to_a_read() {
+fn round_robin_resumes_after_a_read() {
     for passes in 0..3 {
         let mut world = cold(SubscriptionKind::Shared, 20, |_| 0);
         world.disk.holds_reads = true;
@@ -50,7 +50,7 @@ fn a_turn_is_not_lost_to_a_read() {
 }
 
 #[test]
-fn a_turn_is_not_lost_to_a_rate_limit() {
+fn round_robin_resumes_after_throttling() {
     let mut world = World::new();
     world.wish.capped = true;
     world.policy_of(
@@ -64,7 +64,7 @@ fn a_turn_is_not_lost_to_a_rate_limit() {
 }
 
 #[test]
-fn t15_who_grants_entries_instead_of_messages_starves_alone() {
+fn granting_permits_per_entry_starves_only_that_consumer() {
     let mut world = World::new();
     let c = world.attach(0);
     world.publish(30, 10);
@@ -82,7 +82,7 @@ fn t15_who_grants_entries_instead_of_messages_starves_alone() {
 }
 
 #[test]
-fn t16_entries_of_any_size_are_debited_exactly() {
+fn entries_of_any_size_are_debited_exactly() {
     let mut world = World::new();
     attach(&mut world, &[(0, 300); 2]);
     for messages in 1..=20 {
@@ -93,7 +93,7 @@ fn t16_entries_of_any_size_are_debited_exactly() {
 }
 
 #[test]
-fn t17_one_permit_brings_one_entry() {
+fn one_permit_delivers_one_entry() {
     let mut world = World::new();
     let c = world.attach(0);
     world.publish(3, 500);
@@ -110,7 +110,7 @@ fn t17_one_permit_brings_one_entry() {
 }
 
 #[test]
-fn t32_the_second_level_shares_what_the_first_has_no_permits_for() {
+fn lower_priority_consumers_share_the_overflow() {
     let mut world = World::new();
     let all = attach(&mut world, &[(0, 10), (0, 10), (1, 1_000), (1, 1_000)]);
     for _ in 0..1_000 {
@@ -122,7 +122,7 @@ fn t32_the_second_level_shares_what_the_first_has_no_permits_for() {
 }
 
 #[test]
-fn t33_turns_by_level_and_one_that_is_unwritable_is_left_out() {
+fn priority_round_robin_skips_unwritable_consumers() {
     let sequence = |batch: u32, writable| -> Vec<u32> {
         let mut world = World::new();
         world.wish.capped = true;
@@ -141,7 +141,7 @@ fn t33_turns_by_level_and_one_that_is_unwritable_is_left_out() {
 }
 
 #[test]
-fn t41_a_read_for_the_old_active_brings_it_nothing() {
+fn pending_read_is_not_delivered_to_the_former_active() {
     for closes in [false, true] {
         let mut world = cold(SubscriptionKind::Failover, 400, |_| 0);
         let a = attach(&mut world, &[(1, 100)])[0];
@@ -170,7 +170,7 @@ fn t41_a_read_for_the_old_active_brings_it_nothing() {
 }
 
 #[test]
-fn t47_twenty_consumers_that_ack_and_nack_never_hold_more_than_the_cap() {
+fn twenty_consumers_never_exceed_the_unacked_limit() {
     let (mut world, mut rng) = (World::new(), Rng(47));
     world.wish.capped = true;
     world.policy_of(r#"{"maxUnackedMessagesPerSubscription":200}"#);
@@ -190,7 +190,7 @@ fn t47_twenty_consumers_that_ack_and_nack_never_hold_more_than_the_cap() {
 }
 
 #[test]
-fn t60_an_ack_is_confirmed_after_its_sync_and_never_if_that_fails() {
+fn ack_is_confirmed_only_after_a_successful_sync() {
     for well in [true, false] {
         let mut world = cold(SubscriptionKind::Shared, 2, |_| 0);
         let consumer = attach(&mut world, &[(0, 1)])[0];

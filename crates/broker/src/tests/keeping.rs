@@ -1,4 +1,4 @@
-//! What is kept of a topic, and how large its backlog may become (rules D127 to D129).
+//! Retention and backlog quotas.
 
 use pelton_storage::{Durability, Position};
 
@@ -50,13 +50,13 @@ impl World {
         for _ in 0..entries {
             self.publish_with(|entry| entry.body = &BODY);
         }
-        // A log that writes inline does so slice by slice, each in a turn.
+        // An inline log writes one slice per turn.
         for _ in 0..4 {
             self.settle();
         }
     }
 
-    /// How the publish of one entry of 64 KiB ended; `None`: it is to be offered again.
+    /// Publishes a 64 KiB entry. Returns `None` if the publish must be retried.
     fn offer_large(&mut self) -> Option<Outcome> {
         let entry = Publish {
             body: &BODY,
@@ -94,7 +94,7 @@ impl World {
 }
 
 #[test]
-fn what_is_acked_by_all_goes_when_it_is_too_old_and_not_before() {
+fn acked_entries_are_trimmed_at_the_retention_time() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
         let consumer = world.attach(0);
@@ -120,7 +120,7 @@ fn what_is_acked_by_all_goes_when_it_is_too_old_and_not_before() {
 }
 
 #[test]
-fn nothing_that_is_not_acked_goes_however_old() {
+fn retention_never_trims_unacked_entries() {
     let mut world = World::new();
     let consumer = world.attach(0);
     world.policy(keeps(1, 1));
@@ -135,7 +135,7 @@ fn nothing_that_is_not_acked_goes_however_old() {
 }
 
 #[test]
-fn the_oldest_goes_once_the_topic_is_too_large() {
+fn size_retention_trims_the_oldest_entries() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
         world.wish.capped = true; // by commits
@@ -149,7 +149,7 @@ fn the_oldest_goes_once_the_topic_is_too_large() {
         world.ack_all();
         let stats = world.topic_stats();
         assert_eq!((stats.entries, stats.bytes), (16, 1 << 20));
-        // A seek finds what is kept, and a subscription to come as well.
+        // Retained entries are visible to seeks and new subscriptions.
         let done = world.ask(Request::Seek {
             topic: world.topic,
             subscription: "s".to_owned(),
@@ -166,7 +166,7 @@ fn the_oldest_goes_once_the_topic_is_too_large() {
 }
 
 #[test]
-fn a_topic_without_subscriptions_keeps_what_its_policy_says_after_a_restart_too() {
+fn retention_without_subscriptions_survives_restart() {
     let mut world = World::with(Durability::Synced);
     world.policy(keeps(-1, -1));
     world.publish(10, 1);
@@ -182,7 +182,7 @@ fn a_topic_without_subscriptions_keeps_what_its_policy_says_after_a_restart_too(
 }
 
 #[test]
-fn what_nobody_has_subscribed_to_for_good_is_kept_for_who_does_soon() {
+fn entries_without_a_durable_subscription_are_kept_briefly() {
     let mut world = World::in_memory(Options {
         unclaimed: keeps(10, 1_024).retention,
         ..Options::default()
@@ -212,7 +212,7 @@ fn what_nobody_has_subscribed_to_for_good_is_kept_for_who_does_soon() {
 }
 
 #[test]
-fn what_memory_keeps_gives_way_to_what_is_new() {
+fn new_entries_evict_entries_retained_in_memory() {
     let mut world = World::new();
     let consumer = world.attach(0);
     world.policy(keeps(-1, -1));
@@ -236,7 +236,7 @@ fn what_memory_keeps_gives_way_to_what_is_new() {
 }
 
 #[test]
-fn half_a_retention_is_refused() {
+fn incomplete_retention_policy_is_rejected() {
     let mut world = World::new();
     for (minutes, mb) in [(0, 1), (1, 0), (-2, 1), (1, -2)] {
         let policy = Box::new(keeps(minutes, mb));
@@ -247,7 +247,7 @@ fn half_a_retention_is_refused() {
 }
 
 #[test]
-fn producers_wait_while_the_backlog_is_as_large_as_it_may_be() {
+fn size_quota_blocks_producers() {
     let mut world = World::new();
     world.wish.capped = true;
     let consumer = world.attach(0);
@@ -265,7 +265,7 @@ fn producers_wait_while_the_backlog_is_as_large_as_it_may_be() {
         matches!(&refused, Err(RequestError::BacklogQuota { policy, .. }) if *policy == holds),
         "{refused:?}"
     );
-    // A hole in it makes no room: what is stored from the first one on is what counts.
+    // The backlog is measured from the first unacked entry, so out-of-order acks free nothing.
     world.flow(consumer, 2);
     let first = world.got[0].1;
     world.ack(consumer, world.got[1].1);
@@ -277,7 +277,7 @@ fn producers_wait_while_the_backlog_is_as_large_as_it_may_be() {
         assert!(matches!(world.offer_large(), Some(Outcome::Stored(_))));
     }
     assert_eq!(world.offer_large(), None);
-    // A subscription that is not durable holds nobody up, and a topic without others takes all.
+    // Non-durable subscriptions do not count towards the quota.
     world.close(consumer);
     world.reader(1);
     let unsubscribed = world.ask(Request::Unsubscribe {
@@ -289,7 +289,7 @@ fn producers_wait_while_the_backlog_is_as_large_as_it_may_be() {
 }
 
 #[test]
-fn producers_hear_that_the_backlog_is_as_old_as_it_may_be() {
+fn age_quota_is_reported_to_producers() {
     let mut world = World::new();
     world.wish.capped = true;
     let consumer = world.attach(0);
@@ -330,7 +330,7 @@ fn a_subscription_that_becomes_the_slowest_counts_at_once() {
 }
 
 #[test]
-fn the_oldest_entries_of_the_slowest_are_evicted_held_ones_too() {
+fn quota_evicts_the_oldest_entries_even_if_delivered() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
         world.wish.capped = true;
@@ -374,7 +374,7 @@ fn the_oldest_entries_of_the_slowest_are_evicted_held_ones_too() {
 }
 
 #[test]
-fn what_is_too_old_is_evicted_without_a_publish() {
+fn age_quota_evicts_without_a_publish() {
     let mut world = World::new();
     world.attach(0);
     world.policy(limits(-1, 60, BacklogPolicy::ConsumerBacklogEviction));

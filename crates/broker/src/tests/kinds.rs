@@ -1,4 +1,4 @@
-//! Failover, KeyShared, caps, priorities, batch acks and redelivery, one rule at a time.
+//! Failover, KeyShared, unacked limits, priorities, batch acks and redelivery.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ fn named(world: &mut World, slot: u32, name: &str, priority: i32) -> ConsumerId 
     world.attach(slot)
 }
 
-/// Position of the n-th entry, 0 first: a memory topic has one ledger.
+/// Returns the position of entry `n`, counted from 0. A memory topic has one ledger.
 fn entry(world: &World, n: u64) -> Position {
     Position {
         ledger: world.got[0].1.ledger,
@@ -93,7 +93,7 @@ fn failover_flap() {
         );
     }
     assert_eq!(world.told[0], (z, true));
-    // All leave and return: one is active within one turn.
+    // After all consumers reconnect, one becomes active within a turn.
     world.close(z);
     let told = world.told.last().copied().unwrap();
     assert!(told.1 && told.0.slot == 1, "{told:?}");
@@ -177,10 +177,10 @@ fn failover_all_timed_out() {
     }
 }
 
-// Shared: levels and caps.
+// Shared: priority levels and unacked limits.
 
 #[test]
-fn a_lower_level_gets_nothing_while_a_higher_one_can() {
+fn higher_priority_consumers_are_served_first() {
     let mut world = world(SubscriptionKind::Shared);
     let low = named(&mut world, 0, "low", 1);
     let high = named(&mut world, 1, "high", 0);
@@ -209,7 +209,7 @@ fn ack_blocked_never_cleared() {
     assert_eq!((world.settle(), world.stats().unacked_messages), (0, 36));
     world.ack(c, second);
     assert_eq!(world.settle(), 2);
-    // Whatever lowers the count opens it: a nack, a raised cap, no cap.
+    // A nack, a higher limit or removing the limit each unblocks the consumer.
     let third = entry(&world, 2);
     world.nack(c, third);
     assert_eq!(world.settle(), 0);
@@ -219,7 +219,7 @@ fn ack_blocked_never_cleared() {
 }
 
 #[test]
-fn a_cap_of_one_lets_singles_through_one_by_one() {
+fn unacked_limit_of_one_delivers_one_at_a_time() {
     let mut world = world(SubscriptionKind::Shared);
     world.wish.capped = true;
     world.policy(Policy {
@@ -238,7 +238,7 @@ fn a_cap_of_one_lets_singles_through_one_by_one() {
 }
 
 #[test]
-fn a_subscription_at_its_cap_gets_the_next_in_the_turn_of_the_ack() {
+fn ack_unblocks_a_subscription_in_the_same_turn() {
     let mut world = world(SubscriptionKind::Shared);
     world.wish.capped = true;
     world.policy(Policy {
@@ -250,7 +250,7 @@ fn a_subscription_at_its_cap_gets_the_next_in_the_turn_of_the_ack() {
     world.flow(c, 300);
     world.flow(d, 300);
     assert_eq!(world.got.len(), 200);
-    // Replay goes on while there is headroom.
+    // Replay continues below the limit.
     let held = world.got[7];
     world.nack(held.0, held.1);
     assert_eq!(world.settle(), 1);
@@ -258,7 +258,7 @@ fn a_subscription_at_its_cap_gets_the_next_in_the_turn_of_the_ack() {
     assert_eq!(world.stats().unacked_messages, 200);
 }
 
-// Batches acked in part.
+// Partially acked batches.
 
 #[test]
 fn ack_partial_redeliver_permits() {
@@ -360,7 +360,7 @@ fn a_cumulative_ack_inside_a_batch_leaves_the_rest_of_it() {
 }
 
 #[test]
-fn without_batch_index_acks_the_batch_comes_whole() {
+fn whole_batch_is_redelivered_without_batch_index_acks() {
     let mut world = world(SubscriptionKind::Shared);
     world.policy(Policy {
         acknowledgment_at_batch_index_level_enabled: false,
@@ -405,7 +405,7 @@ fn redeliver_count_disconnect() {
 }
 
 #[test]
-fn a_nack_with_a_delay_comes_at_its_instant_and_by_the_backoff() {
+fn nack_redelivery_follows_delay_and_backoff() {
     let mut world = world(SubscriptionKind::Shared);
     world.wish.capped = true;
     let c = world.attach(0);
@@ -428,7 +428,7 @@ fn a_nack_with_a_delay_comes_at_its_instant_and_by_the_backoff() {
     world.pass_ns(10);
     assert_eq!(entries(&mut world), [1]);
     assert_eq!(world.pass_ns(2_000), 1);
-    // An ack while it waits wins.
+    // An ack cancels the delayed redelivery.
     world.send(Event::Nack {
         consumer: c,
         position: e1,
@@ -453,7 +453,7 @@ fn a_nack_with_a_delay_comes_at_its_instant_and_by_the_backoff() {
 }
 
 #[test]
-fn a_released_entry_comes_again_uncounted() {
+fn release_does_not_increment_the_redelivery_count() {
     let mut world = world(SubscriptionKind::Shared);
     let (c, d) = (world.attach(0), world.attach(1));
     world.publish(1, 1);
@@ -503,7 +503,7 @@ fn key_replay_wrong_consumer() {
 }
 
 #[test]
-fn a_grant_or_a_leaving_owner_frees_what_was_put_aside() {
+fn permits_or_owner_disconnect_release_deferred_entries() {
     for closes in [false, true] {
         let mut world = world(SubscriptionKind::KeyShared);
         world.policy(Policy {
@@ -545,7 +545,7 @@ fn slow_socket_blocks_others_look_ahead_is_bounded_and_memory_with_it() {
 }
 
 #[test]
-fn sticky_ranges_do_not_overlap_and_the_mode_is_the_first_ones() {
+fn sticky_ranges_are_disjoint_and_first_consumer_sets_the_mode() {
     let mut world = world(SubscriptionKind::KeyShared);
     let range = |first, last| KeyShared {
         ranges: vec![crate::keys::KeyRange { first, last }],
@@ -584,7 +584,7 @@ fn sticky_ranges_do_not_overlap_and_the_mode_is_the_first_ones() {
     );
 }
 
-/// What the random walk knows of each consumer, entry and key.
+/// Expected state of each consumer, entry and key in the random walk.
 #[derive(Default)]
 struct Model {
     held: BTreeMap<u64, ConsumerId>,
@@ -606,7 +606,7 @@ fn random_walk(
         max_unacked_messages_per_subscription: 100,
         ..Policy::default()
     });
-    let first = world.attach(0); // makes the subscription
+    let first = world.attach(0); // creates the subscription
     world.close(first);
     let mut ids: Vec<Option<ConsumerId>> = vec![None; 4];
     let (mut model, mut published) = (Model::default(), 0u64);
@@ -664,7 +664,7 @@ fn random_walk(
         });
         observe(&mut world, &mut model, kind)?;
     }
-    // Whoever comes last gets all that is left, and no more.
+    // A final consumer receives exactly the remaining entries.
     let last = world.attach(0);
     world.flow(last, 1_000_000);
     loop {
@@ -687,7 +687,7 @@ fn ledger_of(world: &World) -> u64 {
     world.first_ledger.expect("something was delivered")
 }
 
-/// Entries go back; their keys start again there (rule D89).
+/// Marks entries for redelivery. Ordering for their keys restarts from them.
 fn give_back(
     model: &mut Model,
     world: &World,
@@ -709,7 +709,7 @@ fn give_back(
     }
 }
 
-/// Every delivery: of an entry that nobody holds and that is not acked; in order where order holds.
+/// Checks that each delivered entry was neither held nor acked, and is in order where required.
 fn observe(
     world: &mut World,
     model: &mut Model,
@@ -720,7 +720,7 @@ fn observe(
         let entry = position.entry;
         prop_assert!(!model.acked.contains(&entry), "entry {entry} was acked");
         if kind == SubscriptionKind::Failover {
-            // The former active's entries are the new one's now.
+            // The new active consumer takes over the unacked entries.
             model.held.retain(|_, holder| *holder == consumer);
         }
         let before = model.held.insert(entry, consumer);
@@ -750,14 +750,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn shared_with_caps_loses_and_doubles_nothing(
+    fn shared_with_unacked_limits_has_no_loss_or_duplicates(
         steps in prop::collection::vec((0u8..9, 0u32..4, 1u32..60), 1..150),
     ) {
         random_walk(SubscriptionKind::Shared, steps, true)?;
     }
 
     #[test]
-    fn failover_loses_and_doubles_nothing(
+    fn failover_has_no_loss_or_duplicates(
         steps in prop::collection::vec((0u8..9, 0u32..4, 1u32..60), 1..150),
     ) {
         random_walk(SubscriptionKind::Failover, steps, true)?;

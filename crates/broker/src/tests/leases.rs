@@ -1,4 +1,4 @@
-//! One limit of the engine on two shards, whose cores talk to each other as shards do.
+//! An engine-wide rate limit, shared between two shards through leases.
 
 use pelton_flow::{DispatchRate, Unit};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use super::limits::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
 use super::world::World;
 use crate::{Event, Policy, Request, Why};
 
-/// T31: one limit on two shards, by leases, and what is said while one waits for its part.
+/// Also checks the reason reported while a shard waits for its lease.
 #[test]
 fn rate_shared_limiter_race_two_shards_hold_one_limit() {
     let mut shards = two_shards(PER_S(1000));
@@ -25,7 +25,7 @@ fn rate_shared_limiter_race_two_shards_hold_one_limit() {
     );
 }
 
-/// The same with 20 subscriptions: one burst in the first second, 1 % over ten, equal shares.
+/// Expects one burst in the first second, 1% accuracy over ten seconds, and equal shares.
 #[test]
 fn rate_shared_limiter_race_twenty_subscriptions_on_two_shards_hold_one_limit() {
     let mut shards = two_shards(PER_S(1000));
@@ -58,7 +58,7 @@ fn rate_shared_limiter_race_twenty_subscriptions_on_two_shards_hold_one_limit() 
 }
 
 #[test]
-fn tokens_in_hand_and_debt_are_shown_as_of_now() {
+fn stats_show_current_tokens_and_debt() {
     let mut shards = two_shards(PER_S(1000));
     shards[1].policy(Policy {
         dispatch_rate: PER_S(2),
@@ -78,7 +78,7 @@ fn tokens_in_hand_and_debt_are_shown_as_of_now() {
     assert_eq!(shards[1].broker.tokens()[1][0].debt, 3);
 }
 
-/// Two shards that know of the engine's limit.
+/// Creates two shards under one engine-wide limit.
 fn two_shards(rate: DispatchRate) -> [World; 2] {
     let mut shards = [World::on_shard(0, 2), World::on_shard(1, 2)];
     shards[0].ask(Request::SetDispatchRate { rate }).unwrap();
@@ -89,7 +89,7 @@ fn two_shards(rate: DispatchRate) -> [World; 2] {
     shards
 }
 
-/// Hands on what shards say to each other, until they are silent.
+/// Forwards messages between the shards until none remain.
 pub(super) fn carry_news(shards: &mut [World]) {
     loop {
         let take = |(from, world): (usize, &mut World)| {
@@ -136,7 +136,7 @@ enum Step {
         entries: usize,
         messages: u32,
     },
-    /// The consumer of a shard's first subscription goes, and another comes.
+    /// Replaces the consumer of a shard's first subscription.
     Replace {
         shard: usize,
     },
@@ -163,9 +163,9 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever happens to a limit and to who is held by it, nobody is forgotten.
+    /// No sequence of limit and consumer changes starves a subscription.
     #[test]
-    fn all_that_waits_for_a_lease_gets_one(steps in prop::collection::vec(step(), 1..25), last in 1i64..100) {
+    fn every_lease_request_is_eventually_granted(steps in prop::collection::vec(step(), 1..25), last in 1i64..100) {
         let mut shards = two_shards(PER_S(100));
         let mut consumers = shards.each_mut().map(|world| {
             let consumers = subscribe_all(world, 2);
@@ -193,7 +193,7 @@ proptest! {
             }
             carry_news(&mut shards);
         }
-        // At a message a second, all there can be is through after this.
+        // Long enough to drain the largest backlog at one message per second.
         run_all(&mut shards, 200_000 * SECOND);
         for world in &shards {
             for sub in &world.broker.stats().topics[0].subscriptions {

@@ -1,4 +1,4 @@
-//! Rate limits around real dispatchers, with the instants at which entries leave.
+//! Dispatch rate limits, checked against exact delivery times.
 
 use pelton_flow::{DispatchRate, ScopeKind, Unit};
 use pelton_storage::Durability;
@@ -25,7 +25,7 @@ fn limit_of_each(subscription_dispatch_rate: DispatchRate) -> Policy {
     }
 }
 
-/// With a limit, and so with a backlog that waits though somebody has permits.
+/// Creates a rate-limited world, in which backlog and permits may coexist.
 fn limited(policy: Policy) -> World {
     let mut world = World::new();
     world.wish.capped = true;
@@ -33,7 +33,7 @@ fn limited(policy: Policy) -> World {
     world
 }
 
-/// A consumer with ample permits of each of so many subscriptions; entries are published to all.
+/// Creates `subscriptions` subscriptions with one consumer each.
 pub(super) fn subscribe_all(world: &mut World, subscriptions: u32) -> Vec<ConsumerId> {
     let attach = |slot| {
         let name = format!("s{slot}");
@@ -42,7 +42,7 @@ pub(super) fn subscribe_all(world: &mut World, subscriptions: u32) -> Vec<Consum
     (0..subscriptions).map(attach).collect()
 }
 
-/// Lets all of them ask in one turn.
+/// Grants permits to all consumers in one turn.
 pub(super) fn grant_all(world: &mut World, consumers: &[ConsumerId]) -> usize {
     for consumer in consumers {
         let _ = world.granters.get_mut(consumer).unwrap().grant(AMPLE);
@@ -52,7 +52,7 @@ pub(super) fn grant_all(world: &mut World, consumers: &[ConsumerId]) -> usize {
     world.settle()
 }
 
-/// Milliseconds from now at which entries leave, and how many each time.
+/// Returns the deliveries as (milliseconds from now, entry count).
 pub(super) fn leave(world: &mut World, seconds: u64) -> Vec<(u64, usize)> {
     let start_ns = world.now.mono_ns;
     let end_ns = start_ns + seconds * SECOND;
@@ -69,7 +69,7 @@ pub(super) fn leave(world: &mut World, seconds: u64) -> Vec<(u64, usize)> {
     left
 }
 
-/// T23: entries of 1,000 at 100 a second.
+/// Batches of 1,000 messages at 100 messages per second.
 #[test]
 fn rate_debt_big_batch_entries_leave_at_the_instant_of_their_token() {
     for kind in [SubscriptionKind::Shared, SubscriptionKind::Exclusive] {
@@ -84,7 +84,7 @@ fn rate_debt_big_batch_entries_leave_at_the_instant_of_their_token() {
     }
 }
 
-/// T24: what waits for a token has cost nothing.
+/// Throttled entries consume no tokens.
 #[test]
 fn a_throttled_backlog_is_counted_by_event_amount_and_time() {
     let mut world = limited(limit_of_each(PER_S(10)));
@@ -107,9 +107,9 @@ fn a_throttled_backlog_is_counted_by_event_amount_and_time() {
     assert_eq!(json["dispatchThrottledMsgs"], 4095);
 }
 
-/// T54: what is too late before its token comes goes at its time, and costs nothing.
+/// The dropped entry consumes no tokens.
 #[test]
-fn an_entry_that_is_late_before_its_token_comes_is_dropped_in_time() {
+fn throttled_entry_is_dropped_at_its_deadline() {
     let mut world = limited(topic_limit(PER_S(100)));
     let c = world.attach(0);
     world.publish(1, 1000);
@@ -133,7 +133,7 @@ fn an_entry_that_is_late_before_its_token_comes_is_dropped_in_time() {
     );
 }
 
-/// T25: 100 at once, not 800; then equal shares.
+/// The initial burst is 100 messages rather than 800, followed by equal shares.
 #[test]
 fn rate_shared_limiter_race_subscriptions_of_a_topic_take_turns() {
     let mut world = limited(topic_limit(PER_S(100)));
@@ -149,7 +149,6 @@ fn rate_shared_limiter_race_subscriptions_of_a_topic_take_turns() {
     assert_eq!(shares, [137, 137, 137, 137, 138, 138, 138, 138]);
 }
 
-/// T27 and T28: the level stays, whatever the limit becomes.
 #[test]
 fn rate_refill_overflow_a_changed_limit_forgives_no_debt_and_grants_no_burst() {
     let mut world = limited(topic_limit(PER_S(100)));
@@ -167,7 +166,6 @@ fn rate_refill_overflow_a_changed_limit_forgives_no_debt_and_grants_no_burst() {
     assert_eq!(world.settle(), 0, "switched on again, the debt is there");
 }
 
-/// T28: a hundred each second leave nothing owed and nothing banked.
 #[test]
 fn rate_cap_before_debit_a_full_second_each_second_is_never_refused() {
     let mut world = limited(topic_limit(PER_S(100)));
@@ -183,9 +181,9 @@ fn rate_cap_before_debit_a_full_second_each_second_is_never_refused() {
     assert_eq!(leave(&mut world, 1), [(10, 1)]);
 }
 
-/// The average is shown and plans nothing where the index has the counts.
+/// The moving average is only reported. Planning uses the exact counts in the index.
 #[test]
-fn ema_estimate_is_not_what_a_limit_or_a_plan_goes_by() {
+fn ema_estimate_does_not_affect_limits_or_read_plans() {
     let mut world = limited(topic_limit(PER_S(2000)));
     let c = world.attach(0);
     world.publish(1, 1000);
@@ -199,7 +197,6 @@ fn ema_estimate_is_not_what_a_limit_or_a_plan_goes_by() {
     );
 }
 
-/// Who is throttled hears of everything else at once.
 #[test]
 fn permits_nacks_and_a_higher_limit_do_not_wait_for_the_throttle_timer() {
     let mut world = limited(topic_limit(PER_S(10)));
@@ -222,7 +219,7 @@ fn permits_nacks_and_a_higher_limit_do_not_wait_for_the_throttle_timer() {
 }
 
 #[test]
-fn a_key_that_is_free_again_goes_with_the_tokens_that_are_there() {
+fn drained_key_uses_the_available_tokens() {
     let mut world = limited(topic_limit(PER_S(10)));
     world.wish.kind = SubscriptionKind::KeyShared;
     let c = world.attach(0);
@@ -238,7 +235,7 @@ fn a_key_that_is_free_again_goes_with_the_tokens_that_are_there() {
 }
 
 #[test]
-fn three_scopes_hold_at_once_and_the_lowest_wins() {
+fn lowest_of_three_rate_limit_scopes_applies() {
     let mut world = limited(Policy {
         dispatch_rate: PER_S(500),
         subscription_dispatch_rate: PER_S(100),
@@ -266,7 +263,7 @@ fn three_scopes_hold_at_once_and_the_lowest_wins() {
 }
 
 #[test]
-fn one_subscription_has_a_rate_of_its_own_until_it_has_none() {
+fn subscription_rate_override_applies_until_removed() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
         world.wish.capped = true;
@@ -310,7 +307,6 @@ fn one_subscription_has_a_rate_of_its_own_until_it_has_none() {
     }
 }
 
-/// D46: the limit follows what is published.
 #[test]
 fn a_relative_rate_rises_with_the_publish_rate() {
     let mut world = limited(topic_limit(DispatchRate {
@@ -328,9 +324,9 @@ fn a_relative_rate_rises_with_the_publish_rate() {
     assert!(behind <= 100, "{behind} of 500 wait");
 }
 
-/// D47, with the threshold of 1,000 entries.
+/// The backlog threshold is 1,000 entries.
 #[test]
-fn a_subscription_that_has_caught_up_is_exempt_if_the_policy_says_so() {
+fn policy_can_exempt_caught_up_subscriptions() {
     let mut world = limited(Policy {
         dispatch_throttling_on_non_backlog_consumer_enabled: false,
         ..topic_limit(PER_S(10))
@@ -349,7 +345,7 @@ fn a_subscription_that_has_caught_up_is_exempt_if_the_policy_says_so() {
 }
 
 #[test]
-fn an_entry_counts_as_one_message_if_the_policy_says_so() {
+fn policy_can_count_an_entry_as_one_message() {
     let mut world = limited(Policy {
         dispatch_throttling_on_batch_message_enabled: true,
         ..topic_limit(PER_S(10))
@@ -360,9 +356,8 @@ fn an_entry_counts_as_one_message_if_the_policy_says_so() {
     assert_eq!(leave(&mut world, 1).len(), 10);
 }
 
-/// D138: nothing waits.
 #[test]
-fn a_topic_that_stores_nothing_drops_what_has_no_token() {
+fn non_persistent_topic_drops_throttled_entries() {
     let mut world = World::with(Durability::NonPersistent);
     world.wish.capped = true;
     world.policy(topic_limit(PER_S(10)));
@@ -380,7 +375,7 @@ fn a_topic_that_stores_nothing_drops_what_has_no_token() {
     assert!(world.stats().throttled.throttled_ns[1][0].abs_diff(SECOND / 10) < 1_000);
 }
 
-/// D56: only the engine's start and a new subscription make them 0.
+/// Counters reset only on restart or when the subscription is recreated.
 #[test]
 fn counters_outlive_consumers_kinds_and_limits() {
     let mut world = limited(limit_of_each(PER_S(10)));
@@ -442,7 +437,7 @@ fn explain_names_the_limit_and_the_time_of_the_next_token() {
     assert!(matches!(world.why()[..], [(_, Why::CaughtUp { .. })]));
 }
 
-/// Reads on their way cost nobody his turn.
+/// A subscription keeps its turn while its read is in flight.
 #[test]
 fn subscriptions_that_read_from_disk_share_a_limit_as_equals() {
     let mut world = World::with(Durability::Synced);

@@ -1,4 +1,4 @@
-//! The core against the rules of the dispatch specification, with exact numbers.
+//! Broker tests, driven through events and requests against an in-memory disk.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,7 @@ fn debt_of_one_consumer_does_not_stop_another() {
 }
 
 #[test]
-fn slow_socket_blocks_others_nobody_waits_for_a_consumer_that_cannot_be_written_to() {
+fn slow_socket_blocks_others_unwritable_consumer_is_skipped() {
     let mut world = World::new();
     world.wish.capped = true; // it has permits and a backlog, and gets nothing
     let ids: Vec<_> = (0..2).map(|slot| world.attach(slot)).collect();
@@ -119,7 +119,7 @@ fn permits_follow_mixed_batches_exactly() {
 }
 
 #[test]
-fn coming_and_going_consumers_leave_no_permits_behind() {
+fn consumer_churn_leaks_no_permits() {
     let mut world = World::new();
     let first = world.attach(0);
     world.flow(first, 100);
@@ -136,7 +136,7 @@ fn coming_and_going_consumers_leave_no_permits_behind() {
 }
 
 #[test]
-fn singles_one_by_one_go_round_all_consumers() {
+fn single_messages_are_dispatched_round_robin() {
     let mut world = World::new();
     let ids: Vec<_> = (0..4).map(|slot| world.attach(slot)).collect();
     for &id in &ids {
@@ -165,7 +165,7 @@ fn ack_unacked_owner() {
     assert_eq!(world.got.len(), 1, "nobody has permits");
     assert_eq!(world.flow(c2, 5), 1);
     assert_eq!(world.got[1], (c2, position, 5, 1));
-    // A late ack of the first one acts on the position; the holder's count falls.
+    // A late ack from the first consumer lowers the current holder's unacked count.
     for _ in 0..3 {
         world.ack(c1, position);
     }
@@ -214,7 +214,7 @@ fn acks_and_redelivery_return_no_permits() {
 }
 
 #[test]
-fn what_a_closed_consumer_held_comes_first_and_in_order() {
+fn entries_of_a_closed_consumer_are_redelivered_first_in_order() {
     let mut world = World::new();
     let c = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.publish(100, 1);
@@ -256,7 +256,7 @@ fn redeliver_clear_race() {
 }
 
 #[test]
-fn a_cumulative_ack_takes_all_before_it_and_never_moves_back() {
+fn cumulative_ack_covers_earlier_entries_and_never_regresses() {
     let mut world = World::new();
     let c = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.publish(10, 3);
@@ -278,7 +278,7 @@ fn a_cumulative_ack_takes_all_before_it_and_never_moves_back() {
 }
 
 #[test]
-fn a_second_exclusive_consumer_is_told_to_wait() {
+fn second_exclusive_consumer_is_rejected_as_busy() {
     let mut world = World::new();
     world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
@@ -291,7 +291,7 @@ fn a_second_exclusive_consumer_is_told_to_wait() {
 }
 
 #[test]
-fn receipts_come_as_one_run_a_turn() {
+fn receipts_are_coalesced_per_turn() {
     let mut world = World::new();
     world.attach(0);
     world.publish(64, 1);
@@ -308,7 +308,7 @@ fn receipts_come_as_one_run_a_turn() {
 }
 
 #[test]
-fn a_topic_is_deleted_only_when_nobody_uses_it() {
+fn topic_in_use_cannot_be_deleted() {
     let mut world = World::new();
     let c = world.attach(0);
     let delete = || Request::DeleteTopic {
@@ -333,9 +333,9 @@ proptest! {
     /// Any order of publish, attach, flow, ack, nack and close: the invariants of `check` hold after
     /// each step, and in the end every message is acked exactly once.
     #[test]
-    fn nothing_is_lost_doubled_or_overrun(steps in prop::collection::vec((0u8..7, 0u32..4, 1u32..60), 1..120)) {
+    fn random_operations_cause_no_loss_duplicates_or_overrun(steps in prop::collection::vec((0u8..7, 0u32..4, 1u32..60), 1..120)) {
         let mut world = World::new();
-        world.attach(9); // holds the subscription, never asks
+        world.attach(9); // keeps the subscription open, grants no permits
         let mut ids: Vec<Option<ConsumerId>> = vec![None; 4];
         let (mut granted, mut open): (BTreeMap<ConsumerId, i64>, Vec<(ConsumerId, Position)>) = Default::default();
         let mut published = 0u64;
@@ -364,7 +364,7 @@ proptest! {
             }
         }
         for id in ids.into_iter().flatten() { world.close(id); }
-        world.got.clear(); // a close gives what was held to whoever still had permits
+        world.got.clear(); // closing redelivers to consumers that still have permits
         let last = world.attach(0);
         let unacked = world.stats().backlog_messages;
         world.flow(last, 1_000_000);

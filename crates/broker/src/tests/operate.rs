@@ -1,4 +1,4 @@
-//! What operators ask for.
+//! Admin requests.
 
 use pelton_storage::Durability;
 
@@ -6,7 +6,7 @@ use super::world::World;
 use crate::{Policy, Reply, Request, RequestError, SkipTo, SubscriptionKind};
 
 impl World {
-    /// Messages that were acked by it, and whether it is to be asked again.
+    /// Returns the number of skipped messages and whether the request must be repeated.
     fn skip(&mut self, to: SkipTo) -> (u64, bool) {
         let (topic, subscription) = (self.topic, "s".to_owned());
         let done = self.ask(Request::Skip {
@@ -24,7 +24,7 @@ impl World {
 }
 
 #[test]
-fn a_topic_is_found_with_its_policy_and_none_is_made() {
+fn lookup_returns_the_policy_without_creating_a_topic() {
     let mut world = World::new();
     let policy = Policy {
         message_ttl_seconds: 7,
@@ -56,7 +56,7 @@ fn a_topic_is_found_with_its_policy_and_none_is_made() {
 }
 
 #[test]
-fn skipped_messages_are_acked_whoever_holds_them_and_whole_entries_go() {
+fn skip_acks_whole_entries_including_delivered_ones() {
     let mut world = World::new();
     world.wish.kind = SubscriptionKind::Shared;
     let c = world.attach(0);
@@ -73,7 +73,7 @@ fn skipped_messages_are_acked_whoever_holds_them_and_whole_entries_go() {
         ),
         (24, 0, 6)
     );
-    // What was skipped does not come any more.
+    // Skipped entries are not delivered.
     world.take_entries();
     world.flow(c, 3);
     assert_eq!(world.take_entries(), [(0, 2)]);
@@ -82,7 +82,7 @@ fn skipped_messages_are_acked_whoever_holds_them_and_whole_entries_go() {
 }
 
 #[test]
-fn skipping_by_time_leaves_what_was_published_then_or_later() {
+fn skip_by_time_keeps_entries_at_or_after_the_timestamp() {
     let mut world = World::new();
     world.attach(0);
     for ms in [10_000, 20_000, 30_000] {

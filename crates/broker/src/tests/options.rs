@@ -1,4 +1,4 @@
-//! Options of a policy by their names, changed while consumers are attached.
+//! Policy options, changed by name while consumers are attached.
 
 use super::reads::cold;
 use super::world::World;
@@ -7,7 +7,7 @@ use crate::{Backoff, Event, Policy, Reply, Request, SubscriptionKind};
 const MS: u64 = 1_000_000;
 
 #[test]
-fn a_pass_takes_as_many_entries_and_bytes_as_the_policy_says() {
+fn policy_limits_entries_and_bytes_per_pass() {
     for (json, entries) in [
         ("{}", 100),
         (r#"{"dispatcherMaxReadBatchSize":7}"#, 7),
@@ -25,7 +25,7 @@ fn a_pass_takes_as_many_entries_and_bytes_as_the_policy_says() {
 }
 
 #[test]
-fn a_pass_that_could_take_nothing_is_refused() {
+fn zero_pass_limit_is_rejected() {
     for name in ["dispatcherMaxReadBatchSize", "dispatcherMaxReadSizeBytes"] {
         let policy: Policy = serde_json::from_str(&format!(r#"{{"{name}":0}}"#)).unwrap();
         assert!(policy.check().unwrap_err().contains(name));
@@ -33,7 +33,7 @@ fn a_pass_that_could_take_nothing_is_refused() {
 }
 
 #[test]
-fn as_much_is_read_ahead_as_the_policy_says() {
+fn policy_limits_read_ahead() {
     for (json, reads) in [
         ("{}", 1),
         (r#"{"dispatcherReadAheadBytes":0}"#, 3),
@@ -51,7 +51,7 @@ fn as_much_is_read_ahead_as_the_policy_says() {
 }
 
 #[test]
-fn a_reader_is_waited_for_as_long_as_the_policy_says() {
+fn policy_sets_the_reader_grace_period() {
     let mut world = World::new();
     world.policy_of(r#"{"nonDurableSeekGraceMs":50}"#);
     let c = world
@@ -66,7 +66,7 @@ fn a_reader_is_waited_for_as_long_as_the_policy_says() {
 }
 
 #[test]
-fn without_the_tracker_no_counts_are_told_and_entries_die_all_the_same() {
+fn dead_lettering_works_with_redelivery_counts_disabled() {
     let mut world = World::new();
     let c = world.attach(0);
     world.policy_of(
@@ -84,7 +84,7 @@ fn without_the_tracker_no_counts_are_told_and_entries_die_all_the_same() {
 }
 
 #[test]
-fn a_backoff_that_was_stored_under_its_former_names_is_read() {
+fn backoff_loads_from_legacy_field_names() {
     let old: Backoff = serde_json::from_str(r#"{"initialMs":5,"maxMs":9}"#).unwrap();
     let new = r#"{"initialMillis":5,"multiplier":2.0,"maxMillis":9}"#;
     assert_eq!(serde_json::to_string(&old).unwrap(), new);
@@ -92,7 +92,7 @@ fn a_backoff_that_was_stored_under_its_former_names_is_read() {
 }
 
 #[test]
-fn a_changed_failover_delay_holds_for_the_wait_that_is_under_way() {
+fn new_failover_delay_applies_to_a_pending_failover() {
     let mut world = World::new();
     (world.wish.kind, world.wish.priority_level) = (SubscriptionKind::Failover, 1);
     let old = world.attach(0);
@@ -107,7 +107,7 @@ fn a_changed_failover_delay_holds_for_the_wait_that_is_under_way() {
 }
 
 #[test]
-fn a_changed_quiet_time_holds_for_those_who_are_attached() {
+fn new_quiet_time_applies_to_attached_consumers() {
     let mut world = World::new();
     let (name, durability) = (
         "u-partition-1".to_owned(),

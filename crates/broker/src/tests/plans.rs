@@ -1,5 +1,4 @@
-//! What is read for a pass and what is not (rules D29, D30, D34, D37, D91), and who passes an entry
-//! whose read fails (rule D38).
+//! Read planning, and dispatch around entries whose read fails.
 
 use std::num::NonZeroU32;
 
@@ -15,7 +14,7 @@ use crate::{Chunk, ConsumerId, Publish};
 static LARGE: [u8; 25_000] = [7; 25_000];
 const BAD: [u8; 8] = *b"bad spot";
 
-/// Large entries on disk alone, no two in one page, and a consumer without permits.
+/// Creates uncached entries that share no page, and a consumer without permits.
 fn large(
     kind: SubscriptionKind,
     entries: u32,
@@ -47,7 +46,7 @@ fn entries_read(world: &World) -> u64 {
 }
 
 #[test]
-fn what_is_acked_early_or_late_is_not_read() {
+fn acked_entries_are_not_read() {
     for kind in [Shared, KeyShared] {
         let (mut world, c) = large(kind, 7, |n, entry| match n {
             3 => entry.deliver_at_ms = 9_000,
@@ -68,7 +67,7 @@ fn nothing_is_read_beyond_the_unacked_cap() {
 }
 
 #[test]
-fn keys_of_one_without_permits_are_not_read() {
+fn keys_of_a_consumer_without_permits_are_not_read() {
     let (mut world, c) = large(KeyShared, 8, |n, entry| {
         entry.key_hash = 60_000 - n % 2 * 50_000
     });
@@ -77,7 +76,7 @@ fn keys_of_one_without_permits_are_not_read() {
 }
 
 #[test]
-fn keys_that_drain_are_not_read() {
+fn draining_keys_are_not_read() {
     let (mut world, c) = large(KeyShared, 8, |n, entry| entry.key_hash = 1 + n % 2);
     world.flow(c, 1);
     let heir = world.attach(1);
@@ -130,7 +129,7 @@ fn one_bad(kind: SubscriptionKind, chunked: bool) -> (World, ConsumerId) {
 }
 
 #[test]
-fn one_bad_position_holds_up_only_what_must_stay_behind_it() {
+fn unreadable_entry_blocks_only_entries_ordered_after_it() {
     for (kind, chunked, passing, order) in [
         (Exclusive, false, 1, [0, 1, 2, 3, 4, 5]),
         (Shared, false, 5, [0, 2, 3, 4, 5, 1]),
@@ -149,7 +148,7 @@ fn one_bad_position_holds_up_only_what_must_stay_behind_it() {
 }
 
 #[test]
-fn an_ack_of_a_bad_position_frees_what_stood_behind_it() {
+fn acking_an_unreadable_entry_unblocks_its_successors() {
     for kind in [Shared, KeyShared] {
         let (mut world, c) = one_bad(kind, true);
         assert_eq!(world.stats().replay_entries, 3);
@@ -168,7 +167,7 @@ fn an_exclusive_successor_does_not_pass_a_bad_position() {
 }
 
 #[test]
-fn a_disk_that_fails_every_read_is_not_asked_for_the_whole_backlog() {
+fn failing_disk_does_not_trigger_reads_of_the_whole_backlog() {
     let mut world = cold(Shared, 1_000, |_| 0);
     world.disk.fails_reads = true;
     let c = world.attach(0);
@@ -179,7 +178,7 @@ fn a_disk_that_fails_every_read_is_not_asked_for_the_whole_backlog() {
 }
 
 #[test]
-fn a_bad_position_is_read_again_though_its_time_came_while_the_topic_was_away() {
+fn read_retry_due_during_migration_still_runs() {
     let (mut world, _) = one_bad(Shared, false);
     let carried = world.broker.release_topic("t").unwrap();
     world.pass_ns(1_000_000_000);

@@ -1,4 +1,4 @@
-//! Seeks, initial positions, and subscriptions that are not kept (rules D127, D133 to D137).
+//! Seeks, initial positions and non-durable subscriptions.
 
 use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
@@ -12,7 +12,7 @@ use crate::{
 const EARLIEST: SeekTo = SeekTo::Start(InitialPosition::Earliest);
 const LATEST: SeekTo = SeekTo::Start(InitialPosition::Latest);
 
-/// A topic whose entries are kept by a subscription that nobody reads, and a consumer of "s".
+/// Creates a consumer of "s" and an idle subscription that retains the topic's entries.
 fn kept(durability: Durability) -> (World, ConsumerId) {
     let mut world = World::with(durability);
     let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
@@ -28,7 +28,7 @@ fn seek(to: SeekTo, world: &World) -> Request {
     }
 }
 
-/// Seeks, and gives what the attachment has become.
+/// Seeks and returns the consumer's new id.
 fn sought(world: &mut World, to: SeekTo) -> ConsumerId {
     let done = world.ask(seek(to, world));
     assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
@@ -46,7 +46,7 @@ fn at_entry(position: Position) -> SeekTo {
 }
 
 #[test]
-fn a_seek_back_brings_what_it_names_first_and_all_behind_it() {
+fn backward_seek_redelivers_from_the_target() {
     let (mut world, old) = kept(Durability::Memory);
     world.publish(1_000, 1);
     world.flow(old, 600);
@@ -82,7 +82,7 @@ fn a_seek_back_brings_what_it_names_first_and_all_behind_it() {
 }
 
 #[test]
-fn a_seek_forth_passes_over_what_was_held_and_owed() {
+fn forward_seek_skips_unacked_and_replay_entries() {
     let mut world = World::new();
     let (a, b) = (world.attach(0), world.attach(1));
     world.subscribe("keeper", 9, |_| {}).unwrap();
@@ -121,7 +121,7 @@ fn a_seek_forth_passes_over_what_was_held_and_owed() {
         0,
         "nor does the delayed one come"
     );
-    // Back again: counts were cleared.
+    // Seeking back shows that the redelivery counts were cleared.
     sought(&mut world, EARLIEST);
     let new = world.resets[3].1;
     world.flow(new, 100);
@@ -161,7 +161,7 @@ fn a_seek_into_a_batch_starts_at_its_message() {
 }
 
 #[test]
-fn a_seek_by_time_finds_the_first_in_the_order_of_positions() {
+fn seek_by_time_finds_the_lowest_matching_position() {
     let (mut world, _) = kept(Durability::Memory);
     for time_ms in [2, 1, 3, 5, 4, 6] {
         world.now.wall_ms = time_ms;
@@ -175,7 +175,7 @@ fn a_seek_by_time_finds_the_first_in_the_order_of_positions() {
 }
 
 #[test]
-fn what_was_acked_out_of_order_comes_again_after_a_seek_to_the_start() {
+fn seek_to_earliest_clears_individual_acks() {
     let (mut world, c) = kept(Durability::Memory);
     world.publish(50, 1);
     world.flow(c, 50);
@@ -197,7 +197,7 @@ fn what_was_acked_out_of_order_comes_again_after_a_seek_to_the_start() {
 }
 
 #[test]
-fn a_consumer_at_its_cap_goes_on_after_a_seek() {
+fn seek_unblocks_a_consumer_at_its_unacked_limit() {
     let mut world = World::new();
     world.wish.capped = true;
     let c = world.attach(0);
@@ -237,20 +237,20 @@ fn a_key_shared_subscription_begins_again_in_key_order() {
 }
 
 #[test]
-fn a_late_close_by_an_old_name_still_closes_it() {
+fn close_accepts_a_consumer_id_from_before_a_seek() {
     let (mut world, old) = kept(Durability::Memory);
     sought(&mut world, EARLIEST);
     let new = sought(&mut world, EARLIEST);
     world.close(old);
     assert!(world.stats().consumers.is_empty());
-    // The slot's next life is not of the same name.
+    // The old id does not match the next consumer in the slot.
     let next = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.close(new);
     assert_eq!(world.stats().consumers.len(), 1);
     world.close(next);
 }
 
-/// Case SEEK-FLOW-RACE: the reset is stopped where it waits for the disk.
+/// Pauses the seek while it waits for the disk.
 #[test]
 fn seek_flow_race() {
     let (mut world, old) = kept(Durability::Synced);
@@ -330,7 +330,7 @@ fn a_seek_that_fails_moves_nothing() {
 }
 
 #[test]
-fn of_seeks_that_queue_the_last_one_wins() {
+fn last_queued_seek_wins() {
     let (mut world, c) = kept(Durability::Synced);
     world.publish(20, 1);
     world.settle();
@@ -357,7 +357,7 @@ fn of_seeks_that_queue_the_last_one_wins() {
 }
 
 #[test]
-fn a_place_within_a_batch_survives_a_restart() {
+fn batch_index_of_a_seek_survives_restart() {
     let (mut world, c) = kept(Durability::Written);
     world.publish(3, 10);
     world.settle();
@@ -372,9 +372,9 @@ fn a_place_within_a_batch_survives_a_restart() {
     assert_eq!(entries(&mut world), [1, 2]);
 }
 
-/// Another cursor moves on while the seek is under way: what the seek wants stays.
+/// Another cursor advances while the seek is in flight.
 #[test]
-fn what_a_seek_is_about_to_bring_is_not_removed() {
+fn pending_seek_protects_its_target_from_trimming() {
     let (mut world, c) = kept(Durability::Synced);
     world.publish(20, 1);
     world.settle();
@@ -398,7 +398,7 @@ fn what_a_seek_is_about_to_bring_is_not_removed() {
 }
 
 #[test]
-fn a_new_subscription_starts_where_it_asks() {
+fn new_subscription_starts_at_its_initial_position() {
     let (mut world, c) = kept(Durability::Memory);
     for time_ms in 1..=10 {
         world.now.wall_ms = time_ms;
@@ -432,9 +432,9 @@ fn a_new_subscription_starts_where_it_asks() {
     }
 }
 
-/// What lies before its start is trimmed, and still in a segment that the next open finds.
+/// The trimmed entries are still in a segment that recovery scans.
 #[test]
-fn a_subscription_made_behind_trimmed_entries_starts_there_after_a_restart_too() {
+fn start_position_after_trimmed_entries_survives_restart() {
     for initial in [InitialPosition::Earliest, InitialPosition::Latest] {
         let mut world = World::with(Durability::Synced);
         let c = world.attach(0);
@@ -455,7 +455,7 @@ fn a_subscription_made_behind_trimmed_entries_starts_there_after_a_restart_too()
     }
 }
 
-/// Attaches a reader: Exclusive and not kept.
+/// Attaches a reader: an Exclusive, non-durable consumer.
 fn reader(world: &mut World, initial: InitialPosition) -> Result<ConsumerId, RequestError> {
     world.subscribe("r", 5, |asked| {
         asked.kind = SubscriptionKind::Exclusive;
@@ -471,7 +471,7 @@ fn subscriptions(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_subscription_that_is_not_kept_ends_with_its_last_consumer() {
+fn non_durable_subscription_ends_with_its_last_consumer() {
     let (mut world, _) = kept(Durability::Written);
     let r = reader(&mut world, InitialPosition::Earliest).unwrap();
     let mismatch = world.subscribe("s", 7, |asked| {
@@ -492,7 +492,7 @@ fn a_subscription_that_is_not_kept_ends_with_its_last_consumer() {
 }
 
 #[test]
-fn after_its_own_seek_it_waits_for_the_return() {
+fn non_durable_subscription_awaits_reconnect_after_seek() {
     const GRACE_NS: u64 = 10_000_000_000;
     let (mut world, _) = kept(Durability::Memory);
     world.publish(20, 1);
@@ -509,7 +509,7 @@ fn after_its_own_seek_it_waits_for_the_return() {
         to: to.clone(),
     };
     world.ask(request(&world)).unwrap();
-    // A remote client's attachment is closed, and comes back.
+    // A remote client disconnects and reconnects.
     world.close(old);
     world.pass_ns(GRACE_NS / 2);
     let back = reader(&mut world, InitialPosition::Earliest).unwrap();
@@ -533,7 +533,7 @@ fn after_its_own_seek_it_waits_for_the_return() {
     world.pass_ns(2_000);
     assert_eq!(subscriptions(&world).len(), 2);
 
-    // One that went on by itself has no reason to wait.
+    // A consumer that resumed without reconnecting needs no grace period.
     reader(&mut world, InitialPosition::Earliest).unwrap();
     world.ask(request(&world)).unwrap();
     let new = world.resets.last().unwrap().1;
@@ -543,7 +543,7 @@ fn after_its_own_seek_it_waits_for_the_return() {
 }
 
 #[test]
-fn it_holds_nothing_back_and_counts_what_it_jumps_over() {
+fn reader_does_not_block_trimming_and_counts_skipped_entries() {
     let mut world = World::new();
     let durable = world.attach(0);
     let r = reader(&mut world, InitialPosition::Earliest).unwrap();
@@ -576,7 +576,7 @@ fn it_holds_nothing_back_and_counts_what_it_jumps_over() {
 }
 
 #[test]
-fn alone_on_its_topic_it_gets_all_it_has_permits_for() {
+fn sole_reader_receives_entries_up_to_its_permits() {
     let mut world = World::new();
     let r = reader(&mut world, InitialPosition::Latest).unwrap();
     world.flow(r, 1_000);
@@ -592,7 +592,7 @@ fn alone_on_its_topic_it_gets_all_it_has_permits_for() {
 }
 
 #[test]
-fn the_last_position_is_known_though_the_entries_are_gone() {
+fn last_position_survives_trimming() {
     let (mut world, c) = (World::with(Durability::Synced), 0);
     let c = world.try_attach(c, SubscriptionKind::Exclusive).unwrap();
     let ask = |world: &mut World| {
@@ -628,12 +628,11 @@ fn the_last_position_is_known_though_the_entries_are_gone() {
 }
 
 proptest! {
-    /// Publishes, acks and seeks in any order: the backlog is what a list of entries says, and in the
-    /// end exactly that comes.
+    /// After random publishes, acks and seeks, the backlog and the final deliveries match a model.
     #[test]
     fn the_backlog_is_exact_over_any_seeks(steps in prop::collection::vec((0u8..4, 0usize..40, 1u32..70), 1..60)) {
         let (mut world, mut c) = kept(Durability::Memory);
-        // Messages of each entry, and how many are not done.
+        // Total and unacked message counts of each entry.
         let mut model: Vec<(u32, u32)> = Vec::new();
         let position = |entry: usize| Position { ledger: 1, entry: entry as u64 };
         for (op, entry, n) in steps {

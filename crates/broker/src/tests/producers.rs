@@ -1,4 +1,4 @@
-//! Producers: who may publish (rule D142), and what is stored once only (rule D141).
+//! Producer access modes and deduplication.
 
 use pelton_storage::Durability;
 
@@ -25,7 +25,7 @@ impl World {
         self.ask(asked.into()).map(producer)
     }
 
-    /// Asks for a producer that has to wait.
+    /// Requests a producer that must wait for exclusive access.
     fn wait_for_topic(&mut self, slot: u32) {
         let asked = OpenProducer {
             slot,
@@ -44,12 +44,12 @@ impl World {
         assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
     }
 
-    /// How the last publish of this producer ended.
+    /// Publishes an entry and returns the outcome.
     fn publish_by(&mut self, producer: ProducerId, numbered: Option<Numbered>) -> Outcome {
         (self.producer, self.sequence) = (producer, self.sequence + 1);
         self.receipts.clear();
         self.publish_with(|entry| entry.numbered = numbered);
-        // A log that writes inline does so slice by slice, each in a turn.
+        // An inline log writes one slice per turn.
         for _ in 0..4 {
             self.settle();
         }
@@ -86,7 +86,7 @@ fn deduplicates() -> Policy {
 const DURABILITIES: [Durability; 3] = [Durability::Memory, Durability::Written, Durability::Synced];
 
 #[test]
-fn an_exclusive_producer_is_alone_and_the_next_one_waits_for_its_end() {
+fn exclusive_producer_blocks_others_until_it_closes() {
     for durability in DURABILITIES {
         let mut world = World::with(durability);
         let shared = world.producer;
@@ -133,7 +133,7 @@ fn an_exclusive_producer_is_alone_and_the_next_one_waits_for_its_end() {
 }
 
 #[test]
-fn who_waits_for_a_topic_and_is_cancelled_is_in_nobodys_way() {
+fn cancelled_waiting_producer_does_not_block_others() {
     let mut world = World::with(Durability::Synced);
     let shared = world.producer;
     world.wait_for_topic(1);
@@ -142,7 +142,7 @@ fn who_waits_for_a_topic_and_is_cancelled_is_in_nobodys_way() {
         topic,
         name: name.into(),
     };
-    // It is another one that is meant, or one that waits no more.
+    // Cancelling a producer that is not waiting has no effect.
     assert!(matches!(world.ask(cancel("q")), Ok(Reply::Done)));
     world.begin(cancel("p"));
     world.settle();
@@ -157,7 +157,7 @@ fn who_waits_for_a_topic_and_is_cancelled_is_in_nobodys_way() {
 }
 
 #[test]
-fn a_fencing_producer_ends_the_others_and_what_they_publish_then_does_not_exist() {
+fn fencing_closes_other_producers_and_discards_their_publishes() {
     for durability in DURABILITIES {
         let mut world = World::with(durability);
         let old = world.producer;
@@ -184,7 +184,7 @@ fn a_fencing_producer_ends_the_others_and_what_they_publish_then_does_not_exist(
         assert!(matches!(world.publish_by(new.id, None), Outcome::Stored(_)));
         world.flow(consumer, 10);
         assert_eq!(world.got.len(), 2);
-        // The end of what was fenced off is not the end of what holds the topic.
+        // Closing a fenced producer does not release the topic.
         world.close_producer(old);
         let busy = world.open_producer(3, ProducerAccess::Shared, None);
         assert!(matches!(busy, Err(RequestError::ProducerBusy { .. })));
@@ -193,7 +193,7 @@ fn a_fencing_producer_ends_the_others_and_what_they_publish_then_does_not_exist(
 }
 
 #[test]
-fn who_comes_back_with_an_old_epoch_is_refused_and_the_epoch_outlives_a_restart() {
+fn stale_epoch_is_rejected_even_after_restart() {
     let mut world = World::with(Durability::Synced);
     world.close_producer(world.producer);
     let first = world
@@ -225,7 +225,7 @@ fn who_comes_back_with_an_old_epoch_is_refused_and_the_epoch_outlives_a_restart(
 }
 
 #[test]
-fn an_epoch_that_cannot_be_stored_attaches_nobody() {
+fn failed_epoch_write_attaches_no_producer() {
     let mut world = World::with(Durability::Synced);
     world.close_producer(world.producer);
     world.disk.fails_meta = true;
@@ -241,7 +241,7 @@ fn an_epoch_that_cannot_be_stored_attaches_nobody() {
 }
 
 #[test]
-fn a_terminated_topic_turns_away_who_waits_for_it() {
+fn termination_rejects_waiting_producers() {
     let mut world = World::new();
     world.wait_for_topic(1);
     let topic = world.topic;
@@ -255,7 +255,7 @@ fn a_terminated_topic_turns_away_who_waits_for_it() {
 fn a_sequence_is_stored_once() {
     for durability in DURABILITIES {
         let mut world = World::with(durability);
-        // Where sequences do not count, they mean nothing.
+        // Sequence ids are ignored while deduplication is off.
         for _ in 0..2 {
             assert!(matches!(world.publish_one(7), Outcome::Stored(_)));
         }
@@ -274,7 +274,7 @@ fn a_sequence_is_stored_once() {
         assert_eq!(world.publish_by(of, overlaps), Outcome::Duplicate);
         assert!(matches!(world.publish_by(of, None), Outcome::Stored(_)));
         assert_eq!(world.got.len(), 3);
-        // All producers of a name count as one, those of another name do not.
+        // Sequence ids are tracked per producer name.
         let same = world
             .open_producer(1, ProducerAccess::Shared, None)
             .unwrap();
@@ -299,7 +299,7 @@ fn a_sequence_is_stored_once() {
 }
 
 #[test]
-fn a_duplicate_is_receipted_when_what_it_repeats_is_durable() {
+fn duplicate_is_receipted_once_the_original_is_durable() {
     let mut world = World::with(Durability::Synced);
     world.policy(deduplicates());
     world.disk.holds_syncs = true;
@@ -318,7 +318,7 @@ fn a_duplicate_is_receipted_when_what_it_repeats_is_durable() {
 }
 
 #[test]
-fn sequences_count_after_a_restart_though_their_entries_are_gone() {
+fn deduplication_survives_trimming_and_restart() {
     let mut world = World::with(Durability::Synced);
     world.policy(deduplicates());
     let consumer = world.attach(0);

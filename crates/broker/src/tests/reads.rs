@@ -1,5 +1,4 @@
-//! Reads on their way while consumers come, go and ask: the cases WAKE-LOST-PERMITS-DURING-SEND,
-//! KEY-JOIN-READ-IN-FLIGHT and KEY-JOIN-ORDER-MAP.
+//! Consumers that join, leave or grant permits while reads are in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +7,7 @@ use pelton_storage::{Durability, Position};
 use super::world::World;
 use crate::{ConsumerId, SubscriptionKind};
 
-/// A backlog of singles that is on disk alone, each of a key from `hash`, and nobody connected.
+/// Creates an uncached backlog of single messages, keyed by `hash`, with no consumers.
 pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u32) -> World {
     let mut world = World::with(Durability::Synced);
     world.wish.kind = kind;
@@ -21,7 +20,7 @@ pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u
     let hashes = std::mem::take(&mut world.hashes);
     let mut world = World::reopen(world.disk, Durability::Synced);
     world.wish.kind = kind;
-    // A read that is held up holds up a backlog beside permits.
+    // Backlog and permits may coexist while a read is held.
     world.wish.capped = true;
     world.hashes = hashes;
     world
@@ -47,7 +46,7 @@ fn wake_lost_permits_during_send() {
 }
 
 #[test]
-fn wake_lost_permits_during_send_the_reader_goes_and_another_one_comes() {
+fn wake_lost_permits_during_send_with_a_replaced_consumer() {
     let mut world = cold(SubscriptionKind::Shared, 200, |_| 0);
     let gone = world.attach(0);
     world.disk.holds_reads = true;
@@ -76,14 +75,14 @@ impl Rng {
     }
 }
 
-/// Who holds what, seen from outside.
+/// Deliveries as observed by the consumers.
 #[derive(Default)]
 struct Seen {
     held: BTreeMap<Position, ConsumerId>,
     acked: BTreeSet<u64>,
-    /// Highest entry delivered of each key, redeliveries aside.
+    /// Highest delivered entry per key, excluding redeliveries.
     highest: BTreeMap<u32, u64>,
-    /// Lowest entry of each key that went back with its holder.
+    /// Lowest entry per key that was unacked when its consumer closed.
     back: BTreeMap<u32, u64>,
 }
 
@@ -140,7 +139,7 @@ fn key_join_read_in_flight() {
         let mut world = cold(SubscriptionKind::KeyShared, 1_000, |n| 1 + n % 10 * 6_500);
         let mut seen = Seen::default();
         let c1 = world.attach(0);
-        // Some are out and unacked when the next read is on its way and somebody joins.
+        // A consumer joins while some entries are unacked and a read is in flight.
         world.flow(c1, 5 + rng.below(60) as u32);
         seen.look(&mut world, seed);
         world.disk.holds_reads = true;
@@ -168,7 +167,7 @@ fn key_join_read_in_flight() {
                 seen.ack_one(&mut world, at);
                 acks += 1;
             } else {
-                // Nobody holds anything: what is left can only wait for a read.
+                // No delivery is unacked, so only a read can block the remaining entries.
                 world.disk.let_go(true);
                 world.settle();
                 seen.look(&mut world, seed);
@@ -223,7 +222,7 @@ fn key_join_order_map() {
 }
 
 #[test]
-fn a_backlog_of_keys_is_read_in_ranges_and_not_entry_by_entry() {
+fn keyed_backlog_is_read_in_ranges() {
     let mut world = cold(SubscriptionKind::KeyShared, 200, |n| n + 1);
     let c = world.attach(0);
     assert_eq!(world.flow(c, 50), 50);

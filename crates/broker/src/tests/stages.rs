@@ -1,4 +1,4 @@
-//! Stages of an entry: each wait is in its own, and they add up (T8).
+//! Per-stage latency of an entry.
 
 use pelton_storage::Durability;
 
@@ -15,7 +15,7 @@ fn publish_now(world: &mut World) {
 }
 
 #[test]
-fn each_wait_is_in_its_stage_and_they_add_up_to_the_nanosecond() {
+fn stage_latencies_add_up_exactly() {
     let mut world = World::with(Durability::Synced);
     world.wish.capped = true;
     world.policy(Policy {
@@ -57,7 +57,7 @@ fn each_wait_is_in_its_stage_and_they_add_up_to_the_nanosecond() {
 }
 
 #[test]
-fn what_a_turn_takes_to_append_and_to_hand_over_is_taken_off_the_stages_that_follow() {
+fn append_and_handover_time_is_excluded_from_later_stages() {
     let mut world = World::new();
     let consumer = world.attach(0);
     world.flow(consumer, 1);
@@ -77,7 +77,7 @@ fn what_a_turn_takes_to_append_and_to_hand_over_is_taken_off_the_stages_that_fol
 }
 
 #[test]
-fn a_stall_has_as_many_samples_as_any_other_time() {
+fn stalls_do_not_reduce_the_sampling_rate() {
     let mut world = World::new();
     let consumer = world.attach(0);
     for _ in 0..1_000 {
@@ -98,7 +98,7 @@ fn a_stall_has_as_many_samples_as_any_other_time() {
 }
 
 #[test]
-fn an_entry_that_expires_in_the_hands_of_a_consumer_has_no_time_until_its_ack() {
+fn expired_unacked_entry_records_no_ack_latency() {
     let mut world = World::new();
     world.policy(Policy {
         message_ttl_seconds: 1,

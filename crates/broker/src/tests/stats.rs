@@ -1,4 +1,4 @@
-//! What is counted and dated for operators (rules D147 to D152).
+//! Counters and timestamps in topic, subscription and consumer statistics.
 
 use pelton_metrics::{Counter, Lapse, ShardMetrics};
 use pelton_storage::{Durability, Position};
@@ -23,14 +23,14 @@ fn tally(world: &mut World) -> ShardMetrics {
     metrics
 }
 
-/// How many, and their milliseconds together.
+/// Returns the sample count and the total in milliseconds.
 fn lapses(metrics: &ShardMetrics, lapse: Lapse) -> (u64, u64) {
     let histogram = &metrics.lapses[lapse as usize];
     (histogram.count(), (histogram.sum_ns() as u64 + MS / 2) / MS)
 }
 
 #[test]
-fn a_consumer_has_acked_neither_what_it_gave_back_nor_what_expired() {
+fn ack_count_excludes_returned_and_expired_messages() {
     let policy = Policy {
         message_ttl_seconds: 1,
         ..Policy::default()
@@ -57,7 +57,7 @@ fn a_consumer_has_acked_neither_what_it_gave_back_nor_what_expired() {
 }
 
 #[test]
-fn times_are_of_their_events_and_outlive_the_consumer() {
+fn event_timestamps_outlive_the_consumer() {
     let mut world = World::new();
     let c = world.attach(0);
     world.publish(3, 1);
@@ -93,7 +93,7 @@ fn times_are_of_their_events_and_outlive_the_consumer() {
 }
 
 #[test]
-fn waits_tell_a_slow_consumer_from_a_limit_and_add_up_to_the_age() {
+fn wait_times_separate_causes_and_add_up_to_the_age() {
     let policy = Policy {
         dispatch_rate: PER_S(1),
         ..Policy::default()
@@ -124,7 +124,7 @@ fn waits_tell_a_slow_consumer_from_a_limit_and_add_up_to_the_age() {
 }
 
 #[test]
-fn a_drain_is_listed_and_timed_whether_acks_end_it_or_the_key_comes_back() {
+fn key_drain_is_reported_until_acked_or_reassigned_back() {
     let policy = Policy {
         subscription_key_shared_use_consistent_hashing: false,
         ..Policy::default()
@@ -181,7 +181,7 @@ fn a_failover_gap_lasts_until_the_old_one_has_acked() {
 }
 
 #[test]
-fn what_is_delayed_counts_in_messages_and_a_late_turn_shows() {
+fn stats_report_delayed_messages_and_timer_lateness() {
     let mut world = world(SubscriptionKind::Shared, Policy::default());
     world.attach(0);
     for messages in [1, 7] {
@@ -202,7 +202,7 @@ fn what_is_delayed_counts_in_messages_and_a_late_turn_shows() {
 }
 
 #[test]
-fn what_comes_back_or_is_ignored_is_counted_once_by_its_cause() {
+fn redeliveries_and_ignored_events_are_counted_once_by_cause() {
     let policy = Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
@@ -257,7 +257,7 @@ fn what_comes_back_or_is_ignored_is_counted_once_by_its_cause() {
 }
 
 #[test]
-fn a_pause_by_policy_holds_for_newcomers_and_through_a_restart() {
+fn pause_policy_applies_to_new_consumers_and_survives_restart() {
     let mut world = World::with(Durability::Synced);
     world.policy(Policy {
         dispatch_paused: true,

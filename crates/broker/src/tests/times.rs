@@ -1,4 +1,4 @@
-//! Times of entries: to deliver at, deadlines, time to live; to the millisecond of the wall clock.
+//! Delayed delivery, deadlines and TTL, at millisecond precision.
 
 use pelton_storage::Durability;
 
@@ -7,7 +7,7 @@ use crate::{ConsumerId, Outcome, Policy, Publish, Refusal, Request, SeekTo, Subs
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Caps, delays and deadlines hold up a backlog beside permits.
+/// Creates a world in which limits, delays and deadlines may block a consumer that has permits.
 fn world(kind: SubscriptionKind, durability: Durability) -> World {
     let mut world = World::with(durability);
     world.wish.kind = kind;
@@ -40,7 +40,7 @@ fn ttl(seconds: u64) -> Policy {
 }
 
 #[test]
-fn t52_sent_at_its_millisecond_and_not_before() {
+fn delayed_entry_is_delivered_exactly_when_due() {
     for kind in [SubscriptionKind::Shared, SubscriptionKind::KeyShared] {
         let mut world = world(kind, Durability::Memory);
         let c = world.attach(0);
@@ -58,7 +58,7 @@ fn t52_sent_at_its_millisecond_and_not_before() {
 }
 
 #[test]
-fn t52_entries_of_one_instant_come_in_position_order_and_behind_what_is_lower() {
+fn entries_due_together_are_delivered_in_position_order() {
     let mut world = shared();
     let c = world.attach(0);
     for n in 0..5_000 {
@@ -72,7 +72,7 @@ fn t52_entries_of_one_instant_come_in_position_order_and_behind_what_is_lower() 
 }
 
 #[test]
-fn an_entry_that_waits_for_its_time_holds_up_neither_others_nor_its_key() {
+fn delayed_entry_blocks_neither_other_entries_nor_its_key() {
     let mut world = world(SubscriptionKind::KeyShared, Durability::Memory);
     let c = world.attach(0);
     world.flow(c, 10);
@@ -107,7 +107,7 @@ fn a_step_of_the_wall_clock_is_noticed_within_a_second() {
         "and a step back waits again"
     );
     assert_eq!(world.pass_ns(SECOND_NS), 1);
-    // Of a shard that sleeps, the next look is never farther away than that.
+    // An idle shard also rechecks the wall clock within a second.
     world.publish_with(at(1_000_000));
     world.settle();
     let next_ns = world.broker.next_deadline().unwrap();
@@ -128,7 +128,7 @@ fn exclusive_and_failover_deliver_at_once_and_in_order() {
 }
 
 #[test]
-fn what_waits_goes_at_once_when_nobody_heeds_its_time_any_more() {
+fn disabling_delayed_delivery_releases_waiting_entries() {
     let mut world = shared();
     let c = world.attach(0);
     world.flow(c, 10);
@@ -150,7 +150,7 @@ fn what_waits_goes_at_once_when_nobody_heeds_its_time_any_more() {
 }
 
 #[test]
-fn an_index_that_is_full_lets_unread_entries_wait_and_loses_none() {
+fn full_delay_index_pauses_reading_without_loss() {
     let mut world = shared();
     let c = world.attach(0);
     world.policy(Policy {
@@ -171,7 +171,7 @@ fn an_index_that_is_full_lets_unread_entries_wait_and_loses_none() {
 }
 
 #[test]
-fn a_delay_beyond_what_the_policy_allows_is_refused() {
+fn delay_above_the_policy_maximum_is_rejected() {
     let mut world = shared();
     world.policy(Policy {
         delayed_delivery_max_delay_in_millis: 1_000,
@@ -187,7 +187,7 @@ fn a_delay_beyond_what_the_policy_allows_is_refused() {
 }
 
 #[test]
-fn after_a_restart_delayed_entries_are_known_again_and_none_is_read() {
+fn restart_restores_delayed_entries_without_reading_them() {
     let mut world = world(SubscriptionKind::Shared, Durability::Synced);
     world.attach(0);
     for n in 0..1_000u64 {
@@ -215,7 +215,7 @@ fn after_a_restart_delayed_entries_are_known_again_and_none_is_read() {
 // Time to live.
 
 #[test]
-fn t53_expired_entries_make_room_although_nobody_acks() {
+fn expiry_frees_capacity_without_acks() {
     let mut world = shared();
     let c = world.attach(0);
     world.policy(Policy {
@@ -250,7 +250,7 @@ fn t53_expired_entries_make_room_although_nobody_acks() {
 }
 
 #[test]
-fn nothing_is_handed_over_once_its_time_to_live_is_over() {
+fn expired_entries_are_not_delivered() {
     for kind in [
         SubscriptionKind::Exclusive,
         SubscriptionKind::Shared,
@@ -263,7 +263,7 @@ fn nothing_is_handed_over_once_its_time_to_live_is_over() {
         let published_ms = world.now.wall_ms;
         world.pass_until_ms(published_ms + 4_999);
         assert_eq!(world.flow(c, 1), 1);
-        // Not the sweep: no turn has passed when the permits come.
+        // The permits arrive before the expiry sweep can run.
         world.now.wall_ms = published_ms + 5_000;
         assert_eq!(world.flow(c, 1_000), 0, "{kind:?}");
         world.publish(1, 1);
@@ -272,7 +272,7 @@ fn nothing_is_handed_over_once_its_time_to_live_is_over() {
 }
 
 #[test]
-fn what_comes_back_after_its_time_to_live_is_not_handed_over_again() {
+fn expired_entries_are_not_redelivered() {
     let mut world = shared();
     let c = world.attach(0);
     world.policy(ttl(5));
@@ -310,7 +310,7 @@ fn a_topic_without_times_has_no_alarm() {
 // Deadlines.
 
 #[test]
-fn t54_dropped_within_a_second_of_its_deadline_without_permits() {
+fn entry_is_dropped_within_a_second_of_its_deadline_without_permits() {
     let mut world = world(SubscriptionKind::Shared, Durability::Synced);
     world.attach(0);
     for _ in 0..10 {
@@ -329,14 +329,14 @@ fn t54_dropped_within_a_second_of_its_deadline_without_permits() {
     );
     assert_eq!((stats.delivered_messages, world.permits("c0")), (0, 0));
     assert_eq!(world.broker.log().stats().reads, reads);
-    // And for good.
+    // The drop survives a restart.
     let mut again = World::reopen(world.disk, Durability::Synced);
     again.attach(0);
     assert_eq!(again.stats().backlog_messages, 1);
 }
 
 #[test]
-fn a_pending_entry_outlives_its_deadline_and_does_not_come_again() {
+fn unacked_entry_outlives_its_deadline_but_is_not_redelivered() {
     let mut world = shared();
     let c = world.attach(0);
     world.flow(c, 10);
@@ -361,7 +361,7 @@ fn a_pending_entry_outlives_its_deadline_and_does_not_come_again() {
 }
 
 #[test]
-fn the_policy_gives_every_entry_a_deadline_and_the_earlier_one_counts() {
+fn earlier_of_policy_and_entry_deadline_applies() {
     let mut world = shared();
     let c = world.attach(0);
     world.policy(Policy {
@@ -382,7 +382,7 @@ fn the_policy_gives_every_entry_a_deadline_and_the_earlier_one_counts() {
 }
 
 #[test]
-fn a_deadline_ends_a_wait_for_a_later_time_as_well() {
+fn deadline_drops_a_delayed_entry() {
     let mut world = shared();
     let c = world.attach(0);
     world.flow(c, 10);
@@ -402,7 +402,7 @@ fn a_deadline_ends_a_wait_for_a_later_time_as_well() {
 }
 
 #[test]
-fn a_seek_brings_times_back_into_force() {
+fn seek_reapplies_delivery_times_and_deadlines() {
     let mut world = shared();
     let c = world.attach(0);
     let keeper = world.subscribe("keeper", 8, |_| {}).unwrap();
@@ -412,7 +412,7 @@ fn a_seek_brings_times_back_into_force() {
     world.pass_until_ms(3_000);
     world.flow(c, 10);
     assert_eq!(entries(&mut world), [0, 2]);
-    // The keeper never asked: the first is still there, and the clock steps back.
+    // The idle subscription still retains the first entry. Step the clock back.
     world.now.wall_ms = 1_000;
     let (topic, subscription) = (world.topic, "s".to_owned());
     let to = SeekTo::Start(crate::InitialPosition::Earliest);
@@ -439,7 +439,7 @@ fn sweeps_go_on_after_the_wall_clock_was_set_back() {
         world.attach(0);
         world.at_ms(3_600_000);
         world.publish_with(|entry| entry.deadline_ms = 1);
-        world.publish(1, 1); // no pass looks behind it
+        world.publish(1, 1); // dispatch stops at this entry
         world.settle();
         if !is_armed_before {
             world.now.wall_ms = 1_000;

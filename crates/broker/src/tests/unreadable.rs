@@ -1,4 +1,4 @@
-//! Entries that are not to be had from the disk: not yet, not now (rule D38), or never (rule D6).
+//! Slow reads, failed reads and corrupt entries.
 
 use pelton_storage::Durability;
 
@@ -15,7 +15,7 @@ const KINDS: [SubscriptionKind; 3] = [
     SubscriptionKind::KeyShared,
 ];
 
-/// A hundred entries on disk alone, the first ones in a sealed segment, and a consumer without permits.
+/// Creates 100 uncached entries, starting in a sealed segment, and a consumer without permits.
 fn cold(kind: SubscriptionKind, change: impl FnOnce(&mut FakeDisk)) -> (World, ConsumerId) {
     let mut world = World::with(Durability::Synced);
     world.attach(0);
@@ -36,7 +36,7 @@ fn damaged(kind: SubscriptionKind) -> (World, ConsumerId) {
 }
 
 #[test]
-fn a_failed_read_is_tried_again_after_ten_ms_doubling_to_ten_seconds_and_order_holds() {
+fn failed_read_retries_with_exponential_backoff_and_keeps_order() {
     for kind in KINDS {
         let (mut world, c) = cold(kind, |_| {});
         world.disk.fails_reads = true;
@@ -65,7 +65,7 @@ fn a_failed_read_is_tried_again_after_ten_ms_doubling_to_ten_seconds_and_order_h
         assert_eq!(world.flow(c, 1), 0, "a trigger does not hurry it");
         world.pass_ns(11_000_000_000);
         if !kind.is_single() {
-            world.got.sort_by_key(|got| got.1); // each came when its own time had
+            world.got.sort_by_key(|got| got.1); // each entry has its own retry timer
         }
         assert!(world.got.iter().map(|got| got.1.entry).eq(0..100));
         assert_eq!(kinds(&mut world), ["caught_up"]);
@@ -73,7 +73,7 @@ fn a_failed_read_is_tried_again_after_ten_ms_doubling_to_ten_seconds_and_order_h
 }
 
 #[test]
-fn an_ack_of_the_entry_that_cannot_be_read_lets_the_others_go_at_once() {
+fn acking_an_unreadable_entry_resumes_dispatch_immediately() {
     let (mut world, c) = cold(SubscriptionKind::Exclusive, |_| {});
     world.disk.fails_reads = true;
     world.flow(c, 5);
@@ -86,7 +86,7 @@ fn an_ack_of_the_entry_that_cannot_be_read_lets_the_others_go_at_once() {
 }
 
 #[test]
-fn replay_awaits_the_disk_too_and_others_wait_for_that_read_or_its_buffer() {
+fn replay_waits_for_pending_reads_and_read_buffers() {
     let (mut world, c) = cold(SubscriptionKind::Shared, |disk| disk.read_buffers = Some(1));
     assert_eq!(world.flow(c, 200), 100);
     world.disk.holds_reads = true;
@@ -116,7 +116,7 @@ fn replay_awaits_the_disk_too_and_others_wait_for_that_read_or_its_buffer() {
 }
 
 #[test]
-fn a_damaged_entry_is_told_of_until_it_is_acked_skipped_or_sought_past() {
+fn corrupt_entry_is_reported_until_acked_skipped_or_sought_past() {
     for end in ["ack", "skip", "seek"] {
         let (mut world, c) = damaged(SubscriptionKind::Shared);
         world.at_ms(12);
@@ -162,7 +162,7 @@ fn a_damaged_entry_is_told_of_until_it_is_acked_skipped_or_sought_past() {
 }
 
 #[test]
-fn by_policy_a_damaged_entry_is_acked_whether_it_was_met_before_or_after() {
+fn skip_policy_acks_known_and_new_corrupt_entries() {
     for (kind, permits_before) in KINDS.into_iter().zip([0, 50, 0]) {
         let (mut world, c) = damaged(kind);
         world.flow(c, permits_before);

@@ -28,21 +28,28 @@ use crate::resident::MakeResident;
 use crate::stop::StopFlag;
 use crate::watch::LongTurn;
 
+mod consumer_handle;
 mod handler;
 mod moving;
 mod overflow;
+pub mod partition;
+mod producer_handle;
 mod receipt;
 mod reply;
+mod route;
 mod signal;
 mod user_code;
 
 use overflow::{Overflow, overflow};
 
+pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use handler::{ForwardError, ForwardTo, Handler, HandlerDelivery, Verdict};
 pub use moving::{Mark, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, Overflowed};
+pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use receipt::{Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use reply::{NoReply, ReplyFrom, ReplyTo, reply};
+pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
 pub(crate) use user_code::contained;
@@ -105,6 +112,22 @@ pub enum Control {
         /// Where the answer goes.
         reply: ReplyTo<ShardStats>,
     },
+}
+
+impl Control {
+    /// Wraps a request for the broker, and returns the receiver of its reply.
+    #[must_use]
+    pub fn request(request: Request, ports: Ports) -> (Control, ReplyFrom<Answer>) {
+        let (reply, receiver) = reply();
+        (
+            Control::Request {
+                request,
+                ports,
+                reply,
+            },
+            receiver,
+        )
+    }
 }
 
 /// The shard's ends of a new producer or consumer.
@@ -387,13 +410,28 @@ impl ShardHandle {
         request: Request,
         ports: Ports,
     ) -> Result<ReplyFrom<Answer>, PushError<Control>> {
-        let (to, from) = reply();
-        self.control(Control::Request {
-            request,
-            ports,
-            reply: to,
-        })?;
-        Ok(from)
+        let (control, receiver) = Control::request(request, ports);
+        self.control(control).map(|()| receiver)
+    }
+
+    /// Sends a request, through the overflow queue if the lane is full. If the shard has stopped, the
+    /// receiver reports [`NoReply`].
+    pub fn send_request(&self, request: Request, ports: Ports) -> ReplyFrom<Answer> {
+        let (control, receiver) = Control::request(request, ports);
+        if let Err(PushError::Full(control)) = self.control(control) {
+            let _stopped = self.keep_control(control);
+        }
+        receiver
+    }
+
+    /// Sends an item, through the overflow queue if the lane is full. Returns `true` if it overflowed.
+    #[inline]
+    pub fn send_data(&self, data: Data) -> bool {
+        let Err(PushError::Full(data)) = self.data(data) else {
+            return false;
+        };
+        let _stopped = self.keep_data(data);
+        true
     }
 
     /// Pushes into the data lane.

@@ -135,6 +135,26 @@ impl ReceiptPage {
         }
     }
 
+    /// Returns an empty page for the sequences from `first` on, reusing `spare` if it is not shared.
+    /// The shard releases a page once all of its receipts are complete.
+    #[must_use]
+    pub fn recycle(
+        spare: Option<Arc<ReceiptPage>>,
+        producer: &Arc<ProducerSignal>,
+        first: u64,
+    ) -> Arc<ReceiptPage> {
+        if let Some(mut spare) = spare
+            && let Some(page) = Arc::get_mut(&mut spare)
+        {
+            page.reset();
+            page.first_sequence = first;
+            return spare;
+        }
+        let mut page = ReceiptPage::new(Arc::clone(producer));
+        page.first_sequence = first;
+        Arc::new(page)
+    }
+
     /// The answer of the sequence whose remainder by [`RECEIPTS_PER_PAGE`] is `index`. Once it is not
     /// `Pending` it stays, but for one case: [`ReceiptState::Unknown`] of an engine that just ended.
     #[must_use]

@@ -1,0 +1,240 @@
+//! The client side of a consumer's ring and permits. No call blocks.
+
+use std::sync::Arc;
+
+use pelton_broker::flow::{Account, Grant, Granter};
+use pelton_broker::storage::Position;
+use pelton_broker::{ConsumerId, Request, Run};
+use pelton_rings::{Receiver, spsc};
+
+use super::{Arrival, ConsumerSignal, Data, Ports, Route, ShardHandle};
+
+/// A consumer whose `Subscribe` request has not been answered yet.
+#[derive(Debug)]
+pub struct UnattachedConsumer {
+    ring: Receiver<Arrival>,
+    signal: Arc<ConsumerSignal>,
+    granter: Granter,
+}
+
+impl UnattachedConsumer {
+    /// Creates a ring of at least `runs` slots and grants the initial `permits`. The [`Account`] and
+    /// [`Ports`] are sent with the request.
+    #[must_use]
+    pub fn new(runs: usize, permits: u32) -> (UnattachedConsumer, Account, Ports) {
+        let (sender, ring) = spsc(runs.next_power_of_two().max(2));
+        let signal = Arc::new(ConsumerSignal::that_follows());
+        let (mut granter, account) = Granter::pair();
+        if permits > 0 {
+            let _no_shard_to_notify = granter.grant(permits);
+        }
+        let ports = Ports::Consumer {
+            ring: sender,
+            signal: Arc::clone(&signal),
+        };
+        (
+            UnattachedConsumer {
+                ring,
+                signal,
+                granter,
+            },
+            account,
+            ports,
+        )
+    }
+
+    /// Completes the handle with the id from the shard's reply.
+    pub fn attach<R: Route>(self, id: ConsumerId, route: R) -> ConsumerHandle<R> {
+        let UnattachedConsumer {
+            ring,
+            signal,
+            granter,
+        } = self;
+        ConsumerHandle {
+            ring,
+            signal,
+            granter,
+            id,
+            resets: 0,
+            route,
+        }
+    }
+}
+
+/// An item returned by [`ConsumerHandle::pop`].
+#[derive(Debug)]
+pub enum Popped {
+    /// Consecutive entries. Report them with [`ConsumerHandle::received`].
+    Run(Run),
+    /// A seek has reset the consumer: it has a new id and no permits.
+    Reset,
+}
+
+/// An attached consumer.
+///
+/// The id and permits always belong to the last reset that was popped. Dropping the handle does not
+/// detach the consumer: send [`ConsumerHandle::close_request`].
+#[derive(Debug)]
+pub struct ConsumerHandle<R = ShardHandle> {
+    ring: Receiver<Arrival>,
+    signal: Arc<ConsumerSignal>,
+    granter: Granter,
+    id: ConsumerId,
+    resets: u32,
+    route: R,
+}
+
+impl<R: Route> ConsumerHandle<R> {
+    /// Returns the id to put in acks. It changes with every reset.
+    #[inline]
+    pub fn id(&self) -> ConsumerId {
+        self.id
+    }
+
+    /// Returns the consumer's state and wake-up.
+    #[inline]
+    pub fn signal(&self) -> &Arc<ConsumerSignal> {
+        &self.signal
+    }
+
+    /// Returns the shard that takes this consumer's acks and requests.
+    #[inline]
+    pub fn shard(&self) -> &ShardHandle {
+        self.route.shard(|| self.signal.home())
+    }
+
+    /// Returns the number of resets popped, wrapping.
+    #[inline]
+    pub fn resets(&self) -> u32 {
+        self.resets
+    }
+
+    /// Returns `true` between a seek and the pop of its [`Popped::Reset`].
+    #[inline]
+    pub fn is_reset_pending(&self) -> bool {
+        self.signal.resets() != self.resets
+    }
+
+    /// Returns `true` if the ring is empty.
+    #[inline]
+    pub fn is_empty(&mut self) -> bool {
+        self.ring.is_empty()
+    }
+
+    /// Returns `true` if the shard will push nothing more. The ring may still hold entries.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.signal.closed().is_some() || self.ring.is_closed()
+    }
+
+    /// Removes the next item, skipping runs that a seek has revoked. Call
+    /// [`ConsumerHandle::resume_dispatch`] afterwards, even if there was none.
+    #[inline]
+    pub fn pop(&mut self) -> Option<Popped> {
+        loop {
+            match self.ring.pop()? {
+                Arrival::Run(_) if self.is_reset_pending() => {}
+                Arrival::Run(run) => return Some(Popped::Run(run)),
+                Arrival::Reset { becomes, granter } => {
+                    (self.id, self.granter) = (becomes, granter);
+                    self.resets = self.resets.wrapping_add(1);
+                    return Some(Popped::Reset);
+                }
+            }
+        }
+    }
+
+    /// Notifies the shard if it was waiting for the ring to drain, and the ring is now nearly empty.
+    #[inline]
+    pub fn resume_dispatch(&mut self) {
+        if self.signal.is_held_back() && self.signal.take_held_back(self.ring.len()) {
+            self.notify();
+        }
+    }
+
+    /// Records that the application has received `messages`.
+    #[inline]
+    pub fn received(&mut self, messages: u32) {
+        self.granter.received(messages);
+    }
+
+    /// Returns the number of messages granted and not yet received; negative after an overshoot.
+    pub fn permits(&self) -> i64 {
+        self.granter.outstanding()
+    }
+
+    /// Grants permits, and notifies the shard only if it is waiting for them.
+    pub fn grant(&mut self, messages: u32) {
+        if self.granter.grant(messages) == Grant::Ring {
+            self.notify();
+        }
+    }
+
+    /// Grants permits and always notifies the shard, which records the time of the grant. Returns
+    /// `false` if the grant was ignored.
+    pub fn grant_and_notify(&mut self, messages: u32) -> bool {
+        let is_granted = self.granter.grant(messages) != Grant::Ignored;
+        if is_granted {
+            self.notify();
+        }
+        is_granted
+    }
+
+    /// Reports that the consumer's socket is backed up by `queued_bytes`, or with 0 that it is writable.
+    pub fn set_backpressure(&self, queued_bytes: usize, high_water_mark: usize) {
+        let saturate = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
+        if self
+            .signal
+            .set_clogged(saturate(queued_bytes), saturate(high_water_mark))
+        {
+            self.notify();
+        }
+    }
+
+    /// Returns the request that detaches this consumer.
+    pub fn close_request(&self) -> Request {
+        Request::CloseConsumer { consumer: self.id }
+    }
+
+    fn notify(&self) {
+        self.shard().granted(self.id.slot);
+    }
+}
+
+/// Merges acks of consecutive entries into one item of the data lane.
+#[derive(Debug, Default)]
+pub struct AckCoalescer {
+    /// The first entry and the length of the unsent run.
+    run: Option<(Position, u32)>,
+}
+
+impl AckCoalescer {
+    /// Adds an ack. Returns the previous run if `position` does not extend it.
+    #[inline]
+    #[must_use]
+    pub fn push(&mut self, consumer: ConsumerId, position: Position) -> Option<Data> {
+        if let Some((first, entries)) = &mut self.run
+            && position.is_behind(*first, u64::from(*entries))
+        {
+            *entries += 1;
+            return None;
+        }
+        let previous = self.flush(consumer);
+        self.run = Some((position, 1));
+        previous
+    }
+
+    /// Returns the unsent run. Call this at the end, and before sending any other item.
+    #[inline]
+    #[must_use]
+    pub fn flush(&mut self, consumer: ConsumerId) -> Option<Data> {
+        Some(match self.run.take()? {
+            (position, 1) => Data::Ack { consumer, position },
+            (first, entries) => Data::AckRun {
+                consumer,
+                first,
+                entries,
+            },
+        })
+    }
+}

@@ -1,0 +1,87 @@
+//! Rules for partitioned topics. Each partition is an ordinary topic named `<topic>-partition-<index>`.
+
+use std::collections::BTreeSet;
+
+use pelton_broker::storage::Durability;
+use pelton_broker::{FoundTopic, Request, RequestError, check_name};
+
+/// Returns the name of a partition of `topic`.
+#[must_use]
+pub fn name(topic: &str, index: u32) -> String {
+    format!("{topic}-partition-{index}")
+}
+
+/// The reason a topic cannot have a given number of partitions.
+#[derive(Debug)]
+pub enum CountError {
+    /// The count is zero, or would leave existing partitions unread.
+    TooFew,
+    /// The name of the last partition is invalid, typically because it is too long.
+    InvalidName(RequestError),
+}
+
+/// Checks that a topic with `existing` partitions can grow to `count`.
+///
+/// # Errors
+/// See [`CountError`].
+pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountError> {
+    if count < existing.max(1) {
+        return Err(CountError::TooFew);
+    }
+    // The last name is the longest.
+    check_name("topic", &name(topic, count - 1)).map_err(CountError::InvalidName)
+}
+
+/// The durable subscriptions that new partitions inherit, collected from the existing ones.
+///
+/// A topic without subscriptions retains nothing, so a partition created without them would lose every
+/// message published before consumers discover it.
+#[derive(Debug, Default)]
+pub struct Inherited(BTreeSet<String>);
+
+impl Inherited {
+    /// Returns the names of the subscriptions.
+    #[must_use]
+    pub fn subscriptions(&self) -> &BTreeSet<String> {
+        &self.0
+    }
+
+    /// Returns the request that creates a topic and these subscriptions atomically.
+    #[must_use]
+    pub fn create_request(&self, name: String, durability: Durability) -> Request {
+        Request::CreateTopic {
+            name,
+            durability,
+            subscriptions: self.0.clone(),
+        }
+    }
+}
+
+impl FromIterator<Box<FoundTopic>> for Inherited {
+    fn from_iter<I: IntoIterator<Item = Box<FoundTopic>>>(partitions: I) -> Inherited {
+        Inherited(
+            partitions
+                .into_iter()
+                .flat_map(|found| found.subscriptions)
+                .collect(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_count_never_shrinks_and_every_name_is_valid() {
+        assert!(check_count("t", 3, 3).is_ok());
+        assert!(matches!(check_count("t", 0, 0), Err(CountError::TooFew)));
+        assert!(matches!(check_count("t", 3, 2), Err(CountError::TooFew)));
+        let long = "t".repeat(500);
+        assert!(check_count(&long, 0, 10).is_ok());
+        assert!(matches!(
+            check_count(&long, 0, 11),
+            Err(CountError::InvalidName(_))
+        ));
+    }
+}

@@ -1,0 +1,217 @@
+//! The client side of a producer's ring. No call blocks.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Waker;
+
+use pelton_broker::{ProducerId, Request};
+use pelton_rings::{SlotSender, slots};
+
+use super::{
+    Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
+    ShardHandle,
+};
+
+/// This many pushes take about as long as moving a cache line between cores.
+const PREFETCH_AHEAD: usize = 4;
+
+/// A producer whose `OpenProducer` request has not been answered yet.
+#[derive(Debug)]
+pub struct UnattachedProducer {
+    ring: SlotSender<Publish>,
+    signal: Arc<ProducerSignal>,
+}
+
+impl UnattachedProducer {
+    /// Creates a ring of at least `entries` slots. The [`Ports`] are sent with the request.
+    #[must_use]
+    pub fn new(entries: usize) -> (UnattachedProducer, Ports) {
+        let (ring, receiver) = slots(entries.next_power_of_two().max(2));
+        let signal = Arc::new(ProducerSignal::that_follows());
+        let ports = Ports::Producer {
+            ring: receiver,
+            signal: Arc::clone(&signal),
+        };
+        (UnattachedProducer { ring, signal }, ports)
+    }
+
+    /// Completes the handle with the id from the shard's reply.
+    pub fn attach<R: Route, P: ReceiptPages>(
+        self,
+        id: ProducerId,
+        route: R,
+    ) -> ProducerHandle<R, P> {
+        let UnattachedProducer { ring, signal } = self;
+        ProducerHandle {
+            ring,
+            signal,
+            id,
+            route,
+            pages: P::default(),
+            sent: 0,
+        }
+    }
+}
+
+/// An attached producer.
+///
+/// Entries are numbered from 0 without gaps, and every [`RECEIPTS_PER_PAGE`]th one carries a new receipt
+/// page. Dropping the handle does not detach the producer: send [`ProducerHandle::close_request`].
+#[derive(Debug)]
+pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
+    ring: SlotSender<Publish>,
+    signal: Arc<ProducerSignal>,
+    id: ProducerId,
+    route: R,
+    pages: P,
+    sent: u64,
+}
+
+impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
+    /// Returns the producer's state and wake-ups.
+    #[inline]
+    pub fn signal(&self) -> &ProducerSignal {
+        &self.signal
+    }
+
+    /// Returns the shard that takes this producer's requests.
+    #[inline]
+    pub fn shard(&self) -> &ShardHandle {
+        self.route.shard(|| self.signal.home())
+    }
+
+    /// Returns the number of entries pushed.
+    #[inline]
+    pub fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    /// Returns the receipt pages.
+    #[inline]
+    pub fn pages(&mut self) -> &mut P {
+        &mut self.pages
+    }
+
+    /// Returns `true` if the shard has dropped its end of the ring.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.ring.is_closed()
+    }
+
+    /// Returns `true` if the next push will succeed.
+    #[inline]
+    pub fn has_room(&mut self) -> bool {
+        self.ring.has_room()
+    }
+
+    /// Like [`ProducerHandle::has_room`], but registers `waker` if the ring is full.
+    #[inline]
+    pub fn poll_room(&mut self, waker: &Waker) -> bool {
+        self.has_room() || {
+            self.signal.wait_for_space(waker);
+            self.has_room()
+        }
+    }
+
+    /// Prefetches an upcoming slot. Useful when the shard runs on another core.
+    #[inline]
+    pub fn prefetch(&mut self) {
+        self.ring.peek_free(PREFETCH_AHEAD, Publish::prefetch);
+    }
+
+    /// Pushes an entry. Call [`ProducerHandle::notify`] after one or more pushes.
+    ///
+    /// `fill` receives a used slot with an empty body, and sets `body`, `messages`, `key_hash` and
+    /// `extras`.
+    ///
+    /// # Panics
+    /// Panics if the ring is full.
+    #[inline]
+    pub fn push(&mut self, arrived_ns: u64, fill: impl FnOnce(&mut Publish)) {
+        let sequence = self.sent;
+        let pushed = self.ring.push_with(|slot| {
+            slot.body.clear();
+            fill(slot);
+            slot.sequence = sequence;
+            slot.arrived_ns = arrived_ns;
+            slot.page = sequence
+                .is_multiple_of(RECEIPTS_PER_PAGE as u64)
+                .then(|| self.pages.start_page(&self.signal, sequence));
+        });
+        assert!(pushed.is_ok(), "pushed to a full producer ring");
+        self.sent += 1;
+    }
+
+    /// Notifies the shard of the entries pushed so far.
+    #[inline]
+    pub fn notify(&self) {
+        self.shard().published(self.id.slot);
+    }
+
+    /// Returns the request that detaches this producer.
+    pub fn close_request(&self) -> Request {
+        Request::CloseProducer { producer: self.id }
+    }
+}
+
+/// Owns a producer's receipt pages, and decides when one can be reused.
+pub trait ReceiptPages: Default {
+    /// Returns an empty page for the sequences from `first` on. See [`ReceiptPage::recycle`].
+    fn start_page(&mut self, producer: &Arc<ProducerSignal>, first: u64) -> Arc<ReceiptPage>;
+}
+
+/// Receipt pages for a client that reads every receipt once, in publish order.
+#[derive(Debug, Default)]
+pub struct ReceiptQueue {
+    /// The front page holds the oldest unread receipt, at `index`.
+    pages: VecDeque<Arc<ReceiptPage>>,
+    index: u8,
+    spare: Option<Arc<ReceiptPage>>,
+}
+
+impl ReceiptPages for ReceiptQueue {
+    fn start_page(&mut self, producer: &Arc<ProducerSignal>, first: u64) -> Arc<ReceiptPage> {
+        let page = ReceiptPage::recycle(self.spare.take(), producer, first);
+        self.pages.push_back(Arc::clone(&page));
+        page
+    }
+}
+
+impl ReceiptQueue {
+    /// Removes the oldest unread receipt, unless it is pending. Call this only while one is outstanding.
+    #[inline]
+    pub fn pop(&mut self) -> Option<ReceiptState> {
+        let state = self.pages.front()?.get(self.index);
+        if matches!(state, ReceiptState::Pending) {
+            return None;
+        }
+        self.index = self.index.wrapping_add(1);
+        if self.index == 0 {
+            self.spare = self.pages.pop_front();
+        }
+        Some(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pelton_broker::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn receipts_are_popped_in_order_and_a_read_page_is_reused() {
+        let (signal, mut queue) = (Arc::new(ProducerSignal::new()), ReceiptQueue::default());
+        let page = queue.start_page(&signal, 0);
+        page.complete(1, 255, Outcome::Unstored);
+        assert_eq!(queue.pop(), None);
+        page.complete(0, 1, Outcome::Unknown);
+        assert_eq!(queue.pop(), Some(ReceiptState::Unknown));
+        assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 255);
+        let address = Arc::as_ptr(&page);
+        drop(page);
+        let next = queue.start_page(&signal, 256);
+        assert_eq!((Arc::as_ptr(&next), next.first_sequence), (address, 256));
+        assert_eq!(queue.pop(), None);
+    }
+}

@@ -1,8 +1,8 @@
-//! The seam between handles (crate `pelton`) and a shard: everything that crosses goes through here.
+//! The interface between a shard and its clients: the library and the server's connections.
 //!
-//! A handle never waits inside a call of this module and never shares a lock with a shard. It pushes
-//! into a ring, sets its ready bit, and rings the doorbell; answers come through its own ring, its
-//! receipt pages or a [`ReplyFrom`].
+//! Clients share no lock with a shard. They push into a ring, set a ready bit and ring the
+//! doorbell. Results come back through a ring, a [`ReceiptPage`] or a [`ReplyFrom`].
+//! [`ProducerHandle`] and [`ConsumerHandle`] implement the client side of this protocol.
 
 use std::cell::Cell;
 use std::fmt;
@@ -54,62 +54,62 @@ pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
 pub(crate) use user_code::contained;
 
-/// Most producers, and most consumers, attached to an engine at a time: their ready bits take 16 KiB a
+/// The maximum number of producers, and of consumers, per engine. Their ready bits take 16 KiB per
 /// shard.
 pub const PORTS_MAX: usize = 131_072;
 
-/// Slots keep bodies of up to this many bytes; the memory of larger ones is taken out, so that a ring
-/// of 1,024 slots holds at most 64 MiB of idle memory.
+/// The largest buffer that a slot retains, so that a ring of 1,024 slots holds at most 64 MiB of
+/// idle memory.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
 
-/// A shard that neither sleeps nor took a turn for so long stands still (A10.1).
+/// A shard is stalled if it has been awake for this long without a turn.
 const ALIVE_NS: u64 = 1_000_000_000;
 
-/// What a request is answered with.
+/// The result of a [`Request`].
 pub type Answer = Result<Reply, RequestError>;
 
 /// An item of the control lane.
 #[derive(Debug)]
 pub enum Control {
-    /// Something for the core. Port slots in it are chosen by the shard: any value will do.
+    /// A request for the broker. The shard overwrites any port slot in it.
     Request {
-        /// What is asked.
+        /// The request.
         request: Request,
-        /// The shard's ends of what the request attaches.
+        /// The shard's ends of the producer or consumer to attach.
         ports: Ports,
-        /// Where the answer goes.
+        /// The reply channel.
         reply: ReplyTo<Answer>,
     },
-    /// A resident for the shard's thread; a second one takes the place of the first.
+    /// Installs a frontend on the shard's thread, replacing any previous one.
     Settle {
-        /// Makes it there.
+        /// Creates the frontend on that thread.
         make: MakeResident,
-        /// Whether it was made.
+        /// Receives the result of `make`.
         reply: ReplyTo<io::Result<()>>,
     },
-    /// What the shard carried since it was last asked.
+    /// Requests the shard's load since the previous such request.
     Load {
-        /// The round of balancing that asks.
+        /// The current balancing round.
         round: Round,
-        /// Where the answer goes.
+        /// The reply channel.
         reply: ReplyTo<ShardLoad>,
     },
-    /// A topic of this shard is too hot for any move to help.
+    /// Reports a topic whose load no migration can relieve.
     Hot {
-        /// Its name.
+        /// The topic name.
         topic: String,
-        /// How hot.
+        /// The topic's load.
         hot: HotTopic,
     },
-    /// Takes a topic to another shard.
+    /// Migrates a topic to another shard.
     Move(MoveTopic),
-    /// For shards among themselves.
+    /// A migration barrier, sent only by shards.
     Mark(Mark),
-    /// Exchange `spare` (empty) with what the shard measured since the last exchange.
+    /// Requests statistics, and swaps the shard's metrics with `spare`.
     Stats {
-        /// An empty set.
+        /// Empty metrics.
         spare: Box<ShardMetrics>,
-        /// Where the answer goes.
+        /// The reply channel.
         reply: ReplyTo<ShardStats>,
     },
 }
@@ -134,25 +134,24 @@ impl Control {
 pub enum Ports {
     /// The request attaches nothing.
     None,
-    /// For `OpenProducer`: a handle on another thread.
+    /// For `OpenProducer`: a [`ProducerHandle`].
     Producer {
-        /// What it publishes.
+        /// The published entries.
         ring: SlotReceiver<Publish>,
         /// Its state and wake-ups.
         signal: Arc<ProducerSignal>,
     },
     /// For `OpenProducer`: handlers forward to it ([`ForwardTo`]).
     Forward,
-    /// For `Subscribe`: a handle on another thread. The ring holds at least as many runs as messages
-    /// can be granted at once; what does not fit waits on the shard's heap.
+    /// For `Subscribe`: a [`ConsumerHandle`]. The shard queues runs that do not fit in the ring.
     Consumer {
-        /// What is handed over.
+        /// The dispatched entries.
         ring: Sender<Arrival>,
         /// Its wake-up and close reason.
         signal: Arc<ConsumerSignal>,
     },
-    /// For `Subscribe`: runs on the shard's thread. What it has handled is granted again, so the
-    /// first grant is its window.
+    /// For `Subscribe`: a handler on the shard's thread. Permits are replenished as messages are
+    /// handled, so the initial grant is its window.
     Handler {
         /// Called for each entry.
         handler: Handler,
@@ -164,7 +163,7 @@ pub enum Ports {
 }
 
 impl Ports {
-    /// Tells the handle which shard it is attached to.
+    /// Records the shard that the handle is attached to.
     pub(crate) fn set_home(&self, shard: u32) {
         match self {
             Ports::Producer { signal, .. } => signal.home.set(shard),
@@ -176,16 +175,16 @@ impl Ports {
     }
 }
 
-/// What comes to a consumer's handle.
+/// An item in a consumer's ring.
 #[derive(Debug)]
 pub enum Arrival {
     /// Entries.
     Run(Run),
-    /// A seek has ended the attachment, and its port goes on with a new one: what came before is gone.
+    /// A seek has reset the consumer and revoked all earlier runs.
     Reset {
-        /// Whom acks name from now on.
+        /// The id to use in later acks.
         becomes: ConsumerId,
-        /// Permits start again: it was granted nothing.
+        /// The new permit account, which starts at zero.
         granter: Granter,
     },
 }
@@ -205,71 +204,70 @@ impl fmt::Debug for Ports {
 /// An item of the data lane that is not a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
-    /// The consumer is done with this entry.
+    /// Acknowledges an entry.
     Ack {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// What.
+        /// The entry.
         position: Position,
     },
-    /// The consumer is done with consecutive entries of one ledger: what a whole burst costs is one
-    /// item.
+    /// Acknowledges consecutive entries of one ledger.
     AckRun {
-        /// Who says so.
+        /// The consumer.
         consumer: ConsumerId,
         /// The first entry.
         first: Position,
-        /// How many, 1 or more.
+        /// The number of entries, at least 1.
         entries: u32,
     },
-    /// Everything up to and including this entry is done (Exclusive and Failover only).
+    /// Acknowledges all entries up to and including this one (Exclusive and Failover only).
     AckCumulative {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// The last entry meant.
+        /// The last entry to acknowledge.
         position: Position,
     },
-    /// Some messages of a batch are done; on the heap, because it is rare.
+    /// Acknowledges part of a batch. Boxed because it is rare.
     AckPart(Box<AckPart>),
-    /// Deliver this entry again, as soon as the topic's policy says.
+    /// Redelivers an entry after the delay set by the topic's policy.
     Nack {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// What.
+        /// The entry.
         position: Position,
     },
-    /// Deliver this entry again, not before so long from now.
+    /// Redelivers an entry after an explicit delay.
     NackLater {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// What.
+        /// The entry.
         position: Position,
-        /// Milliseconds from when the shard takes it.
+        /// The delay, measured from when the shard receives this item.
         delay_ms: u32,
     },
-    /// This entry goes back as if it had not been handed over.
+    /// Redelivers an entry without increasing its redelivery count.
     Release {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// What.
+        /// The entry.
         position: Position,
     },
-    /// This entry cannot be handled: it goes to the dead-letter topic, if there is one.
+    /// Sends an entry to the dead-letter topic, if there is one.
     Reject {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
-        /// What.
+        /// The entry.
         position: Position,
     },
-    /// Deliver again all that the consumer holds.
+    /// Redelivers all of the consumer's unacknowledged entries.
     NackAll {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
     },
 }
 
 impl Data {
-    /// Who says it.
+    /// Returns the consumer that sent this item.
     #[inline]
     pub(crate) fn consumer(&self) -> ConsumerId {
         match self {
@@ -289,50 +287,51 @@ impl Data {
 /// See [`Data::AckPart`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AckPart {
-    /// Who.
+    /// The consumer.
     pub consumer: ConsumerId,
     /// The entry.
     pub position: Position,
-    /// 64 messages a word, bit 1: not yet done.
+    /// A bitmap of the messages that remain unacknowledged.
     pub still: Box<[u64]>,
-    /// Everything before the entry is done as well (Exclusive and Failover only).
+    /// Whether all earlier entries are acknowledged too (Exclusive and Failover only).
     pub cumulative: bool,
 }
 
-/// Answer to [`Control::Stats`].
+/// The statistics of one shard.
 #[derive(Debug)]
 pub struct ShardStats {
     /// Index of the shard.
     pub shard: u32,
-    /// Its topics.
+    /// Topic and subscription statistics.
     pub broker: BrokerStats,
-    /// What it measured since the last exchange.
+    /// Metrics recorded since statistics were last requested.
     pub metrics: Box<ShardMetrics>,
     /// The last turns that were longer than [`crate::LONG_TURN_NS`], oldest first.
     pub long_turns: Vec<LongTurn>,
-    /// What waits in its lanes now.
+    /// The current depths of the shard's lanes.
     pub lanes: LaneLevels,
-    /// What no counter tells, e.g. a pin that failed or the disk driver and why.
+    /// Diagnostic messages, such as a failure to pin the thread or the choice of disk driver.
     pub notes: Vec<String>,
 }
 
-/// A lane did not take an item; it is given back.
+/// A failed push. Contains the item.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PushError<T> {
-    /// No room now.
+    /// The lane is full.
     #[error("the shard's lane is full")]
     Full(T),
-    /// The shard has ended.
+    /// The shard has stopped.
     #[error("the shard has stopped")]
     Closed(T),
 }
 
-/// Any thread's way to one shard. Cheap to clone; no call blocks, and none allocates but
-/// [`ShardHandle::request`], for its answer, and those that keep what found no room.
+/// A handle for sending to one shard from any thread.
+///
+/// Cloning is cheap and no call blocks. Only reply channels and the overflow queues allocate.
 #[derive(Clone, Debug)]
 pub struct ShardHandle {
     pub(crate) shared: Arc<Shared>,
-    /// Its own, so that threads with a handle each write no line together.
+    /// One per handle, to avoid sharing a cache line between threads.
     pub(crate) clock: Clock,
 }
 
@@ -343,11 +342,11 @@ impl ShardHandle {
         self.shared.index
     }
 
-    /// Charges a source that others do not trust, before it has this shard do something that touches so
-    /// many objects (A6). What the engine asks of itself is not charged, nor what ends something.
+    /// Charges an untrusted client for a request that touches `objects` objects. Internal requests
+    /// and closes are not charged.
     ///
     /// # Errors
-    /// [`ControlQuota`]: the source has asked too much. It is counted here.
+    /// Returns [`ControlQuota`], and counts the rejection, if the client has exceeded its quota.
     pub fn admit(&self, source: &Admission, objects: u64) -> Result<(), ControlQuota> {
         source
             .admit(self.clock.now_ns(), objects)
@@ -362,10 +361,10 @@ impl ShardHandle {
     /// Pushes into the control lane.
     ///
     /// # Errors
-    /// The item comes back if the lane is full or the shard has ended.
+    /// Returns the item if the lane is full or the shard has stopped.
     #[expect(
         clippy::result_large_err,
-        reason = "the item comes back by value: nothing is allocated"
+        reason = "returns the item without allocating"
     )]
     pub fn control(&self, control: Control) -> Result<(), PushError<Control>> {
         let item = Stamped::new(control, self.clock.now_ns());
@@ -380,15 +379,14 @@ impl ShardHandle {
         })
     }
 
-    /// Gives a control item that came back as full to the shard all the same: it waits on the heap,
-    /// and the lane counts as full until the shard has taken it. For threads that must not wait for
-    /// the shard, and for what they cannot keep themselves.
+    /// Appends to the control lane's overflow queue, for threads that must not wait. The lane
+    /// counts as full until the queue has drained.
     ///
     /// # Errors
-    /// The item comes back if the shard has ended.
+    /// Returns the item if the shard has stopped.
     #[expect(
         clippy::result_large_err,
-        reason = "the item comes back by value: nothing is allocated"
+        reason = "returns the item without allocating"
     )]
     pub fn keep_control(&self, control: Control) -> Result<(), PushError<Control>> {
         let item = Stamped::new(control, self.clock.now_ns());
@@ -397,13 +395,13 @@ impl ShardHandle {
         kept.map_err(|back| PushError::Closed(back.0.control))
     }
 
-    /// Asks the core: pushes the request and gives the end where its answer arrives.
+    /// Sends a request to the broker and returns the receiver of its reply.
     ///
     /// # Errors
-    /// The request comes back if the lane is full or the shard has ended.
+    /// Returns the request if the lane is full or the shard has stopped.
     #[expect(
         clippy::result_large_err,
-        reason = "the item comes back by value: nothing is allocated"
+        reason = "returns the item without allocating"
     )]
     pub fn request(
         &self,
@@ -437,7 +435,7 @@ impl ShardHandle {
     /// Pushes into the data lane.
     ///
     /// # Errors
-    /// The item comes back if the lane is full or the shard has ended.
+    /// Returns the item if the lane is full or the shard has stopped.
     pub fn data(&self, data: Data) -> Result<(), PushError<Data>> {
         let pushed = match self.shared.overflow.data.is_empty() {
             true => self.shared.inbox.push_data(data),
@@ -446,17 +444,17 @@ impl ShardHandle {
         self.pushed(pushed, &self.shared.refusals.data_full)
     }
 
-    /// As [`ShardHandle::keep_control`], for the data lane.
+    /// Like [`ShardHandle::keep_control`], for the data lane.
     ///
     /// # Errors
-    /// The item comes back if the shard has ended.
+    /// Returns the item if the shard has stopped.
     pub fn keep_data(&self, data: Data) -> Result<(), PushError<Data>> {
         let kept = self.shared.overflow.data.send(data);
         self.shared.ring();
         kept.map_err(|back| PushError::Closed(back.0))
     }
 
-    /// Pushes as many items as fit, in order, and says how many went. The rest stays in `items`.
+    /// Pushes as many items as fit and returns their number. The rest remain in `items`.
     pub fn data_batch(&self, items: &mut impl ExactSizeIterator<Item = Data>) -> usize {
         let mut pushed = 0;
         while items.len() > 0 && self.shared.overflow.data.is_empty() {
@@ -470,23 +468,23 @@ impl ShardHandle {
         pushed
     }
 
-    /// The producer in `slot` has published: once per push or batch, after it.
+    /// Notifies the shard that the producer in `slot` has pushed entries.
     pub fn published(&self, slot: u32) {
         self.shared.published(slot);
     }
 
-    /// The consumer in `slot` got [`pelton_broker::flow::Grant::Ring`] for a grant.
+    /// Notifies the shard that the consumer in `slot` has new permits or a changed state.
     pub fn granted(&self, slot: u32) {
         self.shared.granted(slot);
     }
 
-    /// Wakes the shard if it sleeps, though there is nothing new: it looks at everything once more.
+    /// Wakes the shard if it is parked, so that it polls all sources again.
     pub fn wake(&self) {
         self.shared.ring();
     }
 
-    /// Whether the shard sleeps, or has taken a turn in the last second: read from memory, without
-    /// asking it anything (A10.1).
+    /// Returns `true` if the shard is parked or has taken a turn in the last second. Sends no
+    /// request.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.is_alive_at(self.clock.now_ns())
@@ -498,7 +496,7 @@ impl ShardHandle {
         !self.is_closed() && is_fresh
     }
 
-    /// Whether the shard has ended. Rings of handles that were attached to it are closed then.
+    /// Returns `true` if the shard has stopped, which also closes the rings of its handles.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.inbox.is_closed()
@@ -523,7 +521,7 @@ impl ShardHandle {
     }
 }
 
-/// Whether the calling thread is a shard's: it must not wait for a shard then, nor for a full ring.
+/// Returns `true` on a shard's thread, where waiting for a shard or a full ring could deadlock.
 #[must_use]
 pub fn on_shard_thread() -> bool {
     ON_SHARD_THREAD.get()
@@ -538,7 +536,7 @@ thread_local! {
 pub(crate) struct Stamped {
     pub(crate) control: Control,
     pub(crate) pushed_ns: u64,
-    /// It had to wait for data of its source (A5).
+    /// Whether the item had to wait for earlier data from the same client.
     pub(crate) fenced: bool,
 }
 
@@ -552,18 +550,18 @@ impl Stamped {
     }
 }
 
-/// What pushers were refused since the shard last looked. They write it, and only then.
+/// Rejections since the shard last collected them. Clients write these only on failure.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     control_full: AtomicU64,
     data_full: AtomicU64,
     quota: AtomicU64,
-    /// What they were told to wait.
+    /// The sum of the retry delays returned to clients.
     quota_ns: AtomicU64,
 }
 
 impl Refusals {
-    /// Moves what was counted to the shard's own counters.
+    /// Moves the counts into the shard's own counters.
     pub(crate) fn take(&self, counters: &mut Counters) {
         let counted = [
             (Counter::RejectedControlFull, &self.control_full),
@@ -577,27 +575,27 @@ impl Refusals {
     }
 }
 
-/// What a shard and everybody who talks to it have in common.
+/// State shared between a shard and its clients.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) index: u32,
     pub(crate) inbox: PriorityRing<Stamped, Data>,
     overflow: Overflow,
     pub(crate) refusals: CachePadded<Refusals>,
-    /// When the shard last took a turn, or looked for something to do; it alone writes it.
+    /// The time of the last turn or poll. Only the shard writes it.
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
     pub(crate) grants: ReadyBits,
     /// One bit per peer that pushed into its mesh ring of this lane: control, data.
     pub(crate) mesh: [ReadyWords; 2],
-    /// Set by the shard's thread before the engine is given out.
+    /// Set by the shard's thread during startup.
     pub(crate) notifier: OnceLock<Notifier>,
     pub(crate) stop: StopFlag,
     pub(crate) monitor: Arc<Monitor>,
 }
 
 impl Shared {
-    /// A shard's shared half, and the receiving end of its lanes.
+    /// Creates the shared state and the receiving end of the lanes.
     pub(crate) fn new(
         index: u32,
         shards: usize,
@@ -652,7 +650,7 @@ impl Shared {
         self.wake(wake);
     }
 
-    /// What the shard has for itself goes behind everything that was pushed to its control lane.
+    /// Queues an item from the shard itself, after everything already in its control lane.
     pub(crate) fn push_own(&self, item: Stamped) {
         let pushed = match self.overflow.control.is_empty() {
             true => self.inbox.push_control(item),
@@ -673,7 +671,7 @@ impl Shared {
         self.inbox.doorbell()
     }
 
-    /// True if a sleeper was woken.
+    /// Returns `true` if the shard was parked.
     pub(crate) fn wake(&self, wake: Wake) -> bool {
         let needed = matches!(wake, Wake::Needed);
         if needed && let Some(notifier) = self.notifier.get() {
@@ -683,13 +681,13 @@ impl Shared {
     }
 }
 
-/// Ready bits for many sources, in groups of one cache line, so that a look covers used groups only.
+/// Ready bits for many sources, grouped by cache line so that a poll reads only the groups in use.
 #[derive(Debug)]
 pub(crate) struct ReadyBits {
     groups: Box<[ReadyWords]>,
 }
 
-/// Bits per group: what `ReadyWords` keeps on one cache line pair.
+/// The number of bits that `ReadyWords` stores in one pair of cache lines.
 const GROUP_BITS: usize = 1_024;
 const GROUP_WORDS: usize = GROUP_BITS / 64;
 
@@ -701,7 +699,7 @@ impl ReadyBits {
         ReadyBits { groups }
     }
 
-    /// A bit out of range names no port: nothing is set and nobody woken.
+    /// Ignores a bit that is out of range.
     fn set_and_ring(&self, bit: u32, doorbell: &Doorbell) -> Wake {
         let bit = bit as usize;
         match self.groups.get(bit / GROUP_BITS) {
@@ -710,12 +708,12 @@ impl ReadyBits {
         }
     }
 
-    /// Words that hold so many bits.
+    /// Returns the number of words needed for `bits`.
     pub(crate) fn words_of(bits: usize) -> usize {
         bits.div_ceil(64)
     }
 
-    /// The bits of one word, left as they are; see [`ReadyWords::look`].
+    /// Reads one word without clearing it.
     pub(crate) fn look(&self, word: usize) -> u64 {
         self.groups[word / GROUP_WORDS].look(word % GROUP_WORDS)
     }
@@ -747,7 +745,7 @@ impl ReadyBits {
     }
 }
 
-/// Numbers of the bits that are set in one word of ready bits.
+/// Calls `found` with the index of each set bit.
 #[inline]
 pub(crate) fn for_each_bit(word: usize, mut bits: u64, mut found: impl FnMut(u32)) {
     while bits != 0 {

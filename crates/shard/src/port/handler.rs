@@ -1,4 +1,4 @@
-//! Consumers that run on the shard's own thread: what they are given and what they can ask.
+//! Consumers that run on the shard's thread.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -9,20 +9,21 @@ use pelton_broker::{ProducerId, Run};
 use super::user_code::contained;
 use crate::mesh::Outbox;
 
-/// A consumer called at hand-over, on the shard's thread. It must not block: the whole shard waits.
-/// One that panics is detached; what it held goes to other consumers. A panic in the drop of what it
-/// has captured ends there.
+/// A callback that consumes entries on the shard's thread. It must not block.
+///
+/// A handler that panics is detached and its entries are redelivered. A panic while dropping it is
+/// caught too.
 pub struct Handler(Option<Box<HandlerFn>>);
 
 type HandlerFn = dyn FnMut(&HandlerDelivery<'_>) -> Verdict + Send;
 
 impl Handler {
-    /// Called for each entry.
+    /// Wraps a closure that is called for each entry.
     pub fn new(handle: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static) -> Handler {
         Handler(Some(Box::new(handle)))
     }
 
-    /// `None` if it panicked, after which it is never to be called again.
+    /// Returns `None` if the handler panicked, after which it must not be called again.
     pub(crate) fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Option<Verdict> {
         let handle = self.0.as_mut()?;
         contained(|| handle(delivery))
@@ -41,43 +42,43 @@ impl Drop for Handler {
     }
 }
 
-/// What becomes of the entry a handler was given.
+/// The outcome of handling an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict {
-    /// Done. If the handler forwarded something, the entry is acked once all of that is stored, and
-    /// delivered again if any of it was refused.
+    /// Acknowledge the entry. If the handler forwarded messages, the entry is acknowledged once all
+    /// of them are stored, and redelivered if any is rejected.
     Ack,
-    /// Deliver it again.
+    /// Redeliver the entry.
     Nack,
-    /// It cannot be handled: it goes to the dead-letter topic of the topic's policy or, without one,
-    /// is dropped and counted. What the handler forwarded is not sent.
+    /// Send the entry to the dead-letter topic or, if there is none, drop and count it. Forwarded
+    /// messages are discarded.
     Reject,
 }
 
-/// A topic to forward to, wherever its owner is. Opened by an `OpenProducer` request with
-/// [`super::Ports::Forward`] at the shard that owns the topic; ends with `CloseProducer`.
+/// A forwarding target on any shard. Opened by `OpenProducer` with [`super::Ports::Forward`], and
+/// closed by `CloseProducer`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardTo {
     /// The shard that owns the topic.
     pub shard: u32,
-    /// The attachment there.
+    /// The producer on that shard.
     pub producer: ProducerId,
 }
 
-/// Why an entry was not forwarded. Nothing was sent; [`Verdict::Nack`] tries again later.
+/// An error forwarding an entry. Nothing was sent; return [`Verdict::Nack`] to retry later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForwardError {
-    /// Too much is already on its way to that shard.
-    #[error("the mesh to shard {0} is full: nack, and the entry comes again")]
+    /// The queue to the target shard is full.
+    #[error("the mesh to shard {0} is full: nack the entry to retry")]
     Full(u32),
     /// There is no such shard.
     #[error("there is no shard {0}")]
     NoShard(u32),
 }
 
-/// One entry as a handler sees it.
+/// An entry passed to a handler.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
     block: &'a Block,
@@ -98,43 +99,43 @@ impl<'a> HandlerDelivery<'a> {
         }
     }
 
-    /// The framed messages of the entry.
+    /// Returns the encoded messages.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         self.block.body(self.slot)
     }
 
-    /// Properties of the entry as a whole; mostly none.
+    /// Returns the encoded entry-level properties, which are usually empty.
     #[must_use]
     pub fn properties(&self) -> &[u8] {
         self.block.properties(self.slot)
     }
 
-    /// Counts, times and numbers of the entry.
+    /// Returns the entry's metadata.
     #[must_use]
     pub fn meta(&self) -> &EntryMeta {
         self.block.meta(self.slot)
     }
 
-    /// Where it is stored.
+    /// Returns the entry's position.
     #[must_use]
     pub fn position(&self) -> Position {
         self.meta().position
     }
 
-    /// How often it was asked to be delivered again.
+    /// Returns the number of redeliveries.
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
         self.redeliveries
     }
 
-    /// Of a partly acked entry: the messages that are not acked, a bit each.
+    /// Returns the bitmap of unacknowledged messages, if the entry is partly acknowledged.
     #[must_use]
     pub fn still(&self) -> Option<&[u64]> {
         self.still
     }
 
-    /// Sends an entry (framed messages) on to another topic, over the mesh if another shard owns it.
+    /// Forwards encoded messages to another topic as one entry.
     ///
     /// # Errors
     /// [`ForwardError`]: nothing was sent.

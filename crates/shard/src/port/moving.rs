@@ -1,59 +1,61 @@
-//! What is asked of a move of a topic, and what is said of it.
+//! Requests and results of topic migration.
 
 use super::ReplyTo;
 
-/// A topic is to go to another shard, with all that is attached to it.
+/// A request to migrate a topic, with its producers and consumers, to another shard.
 #[derive(Debug)]
 pub struct MoveTopic {
-    /// Its name.
+    /// The topic name.
     pub topic: String,
-    /// Index of the shard that is to own it.
+    /// The target shard.
     pub to: u32,
-    /// Why, for the record.
+    /// Copied to [`MoveRecord::reason`].
     pub reason: String,
-    /// Where the record goes.
+    /// The reply channel.
     pub reply: ReplyTo<Result<MoveRecord, MoveError>>,
 }
 
-/// Says that the lanes of a topic's old owner are taken up to here. Made by shards alone.
+/// A barrier in the lanes of a topic's previous owner. Only shards create it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark(pub(crate) u64);
 
-/// What a move came to. Times are of the engine's clock; the phases `release_ns`, `travel_ns` and
-/// `resume_ns` add up to the pause.
+/// The report of a completed topic migration.
+///
+/// Times use the engine's clock. `release_ns`, `travel_ns` and `resume_ns` add up to `pause_ns`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveRecord {
     /// The topic.
     pub topic: String,
-    /// Its old owner.
+    /// The source shard.
     pub from: u32,
-    /// Its new one.
+    /// The target shard.
     pub to: u32,
-    /// As it was given.
+    /// The reason supplied with the request.
     pub reason: String,
-    /// When the old owner was asked for it, monotonic nanoseconds.
+    /// The monotonic time at which the source received the request.
     pub requested_ns: u64,
-    /// From then until nothing of the topic went on: others before it, the new owner's consent, copying.
+    /// The time before the pause: waiting for earlier migrations and for the target, and copying.
     pub prepare_ns: u64,
-    /// Taking the topic out of the old owner; for a durable one, until all of it was stored at the new one.
+    /// The time to detach the topic from the source. For a durable topic, this includes storing the
+    /// rest of it on the target.
     pub release_ns: u64,
-    /// From one shard to the other.
+    /// The time in transit between the shards.
     pub travel_ns: u64,
-    /// Putting it in, and the first dispatch.
+    /// The time to install the topic on the target and dispatch once.
     pub resume_ns: u64,
-    /// No entry was taken or handed over for so long.
+    /// The time during which nothing was published or dispatched.
     pub pause_ns: u64,
-    /// From the first dispatch until the old owner had nothing more to pass on.
+    /// The time from the first dispatch until the source stopped forwarding.
     pub settle_ns: u64,
-    /// Producers that went along.
+    /// The number of producers migrated.
     pub producers: usize,
-    /// Consumers that went along.
+    /// The number of consumers migrated.
     pub consumers: usize,
-    /// Of the entries that went along, in bytes: their memory, or what was copied from log to log.
+    /// The bytes of entries transferred in memory or copied between logs.
     pub bytes: u64,
-    /// Acks and requests that came to the old owner and were passed on.
+    /// The number of acks and requests that the source forwarded.
     pub passed_on: u64,
-    /// Messages that consumers held before and do not after: they are delivered again.
+    /// The number of unacknowledged messages redelivered because of the migration.
     pub redelivered_messages: u64,
 }
 
@@ -74,56 +76,56 @@ impl MoveRecord {
     }
 }
 
-/// Why a topic did not move. It is where it was, and nothing of it was lost.
+/// An error migrating a topic. The topic stays on its shard and loses nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MoveError {
     /// No such topic.
     #[error("moving topic {topic:?} failed: there is no such topic")]
     NotFound {
-        /// As asked.
+        /// The requested value.
         topic: String,
     },
     /// No such shard.
-    #[error("moving a topic to shard {to} failed: there are {shards}, counted from 0")]
+    #[error("moving a topic to shard {to} failed: there are {shards} shards, numbered from 0")]
     NoShard {
-        /// As asked.
+        /// The requested value.
         to: u32,
-        /// How many there are.
+        /// The number of shards.
         shards: u32,
     },
-    /// It lives there.
-    #[error("moving topic {topic:?} to shard {to} changes nothing: it lives there")]
+    /// The topic is already on that shard.
+    #[error("moving topic {topic:?} to shard {to} failed: it is already on that shard")]
     AlreadyThere {
         /// The topic.
         topic: String,
-        /// As asked.
+        /// The requested value.
         to: u32,
     },
-    /// Handlers forward to it, and would not find it.
+    /// Handlers forward to the topic, and cannot follow it.
     #[error(
         "moving topic {topic:?} failed: {handles} of its producers or consumers cannot follow it (handlers that forward to it): close them first"
     )]
     HandlesStay {
         /// The topic.
         topic: String,
-        /// How many.
+        /// The number of handles that cannot follow.
         handles: usize,
     },
-    /// Another move of it is going on.
-    #[error("moving topic {topic:?} failed: it is moving already; ask again when that is over")]
+    /// The topic is already migrating.
+    #[error("moving topic {topic:?} failed: it is already moving; retry later")]
     OwnerChanging {
         /// The topic.
         topic: String,
     },
-    /// It could not be taken, or not be let go.
+    /// The source or the target refused the migration.
     #[error("moving topic {topic:?} to shard {to} failed: {why}; it stays where it was")]
     Refused {
         /// The topic.
         topic: String,
-        /// As asked.
+        /// The requested value.
         to: u32,
-        /// Which shard could not, and why.
+        /// The shard that refused, and its reason.
         why: String,
     },
     /// The engine stopped.
@@ -132,7 +134,7 @@ pub enum MoveError {
         /// The topic.
         topic: String,
     },
-    /// The calling thread runs a shard, and would wait for itself.
+    /// Waiting would deadlock because the calling thread runs a shard.
     #[error("moving topic {topic:?} would block a thread that runs a shard: use begin_move_topic")]
     WouldBlock {
         /// The topic.

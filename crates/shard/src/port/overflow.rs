@@ -1,36 +1,35 @@
-//! What did not fit into a lane, of threads that must not wait for room: a shard's own, and the one
-//! that drives it, would wait for themselves.
+//! Overflow queues for threads that run a shard and therefore cannot wait for room in a lane.
 //!
-//! It stays on the heap, behind its lane: while anything is here the lane counts as full, so nothing
-//! overtakes it, and whoever can wait does. Its owners bound it: an ack for each entry that was handed
-//! over, a request for each handle that was dropped.
+//! A lane counts as full while its overflow queue is not empty, which preserves order and makes
+//! other threads wait. The queues are bounded indirectly: one ack per delivered entry, one request
+//! per dropped handle.
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton_rings::PriorityReceiver;
 
 use super::{Data, Stamped};
 
-/// The pushers' ends.
+/// The sending ends.
 #[derive(Debug)]
 pub(crate) struct Overflow {
     pub(super) control: Sender<Stamped>,
     pub(super) data: Sender<Data>,
 }
 
-/// Everything that is pushed to one shard, as the shard takes it. Dropped, the shard is closed.
+/// The receiving ends of a shard's lanes. Dropping them closes the shard.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     pub(crate) ring: PriorityReceiver<Stamped, Data>,
-    /// Behind the ring's lanes.
+    /// Drained after the ring.
     pub(crate) overflow: Overflowed,
 }
 
-/// The shard's ends.
+/// The receiving ends.
 #[derive(Debug)]
 pub(crate) struct Overflowed {
     control: Receiver<Stamped>,
     data: Receiver<Data>,
-    /// As of the last look: an item costs no look of its own.
+    /// Cached, so that the channels are not checked for every item.
     pub(crate) has_control: bool,
     pub(crate) has_data: bool,
     data_popped: u64,
@@ -39,28 +38,28 @@ pub(crate) struct Overflowed {
 pub(super) fn overflow() -> (Overflow, Overflowed) {
     let (to_control, control) = unbounded();
     let (to_data, data) = unbounded();
-    let pushers = Overflow {
+    let senders = Overflow {
         control: to_control,
         data: to_data,
     };
-    let taker = Overflowed {
+    let receivers = Overflowed {
         control,
         data,
         has_control: false,
         has_data: false,
         data_popped: 0,
     };
-    (pushers, taker)
+    (senders, receivers)
 }
 
 impl Overflowed {
-    /// Once per turn.
+    /// Refreshes the cached flags. Called once per turn.
     pub(crate) fn look(&mut self) {
         self.has_control = !self.control.is_empty();
         self.has_data = !self.data.is_empty();
     }
 
-    /// Whether there is anything, looked at or not.
+    /// Checks the channels themselves, ignoring the cached flags.
     pub(crate) fn is_empty(&self) -> bool {
         self.control.is_empty() && self.data.is_empty()
     }
@@ -78,12 +77,12 @@ impl Overflowed {
         item
     }
 
-    /// Items: control, data.
+    /// Returns the lengths of the control and data queues.
     pub(crate) fn lens(&self) -> (usize, usize) {
         (self.control.len(), self.data.len())
     }
 
-    /// Data items ever popped, and what that will be once all that is here now was.
+    /// Returns the total numbers of data items popped and pushed.
     pub(crate) fn data_count(&self) -> (u64, u64) {
         (self.data_popped, self.data_popped + self.data.len() as u64)
     }

@@ -1,4 +1,4 @@
-//! What travels in a producer's slot ring, and the page its answer is written to.
+//! The slots of a producer's ring, and the pages that hold their receipts.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
@@ -11,32 +11,32 @@ use pelton_rings::prefetch_for_write;
 use super::user_code::UserWaker;
 use super::{ProducerSignal, ProducerState};
 
-/// Sequences answered by one [`ReceiptPage`].
+/// The number of receipts in a [`ReceiptPage`].
 pub const RECEIPTS_PER_PAGE: usize = 256;
 
-/// A slot of a producer's ring. It is never moved: the body's memory is used again and again.
+/// A slot of a producer's ring. It is filled in place, so that its buffer is reused.
 #[derive(Debug, Default)]
 #[repr(align(64))] // one cache line, not halves of two
 pub struct Publish {
-    /// The framed messages. Above [`super::BODY_KEPT_MAX`] the shard takes the memory out of the slot.
+    /// The encoded messages. The shard frees buffers larger than [`super::BODY_KEPT_MAX`].
     pub body: Vec<u8>,
     /// Messages in `body`, 1 or more.
     pub messages: u32,
     /// Hash of the entry's key, 0 without one.
     pub key_hash: u32,
-    /// Rises by one with every entry of the producer, from 0.
+    /// The entry's index among those of its producer, from 0.
     pub sequence: u64,
-    /// When the producer handed it over (or meant to), monotonic nanoseconds of the engine's clock.
+    /// The actual or intended send time, on the engine's monotonic clock.
     pub arrived_ns: u64,
-    /// On the heap, because it is rare.
+    /// Boxed to keep the slot within one cache line.
     pub extras: Option<Box<PublishExtras>>,
-    /// Where sequences `sequence .. sequence + 256` are answered: given with each sequence that is a
-    /// multiple of [`RECEIPTS_PER_PAGE`], and only then. The shard takes it out.
+    /// The page for this and the following receipts. Set exactly when `sequence` is a multiple of
+    /// [`RECEIPTS_PER_PAGE`]; the shard takes it.
     pub page: Option<Arc<ReceiptPage>>,
 }
 
 impl Publish {
-    /// Has the slot and the start of its body come back from the shard's core before they are written.
+    /// Prefetches the slot and the start of its body for writing.
     #[inline]
     pub fn prefetch(&self) {
         prefetch_for_write(self);
@@ -45,51 +45,50 @@ impl Publish {
     }
 }
 
-/// What few entries have: times, numbers that outlive their producer, a place in a larger message.
+/// Optional attributes of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishExtras {
-    /// Not to be delivered before this Unix millisecond; 0: at once.
+    /// The earliest delivery time in Unix milliseconds, or 0.
     pub deliver_at_ms: u64,
-    /// Not to be delivered from this Unix millisecond on; 0: no end.
+    /// The delivery deadline in Unix milliseconds, or 0.
     pub deadline_ms: u64,
-    /// Its sequences among those of all producers of this name.
+    /// The sequence ids used for deduplication.
     pub numbered: Option<Numbered>,
-    /// Which part of a message it is, if that came in several.
+    /// Identifies the entry as one chunk of a larger message.
     pub chunk: Option<Chunk>,
 }
 
-/// How a publish ended, as its receipt says.
+/// The outcome of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptState {
     /// Not known yet.
     Pending,
-    /// Stored with its topic's durability; [`Position::NOWHERE`] if that stores nothing, or has it
-    /// already.
+    /// Stored with the topic's durability. The position is [`Position::NOWHERE`] for a duplicate or
+    /// a non-persistent topic.
     Stored(Position),
-    /// Not stored, for sure.
+    /// Definitely not stored.
     Refused(Refusal),
-    /// The log failed or the engine ended first: it may or may not be there after a reopen.
+    /// The log failed or the engine stopped. The entry may or may not survive a restart.
     Unknown,
 }
 
-/// The answers of 256 consecutive sequences of one producer: written by the shard, read by receipts,
-/// no message in between. Used again once its `Arc` is unique ([`ReceiptPage::reset`]).
+/// The receipts of 256 consecutive entries, written by the shard and read directly by the producer.
 ///
-/// An answer counts only with the number of the page's present use, so that a reset writes no slot: the
-/// lines of answers that nobody reads stay in the shard's cache.
+/// Each slot is tagged with the page's generation, so a reset writes no slot, and unread cache
+/// lines stay on the shard's core.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct ReceiptPage {
     slots: [ReceiptSlot; RECEIPTS_PER_PAGE],
-    /// Number of the present use, in the bits above an answer's code.
-    uses: u32,
-    /// The first sequence of the present use, if the producer sets it.
+    /// The generation, in the bits above the outcome code.
+    generation: u32,
+    /// The sequence of the first receipt.
     pub first_sequence: u64,
-    /// Some answer of this use is not `Stored`.
+    /// Whether any outcome of this generation is not `Stored`.
     failed: AtomicBool,
     waiting: AtomicBool,
     wakers: OnceLock<Box<[UserWaker]>>,
-    /// Of the producer whose sequences these are.
+    /// The producer that owns this page.
     pub producer: Arc<ProducerSignal>,
 }
 
@@ -100,7 +99,7 @@ struct ReceiptSlot {
     entry: AtomicU64,
 }
 
-/// Bits of an answer's code in the state of its slot.
+/// The width of the outcome code in a slot's state.
 const CODE_BITS: u32 = 8;
 
 const STORED: u32 = 1;
@@ -121,12 +120,12 @@ const REFUSALS: [Refusal; 10] = [
 ];
 
 impl ReceiptPage {
-    /// A page with every answer pending.
+    /// Creates a page of pending receipts.
     #[must_use]
     pub fn new(producer: Arc<ProducerSignal>) -> ReceiptPage {
         ReceiptPage {
             slots: std::array::from_fn(|_| ReceiptSlot::default()),
-            uses: 0,
+            generation: 0,
             first_sequence: 0,
             failed: AtomicBool::new(false),
             waiting: AtomicBool::new(false),
@@ -155,30 +154,30 @@ impl ReceiptPage {
         Arc::new(page)
     }
 
-    /// The answer of the sequence whose remainder by [`RECEIPTS_PER_PAGE`] is `index`. Once it is not
-    /// `Pending` it stays, but for one case: [`ReceiptState::Unknown`] of an engine that just ended.
+    /// Returns the receipt at `index`. A completed receipt never changes, except for
+    /// [`ReceiptState::Unknown`] just after the engine has stopped.
     #[must_use]
     pub fn get(&self, index: u8) -> ReceiptState {
         match self.read(index) {
-            // What is pending once the shard has said `Closed` gets no answer, but for what was still
-            // in the ring then: that is refused right after.
+            // After `Closed`, the shard completes only the entries left in the ring, which it
+            // refuses.
             ReceiptState::Pending if self.producer.state() == ProducerState::Closed => {
                 match self.read(index) {
                     ReceiptState::Pending => ReceiptState::Unknown,
-                    answer => answer,
+                    state => state,
                 }
             }
-            answer => answer,
+            state => state,
         }
     }
 
-    /// As [`ReceiptPage::get`]; if the answer is pending, `waker` is woken once it is there. One
-    /// waiter per sequence: the last one to ask is woken. Cancel safe: nothing is taken.
+    /// Like [`ReceiptPage::get`], but registers `waker` if the receipt is pending, replacing any
+    /// previous waker for that index.
     #[must_use]
     pub fn poll(&self, index: u8, waker: &Waker) -> ReceiptState {
         match self.get(index) {
             ReceiptState::Pending => {}
-            answer => return answer,
+            state => return state,
         }
         let wakers = self.wakers.get_or_init(|| {
             (0..RECEIPTS_PER_PAGE)
@@ -187,22 +186,22 @@ impl ReceiptPage {
         });
         wakers[usize::from(index)].register(waker);
         self.waiting.store(true, Ordering::Release);
-        // Partner: the fence of a shard's turn, before `wake`.
+        // Pairs with the shard's fence before `wake`.
         fence(Ordering::SeqCst);
         self.get(index)
     }
 
-    /// Whether no answer so far, nor any that is missing for good, says that something was not stored.
+    /// Returns `true` if no receipt has failed and the producer is not closed.
     #[must_use]
     pub fn no_failure(&self) -> bool {
         !self.failed.load(Ordering::Acquire) && self.producer.state() != ProducerState::Closed
     }
 
-    /// Every answer pending again, for the next 256 sequences of the same producer.
+    /// Makes all receipts pending again.
     pub fn reset(&mut self) {
-        // A slot that keeps the number of an earlier use is pending. It wraps after 2^24 uses, each of
-        // which answers every slot: no answer is that old.
-        self.uses = self.uses.wrapping_add(1 << CODE_BITS);
+        // A slot of an older generation reads as pending. Wrapping after 2^24 generations is
+        // harmless, because each generation overwrites every slot.
+        self.generation = self.generation.wrapping_add(1 << CODE_BITS);
         *self.failed.get_mut() = false;
         if std::mem::take(self.waiting.get_mut()) {
             for waker in self.wakers.get_mut().into_iter().flatten() {
@@ -211,7 +210,7 @@ impl ReceiptPage {
         }
     }
 
-    /// Answers `count` sequences from `first` on. Positions of stored entries are consecutive.
+    /// Completes `count` receipts starting at `first`. Stored entries get consecutive positions.
     pub(crate) fn complete(&self, first: usize, count: usize, outcome: Outcome) {
         if !matches!(outcome, Outcome::Stored(_)) {
             self.failed.store(true, Ordering::Release);
@@ -236,14 +235,14 @@ impl ReceiptPage {
                     REFUSED + u32::try_from(code.unwrap_or(0)).unwrap_or(0)
                 }
             };
-            slot.state.store(self.uses | state, Ordering::Release);
+            slot.state.store(self.generation | state, Ordering::Release);
         }
     }
 
     fn read(&self, index: u8) -> ReceiptState {
         let slot = &self.slots[usize::from(index)];
-        // Its code alone is left if the number is that of this use.
-        match slot.state.load(Ordering::Acquire) ^ self.uses {
+        // The XOR leaves a valid code only if the generation matches.
+        match slot.state.load(Ordering::Acquire) ^ self.generation {
             STORED => ReceiptState::Stored(Position {
                 ledger: slot.ledger.load(Ordering::Relaxed),
                 entry: slot.entry.load(Ordering::Relaxed),
@@ -256,8 +255,8 @@ impl ReceiptPage {
         }
     }
 
-    /// Wakes who waits for these sequences: after [`ReceiptPage::complete`] and a `fence(SeqCst)`, the
-    /// partner of the one in [`ReceiptPage::poll`].
+    /// Wakes the waiters of these receipts. Must follow [`ReceiptPage::complete`] and a
+    /// `fence(SeqCst)`, which pairs with the one in [`ReceiptPage::poll`].
     pub(crate) fn wake(&self, first: usize, count: usize) {
         if !self.waiting.load(Ordering::Relaxed) {
             return;
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_survives_its_code() {
+    fn refusal_codes_round_trip() {
         for (i, refusal) in REFUSALS.into_iter().enumerate() {
             let page = page();
             page.complete(i, 1, Outcome::Refused(refusal));
@@ -327,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_waiters_of_the_answered_run_are_woken() {
+    fn only_waiters_of_completed_receipts_are_woken() {
         let (page, count, other) = (
             page(),
             Arc::new(Count::default()),
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_answer_of_a_closed_producer_is_unknown() {
+    fn a_pending_receipt_of_a_closed_producer_is_unknown() {
         let page = page();
         page.complete(0, 1, Outcome::Refused(Refusal::Closed));
         page.producer.set(ProducerState::Closed, None);
@@ -364,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_reset_is_as_new() {
+    fn reset_clears_all_receipts() {
         let mut page = page();
         page.complete(0, 256, Outcome::Unknown);
         assert!(!page.no_failure());

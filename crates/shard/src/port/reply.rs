@@ -1,4 +1,4 @@
-//! One answer to one control request: to wait for with a blocked thread or from a task.
+//! A oneshot channel that supports both blocking and polling.
 
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 
 use super::user_code::UserWaker;
 
-/// The two ends of one answer.
+/// Creates a reply channel.
 #[must_use]
 pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
     let (sender, receiver) = crossbeam_channel::bounded(1);
@@ -20,7 +20,7 @@ pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
     (to, ReplyFrom { receiver, waker })
 }
 
-/// The answering end. Dropped without an answer, it tells the asker that none will come.
+/// The sender of a reply. Dropping it makes the receiver return [`NoReply`].
 #[derive(Debug)]
 pub struct ReplyTo<T> {
     sender: Option<Sender<T>>,
@@ -28,75 +28,74 @@ pub struct ReplyTo<T> {
 }
 
 impl<T> ReplyTo<T> {
-    /// Answers. Never blocks; an asker that went away is not an error.
-    pub fn send(mut self, answer: T) {
+    /// Sends the reply without blocking. It is discarded if the receiver was dropped.
+    pub fn send(mut self, value: T) {
         if let Some(sender) = self.sender.take() {
-            // The channel holds one answer and this is the only one, so it cannot be full.
-            let _ = sender.try_send(answer);
+            // The channel has room for this one value.
+            let _ = sender.try_send(value);
         }
     }
 }
 
 impl<T> Drop for ReplyTo<T> {
     fn drop(&mut self) {
-        // Disconnect first, so that the woken asker sees it.
+        // Disconnect first, so that the woken receiver sees it.
         self.sender = None;
         self.waker.wake();
     }
 }
 
-/// The asking end.
+/// The receiver of a reply.
 #[derive(Debug)]
 pub struct ReplyFrom<T> {
     receiver: Receiver<T>,
     waker: Arc<UserWaker>,
 }
 
-/// No answer came: the shard ended, or gave the request up, before it answered.
+/// The shard stopped or dropped the request without replying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the engine stopped before it answered")]
 pub struct NoReply;
 
 impl<T> ReplyFrom<T> {
-    /// Blocks until the answer is there. Not from a shard's own thread: see
-    /// [`super::on_shard_thread`].
+    /// Blocks until the reply arrives. Must not be called on a shard's thread.
     ///
     /// # Errors
-    /// [`NoReply`] if none will come.
+    /// Fails if the sender was dropped.
     pub fn wait(self) -> Result<T, NoReply> {
         self.receiver.recv().map_err(|_| NoReply)
     }
 
-    /// As [`ReplyFrom::wait`] for at most `timeout`; `Ok(None)` when that passed.
+    /// Like [`ReplyFrom::wait`], but returns `Ok(None)` after `timeout`.
     ///
     /// # Errors
-    /// [`NoReply`] if none will come.
+    /// Fails if the sender was dropped.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<T>, NoReply> {
         match self.receiver.recv_timeout(timeout) {
-            Ok(answer) => Ok(Some(answer)),
+            Ok(value) => Ok(Some(value)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(NoReply),
         }
     }
 
-    /// The answer if it is there.
+    /// Takes the reply if it has arrived.
     ///
     /// # Errors
-    /// [`NoReply`] if none will come.
+    /// Fails if the sender was dropped.
     pub fn try_take(&self) -> Result<Option<T>, NoReply> {
         match self.receiver.try_recv() {
-            Ok(answer) => Ok(Some(answer)),
+            Ok(value) => Ok(Some(value)),
             Err(TryRecvError::Empty) => Ok(None),
             Err(TryRecvError::Disconnected) => Err(NoReply),
         }
     }
 
-    /// The answer, or `waker` is woken once it is there (or will never be).
+    /// Takes the reply, or registers `waker`.
     pub fn poll(&self, waker: &Waker) -> Poll<Result<T, NoReply>> {
         self.waker.register(waker);
         match self.try_take() {
             Ok(None) => Poll::Pending,
-            Ok(Some(answer)) => Poll::Ready(Ok(answer)),
+            Ok(Some(value)) => Poll::Ready(Ok(value)),
             Err(none) => Poll::Ready(Err(none)),
         }
     }
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_arrives_once_and_a_dropped_end_is_told() {
+    fn a_reply_arrives_once_and_a_dropped_sender_is_reported() {
         let (to, from) = reply();
         assert!(from.poll(Waker::noop()).is_pending());
         to.send(7);

@@ -1,4 +1,4 @@
-//! What a shard tells a producer or consumer handle outside their rings: state, and a wake-up.
+//! State and wake-ups that a shard shares with producers and consumers outside their rings.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
@@ -8,26 +8,25 @@ use pelton_broker::storage::Position;
 
 use super::user_code::UserWaker;
 
-/// Whether a producer may publish, as its shard last said.
+/// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerState {
-    /// Publishes are taken.
+    /// Publishes are accepted.
     Open,
-    /// The disk is full: publishes are refused until acks free a segment or space is made.
+    /// The disk is full. Publishes are refused until space is freed.
     DiskFull,
-    /// As `DiskFull`, but it is not for want of space that the log can make no segment: out of
-    /// descriptors, say. The shard's notes say why.
+    /// A segment cannot be created for another reason, such as the descriptor limit. The shard's
+    /// notes have the cause.
     NoSegment,
-    /// A write or sync failed: nothing is taken until the engine is opened again. See
-    /// [`ProducerSignal::reason`].
+    /// A write or sync failed, and the engine must be reopened. See [`ProducerSignal::reason`].
     Poisoned,
-    /// The topic was terminated: nothing is taken any more.
+    /// The topic was terminated.
     Terminated,
-    /// Another producer has taken the topic for itself: nothing of this one is taken any more.
+    /// Another producer has taken exclusive access.
     Fenced,
-    /// The engine stops: nothing new is taken, receipts of what was taken still come.
+    /// The engine is stopping. Entries already accepted still get receipts.
     Stopping,
-    /// Nothing more comes: receipts that are still pending stay unknown.
+    /// The producer is closed. The outcome of pending receipts is unknown.
     Closed,
 }
 
@@ -44,11 +43,11 @@ impl ProducerState {
     ];
 }
 
-/// Which shard a handle is attached to: another one once its topic has moved.
+/// The shard that a handle is attached to. Changes when its topic migrates.
 #[derive(Debug, Default)]
 pub(crate) struct Home {
     shard: AtomicU32,
-    /// The handle looks here each time. The topic of one that does not stays where it is.
+    /// Whether the handle supports migration. If not, its topic cannot move.
     follows: bool,
 }
 
@@ -60,7 +59,7 @@ impl Home {
         }
     }
 
-    /// Before a `fence(SeqCst)`, if the handle is in use.
+    /// Must be followed by a `fence(SeqCst)` if the handle is in use.
     pub(crate) fn set(&self, shard: u32) {
         self.shard.store(shard, Ordering::Release);
     }
@@ -82,13 +81,13 @@ pub struct ProducerSignal {
 }
 
 impl ProducerSignal {
-    /// An open one.
+    /// Creates a signal for a handle that prevents its topic from migrating.
     #[must_use]
     pub fn new() -> ProducerSignal {
         ProducerSignal::default()
     }
 
-    /// That of a handle which tells [`ProducerSignal::home`] of each publish: its topic can move.
+    /// Creates a signal for a handle that lets its topic migrate.
     #[must_use]
     pub fn that_follows() -> ProducerSignal {
         ProducerSignal {
@@ -97,14 +96,14 @@ impl ProducerSignal {
         }
     }
 
-    /// The shard to tell of publishes.
+    /// Returns the index of the shard that owns the topic.
     #[inline]
     #[must_use]
     pub fn home(&self) -> u32 {
         self.home.shard.load(Ordering::Relaxed)
     }
 
-    /// Whether publishes are taken.
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> ProducerState {
         ProducerState::ALL[usize::from(self.state.load(Ordering::Acquire))]
@@ -121,36 +120,35 @@ impl ProducerSignal {
         self.failures_seen.load(Ordering::Relaxed)
     }
 
-    /// Why the state is [`ProducerState::Poisoned`].
+    /// Returns the cause of [`ProducerState::Poisoned`].
     #[must_use]
     pub fn reason(&self) -> Option<&str> {
         self.reason.get().map(String::as_str)
     }
 
-    /// Asks for `waker` once when the shard has freed ring space or the state changed. The caller
-    /// must look at ring and state again after this call and before it sleeps.
+    /// Registers `waker` for freed ring space or a state change. The caller must check both again
+    /// before sleeping.
     pub fn wait_for_space(&self, waker: &Waker) {
-        self.space.ask(waker);
+        self.space.register(waker);
     }
 
-    /// Asks for `waker` once when receipts of this producer moved or the state changed. The caller
-    /// must look again after this call and before it sleeps.
+    /// Registers `waker` for completed receipts or a state change. The caller must check both again
+    /// before sleeping.
     pub fn wait_for_progress(&self, waker: &Waker) {
-        self.progress.ask(waker);
+        self.progress.register(waker);
     }
 
-    /// After pops and a `fence(SeqCst)`.
+    /// Must follow the pops and a `fence(SeqCst)`.
     pub(crate) fn space_freed(&self) {
         self.space.ring();
     }
 
-    /// After receipts were completed and a `fence(SeqCst)`.
+    /// Must follow the completed receipts and a `fence(SeqCst)`.
     pub(crate) fn progressed(&self) {
         self.progress.ring();
     }
 
-    /// Changes the state and wakes whoever waits. `Terminated` and what comes behind it are never left
-    /// for an earlier state.
+    /// Sets the state and wakes waiters. From `Terminated` on, the state only advances.
     pub(crate) fn set(&self, state: ProducerState, reason: Option<&str>) {
         if let Some(text) = reason {
             // Only the first reason is kept: later failures follow from it.
@@ -167,14 +165,14 @@ impl ProducerSignal {
     }
 }
 
-/// Why a consumer gets nothing more.
+/// The reason a consumer or handler was detached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// The handle asked for it.
+    /// It was closed through its handle.
     Asked,
     /// The engine stopped.
     EngineStopped,
-    /// Its handler panicked; what it held is delivered to others.
+    /// The handler panicked. Its unacknowledged entries are redelivered.
     HandlerPanicked,
 }
 
@@ -186,7 +184,7 @@ impl CloseReason {
     ];
 }
 
-/// A consumer that was held back gets more when no more runs than this are in its ring.
+/// Dispatch to a held-back consumer resumes when its ring holds at most this many runs.
 pub(crate) const RUNS_WAITING_FEW: usize = 8;
 
 /// Shared by a consumer handle and its shard. One task or thread waits on it at a time.
@@ -194,18 +192,18 @@ pub(crate) const RUNS_WAITING_FEW: usize = 8;
 pub struct ConsumerSignal {
     /// 0 while open, else 1 + the index of the reason.
     closed: AtomicU8,
-    /// Twice the number of elections it was told of, plus 1 while it is active.
+    /// The election count shifted left by one, with the low bit set while active.
     active: AtomicU32,
-    /// Nothing more comes unless somebody seeks.
+    /// Whether the end of a terminated topic was reached. Cleared by a seek.
     at_end: AtomicBool,
     /// The foreign entry that dispatch has stopped at. Ledgers start at 1, so 0 means none.
     foreign_ledger: AtomicU64,
     foreign_entry: AtomicU64,
-    /// Seeks that began the attachment again; a mark in the ring says where each of them did.
+    /// The number of seeks. Each also pushes an `Arrival::Reset`.
     resets: AtomicU32,
-    /// The shard waits for the handle to take what is in its ring.
+    /// Whether dispatch is waiting for the ring to drain.
     held_back: AtomicBool,
-    /// While the way behind the handle is full: bytes that wait there, and how many may; else 0.
+    /// The bytes queued on the consumer's socket while it is backed up, or 0.
     queued_bytes: AtomicU32,
     high_water_mark: AtomicU32,
     pub(crate) home: Home,
@@ -213,13 +211,13 @@ pub struct ConsumerSignal {
 }
 
 impl ConsumerSignal {
-    /// An open one.
+    /// Creates a signal for a handle that prevents its topic from migrating.
     #[must_use]
     pub fn new() -> ConsumerSignal {
         ConsumerSignal::default()
     }
 
-    /// That of a handle which sends to [`ConsumerSignal::home`] whatever it sends: its topic can move.
+    /// Creates a signal for a handle that lets its topic migrate.
     #[must_use]
     pub fn that_follows() -> ConsumerSignal {
         ConsumerSignal {
@@ -228,21 +226,23 @@ impl ConsumerSignal {
         }
     }
 
-    /// The shard that acks and grants go to. If it is another one after an ack was pushed, that is on
-    /// its way there, and may be overtaken: who minds pushes it again, which changes nothing else.
+    /// Returns the index of the shard that owns the topic.
+    ///
+    /// If it changes while an ack is being pushed, the ack is forwarded and later items may
+    /// overtake it. Acks are idempotent, so pushing it again restores the order.
     #[inline]
     #[must_use]
     pub fn home(&self) -> u32 {
         self.home.shard.load(Ordering::Relaxed)
     }
 
-    /// Asks for `waker` once when runs were pushed or the consumer was closed. The caller must look
-    /// at its ring and at [`ConsumerSignal::closed`] again after this call and before it sleeps.
+    /// Registers `waker` for new runs or a state change. The caller must check both again before
+    /// sleeping.
     pub fn wait_for_delivery(&self, waker: &Waker) {
-        self.delivered.ask(waker);
+        self.delivered.register(waker);
     }
 
-    /// Why nothing more comes; `None` while open. What the ring still holds may be drained first.
+    /// Returns the close reason, or `None` while open. The ring may still hold entries.
     #[must_use]
     pub fn closed(&self) -> Option<CloseReason> {
         match self.closed.load(Ordering::Acquire) {
@@ -257,11 +257,12 @@ impl ConsumerSignal {
         self.elected().1
     }
 
-    /// The same, behind the number of elections it was told of, wrapping: 0 before the first.
+    /// Returns the wrapping election count (0 before the first), and whether the consumer is
+    /// active.
     #[must_use]
     pub fn elected(&self) -> (u32, bool) {
-        let told = self.active.load(Ordering::Acquire);
-        (told >> 1, told & 1 == 1)
+        let state = self.active.load(Ordering::Acquire);
+        (state >> 1, state & 1 == 1)
     }
 
     /// Whether the topic is terminated and the subscription has no backlog.
@@ -270,32 +271,29 @@ impl ConsumerSignal {
         self.at_end.load(Ordering::Acquire)
     }
 
-    /// How many seeks began the attachment again, wrapping. While it is more than the marks that were
-    /// taken from the ring, what the ring holds in front of the next one is of before.
+    /// Returns the wrapping seek count. Runs are stale until as many resets have been popped.
     #[inline]
     #[must_use]
     pub fn resets(&self) -> u32 {
         self.resets.load(Ordering::Acquire)
     }
 
-    /// Whether the shard gives it nothing more until it has taken most of what is in its ring. Looked
-    /// at after each run taken, and when there is none: then [`ConsumerSignal::take_held_back`].
+    /// Returns `true` if dispatch is waiting for the ring to drain.
     #[inline]
     #[must_use]
     pub fn is_held_back(&self) -> bool {
         self.held_back.load(Ordering::Relaxed)
     }
 
-    /// True once for each time it was held back, if `waiting` runs in its ring are few enough: then
-    /// the shard is to be told, by [`crate::ShardHandle::granted`].
+    /// Clears the held-back flag if at most a few runs are `waiting`. Returns `true` if the caller
+    /// must notify the shard.
     #[must_use]
     pub fn take_held_back(&self, waiting: usize) -> bool {
         waiting <= RUNS_WAITING_FEW && self.held_back.swap(false, Ordering::AcqRel)
     }
 
-    /// A handle that writes to a socket says that so many bytes wait for it and it takes no more, or
-    /// with 0 that it does again (rule D79). True if that is news, which the shard is to be told by
-    /// [`crate::ShardHandle::granted`].
+    /// Records socket backpressure, or clears it with 0 bytes. Returns `true` if the caller must
+    /// notify the shard.
     #[must_use]
     pub fn set_clogged(&self, queued_bytes: u32, high_water_mark: u32) -> bool {
         self.high_water_mark
@@ -311,8 +309,8 @@ impl ConsumerSignal {
 
     pub(crate) fn set_held_back(&self, held_back: bool) {
         self.held_back.store(held_back, Ordering::Release);
-        // Partner: the fence of `wait_for_delivery`. Either the handle sees that it is held back
-        // before it sleeps, or who calls this and looks at the ring again sees what it took.
+        // Pairs with the fence in `wait_for_delivery`: either the handle sees the flag before it
+        // sleeps, or the caller's next check sees the drained ring.
         fence(Ordering::SeqCst);
     }
 
@@ -345,27 +343,27 @@ impl ConsumerSignal {
         self.delivered.ring();
     }
 
-    /// Before the mark is pushed: whoever takes that must find it counted.
+    /// Counts a seek. Must precede the push of its `Arrival::Reset`.
     pub(crate) fn reset(&self) {
         self.at_end.store(false, Ordering::Release);
         self.clear_foreign_entry();
         self.resets.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Wakes the waiter as well: it may want to know.
+    /// Records an election result and wakes the consumer.
     pub(crate) fn set_active(&self, active: bool) {
-        let told = (self.elected().0 + 1) << 1 | u32::from(active);
-        self.active.store(told, Ordering::Release);
+        let state = (self.elected().0 + 1) << 1 | u32::from(active);
+        self.active.store(state, Ordering::Release);
         fence(Ordering::SeqCst);
         self.delivered.ring();
     }
 
-    /// After pushes and a `fence(SeqCst)`.
+    /// Must follow the pushes and a `fence(SeqCst)`.
     pub(crate) fn delivered(&self) {
         self.delivered.ring();
     }
 
-    /// The first reason stays.
+    /// Closes the consumer. Only the first reason is kept.
     pub(crate) fn close(&self, reason: CloseReason) {
         let code = reason as u8 + 1;
         let _ = self
@@ -376,7 +374,7 @@ impl ConsumerSignal {
     }
 }
 
-/// One waiter, looked at with one plain load while nobody waits.
+/// A slot for one waker. Ringing costs a single load while none is registered.
 #[derive(Debug, Default)]
 struct Bell {
     wanted: AtomicBool,
@@ -384,11 +382,11 @@ struct Bell {
 }
 
 impl Bell {
-    fn ask(&self, waker: &Waker) {
+    fn register(&self, waker: &Waker) {
         self.waker.register(waker);
         self.wanted.store(true, Ordering::Release);
-        // Partner: the fence of whoever calls `ring`. Either it sees the wish, or the asker's next
-        // look sees what was published.
+        // Pairs with the fence before `ring`: either `ring` sees the flag, or the waiter's next
+        // check sees the new state.
         fence(Ordering::SeqCst);
     }
 
@@ -416,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_is_woken_once_for_each_time_it_asks() {
+    fn a_waker_is_woken_once_per_registration() {
         let (count, signal) = (Arc::new(Count::default()), ProducerSignal::new());
         let waker = Waker::from(Arc::clone(&count));
         signal.space_freed();
@@ -445,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_reason_of_a_closed_consumer_stays() {
+    fn the_first_close_reason_is_kept() {
         let (count, signal) = (Arc::new(Count::default()), ConsumerSignal::new());
         signal.wait_for_delivery(&Waker::from(Arc::clone(&count)));
         assert_eq!(signal.closed(), None);

@@ -1,25 +1,24 @@
-//! Code of the user on a shard's thread: handlers, what they hold, wakers. A panic in it ends there,
-//! and costs nobody else the shard.
+//! Catches panics of user code that runs on a shard's thread: handlers, destructors and wakers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 
 use atomic_waker::AtomicWaker;
 
-/// Runs it; `None` if it panicked. Its own state may be broken then.
+/// Calls `run`, and returns `None` if it panics. Its state may then be inconsistent.
 pub(crate) fn contained<T>(run: impl FnOnce() -> T) -> Option<T> {
     let payload = match catch_unwind(AssertUnwindSafe(run)) {
         Ok(value) => return Some(value),
         Err(payload) => payload,
     };
-    // What it panicked with has a drop of its own, and so would have what that panics with.
+    // Dropping the payload can panic too, so a second payload is leaked.
     if let Err(payload) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {
         std::mem::forget(payload);
     }
     None
 }
 
-/// An [`AtomicWaker`] that shards wake and drop.
+/// An [`AtomicWaker`] that catches panics when woken or dropped.
 #[derive(Debug, Default)]
 pub(crate) struct UserWaker(AtomicWaker);
 
@@ -36,7 +35,7 @@ impl UserWaker {
         }
     }
 
-    /// Nobody is woken any more.
+    /// Drops the registered waker.
     pub(crate) fn clear(&self) {
         if let Some(waker) = self.0.take() {
             contained(|| drop(waker));
@@ -79,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_ends_here_and_so_does_that_of_its_payload() {
+    fn panics_are_caught_even_when_dropping_the_payload() {
         assert_eq!(contained(|| 7), Some(7));
         assert_eq!(
             contained(|| panic!("this panic is part of the test")),
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waker_that_panics_does_so_to_nobody_who_wakes_or_drops_it() {
+    fn waker_panics_do_not_propagate() {
         for waker in [
             Waker::from(Arc::new(Panics)),
             Waker::from(Arc::new(PanicsWhenDropped)),
@@ -111,7 +110,7 @@ mod tests {
                     assert_eq!(from.try_take(), Ok(Some(7)));
                 }
             }
-            // The last one to drop it is this test, which must not panic either.
+            // Dropping the last reference would panic in the test itself.
             std::mem::forget(waker);
         }
     }

@@ -1,11 +1,11 @@
-//! A small generator of chance: the same numbers from the same seed, on every machine.
+//! A portable, seeded random number generator.
 
-/// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014): any seed will do, 0 as well.
+/// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). Every seed is valid, including 0.
 #[derive(Clone, Copy, Debug)]
 pub struct Chance(pub u64);
 
 impl Chance {
-    /// The next number.
+    /// Returns the next random number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -14,17 +14,17 @@ impl Chance {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`, which is not 0.
+    /// Returns a number in `0..n`. `n` must not be 0.
     pub fn below(&mut self, n: u64) -> u64 {
         self.draw() % n
     }
 
-    /// True once in `n` times.
+    /// Returns `true` with probability `1 / n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// Any byte.
+    /// Returns a random byte.
     pub fn byte(&mut self) -> u8 {
         self.draw().to_le_bytes()[0]
     }

@@ -1,8 +1,9 @@
-//! The disk of one shard, in memory: what is cached, what is durable, and everything between.
+//! An in-memory disk that models the page cache and durable storage separately.
 //!
-//! Writes are done at once, as the real shell does them; everything else stays in flight until a step
-//! ends it, in any order. A power cut keeps any part of what was not synced; a failed sync may forget
-//! what it was to write, and the next one would succeed (Rebello et al., USENIX ATC 2020).
+//! Writes complete inline, as in the real runtime. Other operations stay in flight until the caller
+//! completes them, in any order. A power cut keeps an arbitrary subset of unsynced data. A failed
+//! sync may discard dirty pages, so that the next one succeeds without writing them (Rebello et
+//! al., USENIX ATC 2020).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,46 +14,46 @@ use pelton_broker::storage::{
 use crate::Chance;
 
 const SECTOR: usize = 512;
-/// A range is read three times before it has to rest; single faults strike fewer.
+/// The log backs off after three failed reads of a range. Single faults stay below that.
 const READ_FAILURES_MAX: u8 = 2;
 
 #[derive(Clone, Debug, Default)]
 struct File {
     cached: Vec<u8>,
     durable: Vec<u8>,
-    /// Pages that differ from what is durable, as far as the kernel knows.
+    /// Pages that the kernel considers dirty.
     dirty: BTreeSet<usize>,
 }
 
 #[derive(Debug)]
 struct InFlight {
     op: DiskOp,
-    /// Of a sync or commit: the pages it writes, as they were when it was asked for.
+    /// For a sync or commit, a snapshot of its pages at submission.
     pages: Vec<(usize, Vec<u8>)>,
 }
 
-/// What goes wrong on a disk, once, at the next chance.
+/// A disk fault, injected into the next operation that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A write fails, of a written or a synced topic; part of it may be stored.
+    /// A write to a `Written` or `Synced` topic fails, possibly after storing part of its data.
     Write,
-    /// A write ends early. The engine writes the rest.
+    /// A write is short. The engine writes the remainder.
     ShortWrite,
-    /// A sync fails and forgets.
+    /// A sync fails and may discard unsynced data.
     Sync,
     /// A read fails.
     Read,
-    /// The next 8 to 15 reads fail: too many to be repeated at once.
+    /// The next 8 to 15 reads fail, which exhausts the immediate retries.
     ReadOutage,
-    /// A read ends early.
+    /// A read is short.
     ShortRead,
     /// A read is interrupted.
     Interrupt,
-    /// A file cannot be made or recycled.
+    /// Creating or recycling a file fails.
     Create,
-    /// No more files, until there is [`Fault::Room`].
+    /// The disk has no space for new files until [`Fault::Room`].
     Full,
-    /// There is room again.
+    /// Ends [`Fault::Full`].
     Room,
 }
 
@@ -62,26 +63,26 @@ pub struct Disk {
     files: BTreeMap<SegmentId, File>,
     in_flight: Vec<InFlight>,
     next: Vec<(Fault, u64)>,
-    /// Files there is room for.
+    /// Capacity in files.
     files_max: Option<usize>,
-    /// How often a range could not be read in this life.
+    /// Failed reads per range since the last restart.
     failures: BTreeMap<(SegmentId, u64), u8>,
-    /// Reads that are still to fail.
+    /// Remaining reads of the current outage.
     outage: u64,
-    /// A write or sync went wrong in this life: the log may be poisoned.
+    /// A write or sync failed since the last restart, so the log may be poisoned.
     pub harmed: bool,
-    /// A sync failed in this life: what was only written may be gone.
+    /// A sync failed since the last restart, so unsynced data may be lost.
     pub lied: bool,
-    /// Reads failed for a while in this life: entries may have been passed by later ones.
+    /// A read outage occurred since the last restart, so deliveries may be reordered.
     pub had_outage: bool,
-    /// A file could not be made in this life: publishes may be refused.
+    /// File creation failed since the last restart, so publishes may be rejected.
     pub was_full: bool,
-    /// The log asked for something that it must not ask for.
+    /// Describes an invalid operation submitted by the log.
     pub misuse: Option<String>,
 }
 
 impl Disk {
-    /// Something will go wrong, at the next chance for it; `chance` decides the details.
+    /// Injects a fault into the next applicable operation. `chance` seeds its details.
     pub fn fault(&mut self, fault: Fault, chance: u64) {
         // Bounded per kind, so that faults that find no operation do not displace the others.
         let queued = self.next.iter().filter(|next| next.0 == fault).count();
@@ -94,26 +95,26 @@ impl Disk {
         }
     }
 
-    /// From now on everything goes well.
+    /// Clears all pending faults.
     pub fn heal(&mut self) {
         self.outage = 0;
         self.next.clear();
         self.files_max = None;
     }
 
-    /// Whether files can be made.
+    /// Returns `true` if files can be created.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.files_max.is_none()
     }
 
-    /// Operations that have not ended.
+    /// Returns the number of operations in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The files there are, as recovery wants them.
+    /// Lists the segment files for recovery.
     #[must_use]
     pub fn infos(&self) -> Vec<SegmentInfo> {
         let info = |(&id, file): (&SegmentId, &File)| SegmentInfo {
@@ -123,10 +124,10 @@ impl Disk {
         self.files.iter().map(info).collect()
     }
 
-    /// Reads what is cached, as recovery does; how many bytes there were.
+    /// Reads through the page cache and returns the number of bytes read.
     ///
     /// # Errors
-    /// There is no such file.
+    /// Fails if the file does not exist.
     pub fn read(&self, id: SegmentId, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
         let file = self
             .files
@@ -138,10 +139,10 @@ impl Disk {
         Ok(len)
     }
 
-    /// Does what recovery asks for.
+    /// Applies a repair requested by recovery.
     ///
     /// # Panics
-    /// It names a file that was not listed.
+    /// Panics if the file does not exist.
     pub fn repair(&mut self, repair: &Repair) {
         match *repair {
             Repair::Zero {
@@ -149,14 +150,14 @@ impl Disk {
                 offset,
                 bytes,
             } => {
-                let file = self.files.get_mut(&segment).expect("it was listed");
+                let file = self.files.get_mut(&segment).expect("the segment exists");
                 file.write(offset as usize, &vec![0; bytes as usize]);
                 file.sync_all();
             }
             Repair::Sync(segment) => {
                 self.files
                     .get_mut(&segment)
-                    .expect("it was listed")
+                    .expect("the segment exists")
                     .sync_all();
             }
             Repair::Unlink(segment) => {
@@ -165,7 +166,7 @@ impl Disk {
         }
     }
 
-    /// Starts an operation; a write is done at once.
+    /// Submits an operation. Only writes complete immediately.
     pub fn submit(&mut self, op: DiskOp) -> Option<DiskDone> {
         let mut pages = Vec::new();
         match &op.kind {
@@ -179,16 +180,16 @@ impl Disk {
                 if let Some(file) = self.files.get_mut(segment) {
                     let first = *offset as usize / PAGE_BYTES;
                     if file.dirty.first().is_some_and(|&page| page < first) {
-                        self.misuse = Some("a commit above what no sync has proved".to_owned());
+                        self.misuse = Some("commit after unsynced data".to_owned());
                     }
-                    // From now on the device may have any part of it.
+                    // From here on, any part of the data may reach the device.
                     file.write(*offset as usize, buffer.as_slice());
                     let page = |page: usize| (page, file.page(page).to_vec());
                     pages = (first..first + buffer.len() / PAGE_BYTES)
                         .map(page)
                         .collect();
                 } else {
-                    self.misuse = Some(format!("commit to {segment}, which is not there"));
+                    self.misuse = Some(format!("commit to missing segment {segment}"));
                 }
             }
             DiskOpKind::Sync { segment } => {
@@ -197,7 +198,7 @@ impl Disk {
                     let page = |&page: &usize| (page, file.page(page).to_vec());
                     pages = file.dirty.iter().map(page).collect();
                 } else {
-                    self.misuse = Some(format!("sync of {segment}, which is not there"));
+                    self.misuse = Some(format!("sync of missing segment {segment}"));
                 }
             }
             _ => {}
@@ -206,7 +207,7 @@ impl Disk {
         None
     }
 
-    /// What is in flight of syncs and commits could otherwise prove each other's blocks.
+    /// Flags concurrent syncs or commits, which could mark each other's blocks as durable.
     fn one_proof_at_a_time(&mut self) {
         let proves =
             |kind: &DiskOpKind| matches!(kind, DiskOpKind::Sync { .. } | DiskOpKind::Commit { .. });
@@ -227,11 +228,11 @@ impl Disk {
             buffer,
         } = op.kind
         else {
-            unreachable!("only writes are done at once");
+            unreachable!("only writes complete inline");
         };
         let fault = self.take_fault(|fault| matches!(fault, Fault::Write | Fault::ShortWrite));
         let Some(file) = self.files.get_mut(&segment) else {
-            self.misuse = Some(format!("write to {segment}, which is not there"));
+            self.misuse = Some(format!("write to missing segment {segment}"));
             return done(op.id, Err(error(2, "no such file")), Some(buffer));
         };
         let len = match fault {
@@ -247,10 +248,10 @@ impl Disk {
         done(op.id, result, Some(buffer))
     }
 
-    /// Ends the operation at `index` of those in flight.
+    /// Completes the in-flight operation at `index`.
     ///
     /// # Panics
-    /// There are fewer.
+    /// Panics if `index` is out of range.
     pub fn complete(&mut self, index: usize) -> DiskDone {
         let InFlight {
             op: DiskOp { id, kind },
@@ -283,7 +284,7 @@ impl Disk {
                 let failed = self.take_fault(|fault| fault == Fault::Create).is_some();
                 if failed || self.files_max.is_some_and(|max| self.files.len() >= max) {
                     self.was_full = true;
-                    // A new log that took entries has nowhere to put them.
+                    // A new log has no other segment for the entries it has accepted.
                     self.harmed |= self.files.is_empty();
                     return done(id, Err(error(DiskError::ENOSPC, "no room")), None);
                 }
@@ -322,7 +323,7 @@ impl Disk {
                 done(id, Ok(0), None)
             }
             DiskOpKind::Forget { .. } => done(id, Ok(0), None),
-            DiskOpKind::Write { .. } => unreachable!("writes are done at once"),
+            DiskOpKind::Write { .. } => unreachable!("writes complete inline"),
         }
     }
 
@@ -364,7 +365,7 @@ impl Disk {
             }
             return Ok(0);
         };
-        // Some pages made it, some did not; the kernel calls all of them clean.
+        // Only some pages reach the device, but the kernel marks all of them clean.
         let mut chance = Chance(chance);
         for (page, bytes) in pages {
             if chance.one_in(2) {
@@ -389,7 +390,7 @@ impl Disk {
         if self.outage > 0 {
             self.outage -= 1;
             self.had_outage = true;
-            return Err(error(DiskError::EIO, "the device does not answer"));
+            return Err(error(DiskError::EIO, "injected read outage"));
         }
         let failed = self.failures.get(&(segment, offset)).copied();
         let may_fail = failed.is_none_or(|failed| failed < READ_FAILURES_MAX);
@@ -410,13 +411,13 @@ impl Disk {
         }
     }
 
-    /// Steps of a recycling: 0 nothing yet, 1 renamed, 2 with its new header.
+    /// Recycles a segment up to a stage: 0 unchanged, 1 renamed, 2 header rewritten.
     fn rename(&mut self, from: SegmentId, to: SegmentId, header: &PageBuf, step: u64) {
         if step == 0 {
             return;
         }
         let Some(mut file) = self.files.remove(&from) else {
-            self.misuse = Some(format!("recycling of {from}, which is not there"));
+            self.misuse = Some(format!("recycling missing segment {from}"));
             return;
         };
         if step == 2 {
@@ -426,12 +427,12 @@ impl Disk {
         self.files.insert(to, file);
     }
 
-    /// The process dies; with `power` the machine does. What is left is what the next life opens.
+    /// Simulates a process crash, or a power cut if `power` is set.
     pub fn crash(&mut self, power: bool, chance: &mut Chance) {
         for in_flight in std::mem::take(&mut self.in_flight) {
             self.crash_in_flight(in_flight, chance);
         }
-        // Sometimes all or nothing: those are the likeliest and the most often forgotten.
+        // Favor keeping everything or nothing, the most likely outcomes in practice.
         let mode = chance.below(4);
         for file in self.files.values_mut() {
             file.drop_clean();
@@ -445,7 +446,7 @@ impl Disk {
         };
     }
 
-    /// What may be there of an operation that nobody saw the end of.
+    /// Applies a random part of an operation interrupted by a crash.
     fn crash_in_flight(&mut self, in_flight: InFlight, chance: &mut Chance) {
         match in_flight.op.kind {
             DiskOpKind::Create {
@@ -524,7 +525,7 @@ impl File {
             .extend(offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
     }
 
-    /// These bytes of a page are durable now; the page is clean unless it was written again.
+    /// Persists a page snapshot and marks the page clean unless it has changed since.
     fn keep(&mut self, page: usize, bytes: &[u8]) {
         let at = page * PAGE_BYTES;
         if self.durable.len() < at + bytes.len() {
@@ -546,7 +547,7 @@ impl File {
         self.durable.truncate(bytes);
     }
 
-    /// Lets go of clean pages of the cache: the next read of them comes from the disk.
+    /// Evicts clean pages, so that later reads see their durable contents.
     fn drop_clean(&mut self) {
         self.durable.resize(self.cached.len(), 0);
         for page in 0..self.cached.len().div_ceil(PAGE_BYTES) {
@@ -558,7 +559,7 @@ impl File {
         }
     }
 
-    /// A power cut: each sector that was not synced is there or not.
+    /// Simulates a power cut, keeping or losing each unsynced sector.
     fn cut(&mut self, mode: u64, chance: &mut Chance) {
         for page in std::mem::take(&mut self.dirty) {
             let end = self.cached.len().min((page + 1) * PAGE_BYTES);

@@ -1,9 +1,7 @@
-//! A disk and a store of metadata in memory, which fail by chance: what the core asks of them ends when
-//! the caller says so, in any order.
+//! An in-memory disk and metadata store with seeded fault injection.
 //!
-//! They do what a machine may do and nothing else, so whoever survives them survives that: a power cut
-//! leaves any part of what was not synced, a failed sync forgets what it was to write. All chance comes
-//! from a seed.
+//! The caller decides when each operation completes. Faults follow real hardware: a power cut keeps
+//! an arbitrary subset of unsynced data, and a failed sync may discard dirty pages.
 #![forbid(unsafe_code)]
 
 mod chance;

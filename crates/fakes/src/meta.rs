@@ -1,4 +1,4 @@
-//! The metadata store of the engine, in memory: slow, sometimes failing, never half done.
+//! An in-memory metadata store with atomic transactions that can be delayed or failed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,17 +6,17 @@ use pelton_broker::{MetaDone, MetaOp};
 
 use crate::chance::Chance;
 
-/// One store for all shards; each shard has one transaction in flight at a time, as the shell does.
+/// The store shared by all shards. Each shard has at most one transaction in flight.
 #[derive(Debug, Default)]
 pub struct Meta {
     store: BTreeMap<String, Vec<u8>>,
     queues: Vec<VecDeque<MetaOp>>,
-    /// The next transactions of these shards fail.
+    /// Whether each shard's next transaction fails.
     fail: Vec<bool>,
 }
 
 impl Meta {
-    /// An empty one for so many shards.
+    /// Creates an empty store.
     #[must_use]
     pub fn new(shards: usize) -> Meta {
         Meta {
@@ -26,7 +26,7 @@ impl Meta {
         }
     }
 
-    /// Every key and value, in order.
+    /// Returns all records in key order.
     #[must_use]
     pub fn records(&self) -> Vec<(String, Vec<u8>)> {
         let pair = |(key, value): (&String, &Vec<u8>)| (key.clone(), value.clone());
@@ -38,27 +38,27 @@ impl Meta {
         self.queues[shard].push_back(op);
     }
 
-    /// Whether a shard waits for a transaction.
+    /// Returns `true` if the shard has a pending transaction.
     #[must_use]
     pub fn in_flight(&self, shard: usize) -> bool {
         !self.queues[shard].is_empty()
     }
 
-    /// The next transaction of a shard fails.
+    /// Fails the shard's next transaction.
     pub fn fail_next(&mut self, shard: usize) {
         self.fail[shard] = true;
     }
 
-    /// From now on everything goes well.
+    /// Clears all pending faults.
     pub fn heal(&mut self) {
         self.fail.fill(false);
     }
 
-    /// Ends the transaction in flight.
+    /// Completes the shard's oldest transaction.
     pub fn complete(&mut self, shard: usize) -> Option<MetaDone> {
         let op = self.queues[shard].pop_front()?;
         if std::mem::take(&mut self.fail[shard]) {
-            let result = Err("the store said no".to_owned());
+            let result = Err("injected metadata failure".to_owned());
             return Some(MetaDone {
                 token: op.token,
                 result,
@@ -81,8 +81,8 @@ impl Meta {
         }
     }
 
-    /// The process dies: what is in flight is done as a whole or not at all, the rest never was. Says
-    /// for each shard whether it is done.
+    /// Simulates a crash: in-flight transactions commit or abort at random, and queued ones are
+    /// dropped. Returns whether each shard's transaction committed.
     pub fn crash(&mut self, chance: &mut Chance) -> Vec<bool> {
         self.heal();
         let mut done = vec![false; self.queues.len()];

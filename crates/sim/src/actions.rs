@@ -1,4 +1,4 @@
-//! What clients do, step by step: each step finds its subject, tells the core, and tells the oracle.
+//! Client steps. Each selects a target and applies one action to both the broker and the model.
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
@@ -6,21 +6,21 @@ use pelton_broker::{InitialPosition, Publish, SeekTo};
 use pelton_fakes::Chance;
 
 use crate::clients::{Owed, Producer};
-use crate::core::{Ask, Say};
-use crate::cursor::Still;
+use crate::core::{ClientRequest, Command};
+use crate::cursor::AckSet;
 use crate::keys::KEYS;
-use crate::oracle::{Check, Entry, Fate, hold};
-use crate::replies::Asked;
-use crate::requests::Want;
+use crate::oracle::{Check, Entry, PublishState, ensure};
+use crate::replies::Expected;
+use crate::requests::Operation;
 use crate::sequences::{numbered, producer_name};
 use crate::steps::Step;
-use crate::wishes::{delay_ns, policy, wish};
+use crate::wishes::{delay_ns, policy, subscribe_options};
 use crate::world::World;
 
-/// Subscriptions of a topic; the last one is of readers.
+/// Subscriptions per topic. The last one is non-durable.
 const SUBS: u8 = 4;
-/// Picks from here on name one of all that ever were, also those that have left.
-const ANYBODY: u8 = 240;
+/// Picks at or above this value may also select closed clients.
+const INCLUDE_CLOSED: u8 = 240;
 
 impl World {
     pub(crate) fn client_step(&mut self, step: Step) -> Check {
@@ -51,9 +51,14 @@ impl World {
                 let (topic, sub) = (self.topic(topic), sub % SUBS);
                 let initial = self.initial(topic, start % 8, who);
                 let habit = 5 * topic + usize::from(sub);
-                let wish = wish((habit, sub == SUBS - 1), kind, who);
+                let subscribe_options = subscribe_options((habit, sub == SUBS - 1), kind, who);
                 let granted = u32::from(granted);
-                self.subscribe(topic, &format!("s{sub}"), (wish, initial), granted)
+                self.subscribe(
+                    topic,
+                    &format!("s{sub}"),
+                    (subscribe_options, initial),
+                    granted,
+                )
             }
             Step::Unsubscribe { topic, sub } => {
                 self.unsubscribe(self.topic(topic), &format!("s{}", sub % SUBS))
@@ -72,17 +77,17 @@ impl World {
                 Some(consumer) => self.flush_acks(consumer),
                 None => Ok(()),
             },
-            Step::Ack { consumer, pick } => self.say_of_one(consumer, pick, Say::Ack),
+            Step::Ack { consumer, pick } => self.send_for_entry(consumer, pick, Command::Ack),
             Step::AckRun {
                 consumer,
                 pick,
                 entries,
-            } => self.say_of_one(consumer, pick, |at| Say::AckRun(at, u32::from(entries))),
+            } => self.send_for_entry(consumer, pick, |at| Command::AckRun(at, u32::from(entries))),
             Step::AckBatch {
                 consumer,
                 pick,
                 seed,
-            } => self.say_of_one(consumer, pick, |at| Say::AckBatch(at, still(seed))),
+            } => self.send_for_entry(consumer, pick, |at| Command::AckBatch(at, still(seed))),
             Step::AckCumulative {
                 consumer,
                 pick,
@@ -93,13 +98,13 @@ impl World {
                 } else {
                     Vec::new()
                 };
-                self.say_of_one(consumer, pick, |at| Say::AckCumulative(at, still))
+                self.send_for_entry(consumer, pick, |at| Command::AckCumulative(at, still))
             }
-            Step::AckFalse {
+            Step::InvalidAck {
                 consumer,
                 pick,
                 kind,
-            } => self.ack_false(consumer, pick, kind),
+            } => self.invalid_ack(consumer, pick, kind),
             Step::Nack {
                 consumer,
                 pick,
@@ -107,16 +112,18 @@ impl World {
                 delay,
             } => {
                 for offset in 0..entries {
-                    let nack = |at| Say::Nack(at, delay_ns(delay));
-                    self.say_of_one(consumer, pick.wrapping_add(offset), nack)?;
+                    let nack = |at| Command::Nack(at, delay_ns(delay));
+                    self.send_for_entry(consumer, pick.wrapping_add(offset), nack)?;
                 }
                 Ok(())
             }
             Step::NackAll { consumer } => match self.consumer(consumer) {
-                Some(consumer) => self.say(consumer, &Say::NackAll),
+                Some(consumer) => self.send(consumer, &Command::NackAll),
                 None => Ok(()),
             },
-            Step::Release { consumer, pick } => self.say_of_one(consumer, pick, Say::Release),
+            Step::Release { consumer, pick } => {
+                self.send_for_entry(consumer, pick, Command::Release)
+            }
             Step::Seek {
                 topic,
                 sub,
@@ -135,17 +142,17 @@ impl World {
             Step::SetPolicy { topic, seed } => {
                 let (topic, mut policy) = (self.topic(topic), policy(seed));
                 if self.oracle.topics[topic].durability == Durability::NonPersistent {
-                    // What is dropped for want of a token is not followed.
+                    // The model does not track entries dropped by a rate limit.
                     policy.dispatch_rate = DispatchRate::default();
                     policy.subscription_dispatch_rate = DispatchRate::default();
                 }
                 self.set_policy(topic, policy)
             }
-            _ => unreachable!("{step:?} is of the world"),
+            _ => unreachable!("{step:?} is not a client step"),
         }
     }
 
-    /// Where a new subscription starts: mostly at the first entry.
+    /// Chooses the initial position of a subscription, usually the earliest.
     fn initial(&self, topic: usize, start: u8, pick: u8) -> InitialPosition {
         match (start, self.any_position(topic, pick)) {
             (0, _) => InitialPosition::Latest,
@@ -176,7 +183,7 @@ impl World {
         }
     }
 
-    /// Of any entry that somebody knows of, or behind the last one.
+    /// Picks the position of a known entry, or one past the end.
     fn any_position(&self, topic: usize, pick: u8) -> Option<Position> {
         let life = self.oracle.topics[topic].life.as_ref()?;
         let at = usize::from(pick).checked_rem(life.entries.len() + 1)?;
@@ -193,33 +200,43 @@ impl World {
     }
 
     fn producer(&self, pick: u8) -> Option<usize> {
-        let wanted = |p: &&usize| pick >= ANYBODY || self.producers[**p].open;
+        let wanted = |p: &&usize| pick >= INCLUDE_CLOSED || self.producers[**p].open;
         nth(&(0..self.producers.len()).collect::<Vec<_>>(), pick, wanted)
     }
 
     fn consumer(&self, pick: u8) -> Option<usize> {
         let of = |at: usize| &self.consumers[at];
-        let wanted = |c: &&usize| of(**c).told && (pick >= ANYBODY || of(**c).attached);
+        let wanted = |c: &&usize| of(**c).reported && (pick >= INCLUDE_CLOSED || of(**c).attached);
         nth(&(0..self.consumers.len()).collect::<Vec<_>>(), pick, wanted)
     }
 
     pub(crate) fn open_topic(&mut self, topic: usize, odd: bool) -> Check {
         let state = &self.oracle.topics[topic];
         let name = state.name.clone();
-        // Behind a deletion it would be made with that.
+        // After a pending deletion, the request would create the topic with the other durability.
         let odd = odd && state.life.is_some() && state.waiting.is_none();
         let asked_for = match (odd, state.durability) {
             (false, durability) => durability,
             (true, Durability::Memory) => Durability::Synced,
             (true, _) => Durability::Memory,
         };
-        let want = Want::OpenTopic(asked_for);
-        self.want(topic, None, Ask::OpenTopic(name, asked_for), want)
+        let operation = Operation::OpenTopic(asked_for);
+        self.request(
+            topic,
+            None,
+            ClientRequest::OpenTopic(name, asked_for),
+            operation,
+        )
     }
 
     fn delete_topic(&mut self, topic: usize) -> Check {
         let name = self.oracle.topics[topic].name.clone();
-        self.want(topic, None, Ask::DeleteTopic(name), Want::DeleteTopic)
+        self.request(
+            topic,
+            None,
+            ClientRequest::DeleteTopic(name),
+            Operation::DeleteTopic,
+        )
     }
 
     fn open_producer(&mut self, topic: usize) -> Check {
@@ -245,8 +262,13 @@ impl World {
             owed: std::collections::BTreeMap::new(),
             life: serial,
         });
-        let want = Want::OpenProducer(producer);
-        self.want(topic, Some(serial), Ask::OpenProducer(id, slot), want)
+        let operation = Operation::OpenProducer(producer);
+        self.request(
+            topic,
+            Some(serial),
+            ClientRequest::OpenProducer(id, slot),
+            operation,
+        )
     }
 
     fn close_producer(&mut self, producer: usize) -> Check {
@@ -259,7 +281,7 @@ impl World {
             }
         }
         let shard = self.oracle.topics[of.topic].shard;
-        self.ask(shard, Ask::CloseProducer(id), Asked::Done)
+        self.ask(shard, ClientRequest::CloseProducer(id), Expected::Done)
     }
 
     fn publish(&mut self, producer: usize, entries: u8, size: u8) -> Check {
@@ -290,7 +312,7 @@ impl World {
                 sequence: numbers.map_or(sequence, |numbers| numbers.last),
                 numbered: numbers.map(|numbers| (name.clone(), numbers.last)),
                 publish_ms: self.now.wall_ms,
-                fate: Fate::Owed,
+                fate: PublishState::Owed,
             };
             let offered = Publish {
                 body: &entry.body.clone(),
@@ -301,17 +323,17 @@ impl World {
                 arrived_ns: self.now.mono_ns,
                 ..Publish::default()
             };
-            // Its age is looked at once a second.
-            let takes_less = life.takes_less(0).filter(|_| counted);
-            let owed = repeats.map_or(Owed::Entry(life.entries.len()), Owed::Repeats);
+            // The age quota is only checked once per second.
+            let exceeded_quota = life.exceeded_quota(0).filter(|_| counted);
+            let owed = repeats.map_or(Owed::Entry(life.entries.len()), Owed::DuplicateOf);
             of.owed.insert(sequence, owed);
             of.next_sequence += 1;
             life.entries
                 .extend(Some(entry).filter(|_| repeats.is_none()));
             let taken = self.shards[shard].core.publish(id, offered, self.now);
             if !taken {
-                // It is offered again another time, as another one.
-                hold("D141 held", repeats.is_none(), || {
+                // A held publish is abandoned; later steps publish new entries.
+                ensure("held publish", repeats.is_none(), || {
                     format!("entry {number} is held")
                 })?;
                 self.oracle.life(topic).entries.pop();
@@ -330,11 +352,11 @@ impl World {
             {
                 life.set_refused(&name, numbers, refused);
             }
-            hold("D132 taken", refused || !life.ended, || {
-                format!("entry {number} comes after the end")
+            ensure("publish after termination", refused || !life.ended, || {
+                format!("entry {number} accepted after termination")
             })?;
-            hold("D128 taken", refused || takes_less.is_none(), || {
-                format!("entry {number}, and {takes_less:?}")
+            ensure("backlog quota", refused || exceeded_quota.is_none(), || {
+                format!("entry {number} accepted despite {exceeded_quota:?}")
             })?;
         }
         Ok(())
@@ -356,21 +378,26 @@ impl World {
         let ack = self.oracle.last_ack;
         self.ask(
             shard,
-            Ask::FlushAcks(id),
-            Asked::FlushAcks { consumer, ack },
+            ClientRequest::FlushAcks(id),
+            Expected::FlushAcks { consumer, ack },
         )
     }
 
     pub(crate) fn ack(&mut self, consumer: usize, index: usize) -> Check {
         let topic = self.consumers[consumer].topic;
         match self.oracle.life(topic).position(index) {
-            Some(position) => self.say(consumer, &Say::Ack(position)),
+            Some(position) => self.send(consumer, &Command::Ack(position)),
             None => Ok(()),
         }
     }
 
-    /// Two of three are of entries that it holds, the others of any that it saw of late.
-    fn say_of_one(&mut self, consumer: u8, pick: u8, say: impl FnOnce(Position) -> Say) -> Check {
+    /// Acks or nacks an unacked entry two times in three, otherwise any recent delivery.
+    fn send_for_entry(
+        &mut self,
+        consumer: u8,
+        pick: u8,
+        command: impl FnOnce(Position) -> Command,
+    ) -> Check {
         let Some(consumer) = self.consumer(consumer) else {
             return Ok(());
         };
@@ -386,13 +413,13 @@ impl World {
         let life = self.oracle.topics[of.topic].life.as_ref();
         let position = index.and_then(|index| life.and_then(|life| life.position(index)));
         match position {
-            Some(position) => self.say(consumer, &say(position)),
+            Some(position) => self.send(consumer, &command(position)),
             None => Ok(()),
         }
     }
 
-    /// What no honest consumer says.
-    fn ack_false(&mut self, consumer: u8, pick: u8, kind: u8) -> Check {
+    /// Sends an ack that a well-behaved consumer would not send.
+    fn invalid_ack(&mut self, consumer: u8, pick: u8, kind: u8) -> Check {
         let Some(consumer) = self.consumer(consumer) else {
             return Ok(());
         };
@@ -420,47 +447,52 @@ impl World {
             entry: u64::from(pick),
         };
         if kind % 9 == 8 {
-            // An attachment that a seek ended has nothing to say (rule D99).
+            // Commands under a consumer id from before a seek must be ignored.
             if let Some((ended, at)) = self.consumers[consumer].ended.zip(any) {
-                self.shards[shard].core.say(ended, &Say::Ack(at), self.now);
+                self.shards[shard]
+                    .core
+                    .send(ended, &Command::Ack(at), self.now);
             }
             return self.pump(shard);
         }
-        let say = match kind % 9 {
-            // Of any entry of the topic, whoever has it.
-            0 => any.map(Say::Ack),
-            1 => any.map(|at| Say::Nack(at, None)),
-            2 => last(topic).map(|at| Say::Ack(beyond(at))),
-            3 => last(topic).map(|at| Say::AckCumulative(beyond(at), Vec::new())),
-            4 => Some(Say::Ack(nowhere)),
-            5 => Some(Say::AckRun(nowhere, u32::MAX)),
-            6 => nth(&others, pick, |_| true).and_then(last).map(Say::Ack),
-            _ => any.map(|at| Say::AckRun(at, 1 + 3 * u32::from(pick))),
+        let command = match kind % 9 {
+            // Any entry of the topic, even one held by another consumer.
+            0 => any.map(Command::Ack),
+            1 => any.map(|at| Command::Nack(at, None)),
+            2 => last(topic).map(|at| Command::Ack(beyond(at))),
+            3 => last(topic).map(|at| Command::AckCumulative(beyond(at), Vec::new())),
+            4 => Some(Command::Ack(nowhere)),
+            5 => Some(Command::AckRun(nowhere, u32::MAX)),
+            6 => nth(&others, pick, |_| true)
+                .and_then(last)
+                .map(Command::Ack),
+            _ => any.map(|at| Command::AckRun(at, 1 + 3 * u32::from(pick))),
         };
-        match say {
-            Some(say) => self.say(consumer, &say),
+        match command {
+            Some(command) => self.send(consumer, &command),
             None => Ok(()),
         }
     }
 
-    fn say(&mut self, consumer: usize, say: &Say) -> Check {
+    fn send(&mut self, consumer: usize, command: &Command) -> Check {
         let of = &self.consumers[consumer];
         let (Some(id), shard) = (of.id, self.oracle.topics[of.topic].shard) else {
             return Ok(());
         };
-        self.oracle.said(consumer, of, say, self.now.mono_ns);
-        self.shards[shard].core.say(id, say, self.now);
+        self.oracle
+            .apply_command(consumer, of, command, self.now.mono_ns);
+        self.shards[shard].core.send(id, command, self.now);
         self.pump(shard)
     }
 }
 
-/// The wanted one that a pick names, modulo how many there are.
+/// Returns the `pick`-th element that satisfies `wanted`, wrapping around.
 fn nth(all: &[usize], pick: u8, wanted: impl FnMut(&&usize) -> bool) -> Option<usize> {
     let all: Vec<usize> = all.iter().filter(wanted).copied().collect();
     all.get(usize::from(pick).checked_rem(all.len())?).copied()
 }
 
-/// The lowest slot that nobody uses, as the shell gives them out.
+/// Returns the lowest free slot, as the shard runtime does.
 pub(crate) fn free_slot<T>(all: &[T], used: impl Fn(&T) -> Option<u32>) -> u32 {
     let used: Vec<u32> = all.iter().filter_map(used).collect();
     (0..)
@@ -474,8 +506,8 @@ fn key_of(number: u64) -> u32 {
     KEYS.get(of_all as usize).copied().unwrap_or(0).into()
 }
 
-/// Any messages of a batch; now and then too many words, or too few.
-fn still(seed: u16) -> Still {
+/// Returns a random ack set, occasionally with too many or too few words.
+fn still(seed: u16) -> AckSet {
     let mut chance = Chance(u64::from(seed));
     let words = [1, 1, 1, 2, 16, 17][chance.below(6) as usize];
     let mut word = || match chance.below(4) {
@@ -495,7 +527,7 @@ fn messages(number: u64, size: u8) -> u32 {
     }
 }
 
-/// Its number, then filler: most are short, few fill a segment.
+/// Builds a payload from the entry number and filler. Most are short; a few fill a segment.
 fn body(number: u64, size: u8) -> Vec<u8> {
     let len = match size / 8 {
         0 => 20_000,

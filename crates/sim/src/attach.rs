@@ -1,14 +1,14 @@
-//! Consumers come and go, and what a topic's subscriptions go by changes.
+//! Steps that attach and close consumers or change a topic's policy.
 
 use pelton_broker::{InitialPosition, Policy, SeekTo};
 
 use crate::actions::free_slot;
 use crate::clients::Consumer;
-use crate::core::Ask;
-use crate::oracle::{Check, hold};
-use crate::replies::Asked;
-use crate::requests::Want;
-use crate::sub::Wish;
+use crate::core::ClientRequest;
+use crate::oracle::{Check, ensure};
+use crate::replies::Expected;
+use crate::requests::Operation;
+use crate::sub::SubscribeOptions;
 use crate::world::World;
 
 impl World {
@@ -16,7 +16,7 @@ impl World {
         &mut self,
         topic: usize,
         name: &str,
-        (wish, initial): (Wish, InitialPosition),
+        (subscribe_options, initial): (SubscribeOptions, InitialPosition),
         granted: u32,
     ) -> Check {
         let state = &mut self.oracle.topics[topic];
@@ -29,29 +29,30 @@ impl World {
             let here = self.oracle.topics[c.topic].shard == shard;
             (here && (c.attached || c.asked.is_some())).then_some(c.slot)
         });
-        let (mut consumer, account) = Consumer::new(&wish, topic, name.to_owned(), slot);
-        let ask = Ask::Subscribe {
+        let (mut consumer, account) =
+            Consumer::new(&subscribe_options, topic, name.to_owned(), slot);
+        let ask = ClientRequest::Subscribe {
             topic: id,
             sub: name.to_owned(),
-            wish: wish.clone(),
+            subscribe_options: subscribe_options.clone(),
             initial,
             account,
             slot,
         };
         if granted > 0 {
             let rung = consumer.grant(granted);
-            hold("D12 doorbell", !rung, || {
-                "nobody waits for a newcomer".to_owned()
+            ensure("doorbell", !rung, || {
+                "early grant requested a wake-up".to_owned()
             })?;
         }
-        let want = Want::Subscribe(self.consumers.len(), wish, initial);
+        let operation = Operation::Subscribe(self.consumers.len(), subscribe_options, initial);
         self.consumers.push(consumer);
-        self.want(topic, Some(serial), ask, want)
+        self.request(topic, Some(serial), ask, operation)
     }
 
     pub(crate) fn close_consumer(&mut self, consumer: usize) -> Check {
         let of = &mut self.consumers[consumer];
-        let (Some(id), topic) = (of.id.filter(|_| of.told), of.topic) else {
+        let (Some(id), topic) = (of.id.filter(|_| of.reported), of.topic) else {
             return Ok(());
         };
         let (came_back, now_ns) = (of.came_back(), self.now.mono_ns);
@@ -65,7 +66,7 @@ impl World {
             }
         }
         let shard = self.oracle.topics[topic].shard;
-        self.ask(shard, Ask::CloseConsumer(id), Asked::Done)
+        self.ask(shard, ClientRequest::CloseConsumer(id), Expected::Done)
     }
 
     pub(crate) fn unsubscribe(&mut self, topic: usize, name: &str) -> Check {
@@ -73,8 +74,8 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = Ask::Unsubscribe(id, name.clone());
-        self.want(topic, Some(life), ask, Want::Unsubscribe(name))
+        let ask = ClientRequest::Unsubscribe(id, name.clone());
+        self.request(topic, Some(life), ask, Operation::Unsubscribe(name))
     }
 
     pub(crate) fn seek(&mut self, topic: usize, name: &str, to: SeekTo) -> Check {
@@ -82,8 +83,8 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = Ask::Seek(id, name.clone(), to.clone());
-        self.want(topic, Some(life), ask, Want::Seek(name, to))
+        let ask = ClientRequest::Seek(id, name.clone(), to.clone());
+        self.request(topic, Some(life), ask, Operation::Seek(name, to))
     }
 
     pub(crate) fn terminate(&mut self, topic: usize) -> Check {
@@ -91,7 +92,12 @@ impl World {
             return Ok(());
         };
         let life = life.serial;
-        self.want(topic, Some(life), Ask::Terminate(id), Want::Terminate)
+        self.request(
+            topic,
+            Some(life),
+            ClientRequest::Terminate(id),
+            Operation::Terminate,
+        )
     }
 
     pub(crate) fn last_position(&mut self, topic: usize, name: &str) -> Check {
@@ -99,8 +105,8 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = Ask::LastPosition(id, name.clone());
-        self.want(topic, Some(life), ask, Want::LastPosition(name))
+        let ask = ClientRequest::LastPosition(id, name.clone());
+        self.request(topic, Some(life), ask, Operation::LastPosition(name))
     }
 
     pub(crate) fn set_policy(&mut self, topic: usize, policy: Policy) -> Check {
@@ -108,7 +114,7 @@ impl World {
             return Ok(());
         };
         let (life, policy) = (life.serial, Box::new(policy));
-        let ask = Ask::SetPolicy(id, policy.clone());
-        self.want(topic, Some(life), ask, Want::SetPolicy(policy))
+        let ask = ClientRequest::SetPolicy(id, policy.clone());
+        self.request(topic, Some(life), ask, Operation::SetPolicy(policy))
     }
 }

@@ -1,37 +1,37 @@
-//! Those who use the core: producers and consumers, as the handles of the API would.
+//! Simulated producers and consumers, which behave like the library's handles.
 
 use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Grant, Granter};
 use pelton_broker::{ConsumerId, ProducerId};
 
-use crate::sub::Wish;
+use crate::sub::SubscribeOptions;
 
 #[derive(Debug)]
 pub(crate) struct Producer {
     pub(crate) topic: usize,
     pub(crate) slot: u32,
     pub(crate) id: Option<ProducerId>,
-    /// The request for it, until that is answered.
+    /// Id of the pending open request.
     pub(crate) asked: Option<u64>,
-    /// The core has it.
+    /// True while open in the broker.
     pub(crate) open: bool,
-    /// It was told that nothing more is taken.
+    /// True once notified that the topic is terminated.
     pub(crate) at_end: bool,
     pub(crate) next_sequence: u64,
-    /// Sequences without an answer.
+    /// Publishes awaiting a receipt, by sequence.
     pub(crate) owed: BTreeMap<u64, Owed>,
-    /// The topic as it was made: another with the same name is not this producer's.
+    /// Incarnation of the topic, which tells it apart from a recreated one.
     pub(crate) life: u64,
 }
 
-/// What an answer is about.
+/// A publish that awaits its receipt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Owed {
-    /// The entry in this place of its topic.
+    /// The entry at this index of the topic.
     Entry(usize),
-    /// One that must not be stored: this is the highest sequence of its name.
-    Repeats(u64),
+    /// A duplicate, with the highest sequence id of its producer name.
+    DuplicateOf(u64),
 }
 
 #[derive(Debug)]
@@ -42,36 +42,41 @@ pub(crate) struct Consumer {
     pub(crate) sub: String,
     pub(crate) slot: u32,
     pub(crate) id: Option<ConsumerId>,
-    /// The request for it, until that is answered.
+    /// Id of the pending subscribe request.
     pub(crate) asked: Option<u64>,
-    /// The core has it.
+    /// True while attached in the broker.
     pub(crate) attached: bool,
-    /// It knows that it is attached.
-    pub(crate) told: bool,
+    /// True once the subscribe reply has arrived.
+    pub(crate) reported: bool,
     granter: Granter,
-    /// It was told that nothing more comes.
+    /// True once notified of the end of the topic.
     pub(crate) at_end: bool,
-    /// The attachment that the last seek ended.
+    /// The consumer id invalidated by the last seek.
     pub(crate) ended: Option<ConsumerId>,
     pub(crate) granted: u64,
     pub(crate) delivered: u64,
-    /// Every entry it was given, in order.
+    /// All delivered entries, in order.
     pub(crate) saw: Vec<usize>,
 }
 
 impl Consumer {
-    pub(crate) fn new(wish: &Wish, topic: usize, sub: String, slot: u32) -> (Consumer, Account) {
+    pub(crate) fn new(
+        subscribe_options: &SubscribeOptions,
+        topic: usize,
+        sub: String,
+        slot: u32,
+    ) -> (Consumer, Account) {
         let (granter, account) = Granter::pair();
         let consumer = Consumer {
-            name: wish.name.clone(),
-            priority: wish.priority,
+            name: subscribe_options.name.clone(),
+            priority: subscribe_options.priority,
             topic,
             sub,
             slot,
             id: None,
             asked: None,
             attached: false,
-            told: false,
+            reported: false,
             granter,
             at_end: false,
             ended: None,
@@ -82,20 +87,20 @@ impl Consumer {
         (consumer, account)
     }
 
-    /// A seek ended its attachment, which goes on as a new one.
-    pub(crate) fn begin_again(&mut self, becomes: ConsumerId, granter: Granter) {
+    /// Switches to the new attachment created by a seek.
+    pub(crate) fn reattach(&mut self, becomes: ConsumerId, granter: Granter) {
         self.ended = self.id.replace(becomes);
         self.granter = granter;
         self.at_end = false;
         (self.granted, self.delivered) = (0, 0);
     }
 
-    /// Whether it has asked for anything since the last seek, if there was one.
+    /// Returns `false` if the consumer was reset by a seek and has granted no permits since.
     pub(crate) fn came_back(&self) -> bool {
         self.ended.is_none() || self.granted > 0
     }
 
-    /// Asks for messages; true if the shard's doorbell is to be rung.
+    /// Grants permits. Returns `true` if the shard must be woken.
     pub(crate) fn grant(&mut self, messages: u32) -> bool {
         let grant = self.granter.grant(messages);
         if grant != Grant::Ignored {

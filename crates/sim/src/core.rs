@@ -1,4 +1,4 @@
-//! The real core of one shard, and every arm that names its events, requests and effects.
+//! Drives one shard's broker, translating to and from its events, requests and effects.
 
 use std::collections::BTreeMap;
 
@@ -15,50 +15,50 @@ use pelton_broker::{
 };
 use pelton_fakes::{Disk, Meta};
 
-use crate::cursor::Still;
-use crate::oracle::{Check, hold};
+use crate::cursor::AckSet;
+use crate::oracle::{Check, ensure};
 use crate::sequences::{names, producer_name};
-use crate::sub::Wish;
+use crate::sub::SubscribeOptions;
 
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct Driver {
     broker: Broker,
     shard: usize,
 }
 
-/// What came out of the core for its clients.
+/// A broker effect that the simulation observes.
 #[derive(Debug)]
-pub(crate) enum Out {
-    HandOver(HandOver),
-    /// An attachment ends and goes on as a new one.
+pub(crate) enum Output {
+    Delivery(Delivery),
+    /// A seek replaced the first consumer id with the second.
     Reset(ConsumerId, ConsumerId, Granter),
-    /// A consumer is told that nothing more comes, a producer that nothing more is taken.
+    /// The consumer reached the end of a terminated topic.
     EndOfTopic(ConsumerId),
     Terminated(ProducerId),
-    /// A copy is to go to a dead-letter topic; the number comes back with what became of it.
+    /// A dead letter to publish, and the id under which to report the outcome.
     Letter(u64, Box<Letter>),
-    /// A consumer is told whether it is the active one.
+    /// A Failover consumer became active or inactive.
     Active(ConsumerId, bool),
     Receipts(Receipts),
     Reply(u64, Result<Reply, RequestError>),
-    /// Name of a topic whose record is being written, or removed.
+    /// A topic's metadata record is being written or removed.
     Write(String, Option<Box<TopicRecord>>),
     Poisoned,
 }
 
-/// A run as a consumer gets it.
+/// Consecutive entries delivered to one consumer.
 #[derive(Debug)]
-pub(crate) struct HandOver {
+pub(crate) struct Delivery {
     pub(crate) consumer: ConsumerId,
-    pub(crate) entries: Vec<Delivered>,
+    pub(crate) entries: Vec<DeliveredEntry>,
     pub(crate) messages: u32,
     pub(crate) redeliveries: u32,
-    pub(crate) still: Option<Still>,
+    pub(crate) still: Option<AckSet>,
 }
 
-/// One entry as a consumer gets it.
+/// A delivered entry.
 #[derive(Clone, Debug)]
-pub(crate) struct Delivered {
+pub(crate) struct DeliveredEntry {
     pub(crate) position: Position,
     pub(crate) body: Vec<u8>,
     pub(crate) messages: u32,
@@ -68,9 +68,9 @@ pub(crate) struct Delivered {
     pub(crate) properties: Vec<u8>,
 }
 
-/// What a client asks for.
+/// A client request.
 #[derive(Debug)]
-pub(crate) enum Ask {
+pub(crate) enum ClientRequest {
     OpenTopic(String, Durability),
     DeleteTopic(String),
     OpenProducer(TopicId, u32),
@@ -78,7 +78,7 @@ pub(crate) enum Ask {
     Subscribe {
         topic: TopicId,
         sub: String,
-        wish: Wish,
+        subscribe_options: SubscribeOptions,
         initial: InitialPosition,
         account: Account,
         slot: u32,
@@ -90,48 +90,48 @@ pub(crate) enum Ask {
     Seek(TopicId, String, SeekTo),
     LastPosition(TopicId, String),
     Terminate(TopicId),
-    /// As the shell does for another shard.
+    /// A dead letter, forwarded as if from another shard.
     Letter(Box<Letter>),
     BeginCopy(Box<CopyHead>),
     EndCopy(CopyId, Box<CopyEnd>),
 }
 
-/// What a consumer says of entries.
+/// An ack or redelivery command from a consumer.
 #[derive(Clone, Debug)]
-pub(crate) enum Say {
+pub(crate) enum Command {
     Ack(Position),
     AckRun(Position, u32),
-    /// With what is left of it.
-    AckBatch(Position, Still),
-    AckCumulative(Position, Still),
-    /// With the delay that it asks for, in nanoseconds.
+    /// Carries the messages that remain unacked.
+    AckBatch(Position, AckSet),
+    AckCumulative(Position, AckSet),
+    /// Carries the requested delay in nanoseconds.
     Nack(Position, Option<u64>),
     NackAll,
     Release(Position),
     Reject(Position),
 }
 
-/// A topic as recovery found it.
+/// A recovered topic.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) record: TopicRecord,
     pub(crate) durability: Durability,
     pub(crate) positions: Vec<Position>,
-    /// The highest of each producer's name.
+    /// Highest sequence id per producer name.
     pub(crate) sequences: BTreeMap<String, u64>,
-    /// By durable id of the subscription.
+    /// Cursors by durable subscription id.
     pub(crate) cursors: Vec<(u64, CursorState)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Opened {
-    pub(crate) core: Core,
+    pub(crate) core: Driver,
     pub(crate) found: Vec<Found>,
     pub(crate) clean: bool,
 }
 
-impl Core {
-    /// Opens what is on the disk, as the shell does, and says what a second look at it found.
+impl Driver {
+    /// Recovers the log and starts a broker. Recovers twice to check that repairs are idempotent.
     pub(crate) fn open(
         shard: usize,
         options: &LogOptions,
@@ -145,7 +145,7 @@ impl Core {
         }
         let again = recover(options, disk)?;
         if again.cursors != first.cursors || again.report.entries != first.report.entries {
-            return Err("recovering again finds something else".to_owned());
+            return Err("second recovery gave a different result".to_owned());
         }
         if let Some(torn) = again.report.torn {
             return Err(format!("{torn:?} is still torn after the repairs"));
@@ -160,55 +160,55 @@ impl Core {
         let mut broker = Broker::new(again.log, options);
         let restored = broker.restore(records, &again.cursors, now);
         restored.map_err(|error| error.to_string())?;
-        let core = Core { broker, shard };
+        let core = Driver { broker, shard };
         Ok(Opened { core, found, clean })
     }
 
-    pub(crate) fn ask(&mut self, id: u64, ask: Ask, now: Now) {
+    pub(crate) fn ask(&mut self, id: u64, ask: ClientRequest, now: Now) {
         let request = match ask {
-            Ask::OpenTopic(name, durability) => Request::OpenTopic { name, durability },
-            Ask::DeleteTopic(name) => Request::DeleteTopic { name },
-            Ask::OpenProducer(topic, slot) => {
+            ClientRequest::OpenTopic(name, durability) => Request::OpenTopic { name, durability },
+            ClientRequest::DeleteTopic(name) => Request::DeleteTopic { name },
+            ClientRequest::OpenProducer(topic, slot) => {
                 let shared = OpenProducer::shared(topic, producer_name(slot));
                 Request::from(OpenProducer { slot, ..shared })
             }
-            Ask::CloseProducer(producer) => Request::CloseProducer { producer },
-            Ask::Subscribe {
+            ClientRequest::CloseProducer(producer) => Request::CloseProducer { producer },
+            ClientRequest::Subscribe {
                 topic,
                 sub: subscription,
-                wish,
+                subscribe_options,
                 initial,
                 account,
                 slot,
             } => Request::Subscribe(Box::new(Subscribe {
                 topic,
                 subscription,
-                kind: wish.kind,
+                kind: subscribe_options.kind,
                 initial,
-                durable: wish.durable,
-                consumer: wish.name,
-                priority_level: wish.priority,
-                key_shared: wish.keys,
+                durable: subscribe_options.durable,
+                consumer: subscribe_options.name,
+                priority_level: subscribe_options.priority,
+                key_shared: subscribe_options.keys,
                 account,
                 slot,
             })),
-            Ask::CloseConsumer(consumer) => Request::CloseConsumer { consumer },
-            Ask::FlushAcks(consumer) => Request::FlushAcks { consumer },
-            Ask::Unsubscribe(topic, subscription) => Request::Unsubscribe {
+            ClientRequest::CloseConsumer(consumer) => Request::CloseConsumer { consumer },
+            ClientRequest::FlushAcks(consumer) => Request::FlushAcks { consumer },
+            ClientRequest::Unsubscribe(topic, subscription) => Request::Unsubscribe {
                 topic,
                 subscription,
             },
-            Ask::SetPolicy(topic, policy) => Request::SetPolicy { topic, policy },
-            Ask::Seek(topic, subscription, to) => Request::Seek {
+            ClientRequest::SetPolicy(topic, policy) => Request::SetPolicy { topic, policy },
+            ClientRequest::Seek(topic, subscription, to) => Request::Seek {
                 topic,
                 subscription,
                 to,
             },
-            Ask::Terminate(topic) => Request::Terminate { topic },
-            Ask::BeginCopy(head) => Request::BeginCopy(head),
-            Ask::EndCopy(copy, end) => Request::EndCopy(copy, end),
-            Ask::Letter(letter) => Request::DeadLetter(letter),
-            Ask::LastPosition(topic, subscription) => Request::LastPosition {
+            ClientRequest::Terminate(topic) => Request::Terminate { topic },
+            ClientRequest::BeginCopy(head) => Request::BeginCopy(head),
+            ClientRequest::EndCopy(copy, end) => Request::EndCopy(copy, end),
+            ClientRequest::Letter(letter) => Request::DeadLetter(letter),
+            ClientRequest::LastPosition(topic, subscription) => Request::LastPosition {
                 topic,
                 subscription,
             },
@@ -217,42 +217,42 @@ impl Core {
         self.event(Event::Request { id, request }, now);
     }
 
-    /// For what is done to a topic between two cores.
+    /// Returns the broker, for driving migrations.
     pub(crate) fn broker(&mut self) -> &mut Broker {
         &mut self.broker
     }
 
-    pub(crate) fn say(&mut self, consumer: ConsumerId, say: &Say, now: Now) {
-        let event = match *say {
-            Say::Ack(position) => Event::Ack { consumer, position },
-            Say::AckRun(first, entries) => Event::AckRun {
+    pub(crate) fn send(&mut self, consumer: ConsumerId, command: &Command, now: Now) {
+        let event = match *command {
+            Command::Ack(position) => Event::Ack { consumer, position },
+            Command::AckRun(first, entries) => Event::AckRun {
                 consumer,
                 first,
                 entries,
             },
-            Say::AckBatch(position, ref still) => Event::AckBatch {
+            Command::AckBatch(position, ref still) => Event::AckBatch {
                 consumer,
                 position,
                 still,
             },
-            Say::AckCumulative(position, ref still) => Event::AckCumulative {
+            Command::AckCumulative(position, ref still) => Event::AckCumulative {
                 consumer,
                 position,
                 still,
             },
-            Say::Nack(position, delay_ns) => Event::Nack {
+            Command::Nack(position, delay_ns) => Event::Nack {
                 consumer,
                 position,
                 delay_ns,
             },
-            Say::NackAll => Event::NackAll { consumer },
-            Say::Release(position) => Event::Release { consumer, position },
-            Say::Reject(position) => Event::Reject { consumer, position },
+            Command::NackAll => Event::NackAll { consumer },
+            Command::Release(position) => Event::Release { consumer, position },
+            Command::Reject(position) => Event::Reject { consumer, position },
         };
         self.event(event, now);
     }
 
-    /// True if the entry was taken, or refused for good.
+    /// Returns `false` if the publish was held and must be retried.
     pub(crate) fn publish(&mut self, producer: ProducerId, entry: Publish<'_>, now: Now) -> bool {
         let entry = &entry;
         let event = Event::Publish { producer, entry };
@@ -301,19 +301,20 @@ impl Core {
         self.broker.next_deadline()
     }
 
-    /// Between two turns a backlog has a pass queued, or a reason (rule D145). No watchdog runs here.
+    /// Checks that every backlog has a dispatch scheduled or a reason to wait. The watchdog is off,
+    /// so it cannot hide a lost wake-up.
     pub(crate) fn check_reasons(&mut self) -> Check {
         let unexplained = self.broker.unexplained();
-        hold("D145 no reason", unexplained.is_none(), || {
-            format!("{unexplained:?} stands still")
+        ensure("unexplained stall", unexplained.is_none(), || {
+            format!("{unexplained:?} is stalled")
         })?;
         let faults = self.broker.take_faults();
-        hold("D13 conservation", faults.permit_violations == 0, || {
+        ensure("permit balance", faults.permit_violations == 0, || {
             format!("{faults:?}")
         })
     }
 
-    /// Whether somebody waits for a failed read whose time to be tried again has not come.
+    /// Returns `true` if a subscription is backing off after a failed read.
     pub(crate) fn waits_for_retry(&mut self, now: Now) -> bool {
         let rests = |why: &Why| {
             matches!(
@@ -332,7 +333,7 @@ impl Core {
         }
     }
 
-    /// Counts of every topic; reading them asks for nothing else.
+    /// Returns the statistics of all topics. Fails if reading them causes another effect.
     pub(crate) fn stats(&mut self, now: Now) -> Result<BrokerStats, String> {
         let (id, request) = (RequestId(u64::MAX), Request::Stats);
         self.event(Event::Request { id, request }, now);
@@ -348,9 +349,8 @@ impl Core {
         }
     }
 
-    /// Takes effects until there are none: what is for the disk and the metadata goes there, the
-    /// rest comes back.
-    pub(crate) fn drain(&mut self, disk: &mut Disk, meta: &mut Meta, now: Now) -> Vec<Out> {
+    /// Drains all effects, submitting disk and metadata operations and returning the rest.
+    pub(crate) fn drain(&mut self, disk: &mut Disk, meta: &mut Meta, now: Now) -> Vec<Output> {
         let mut out = Vec::new();
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
@@ -358,7 +358,7 @@ impl Core {
                     let slots = run.first_slot..run.first_slot + run.count;
                     let entry = |slot| {
                         let meta = run.block.meta(slot);
-                        Delivered {
+                        DeliveredEntry {
                             position: meta.position,
                             body: run.block.body(slot).to_vec(),
                             messages: meta.messages,
@@ -368,7 +368,7 @@ impl Core {
                             properties: run.block.properties(slot).to_vec(),
                         }
                     };
-                    out.push(Out::HandOver(HandOver {
+                    out.push(Output::Delivery(Delivery {
                         consumer,
                         entries: slots.map(entry).collect(),
                         messages: run.messages,
@@ -376,9 +376,9 @@ impl Core {
                         still: run.still.map(Vec::from),
                     }));
                 }
-                Effect::Active { consumer, active } => out.push(Out::Active(consumer, active)),
-                Effect::Receipts(receipts) => out.push(Out::Receipts(receipts)),
-                Effect::Reply { id, reply } => out.push(Out::Reply(id.0, reply)),
+                Effect::Active { consumer, active } => out.push(Output::Active(consumer, active)),
+                Effect::Receipts(receipts) => out.push(Output::Receipts(receipts)),
+                Effect::Reply { id, reply } => out.push(Output::Reply(id.0, reply)),
                 Effect::Disk(op) => {
                     if let Some(done) = disk.submit(op) {
                         self.disk_done(done, now);
@@ -391,26 +391,26 @@ impl Core {
                         };
                         let record = value.as_ref().map(|value| {
                             let record = TopicRecord::decode(key, value);
-                            Box::new(record.expect("it can be read again"))
+                            Box::new(record.expect("the broker writes valid records"))
                         });
-                        out.push(Out::Write(name.to_owned(), record));
+                        out.push(Output::Write(name.to_owned(), record));
                     }
                     meta.begin(self.shard, op);
                 }
-                Effect::LogState(LogState::Poisoned(_)) => out.push(Out::Poisoned),
+                Effect::LogState(LogState::Poisoned(_)) => out.push(Output::Poisoned),
                 Effect::LogState(LogState::Open | LogState::DiskFull) | Effect::Stages { .. } => {}
                 Effect::Reset {
                     consumer,
                     becomes,
                     granter,
-                } => out.push(Out::Reset(consumer, becomes, granter)),
-                Effect::EndOfTopic { consumer } => out.push(Out::EndOfTopic(consumer)),
-                Effect::Terminated { producer } => out.push(Out::Terminated(producer)),
-                Effect::DeadLetter { token, letter } => out.push(Out::Letter(token, letter)),
+                } => out.push(Output::Reset(consumer, becomes, granter)),
+                Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
+                Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
+                Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
                 other @ (Effect::Fenced { .. }
                 | Effect::Limit { .. }
                 | Effect::ForeignEntry { .. }) => {
-                    unreachable!("nobody asked for {other:?}")
+                    unreachable!("unexpected effect {other:?}")
                 }
             }
         }
@@ -424,7 +424,7 @@ fn recover(options: &LogOptions, disk: &Disk) -> Result<Recovered, String> {
     recovered.map_err(|error| error.to_string())
 }
 
-/// Opens every topic of the shard in a log of its own, only to look.
+/// Opens the shard's topics in a separate log for inspection.
 fn look(
     mut log: Log,
     cursors: &[CursorState],
@@ -453,7 +453,7 @@ fn look(
             let SubKey(key) = cursor.sub;
             (key, cursor.clone())
         });
-        // Of a subscription that has both, the first counts (rule D136).
+        // A cursor in the log takes precedence over the start position in the metadata.
         let starts = record.subscriptions.iter().filter_map(|sub| {
             let (ledger, entry) = sub.starts_after?;
             let start = CursorState {

@@ -1,15 +1,15 @@
-//! What the core counts, against what it must be; and what must be so at rest.
+//! Checks of the broker's statistics and of the invariants of an idle shard.
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{BrokerStats, ConsumerStats, SubscriptionStats, TopicStats};
 
 use crate::clients::{Consumer, Producer};
-use crate::oracle::{Check, Entry, Fate, Life, Oracle, Topic, hold};
-use crate::pace::Pace;
-use crate::sub::Sub;
+use crate::oracle::{Check, Entry, Incarnation, Oracle, PublishState, Topic, ensure};
+use crate::pace::TokenBucket;
+use crate::sub::Subscription;
 
 impl Oracle {
-    /// Compares what the core counts with what it must be.
+    /// Compares the broker's statistics with the model.
     pub(crate) fn check_stats(
         &mut self,
         shard: usize,
@@ -17,8 +17,8 @@ impl Oracle {
         (lied, now_ms): (bool, u64),
         consumers: &[Consumer],
     ) -> Check {
-        self.last_ack += 1; // of what the engine itself is done with
-        let at = Look {
+        self.last_ack += 1; // for entries that the broker acks itself
+        let at = StatsContext {
             lied,
             now_ms,
             ack: self.last_ack,
@@ -26,23 +26,23 @@ impl Oracle {
         let ours = |topic: &&mut Topic| topic.shard == shard && topic.life.is_some();
         let mut topics = stats.topics.iter();
         for topic in self.topics.iter_mut().filter(ours) {
-            let told = topics.next().filter(|told| told.name == topic.name);
-            hold("T2 topics", told.is_some(), || {
+            let reported = topics.next().filter(|reported| reported.name == topic.name);
+            ensure("topics", reported.is_some(), || {
                 format!("{} is missing in the statistics", topic.name)
             })?;
-            if let (Some(told), Some(life)) = (told, &mut topic.life) {
-                check_topic((life, topic.durability), told, at, consumers)?;
+            if let (Some(reported), Some(life)) = (reported, &mut topic.life) {
+                check_topic((life, topic.durability), reported, at, consumers)?;
             }
         }
         let extra = topics.next();
-        hold("T2 topics", extra.is_none(), || {
-            format!("{extra:?} should not be there")
+        ensure("topics", extra.is_none(), || {
+            format!("unexpected topic {extra:?}")
         })
     }
 
-    /// At rest: nobody who could be served waits for what could be sent (T3). Who waits for a token is
-    /// woken by the time it is there.
-    pub(crate) fn check_rest(
+    /// Checks that an idle shard has no deliverable entry for a ready consumer, and that throttled
+    /// subscriptions have a timer.
+    pub(crate) fn check_idle(
         &self,
         shard: usize,
         (poisoned, next_ns): (bool, Option<u64>),
@@ -52,50 +52,50 @@ impl Oracle {
             let Some(life) = &topic.life else { continue };
             let mut ready = life.ready(topic.durability);
             if poisoned && topic.durability == Durability::Written {
-                // What was written is not sent before a sync has proved its positions.
+                // Written entries are not dispatched until a sync has made their positions durable.
                 ready = ready.min(life.opened_at);
             }
             for sub in life.subs.iter().filter(|sub| sub.passed.is_none()) {
                 let stalled = sub.stalled((&life.entries, ready), consumers);
                 let limits = [&life.pace, &sub.pace].into_iter();
-                let token_ns = limits.filter_map(Pace::ready_ns).max();
+                let token_ns = limits.filter_map(TokenBucket::ready_ns).max();
                 let waits = token_ns.is_some_and(|at| next_ns.is_some_and(|next| next <= at));
-                hold("T3 stalled", stalled.is_none() || waits, || {
+                ensure("stalled", stalled.is_none() || waits, || {
                     let (topic, sub) = (&topic.name, &sub.name);
-                    format!("(entry, consumer) of {topic}/{sub} wait: {stalled:?}")
+                    format!("{topic}/{sub} is stalled on (entry, consumer) {stalled:?}")
                 })?;
             }
         }
         Ok(())
     }
 
-    /// A turn is over: of what is not stored everything went or was dropped.
-    pub(crate) fn check_passed(&self, shard: usize, consumers: &[Consumer]) -> Check {
+    /// Checks that the turn delivered or dropped every non-persistent entry.
+    pub(crate) fn check_non_persistent(&self, shard: usize, consumers: &[Consumer]) -> Check {
         let ours = self.topics.iter().filter(|topic| topic.shard == shard);
         for life in ours.filter_map(|topic| topic.life.as_ref()) {
             for sub in &life.subs {
-                sub.check_passed(&life.entries, consumers)?;
+                sub.check_non_persistent(&life.entries, consumers)?;
             }
         }
         Ok(())
     }
 
-    /// Whether a consumer is rightly told that nothing more comes.
+    /// Checks that an end-of-topic notification is justified.
     pub(crate) fn check_end(&self, at: usize, consumer: &Consumer) -> Check {
         let life = self.topics[consumer.topic].life.as_ref();
         let mut subs = life.iter().flat_map(|life| &life.subs);
         let sub = subs.find(|sub| sub.consumers.contains(&at));
         let len = life.map_or(0, |life| life.entries.len());
-        let done = |sub: &Sub| sub.cursor.lowest_unacked(len) == len && !sub.is_seeking();
+        let done = |sub: &Subscription| sub.cursor.lowest_unacked(len) == len && !sub.is_seeking();
         let ends = life.is_some_and(|life| life.ended) && sub.is_some_and(done);
-        hold("D132 end", ends, || {
+        ensure("end of topic", ends, || {
             let lowest = sub.map(|sub| (sub.cursor.lowest_unacked(len), sub.is_seeking()));
             let (end, name) = (life.map(|life| life.ended), &consumer.sub);
-            format!("consumer {at} of {name} is told: {end:?}, {lowest:?} of {len}")
+            format!("consumer {at} of {name} notified early: {end:?}, {lowest:?} of {len}")
         })
     }
 
-    /// At rest: everybody has been told of the end who has nothing left, and every producer.
+    /// Checks that all producers and caught-up consumers of terminated topics were notified.
     pub(crate) fn check_ends(
         &self,
         shard: usize,
@@ -108,7 +108,8 @@ impl Oracle {
                 continue;
             };
             let len = life.entries.len();
-            let done = |sub: &&Sub| sub.cursor.lowest_unacked(len) == len && !sub.is_seeking();
+            let done =
+                |sub: &&Subscription| sub.cursor.lowest_unacked(len) == len && !sub.is_seeking();
             let mut waiting = life.subs.iter().filter(done).flat_map(|sub| &sub.consumers);
             let waiting = waiting.find(|&&at| !consumers[at].at_end);
             let of = |p: &&Producer| p.topic == at && p.life == life.serial && p.open;
@@ -116,15 +117,19 @@ impl Oracle {
                 .iter()
                 .filter(of)
                 .find(|p| p.id.is_some() && !p.at_end);
-            hold("D132 end", waiting.is_none() && producer.is_none(), || {
-                let name = &topic.name;
-                format!("of {name} was not told: consumer {waiting:?}, {producer:?}")
-            })?;
+            ensure(
+                "end of topic",
+                waiting.is_none() && producer.is_none(),
+                || {
+                    let name = &topic.name;
+                    format!("clients of {name} not notified: consumer {waiting:?}, {producer:?}")
+                },
+            )?;
         }
         Ok(())
     }
 
-    /// At rest with a disk that works: every publish is answered, what all have acked is gone.
+    /// Checks that an idle, healthy shard has sent all receipts and trimmed fully acked entries.
     pub(crate) fn check_settled(&self, shard: usize) -> Check {
         for topic in self.topics.iter().filter(|topic| topic.shard == shard) {
             let Some(life) = &topic.life else { continue };
@@ -134,8 +139,8 @@ impl Oracle {
             let owed = life
                 .entries
                 .iter()
-                .position(|entry| entry.fate == Fate::Owed);
-            hold("no receipt", owed.is_none(), || {
+                .position(|entry| entry.fate == PublishState::Owed);
+            ensure("no receipt", owed.is_none(), || {
                 format!("for {owed:?} of {}", topic.name)
             })?;
             let len = life.entries.len();
@@ -143,9 +148,9 @@ impl Oracle {
             let ready = life.ready(topic.durability);
             let kept = len - needs.unwrap_or(ready).min(ready);
             let more = life.policy().retention.retention_time_in_minutes != 0;
-            hold("D127 kept", life.stored == kept || more, || {
+            ensure("retention", life.stored == kept || more, || {
                 format!(
-                    "{} keeps {} entries, {kept} are wanted",
+                    "{} retains {} entries, expected {kept}",
                     topic.name, life.stored
                 )
             })?;
@@ -154,80 +159,86 @@ impl Oracle {
     }
 }
 
-/// When and how the core is looked at.
+/// Context of one statistics check.
 #[derive(Clone, Copy, Debug)]
-struct Look {
-    /// The disk has lost what it said it had.
+struct StatsContext {
+    /// True if a failed sync may have lost written data.
     lied: bool,
     now_ms: u64,
-    /// Number of the acks that the engine gave by itself since the last look.
+    /// Ack number assigned to entries that the broker itself acked since the last check.
     ack: u64,
 }
 
 fn check_topic(
-    (life, durability): (&mut Life, Durability),
-    told: &TopicStats,
-    at: Look,
+    (life, durability): (&mut Incarnation, Durability),
+    reported: &TopicStats,
+    at: StatsContext,
     consumers: &[Consumer],
 ) -> Check {
     let len = life.entries.len();
-    hold("D132 terminated", told.terminated == life.ended, || {
-        format!("{}: {:?}", told.name, life.ended)
+    ensure("terminated", reported.terminated == life.ended, || {
+        format!("{}: {:?}", reported.name, life.ended)
     })?;
-    for told in &told.subscriptions {
-        let Life { subs, entries, .. } = life;
-        if let Some(sub) = subs.iter_mut().find(|sub| sub.name == told.name) {
-            sub.learn_start(len, told)?;
-            sub.note_evicted(entries, told, at.now_ms, at.ack)?;
+    for reported in &reported.subscriptions {
+        let Incarnation { subs, entries, .. } = life;
+        if let Some(sub) = subs.iter_mut().find(|sub| sub.name == reported.name) {
+            sub.learn_start(len, reported)?;
+            sub.note_evicted(entries, reported, at.now_ms, at.ack)?;
         }
     }
     if durability != Durability::NonPersistent {
-        check_kept((life, durability), told, at.now_ms)?;
+        check_kept((life, durability), reported, at.now_ms)?;
     }
-    let producers = (told.producers, life.producers);
-    hold("T2 producers", producers.0 == producers.1, || {
-        format!("{}: {producers:?}", told.name)
+    let producers = (reported.producers, life.producers);
+    ensure("producers", producers.0 == producers.1, || {
+        format!("{}: {producers:?}", reported.name)
     })?;
-    hold(
-        "T2 subscriptions",
-        told.subscriptions.len() == life.subs.len(),
-        || format!("{told:?}"),
+    ensure(
+        "subscriptions",
+        reported.subscriptions.len() == life.subs.len(),
+        || format!("{reported:?}"),
     )?;
-    for told_sub in &told.subscriptions {
-        let sub = life.subs.iter_mut().find(|sub| sub.name == told_sub.name);
-        hold("T2 subscriptions", sub.is_some(), || {
-            format!("{told_sub:?}")
+    for reported_sub in &reported.subscriptions {
+        let sub = life
+            .subs
+            .iter_mut()
+            .find(|sub| sub.name == reported_sub.name);
+        ensure("subscriptions", sub.is_some(), || {
+            format!("{reported_sub:?}")
         })?;
         if let Some(sub) = sub {
-            sub.note_aside(told_sub)?;
-            check_sub(&life.entries, sub, told_sub, at.lied, consumers)?;
+            sub.record_deferred(reported_sub)?;
+            check_sub(&life.entries, sub, reported_sub, at.lied, consumers)?;
         }
     }
     Ok(())
 }
 
-/// Nothing is removed that somebody needs, and whoever needs nothing goes on behind it.
+/// Checks that no needed entry was trimmed, and advances readers past the trimmed ones.
 fn check_kept(
-    (life, durability): (&mut Life, Durability),
-    told: &TopicStats,
+    (life, durability): (&mut Incarnation, Durability),
+    reported: &TopicStats,
     now_ms: u64,
 ) -> Check {
     let len = life.entries.len();
-    let stored = usize::try_from(told.entries).unwrap_or(usize::MAX);
+    let stored = usize::try_from(reported.entries).unwrap_or(usize::MAX);
     let needs = life.subs.iter().map(|sub| sub.needs(len)).min();
     let needed = len - needs.unwrap_or(len);
-    hold("T7 trimmed", (needed..=len).contains(&stored), || {
+    ensure("trimmed", (needed..=len).contains(&stored), || {
         format!(
             "{} has {stored} entries of {len}, {needed} are needed",
-            told.name
+            reported.name
         )
     })?;
-    // What memory alone has gives way to what is new.
+    // Entries retained only in memory may be evicted by newer ones.
     let gone = life.stored_from()..len - stored;
     let kept = gone.clone().find(|&at| life.keeps(at, now_ms));
     let kept = kept.filter(|_| durability.is_stored());
-    hold("D127 kept", kept.is_none(), || {
-        format!("{kept:?} of {gone:?} of {} is to be kept", told.name)
+    ensure("retention", kept.is_none(), || {
+        format!(
+            "{kept:?} in trimmed range {gone:?} of {} should be retained",
+            reported.name
+        )
     })?;
     (life.stored, life.known) = (stored, len);
     for sub in &mut life.subs {
@@ -238,12 +249,12 @@ fn check_kept(
 
 fn check_sub(
     entries: &[Entry],
-    sub: &mut Sub,
-    told: &SubscriptionStats,
+    sub: &mut Subscription,
+    reported: &SubscriptionStats,
     lied: bool,
     consumers: &[Consumer],
 ) -> Check {
-    let passed = sub.passed.as_mut().map(|passed| passed.counts(told));
+    let passed = sub.passed.as_mut().map(|passed| passed.counts(reported));
     let unacked = (0..entries.len()).filter(|&at| !sub.cursor.is_acked(at));
     let (backlog_entries, backlog_messages) = unacked.fold((0, 0), |(count, sum), at| {
         (count + 1, sum + sub.left(at, entries))
@@ -258,10 +269,10 @@ fn check_sub(
         backlog_messages,
         backlog_bytes: match sub.passed {
             None => sub.backlog_bytes(entries),
-            Some(_) => told.backlog_bytes,
+            Some(_) => reported.backlog_bytes,
         },
         unacked_messages: sub.unacked(None, entries),
-        replay_entries: sub.replay_entries() + sub.aside,
+        replay_entries: sub.replay_entries() + sub.deferred,
         delayed_entries: sub.delayed_entries(),
         delivered_messages: sub.delivered_messages,
         acked_messages: sub.acked_messages,
@@ -279,7 +290,7 @@ fn check_sub(
         rejected_messages: 0,
         evicted_messages: sub.evicted_messages,
         consumers: Vec::new(),
-        ..told.clone()
+        ..reported.clone()
     };
     let expected = match passed {
         Some(passed) => SubscriptionStats {
@@ -289,22 +300,22 @@ fn check_sub(
         },
         None => expected,
     };
-    let mut told = told.clone();
-    let told_consumers = std::mem::take(&mut told.consumers);
+    let mut reported = reported.clone();
+    let reported_consumers = std::mem::take(&mut reported.consumers);
     if lied {
-        // What a failed sync lost is damaged, and passed over.
-        told.replay_entries = told.replay_entries.max(expected.replay_entries);
-        told.damaged_entries = 0;
-        told.first_damaged = None;
+        // Entries lost by a failed sync are skipped as corrupt.
+        reported.replay_entries = reported.replay_entries.max(expected.replay_entries);
+        reported.damaged_entries = 0;
+        reported.first_damaged = None;
     }
-    hold("T2 counts", told == expected, || {
-        format!("{told:?} should be {expected:?}")
+    ensure("counts", reported == expected, || {
+        format!("{reported:?} should be {expected:?}")
     })?;
-    let as_many = told_consumers.len() == sub.consumers.len();
-    hold("T2 consumers", as_many, || {
-        format!("{told_consumers:?} should be {:?}", sub.consumers)
+    let as_many = reported_consumers.len() == sub.consumers.len();
+    ensure("consumers", as_many, || {
+        format!("{reported_consumers:?} should be {:?}", sub.consumers)
     })?;
-    for (told, &at) in told_consumers.iter().zip(&sub.consumers) {
+    for (reported, &at) in reported_consumers.iter().zip(&sub.consumers) {
         let consumer = &consumers[at];
         let expected = ConsumerStats {
             name: consumer.name.clone(),
@@ -312,10 +323,10 @@ fn check_sub(
             available_permits: consumer.granted as i64 - consumer.delivered as i64,
             delivered_messages: consumer.delivered,
             unacked_messages: sub.unacked(Some(at), entries),
-            ..told.clone()
+            ..reported.clone()
         };
-        hold("T1 conservation", *told == expected, || {
-            format!("{told:?} should be {expected:?}")
+        ensure("permit conservation", *reported == expected, || {
+            format!("{reported:?} should be {expected:?}")
         })?;
     }
     Ok(())

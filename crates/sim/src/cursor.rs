@@ -1,25 +1,25 @@
-//! What of a subscription is acked, message by message, and how much of that is promised.
+//! Per-message ack state of a subscription, and how much of it is durable.
 
 use std::collections::BTreeMap;
 
-use crate::oracle::FOUND;
+use crate::oracle::RECOVERED_ACK;
 
-/// Where a subscription is, between two seeks.
+/// Ack state since the last seek.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cursor {
-    /// Number of the ack of each entry, 0 without one; shorter than the topic's entries.
+    /// Ack number per entry, or 0 if unacked. Entries past the end are unacked.
     acked: Vec<u64>,
-    /// Entries that were acked in part: what was left after each ack, with its number.
-    parts: BTreeMap<usize, Vec<(u64, Still)>>,
+    /// History of partially acked entries: each ack number and the messages it left unacked.
+    parts: BTreeMap<usize, Vec<(u64, AckSet)>>,
     /// Acks up to this number are as durable as the topic.
     pub(crate) promised: u64,
 }
 
-/// Messages of an entry that are not acked, 64 a word.
-pub(crate) type Still = Vec<u64>;
+/// Bit set of the unacked messages of an entry.
+pub(crate) type AckSet = Vec<u64>;
 
-/// All messages of a batch.
-pub(crate) fn all_of(messages: u32) -> Still {
+/// Returns the ack set of a wholly unacked batch.
+pub(crate) fn full_ack_set(messages: u32) -> AckSet {
     let word = |at: u32| match messages - 64 * at {
         64.. => u64::MAX,
         bits => (1 << bits) - 1,
@@ -27,8 +27,8 @@ pub(crate) fn all_of(messages: u32) -> Still {
     (0..messages.div_ceil(64)).map(word).collect()
 }
 
-/// What both have; words that are not there are 0.
-pub(crate) fn both(a: &[u64], b: &[u64]) -> Still {
+/// Intersects two ack sets. Missing words count as zero.
+pub(crate) fn intersect(a: &[u64], b: &[u64]) -> AckSet {
     let word = |at: usize| a[at] & b.get(at).copied().unwrap_or(0);
     (0..a.len()).map(word).collect()
 }
@@ -64,25 +64,26 @@ impl Cursor {
         self.acked[index] = ack;
     }
 
-    /// What is left of an entry that is acked in part.
-    pub(crate) fn part(&self, index: usize) -> Option<&Still> {
+    /// Returns the ack set of a partially acked entry.
+    pub(crate) fn part(&self, index: usize) -> Option<&AckSet> {
         let part = self.parts.get(&index).filter(|_| !self.is_acked(index))?;
         part.last().map(|(_, still)| still)
     }
 
-    pub(crate) fn set_part(&mut self, index: usize, ack: u64, still: Still) {
+    pub(crate) fn set_part(&mut self, index: usize, ack: u64, still: AckSet) {
         self.parts.entry(index).or_default().push((ack, still));
     }
 
-    /// What is left of an entry, at most, after a crash; `keeps`: which kept what was promised.
-    pub(crate) fn promised_part(&self, index: usize, keeps: bool) -> Option<&Still> {
-        let through = if keeps { self.promised } else { FOUND };
+    /// Returns the largest ack set allowed after a crash. `keeps` is true if the crash preserves
+    /// confirmed acks.
+    pub(crate) fn promised_part(&self, index: usize, keeps: bool) -> Option<&AckSet> {
+        let through = if keeps { self.promised } else { RECOVERED_ACK };
         let mut acks = self.parts.get(&index)?.iter().rev();
         acks.find(|&&(ack, _)| ack <= through)
             .map(|(_, still)| still)
     }
 
-    /// Messages of an entry that are not acked.
+    /// Returns the number of unacked messages in an entry.
     pub(crate) fn left(&self, index: usize, messages: u32) -> u32 {
         match self.part(index) {
             _ if self.is_acked(index) => 0,

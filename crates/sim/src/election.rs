@@ -1,29 +1,30 @@
-//! Who must be active on a Failover subscription, and whom the core has to tell (rules D69 to D75).
+//! Model of active consumer selection and notification on a Failover subscription.
 
 use std::collections::BTreeMap;
 
 use pelton_broker::Policy;
 use pelton_broker::keys::murmur3_32;
 
-use crate::oracle::{Check, hold};
+use crate::oracle::{Check, ensure};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Election {
     k: u64,
-    /// Partitions only: how long membership must have been still before an equal one takes over.
+    /// On partitions, how long membership must be stable before a consumer of equal priority takes
+    /// over.
     quiet_ns: Option<u64>,
     delay_ns: u64,
     /// In order of arrival.
     members: Vec<Member>,
     membership_ns: u64,
     active: Option<usize>,
-    /// Who may still hold earlier entries, and until when that counts.
+    /// The former active consumer, and the deadline for it to ack its entries.
     wait: Option<(usize, u64)>,
-    /// Names that left while they were active: when, and how long that damps them.
+    /// Departure time and damping period of consumers that left while active, by name.
     departures: BTreeMap<String, (u64, u64)>,
-    /// Notices that must come now.
+    /// Notifications that are due.
     owed: BTreeMap<usize, bool>,
 }
 
@@ -32,7 +33,7 @@ struct Member {
     consumer: usize,
     name: String,
     priority: i32,
-    /// From when on it may take over from a living active.
+    /// Earliest time at which it may replace a connected active consumer.
     free_ns: u64,
 }
 
@@ -96,11 +97,11 @@ impl Election {
             _ => SECOND_NS,
         };
         self.departures.insert(member.name, (now_ns, damping_ns));
-        let heir = pick(self.k, &self.candidates()).map(|heir| heir.consumer);
-        self.change(heir);
+        let successor = pick(self.k, &self.candidates()).map(|successor| successor.consumer);
+        self.change(successor);
     }
 
-    /// Time has come to `now_ns`. True if the wait for the former active is over by it.
+    /// Advances to `now_ns`. Returns `true` if the wait for the former active consumer expired.
     pub(crate) fn tick(&mut self, now_ns: u64) -> bool {
         let over = self.wait.is_some_and(|(_, until)| until <= now_ns);
         if over {
@@ -110,7 +111,7 @@ impl Election {
         over
     }
 
-    /// The former active has nothing left.
+    /// Ends the wait once the former active consumer has no unacked entries.
     pub(crate) fn settle(&mut self, holds: impl Fn(usize) -> bool) {
         self.wait = self.wait.filter(|&(old, _)| holds(old));
     }
@@ -119,12 +120,12 @@ impl Election {
         self.active
     }
 
-    /// The one that may be sent to.
+    /// Returns the consumer that may receive entries.
     pub(crate) fn may_start(&self) -> Option<usize> {
         self.active.filter(|_| self.wait.is_none())
     }
 
-    /// When something must happen though nobody does anything.
+    /// Returns the next timer deadline.
     pub(crate) fn due_ns(&self) -> Option<u64> {
         let better = self.better().iter().map(|member| member.free_ns).min();
         let equal = self.equal().map(|(_, from_ns)| from_ns);
@@ -132,21 +133,21 @@ impl Election {
         [wait, better, equal].into_iter().flatten().min()
     }
 
-    /// A notice came: it must be owed, and nobody is told to start while another is to be told to stop.
-    pub(crate) fn told(&mut self, consumer: usize, active: bool) -> Check {
+    /// Checks that a notification was due, and that deactivations precede activations.
+    pub(crate) fn notify(&mut self, consumer: usize, active: bool) -> Check {
         let owed = self.owed.remove(&consumer);
-        hold("D75 notice", owed == Some(active), || {
-            format!("consumer {consumer} is told {active}, owed is {owed:?} of {self:?}")
+        ensure("failover notification", owed == Some(active), || {
+            format!("consumer {consumer} notified active={active}, expected {owed:?} in {self:?}")
         })?;
         let alone = !active || !self.owed.values().any(|active| !active);
-        hold("D75 two active", alone, || {
+        ensure("two active", alone, || {
             format!("{consumer} before {:?}", self.owed)
         })
     }
 
-    pub(crate) fn check_told(&self) -> Check {
-        hold("D75 notice", self.owed.is_empty(), || {
-            format!("{:?} were not told", self.owed)
+    pub(crate) fn check_notified(&self) -> Check {
+        ensure("failover notification", self.owed.is_empty(), || {
+            format!("{:?} were not notified", self.owed)
         })
     }
 
@@ -173,13 +174,13 @@ impl Election {
         self.wait = self
             .wait
             .filter(|&(old, _)| new.is_some_and(|new| new != old));
-        let told = self.members.iter().map(|member| member.consumer);
-        self.owed = told
+        let reported = self.members.iter().map(|member| member.consumer);
+        self.owed = reported
             .map(|consumer| (consumer, Some(consumer) == new))
             .collect();
     }
 
-    /// Those of the lowest number, by name.
+    /// Returns the highest-priority consumers, sorted by name.
     fn candidates(&self) -> Vec<Member> {
         let lowest = self.members.iter().map(|member| member.priority).min();
         let of_lowest = |member: &&Member| Some(member.priority) == lowest;
@@ -188,7 +189,7 @@ impl Election {
         candidates
     }
 
-    /// The candidates, if the living active is none of them.
+    /// Returns the candidates if they outrank the active consumer.
     fn better(&self) -> Vec<Member> {
         let mut candidates = self.candidates();
         let of = |member: &Member| Some(member.consumer) == self.active;
@@ -198,7 +199,7 @@ impl Election {
         candidates
     }
 
-    /// On a partition, the one that takes over from an equal, and when.
+    /// On a partition, returns the successor of equal priority and its takeover time.
     fn equal(&self) -> Option<(Member, u64)> {
         let still_ns = self.membership_ns + self.quiet_ns?;
         let active = self.active.filter(|_| self.better().is_empty())?;

@@ -1,14 +1,12 @@
-//! Who owns a key of a KeyShared subscription, looked up the slow way from who is attached (rules D82 to
-//! D85, D90).
+//! A naive reference implementation of KeyShared key ownership.
 
 use pelton_broker::keys::{KeyRange, key_hash};
 use pelton_broker::{KeyShared, Policy};
 
-/// Key hashes that entries have. Entries without a key are each a key of their own, whose places are
-/// none of these.
+/// Key hashes used by keyed entries. Keyless entries never hash to these values.
 pub(crate) const KEYS: [u16; 7] = [58, 5_536, 21_772, 27_058, 41_358, 63_679, 64_071];
 
-/// How a subscription shares out its keys, and to whom.
+/// The key assignment of one subscription.
 #[derive(Debug)]
 pub(crate) struct Keys {
     pub(crate) out_of_order: bool,
@@ -19,9 +17,9 @@ pub(crate) struct Keys {
 
 #[derive(Debug)]
 enum Sharing {
-    /// So many points a consumer.
+    /// Consistent hashing with this many points per consumer.
     Ring(u32),
-    /// Last hash of each range and whose it is, ascending.
+    /// Last hash and owner of each range, in ascending order.
     Split(Vec<(u16, usize)>),
     Sticky,
 }
@@ -30,23 +28,23 @@ enum Sharing {
 struct Member {
     consumer: usize,
     name: String,
-    /// Among equal names.
+    /// Distinguishes consumers with the same name.
     index: u32,
     places: Vec<u16>,
     ranges: Vec<KeyRange>,
 }
 
 impl Keys {
-    /// As the first consumer wants it.
-    pub(crate) fn new(wish: &KeyShared, policy: &Policy) -> Keys {
+    /// Creates an empty assignment in the mode requested by the first consumer.
+    pub(crate) fn new(subscribe_options: &KeyShared, policy: &Policy) -> Keys {
         let points = policy.subscription_key_shared_consistent_hashing_replica_points;
         let sharing = match policy.subscription_key_shared_use_consistent_hashing {
-            _ if !wish.ranges.is_empty() => Sharing::Sticky,
+            _ if !subscribe_options.ranges.is_empty() => Sharing::Sticky,
             true => Sharing::Ring(points.max(1)),
             false => Sharing::Split(Vec::new()),
         };
         Keys {
-            out_of_order: wish.allow_out_of_order_delivery,
+            out_of_order: subscribe_options.allow_out_of_order_delivery,
             sharing,
             members: Vec::new(),
         }
@@ -56,13 +54,13 @@ impl Keys {
         matches!(self.sharing, Sharing::Sticky)
     }
 
-    /// Whether a newcomer asks for what the others have.
-    pub(crate) fn suits(&self, wish: &KeyShared) -> bool {
-        self.is_sticky() != wish.ranges.is_empty()
-            && self.out_of_order == wish.allow_out_of_order_delivery
+    /// Returns `true` if a new consumer's options match the subscription's mode.
+    pub(crate) fn is_compatible(&self, subscribe_options: &KeyShared) -> bool {
+        self.is_sticky() != subscribe_options.ranges.is_empty()
+            && self.out_of_order == subscribe_options.allow_out_of_order_delivery
     }
 
-    /// False, and nothing changed, if others have some of its keys.
+    /// Adds a consumer. Returns `false`, changing nothing, if its ranges overlap another's.
     pub(crate) fn join(&mut self, consumer: usize, name: &str, ranges: &[KeyRange]) -> bool {
         let taken = self.members.iter().flat_map(|member| &member.ranges);
         let all: Vec<_> = taken.chain(ranges).collect();
@@ -75,7 +73,7 @@ impl Keys {
             let mut equal = self.members.iter().filter(|member| member.name == name);
             equal.any(|member| member.index == *index)
         };
-        let index = (0..).find(|index| !used(index)).expect("a free one");
+        let index = (0..).find(|index| !used(index)).expect("an index is free");
         let points = match self.sharing {
             Sharing::Ring(points) => points,
             _ => 0,
@@ -112,7 +110,7 @@ impl Keys {
                     let way = |place: &u16| (place.wrapping_sub(hash), member.consumer);
                     member.places.iter().map(way)
                 });
-                // Of equal ones the first counts, which is of the earlier attachment.
+                // Ties go to the consumer that attached first.
                 points.min_by_key(|&(way, _)| way).map(|(_, owner)| owner)
             }
             Sharing::Split(split) => {
@@ -127,7 +125,7 @@ impl Keys {
     }
 }
 
-/// The newcomer takes the lower half of the widest range, the lowest of such.
+/// Gives the new consumer the lower half of the first widest range.
 fn halve(split: &mut Vec<(u16, usize)>, newcomer: usize) {
     let first = |at: usize| match at {
         0 => 0,
@@ -142,7 +140,7 @@ fn halve(split: &mut Vec<(u16, usize)>, newcomer: usize) {
     split.insert(at, (last as u16, newcomer));
 }
 
-/// Entries that may be put aside before unread ones have to wait (rule D90).
+/// Returns how many entries may be deferred before reading pauses.
 pub(crate) fn look_ahead(consumers: usize, policy: &Policy) -> u64 {
     let each = policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer;
     let all = policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription;
@@ -157,14 +155,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_entry_without_a_key_has_the_place_of_a_key() {
+    fn keyless_entries_do_not_collide_with_keys() {
         let place = |ordinal: u64| (ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16;
         let meets = |ordinal: &u64| KEYS.contains(&place(*ordinal).max(1));
         assert_eq!((0..20_000).find(meets), None);
     }
 
     #[test]
-    fn the_examples_of_t36() {
+    fn auto_split_matches_known_assignments() {
         let policy = Policy {
             subscription_key_shared_use_consistent_hashing: false,
             ..Policy::default()

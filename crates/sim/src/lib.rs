@@ -1,15 +1,18 @@
-//! A world from a seed: shards of the real core on one thread, with a fake clock, disks and metadata
-//! that fail, clients that stall, leave, join and lie, and crashes at any step.
+//! Deterministic simulation of the broker.
 //!
-//! A run is a list of steps. After each one, [`Violation`]s are looked for by an oracle that knows
-//! only what went into the core and what came out. A failure says the line that runs it again, and
-//! [`Failure::shrink`] drops every step that it does not need.
+//! Real brokers run on one thread with a fake clock, faulty disks and misbehaving clients, and may
+//! crash at any step. A run is a list of steps generated from a seed. After each step, a model that
+//! sees only the broker's inputs and outputs checks for a [`Violation`]. A [`Failure`] prints the
+//! command that reproduces it, and [`Failure::shrink`] minimizes its steps.
 //!
-//! `times.rs` has a second, smaller world for times of entries, rejects and dead letters, with rules that
-//! ask less of the order in which things happen; `moves.rs` a third, for a topic that goes from shard to shard.
+//! Three scenarios interpret the same steps:
 //!
-//! To add something that can happen: a variant in `steps.rs`, an arm in `world.rs` or `actions.rs`, what it
-//! means in `oracle.rs` and `sub.rs`. Events, requests and effects of the core are named in `core.rs` alone.
+//! - [`run_seed`]: dispatch, acks, metadata changes and recovery.
+//! - [`run_times`]: delayed delivery, expiry and dead letters, with a looser model of ordering.
+//! - [`run_moves`]: migration of a topic between shards.
+//!
+//! To simulate a new operation, add a variant in `steps`, execute it in `scenario`, translate it
+//! for the broker in `driver`, and describe its expected result in `model`.
 #![forbid(unsafe_code)]
 
 mod actions;

@@ -1,9 +1,8 @@
-//! The world of moves: one durable topic that goes to and fro between two shards, while it is in use, disks
-//! fail, and the process dies at any step of a move.
+//! One durable topic that migrates between two shards under traffic, disk faults and crashes.
 //!
-//! It takes the steps of the large world and lets them mean what there is here; those that mean
-//! nothing carry a move on by one step, as the shell does. What is promised: an entry that was receipted
-//! stays until it is acked, one whose ack was flushed stays away, and in one life each comes once, in order.
+//! Steps with no meaning here advance the migration by one stage. Receipted entries must survive
+//! until acked, flushed acks must persist, and between restarts each entry must be delivered once
+//! and in order.
 
 use std::cell::Cell;
 
@@ -15,22 +14,22 @@ use pelton_broker::{
 use pelton_fakes::{Chance, Disk, Meta};
 
 use crate::clients::Consumer;
-use crate::core::{Ask, Core, HandOver, Out, Say};
-use crate::oracle::{Check, Violation, hold};
-use crate::steps::{End, Step, follow};
-use crate::sub::Wish;
+use crate::core::{ClientRequest, Command, Delivery, Driver, Output};
+use crate::oracle::{Check, Violation, ensure};
+use crate::steps::{End, Step, run_steps};
+use crate::sub::SubscribeOptions;
 use crate::world::Totals;
 
 const TOPIC: &str = "t";
 const SUBSCRIPTION: &str = "s";
 const SHARDS: usize = 2;
-/// Turns after which something must have come to rest or been answered.
+/// Maximum number of turns to wait for a reply or for the shards to become idle.
 const ROUNDS_MAX: u32 = 10_000;
 
-/// Runs the steps; `at` follows them.
+/// Runs the steps, recording progress in `at`.
 pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals, Violation> {
     let mut world = World::new(seed)?;
-    follow(steps, at, |step| world.step(step))?;
+    run_steps(steps, at, |step| world.step(step))?;
     world.finish()?;
     Ok(world.totals)
 }
@@ -38,32 +37,32 @@ pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals,
 #[derive(Debug)]
 struct World {
     now: Now,
-    cores: Vec<Core>,
+    cores: Vec<Driver>,
     disks: [Disk; SHARDS],
     meta: Meta,
     durability: Durability,
-    /// The shard that has the topic, and its id there.
+    /// The shard that owns the topic.
     owner: usize,
     topic: TopicId,
-    moving: Option<Moving>,
+    moving: Option<MigrationStage>,
     producer: ProducerId,
-    /// Numbers of the entries that it sent in this life.
+    /// Numbers of the entries published since the last restart.
     sent: Vec<usize>,
     consumer: Option<Consumer>,
-    /// Requests for a flush, and what was acked before each.
+    /// Pending flush requests and the acks that each covers.
     flushes: Vec<(u64, Vec<usize>)>,
     entries: Vec<Entry>,
-    /// The last that was delivered for the first time in this life.
+    /// The last first-time delivery since the restart.
     last_fresh: Option<usize>,
     last_request: u64,
     replies: Vec<(u64, Result<Reply, RequestError>)>,
     totals: Totals,
 }
 
-/// How far a move is.
+/// Stage of a migration.
 #[derive(Debug)]
-enum Moving {
-    /// The other shard makes a place; the copy begins at this ordinal.
+enum MigrationStage {
+    /// The target is preparing for a copy that starts at this ordinal.
     Asked {
         request: u64,
         next: u64,
@@ -73,7 +72,7 @@ enum Moving {
         next: u64,
         held: bool,
     },
-    /// The topic is in nobody's core.
+    /// Neither broker holds the topic while the new owner is stored.
     Storing {
         request: u64,
         copy: CopyId,
@@ -83,14 +82,14 @@ enum Moving {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
-    /// It was receipted, or found by an earlier life.
+    /// Receipted, or recovered after an earlier crash.
     is_promised: bool,
     is_acked: bool,
-    /// It must not come any more.
+    /// Must never be delivered again.
     is_gone: bool,
-    /// It was delivered in this life, and given back since.
+    /// Delivered since the last restart.
     came: bool,
-    /// The consumer has it.
+    /// Set while delivered and unacked.
     held: Option<Position>,
 }
 
@@ -134,14 +133,14 @@ impl World {
         Ok(world)
     }
 
-    /// A process begins: whoever the metadata names has the topic, and all that was promised of it.
+    /// Starts the brokers and checks that exactly one owns the topic, with all confirmed entries.
     fn open(&mut self) -> Check {
         self.totals.lives += 1;
         let records = self.meta.records();
         let mut owners = Vec::new();
         self.cores.clear();
         for (shard, disk) in self.disks.iter_mut().enumerate() {
-            let opened = Core::open(shard, &log_options(), disk, &records, self.now);
+            let opened = Driver::open(shard, &log_options(), disk, &records, self.now);
             let opened = opened.map_err(|what| Violation {
                 rule: "recovery",
                 what,
@@ -151,13 +150,13 @@ impl World {
         }
         let is_new = self.totals.lives == 1;
         let one = owners.len() == usize::from(!is_new);
-        hold("O1 one owner", one, || format!("{owners:?}"))?;
+        ensure("one owner", one, || format!("{owners:?}"))?;
         self.owner = owners.first().copied().unwrap_or(0);
-        let open = Ask::OpenTopic(TOPIC.to_owned(), self.durability);
+        let open = ClientRequest::OpenTopic(TOPIC.to_owned(), self.durability);
         if let Reply::Topic(topic) = self.ask(open)? {
             self.topic = topic;
         }
-        if let Reply::Producer(opened) = self.ask(Ask::OpenProducer(self.topic, 0))? {
+        if let Reply::Producer(opened) = self.ask(ClientRequest::OpenProducer(self.topic, 0))? {
             self.producer = opened.id;
         }
         self.attach()?;
@@ -165,8 +164,8 @@ impl World {
         self.settle()?;
         for (number, entry) in self.entries.iter_mut().enumerate() {
             let came = entry.held.is_some();
-            hold(
-                "O5 nothing is lost",
+            ensure(
+                "lost in migration",
                 came || !entry.is_promised || entry.is_acked,
                 || format!("{number} was receipted and not acked"),
             )?;
@@ -174,9 +173,9 @@ impl World {
             entry.is_acked = !came;
             entry.is_gone = !came;
         }
-        // Another one has few permits, as they come.
+        // Replace the consumer with one that gets permits only from later steps.
         if let Some(id) = self.consumer.take().and_then(|consumer| consumer.id) {
-            self.ask(Ask::CloseConsumer(id))?;
+            self.ask(ClientRequest::CloseConsumer(id))?;
         }
         self.forget_deliveries();
         self.attach()
@@ -195,13 +194,13 @@ impl World {
             Step::Publish { entries, size, .. } => {
                 (0..entries).try_for_each(|_| self.publish(usize::from(size)))
             }
-            Step::DeleteTopic { .. } | Step::Terminate { .. } => self.give_up(),
+            Step::DeleteTopic { .. } | Step::Terminate { .. } => self.abort_migration(),
             Step::Grant { messages, .. } => self.grant(u32::from(messages)),
             Step::Ack { pick, .. } | Step::AckRun { pick, .. } | Step::AckBatch { pick, .. } => {
-                self.say(pick, &Say::Ack)
+                self.send(pick, &Command::Ack)
             }
-            Step::Release { pick, .. } => self.say(pick, &Say::Release),
-            Step::Nack { pick, .. } => self.say(pick, &|at| Say::Nack(at, None)),
+            Step::Release { pick, .. } => self.send(pick, &Command::Release),
+            Step::Nack { pick, .. } => self.send(pick, &|at| Command::Nack(at, None)),
             Step::FlushAcks { .. } => self.flush(),
             Step::Complete { shard, pick } => {
                 self.complete(usize::from(shard) % SHARDS, usize::from(pick))
@@ -229,10 +228,10 @@ impl World {
         }
     }
 
-    // Clients. Their shell keeps what they say while the topic is between two shards.
+    // Clients. The runtime queues their commands while the topic is between shards.
 
     fn is_between(&self) -> bool {
-        matches!(self.moving, Some(Moving::Storing { .. }))
+        matches!(self.moving, Some(MigrationStage::Storing { .. }))
     }
 
     fn publish(&mut self, size: usize) -> Check {
@@ -261,18 +260,19 @@ impl World {
     }
 
     fn attach(&mut self) -> Check {
-        let wish = Wish {
+        let subscribe_options = SubscribeOptions {
             kind: SubscriptionKind::Shared,
             durable: true,
             name: "c".to_owned(),
             priority: 0,
             keys: KeyShared::default(),
         };
-        let (mut consumer, account) = Consumer::new(&wish, 0, SUBSCRIPTION.to_owned(), 0);
-        let reply = self.ask(Ask::Subscribe {
+        let (mut consumer, account) =
+            Consumer::new(&subscribe_options, 0, SUBSCRIPTION.to_owned(), 0);
+        let reply = self.ask(ClientRequest::Subscribe {
             topic: self.topic,
             sub: SUBSCRIPTION.to_owned(),
-            wish,
+            subscribe_options,
             initial: InitialPosition::Earliest,
             account,
             slot: 0,
@@ -289,14 +289,14 @@ impl World {
             && consumer.grant(messages)
             && let Some(id) = consumer.id
         {
-            // In between nobody hears it: the new owner looks.
+            // A wake-up during the handoff is dropped; the new owner rereads the permits.
             self.cores[self.owner].granted(id, self.now);
         }
         self.pump()
     }
 
-    /// Of one of the entries that it holds.
-    fn say(&mut self, pick: u8, say: &dyn Fn(Position) -> Say) -> Check {
+    /// Acks or nacks one of the consumer's unacked entries.
+    fn send(&mut self, pick: u8, command: &dyn Fn(Position) -> Command) -> Check {
         let entries = self.entries.iter().enumerate();
         let held: Vec<_> = entries
             .filter_map(|(number, entry)| Some((number, entry.held?)))
@@ -306,11 +306,11 @@ impl World {
             return Ok(());
         };
         let (number, position) = held[usize::from(pick) % held.len()];
-        let say = say(position);
+        let command = command(position);
         let entry = &mut self.entries[number];
         entry.held = None;
-        entry.is_acked = matches!(say, Say::Ack(_));
-        self.cores[self.owner].say(id, &say, self.now);
+        entry.is_acked = matches!(command, Command::Ack(_));
+        self.cores[self.owner].send(id, &command, self.now);
         self.pump()
     }
 
@@ -322,24 +322,24 @@ impl World {
         let entries = self.entries.iter().enumerate();
         let acked = entries.filter_map(|(number, entry)| entry.is_acked.then_some(number));
         let acked = acked.collect();
-        let request = self.begin(self.owner, Ask::FlushAcks(id));
+        let request = self.begin(self.owner, ClientRequest::FlushAcks(id));
         self.flushes.push((request, acked));
         self.pump()
     }
 
-    // Moves.
+    // Migration.
 
     fn move_on(&mut self) -> Check {
         let (from, to) = (self.owner, 1 - self.owner);
         match self.moving.take() {
             None => {
                 let head = self.cores[from].broker().begin_copy(TOPIC);
-                let head = head.expect("a durable topic is there");
+                let head = head.expect("the durable topic exists");
                 let next = head.first();
-                let request = self.begin(to, Ask::BeginCopy(head));
-                self.moving = Some(Moving::Asked { request, next });
+                let request = self.begin(to, ClientRequest::BeginCopy(head));
+                self.moving = Some(MigrationStage::Asked { request, next });
             }
-            Some(Moving::Copying { copy, next, held }) => self.copy_on(copy, next, held)?,
+            Some(MigrationStage::Copying { copy, next, held }) => self.copy_on(copy, next, held)?,
             waits => self.moving = waits,
         }
         self.pump()
@@ -347,27 +347,27 @@ impl World {
 
     fn copy_on(&mut self, copy: CopyId, next: u64, held: bool) -> Check {
         let (from, to) = (self.owner, 1 - self.owner);
-        let moving = |next, held| Some(Moving::Copying { copy, next, held });
+        let moving = |next, held| Some(MigrationStage::Copying { copy, next, held });
         self.moving = moving(next, held);
         match self.cores[from].broker().to_copy(TOPIC, next) {
             ToCopy::Run(block, first, count) => {
                 let run = (first, count);
                 match self.cores[to].broker().copy(copy, &block, run) {
                     Ok(copied) => self.moving = moving(next + u64::from(copied), held),
-                    Err(_) => return self.give_up(),
+                    Err(_) => return self.abort_migration(),
                 }
             }
             ToCopy::Later => {}
-            ToCopy::Damaged => return self.give_up(),
+            ToCopy::Damaged => return self.abort_migration(),
             ToCopy::Nothing if !held => {
                 self.cores[from].broker().hold(TOPIC);
                 self.moving = moving(next, true);
             }
             ToCopy::Nothing => {
                 if let Ok(mut carried) = self.cores[from].broker().release_topic(TOPIC) {
-                    let end = carried.take_end().expect("it is durable");
-                    let request = self.begin(to, Ask::EndCopy(copy, end));
-                    self.moving = Some(Moving::Storing {
+                    let end = carried.take_end().expect("the topic is durable");
+                    let request = self.begin(to, ClientRequest::EndCopy(copy, end));
+                    self.moving = Some(MigrationStage::Storing {
                         request,
                         copy,
                         carried,
@@ -378,10 +378,10 @@ impl World {
         Ok(())
     }
 
-    /// The topic stays, unless it is out of its core already.
-    fn give_up(&mut self) -> Check {
+    /// Aborts the migration unless the topic has already left its broker.
+    fn abort_migration(&mut self) -> Check {
         match self.moving.take() {
-            Some(Moving::Copying { copy, .. }) => {
+            Some(MigrationStage::Copying { copy, .. }) => {
                 self.cores[1 - self.owner].broker().forget_copy(copy);
                 self.cores[self.owner].broker().give_up_copy(TOPIC);
             }
@@ -390,7 +390,7 @@ impl World {
         self.pump()
     }
 
-    /// Takes an answer if a move or a flush waits for it.
+    /// Consumes a reply that a migration or flush is waiting for.
     fn answered(&mut self, id: u64, reply: Result<Reply, RequestError>) {
         if let Some(at) = self.flushes.iter().position(|flush| flush.0 == id) {
             let (_, acked) = self.flushes.swap_remove(at);
@@ -402,15 +402,17 @@ impl World {
             return;
         }
         match (self.moving.take(), reply) {
-            (Some(Moving::Asked { request, next }), reply) if request == id => match reply {
-                Ok(Reply::Copy(copy)) => {
-                    let held = false;
-                    self.moving = Some(Moving::Copying { copy, next, held });
+            (Some(MigrationStage::Asked { request, next }), reply) if request == id => {
+                match reply {
+                    Ok(Reply::Copy(copy)) => {
+                        let held = false;
+                        self.moving = Some(MigrationStage::Copying { copy, next, held });
+                    }
+                    _ => self.cores[self.owner].broker().give_up_copy(TOPIC),
                 }
-                _ => self.cores[self.owner].broker().give_up_copy(TOPIC),
-            },
+            }
             (
-                Some(Moving::Storing {
+                Some(MigrationStage::Storing {
                     request,
                     copy,
                     mut carried,
@@ -434,16 +436,16 @@ impl World {
         }
     }
 
-    // The shell.
+    // Shard runtime.
 
-    fn begin(&mut self, shard: usize, ask: Ask) -> u64 {
+    fn begin(&mut self, shard: usize, ask: ClientRequest) -> u64 {
         self.last_request += 1;
         self.cores[shard].ask(self.last_request, ask, self.now);
         self.last_request
     }
 
-    /// Asks the owner, and does everything that the answer waits for.
-    fn ask(&mut self, ask: Ask) -> Result<Reply, Violation> {
+    /// Sends a request to the owner and runs until it replies.
+    fn ask(&mut self, ask: ClientRequest) -> Result<Reply, Violation> {
         let what = format!("{ask:?}");
         let id = self.begin(self.owner, ask);
         for _ in 0..ROUNDS_MAX {
@@ -483,7 +485,7 @@ impl World {
         self.pump()
     }
 
-    /// Turns and completions until no shard has anything left to do now.
+    /// Runs turns and completions until both shards are idle.
     fn settle(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
             let mut rests = true;
@@ -501,10 +503,10 @@ impl World {
                 return Ok(());
             }
         }
-        hold("rest", false, || "the shards do not rest".to_owned())
+        ensure("idle", false, || "the shards never become idle".to_owned())
     }
 
-    /// Carries out what the cores ask for, and checks what they did.
+    /// Executes and checks the brokers' effects.
     fn pump(&mut self) -> Check {
         loop {
             let mut outs = Vec::new();
@@ -516,11 +518,11 @@ impl World {
             }
             for out in outs {
                 match out {
-                    Out::HandOver(run) => self.delivered(&run)?,
-                    Out::Receipts(receipts) => self.receipted(&receipts),
-                    Out::Reply(id, reply) => self.answered(id, reply),
-                    Out::Write(..) | Out::Poisoned => {}
-                    other => return hold("nobody asked", false, || format!("{other:?}")),
+                    Output::Delivery(run) => self.delivered(&run)?,
+                    Output::Receipts(receipts) => self.receipted(&receipts),
+                    Output::Reply(id, reply) => self.answered(id, reply),
+                    Output::Write(..) | Output::Poisoned => {}
+                    other => return ensure("nobody asked", false, || format!("{other:?}")),
                 }
             }
         }
@@ -535,7 +537,7 @@ impl World {
         }
     }
 
-    fn delivered(&mut self, run: &HandOver) -> Check {
+    fn delivered(&mut self, run: &Delivery) -> Check {
         for delivered in &run.entries {
             self.totals.delivered += 1;
             let number = delivered
@@ -544,17 +546,19 @@ impl World {
                 .map(|it| usize::from_le_bytes(*it));
             let number = number.unwrap_or(usize::MAX);
             let entry = self.entries.get_mut(number).ok_or_else(|| Violation {
-                rule: "nobody sent it",
+                rule: "unpublished entry",
                 what: format!("{delivered:?}"),
             })?;
             let again = entry.held.is_some() || entry.is_gone;
-            hold("O2 once", !again, || format!("{number}: {entry:?}"))?;
+            ensure("exactly once", !again, || format!("{number}: {entry:?}"))?;
             if !entry.came {
-                // What cannot be read is passed by others (rule D38).
+                // Later entries may overtake an unreadable one.
                 let may_pass = self.disks.iter().any(|disk| disk.had_outage);
                 let in_order = self.last_fresh < Some(number) || may_pass;
                 let last = self.last_fresh.replace(number);
-                hold("O3 order", in_order, || format!("{number} behind {last:?}"))?;
+                ensure("migration order", in_order, || {
+                    format!("{number} delivered after {last:?}")
+                })?;
             }
             (entry.came, entry.held) = (true, Some(delivered.position));
             entry.is_acked = false;
@@ -562,12 +566,12 @@ impl World {
         Ok(())
     }
 
-    /// The process dies, and maybe the machine.
+    /// Simulates a process crash or power cut.
     fn crash(&mut self, end: End, chance: u64) -> Check {
         let mut chance = Chance(chance);
         let power = end != End::Kill && self.durability == Durability::Synced;
         if self.durability == Durability::Written && self.disks.iter().any(|disk| disk.lied) {
-            // What was only written may be gone: nothing is promised, and no ack either.
+            // Unsynced entries and acks may be lost.
             for entry in &mut self.entries {
                 (entry.is_promised, entry.is_gone) = (false, false);
             }
@@ -585,7 +589,7 @@ impl World {
         self.open()
     }
 
-    /// A move that is going on ends, all that was promised comes, and is there in another life too.
+    /// Finishes any migration and checks the confirmed entries, also after a restart.
     fn finish(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
             self.settle()?;
@@ -597,7 +601,7 @@ impl World {
         }
         let is_healthy = self.disks.iter().all(|disk| !disk.harmed && !disk.was_full);
         if is_healthy {
-            hold("O5 a move ends", self.moving.is_none(), || {
+            ensure("unfinished migration", self.moving.is_none(), || {
                 format!("{:?}", self.moving)
             })?;
             self.grant(1 << 20)?;
@@ -613,7 +617,9 @@ impl World {
             let mut entries = self.entries.iter().enumerate();
             let missing =
                 entries.find(|(_, it)| it.is_promised && !it.is_acked && it.held.is_none());
-            hold("O2 all", missing.is_none(), || format!("{missing:?}"))?;
+            ensure("undelivered entry", missing.is_none(), || {
+                format!("{missing:?}")
+            })?;
         }
         self.crash(End::Kill, 0)
     }

@@ -1,8 +1,7 @@
-//! What must be so, kept by the world on its own: it sees what goes into the core and what comes out,
-//! never the core's own state. Each rule has a name; those with a T are of `spec/dispatch.md` 23.
+//! The reference model. It observes the broker's inputs and outputs, never its internal state.
 //!
-//! Entries are known by their place in the order of appends of their topic. A topic or subscription that
-//! is deleted and made again is another one.
+//! Entries are identified by their index in the topic's append order. A recreated topic or
+//! subscription shares no state with its predecessor.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,29 +9,29 @@ use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{InitialPosition, Policy, Reply, RequestError, SeekTo, TopicId};
 
 use crate::clients::Consumer;
-use crate::core::{Delivered, HandOver, Say};
-use crate::cursor::{all_of, both, count};
-use crate::pace::Pace;
-use crate::replies::Last;
-use crate::requests::Wanted;
-use crate::sub::{Start, State, Sub};
-use crate::unstored::handed_out;
+use crate::core::{Command, DeliveredEntry, Delivery};
+use crate::cursor::{count, full_ack_set, intersect};
+use crate::pace::TokenBucket;
+use crate::replies::ExpectedLast;
+use crate::requests::QueuedRequest;
+use crate::sub::{Start, State, Subscription};
+use crate::unstored::check_delivery;
 
-/// A rule that did not hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// Name of the invariant.
     pub rule: &'static str,
-    /// What was seen instead.
+    /// The observed behavior.
     pub what: String,
 }
 
-/// Number of the acks that were there when the engine was opened: as durable as can be.
-pub(crate) const FOUND: u64 = 1;
+/// Ack number of recovered acks, which are always durable.
+pub(crate) const RECOVERED_ACK: u64 = 1;
 
 pub(crate) type Check = Result<(), Violation>;
 
-pub(crate) fn hold(rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Check {
+pub(crate) fn ensure(rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Check {
     if holds {
         return Ok(());
     }
@@ -45,45 +44,44 @@ pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) shard: usize,
     pub(crate) durability: Durability,
-    /// The topic as it is in the core, if it is.
-    pub(crate) life: Option<Life>,
-    /// While a write of its metadata is under way: what waits for that, in order of arrival.
-    pub(crate) waiting: Option<VecDeque<Wanted>>,
+    /// The current incarnation, if the topic exists.
+    pub(crate) life: Option<Incarnation>,
+    /// Requests queued behind a metadata write. `None` if no write is in flight.
+    pub(crate) waiting: Option<VecDeque<QueuedRequest>>,
 }
 
 impl Topic {
-    /// The topic and the id the core has given it, once it has.
-    pub(crate) fn opened(&mut self) -> Option<(&mut Life, TopicId)> {
+    /// Returns the topic and its id, once the broker has assigned one.
+    pub(crate) fn opened(&mut self) -> Option<(&mut Incarnation, TopicId)> {
         let life = self.life.as_mut()?;
         let id = life.id?;
         Some((life, id))
     }
 }
 
-/// A topic from its making to its deletion.
+/// A topic from creation to deletion.
 #[derive(Debug, Default)]
-pub(crate) struct Life {
-    /// Durable id, 0 while it is not known.
+pub(crate) struct Incarnation {
+    /// Durable id, or 0 until known.
     pub(crate) key: u64,
     pub(crate) id: Option<TopicId>,
     pub(crate) serial: u64,
     pub(crate) producers: usize,
     pub(crate) entries: Vec<Entry>,
     pub(crate) ledgers: Vec<Ledger>,
-    /// The highest sequence of each producer's name, as recovery found it.
+    /// Highest recovered sequence id per producer name.
     pub(crate) sequences: BTreeMap<String, u64>,
     /// By producer name and sequence: whether its last publish since the restart was refused.
     pub(crate) refused: BTreeMap<(String, u64), bool>,
-    pub(crate) subs: Vec<Sub>,
-    /// What the topic goes by.
+    pub(crate) subs: Vec<Subscription>,
     pub(crate) policy: Policy,
-    /// The limit of all subscriptions together.
-    pub(crate) pace: Pace,
-    /// It takes nothing more.
+    /// The rate limit shared by all subscriptions.
+    pub(crate) pace: TokenBucket,
+    /// True once terminated.
     pub(crate) ended: bool,
     /// First entry appended since the engine was opened.
     pub(crate) opened_at: usize,
-    /// Entries that exist, as last told, and how many there were ever then.
+    /// Number of retained entries in the last statistics.
     pub(crate) stored: usize,
     pub(crate) known: usize,
 }
@@ -95,23 +93,23 @@ pub(crate) struct Entry {
     pub(crate) messages: u32,
     pub(crate) key_hash: u32,
     pub(crate) sequence: u64,
-    /// The producer's name and the sequence, if that counts.
+    /// Producer name and sequence id, if deduplicated.
     pub(crate) numbered: Option<(String, u64)>,
     pub(crate) publish_ms: u64,
-    pub(crate) fate: Fate,
+    pub(crate) fate: PublishState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum PublishState {
     /// No receipt yet.
     Owed,
-    /// Its receipt said stored.
+    /// Receipted as stored.
     Stored,
-    /// Its topic stores nothing.
+    /// Published to a non-persistent topic.
     Unstored,
-    /// Its receipt said nobody knows.
+    /// Receipted with an unknown outcome.
     Unknown,
-    /// It was there when the engine was opened, and is as durable as can be.
+    /// Recovered from disk, and therefore durable.
     Found,
 }
 
@@ -121,14 +119,14 @@ pub(crate) struct Ledger {
     pub(crate) ledger: u64,
     pub(crate) entry: u64,
     pub(crate) first: usize,
-    /// One past the last; none while it is the one that is appended to.
+    /// Exclusive end index, or `None` for the current ledger.
     pub(crate) end: Option<usize>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Oracle {
     pub(crate) topics: Vec<Topic>,
-    /// Number of the last ack; [`FOUND`] at the start.
+    /// Number of the last ack; [`RECOVERED_ACK`] at the start.
     pub(crate) last_ack: u64,
     pub(crate) last_life: u64,
 }
@@ -140,8 +138,8 @@ impl Ledger {
     }
 }
 
-impl Life {
-    pub(crate) fn sub(&mut self, name: &str) -> Option<&mut Sub> {
+impl Incarnation {
+    pub(crate) fn sub(&mut self, name: &str) -> Option<&mut Subscription> {
         self.subs.iter_mut().find(|sub| sub.name == name)
     }
 
@@ -149,12 +147,12 @@ impl Life {
         &self.policy
     }
 
-    /// The first entry that exists, as last told.
+    /// Returns the first retained entry according to the last statistics.
     pub(crate) fn stored_from(&self) -> usize {
         self.known - self.stored
     }
 
-    /// It is that of every subscription too.
+    /// Applies a policy to the topic and its subscriptions.
     pub(crate) fn use_policy(&mut self, policy: Policy, now_ns: u64) {
         self.pass_time(now_ns); // a subscription made since the last turn has had the old rate
         self.policy = policy.clone();
@@ -163,12 +161,12 @@ impl Life {
             if let Some(election) = &mut sub.election {
                 election.use_policy(&policy);
             }
-            sub.weigh(&self.entries);
+            sub.update_blocking(&self.entries);
         }
         self.pass_time(now_ns);
     }
 
-    /// Rate limits gain tokens until now.
+    /// Refills the token buckets up to `now_ns`.
     fn pass_time(&mut self, now_ns: u64) {
         self.pace.set(&self.policy.dispatch_rate, now_ns);
         for sub in &mut self.subs {
@@ -186,7 +184,7 @@ impl Life {
         })
     }
 
-    /// The entries there are of `count` consecutive ones of a ledger.
+    /// Returns the indices of the existing entries among `count` positions from `first`.
     fn run(&self, first: Position, count: u32) -> Vec<usize> {
         let end = first.entry.saturating_add(u64::from(count));
         let mut found = Vec::new();
@@ -208,7 +206,7 @@ impl Life {
         })
     }
 
-    /// Takes note of where an entry is, or compares.
+    /// Records an entry's position, or checks it if already known.
     pub(crate) fn learn(&mut self, index: usize, position: Position) -> Check {
         if self.position(index).is_none() && index >= self.opened_at {
             let before = (index - self.opened_at) as u64;
@@ -221,17 +219,17 @@ impl Life {
             self.ledgers.push(ledger);
         }
         let known = self.position(index);
-        hold("T7 positions", known == Some(position), || {
+        ensure("positions", known == Some(position), || {
             format!("entry {index} is at {position:?}, known at {known:?}")
         })
     }
 
-    /// Where a subscription begins that is made now, or sought (rules D135 and D136).
+    /// Resolves an initial position or seek target.
     pub(crate) fn start_of(&self, durability: Durability, to: &SeekTo) -> Start {
         let (len, ready) = (self.entries.len(), self.ready(durability));
         let earliest = len - self.stored;
         let whole = |may| Start { may, part: None };
-        // At an entry that is there, or behind one that is not.
+        // A missing entry resolves to its successor.
         let at = |position: Position| {
             let mut of_ledger = self.ledgers.iter().rev();
             let behind = of_ledger.find(|run| run.ledger == position.ledger);
@@ -250,8 +248,8 @@ impl Life {
             SeekTo::Start(InitialPosition::Latest) => {
                 return whole(match durability {
                     Durability::Memory => ready..=ready,
-                    // What is durable may not have its receipt yet; of a written topic, what has its
-                    // receipt may still wait for the first sync of this life.
+                    // A durable entry may lack its receipt. On a `Written` topic, a receipted entry
+                    // may still await the first sync since the restart.
                     Durability::Synced => ready..=len,
                     _ => self.opened_at..=len,
                 });
@@ -272,8 +270,8 @@ impl Life {
         let Some(there) = there else {
             return exactly(at(position));
         };
-        let all = all_of(self.entries[there].messages);
-        let left = both(&all, &still);
+        let all = full_ack_set(self.entries[there].messages);
+        let left = intersect(&all, &still);
         match count(&left) {
             0 => exactly(there + 1),
             _ => Start {
@@ -290,11 +288,11 @@ impl Life {
             .ok()
     }
 
-    /// Which entry it is: the very one that was published.
-    pub(crate) fn recognize(&self, delivered: &Delivered) -> Result<usize, Violation> {
+    /// Returns the index of a delivered entry after checking it against the published one.
+    pub(crate) fn recognize(&self, delivered: &DeliveredEntry) -> Result<usize, Violation> {
         let found = self.find(&delivered.body);
         let index = found.ok_or_else(|| Violation {
-            rule: "T7 phantom",
+            rule: "phantom",
             what: format!("{:?} was never published there", delivered.position),
         })?;
         let entry = &self.entries[index];
@@ -303,18 +301,19 @@ impl Life {
             && entry.key_hash == delivered.key_hash
             && entry.sequence == delivered.sequence
             && entry.publish_ms == delivered.publish_ms;
-        hold("T7 content", same, || {
+        ensure("content", same, || {
             format!("published {entry:?}, delivered {delivered:?}")
         })?;
         Ok(index)
     }
 
-    /// Entries that may be dispatched: a run from the start.
+    /// Returns the length of the dispatchable prefix of the topic.
     pub(crate) fn ready(&self, durability: Durability) -> usize {
         match durability {
             Durability::NonPersistent | Durability::Memory => self.entries.len(),
             Durability::Written | Durability::Synced => {
-                let ready = |e: &Entry| matches!(e.fate, Fate::Stored | Fate::Found);
+                let ready =
+                    |e: &Entry| matches!(e.fate, PublishState::Stored | PublishState::Found);
                 let unready = self.entries.iter().rposition(ready);
                 unready.map_or(0, |last| last + 1)
             }
@@ -323,19 +322,19 @@ impl Life {
 }
 
 impl Oracle {
-    pub(crate) fn life(&mut self, topic: usize) -> &mut Life {
-        self.topics[topic].life.as_mut().expect("it is in the core")
+    pub(crate) fn life(&mut self, topic: usize) -> &mut Incarnation {
+        self.topics[topic].life.as_mut().expect("the topic exists")
     }
 
-    /// The subscription of a consumer, with the entries of its topic.
-    pub(crate) fn sub_of(&mut self, consumer: &Consumer) -> Option<(&mut Sub, &[Entry])> {
+    /// Returns a consumer's subscription and the entries of its topic.
+    pub(crate) fn sub_of(&mut self, consumer: &Consumer) -> Option<(&mut Subscription, &[Entry])> {
         let life = self.topics[consumer.topic].life.as_mut()?;
         let sub = life.subs.iter_mut().find(|sub| sub.name == consumer.sub)?;
         Some((sub, &life.entries))
     }
 
-    /// All subscriptions of a shard, each with the entries of its topic.
-    fn subs(&mut self, shard: usize) -> impl Iterator<Item = (&mut Sub, &[Entry])> {
+    /// Iterates over a shard's subscriptions, each with the entries of its topic.
+    fn subs(&mut self, shard: usize) -> impl Iterator<Item = (&mut Subscription, &[Entry])> {
         let ours = self.topics.iter_mut().filter(move |t| t.shard == shard);
         ours.filter_map(|topic| topic.life.as_mut())
             .flat_map(|life| {
@@ -344,7 +343,7 @@ impl Oracle {
             })
     }
 
-    /// A shard is about to take a turn: what is due by now is.
+    /// Fires the model's due timers before a shard's turn.
     pub(crate) fn tick(&mut self, shard: usize, now_ns: u64) {
         for (sub, entries) in self.subs(shard) {
             sub.tick(entries, now_ns);
@@ -356,20 +355,20 @@ impl Oracle {
         }
     }
 
-    /// Whoever must be told something has been, and whoever must be woken will be (rule D62).
+    /// Checks that all due notifications were sent and that every deadline has a timer.
     pub(crate) fn check_owed(&mut self, shard: usize, next_ns: Option<u64>) -> Check {
         for (sub, _) in self.subs(shard) {
             if let Some(election) = &sub.election {
-                election.check_told()?;
+                election.check_notified()?;
             }
-            hold("D133 reset", sub.to_reset.is_empty(), || {
-                format!("{:?} of {} were not told", sub.to_reset, sub.name)
+            ensure("seek reset", sub.to_reset.is_empty(), || {
+                format!("{:?} of {} were not reset", sub.to_reset, sub.name)
             })?;
             let due_ns = sub.due_ns();
             let armed = due_ns.is_none_or(|due| next_ns.is_some_and(|next| next <= due));
-            hold("D62 not armed", armed, || {
+            ensure("missing timer", armed, || {
                 format!(
-                    "{} is due at {due_ns:?}, the core's next at {next_ns:?}",
+                    "{} is due at {due_ns:?}, but the next timer is at {next_ns:?}",
                     sub.name
                 )
             })?;
@@ -377,8 +376,14 @@ impl Oracle {
         Ok(())
     }
 
-    /// A consumer says something of entries.
-    pub(crate) fn said(&mut self, at: usize, consumer: &Consumer, say: &Say, now_ns: u64) {
+    /// Applies a consumer command.
+    pub(crate) fn apply_command(
+        &mut self,
+        at: usize,
+        consumer: &Consumer,
+        command: &Command,
+        now_ns: u64,
+    ) {
         if !consumer.attached {
             return;
         }
@@ -387,17 +392,17 @@ impl Oracle {
         let Some(life) = self.topics[consumer.topic].life.as_mut() else {
             return;
         };
-        let named: Vec<usize> = match *say {
-            Say::AckRun(first, count) => life.run(first, count),
-            Say::Ack(at)
-            | Say::AckBatch(at, _)
-            | Say::AckCumulative(at, _)
-            | Say::Nack(at, _)
-            | Say::Release(at)
-            | Say::Reject(at) => life.resolve(at).into_iter().collect(),
-            Say::NackAll => Vec::new(),
+        let named: Vec<usize> = match *command {
+            Command::AckRun(first, count) => life.run(first, count),
+            Command::Ack(at)
+            | Command::AckBatch(at, _)
+            | Command::AckCumulative(at, _)
+            | Command::Nack(at, _)
+            | Command::Release(at)
+            | Command::Reject(at) => life.resolve(at).into_iter().collect(),
+            Command::NackAll => Vec::new(),
         };
-        let Life { subs, entries, .. } = life;
+        let Incarnation { subs, entries, .. } = life;
         let Some(sub) = subs.iter_mut().find(|sub| sub.name == consumer.sub) else {
             return;
         };
@@ -405,17 +410,17 @@ impl Oracle {
             return;
         }
         let last = named.last().copied();
-        match (say, last) {
-            (Say::Ack(_) | Say::AckRun(..), _) => {
+        match (command, last) {
+            (Command::Ack(_) | Command::AckRun(..), _) => {
                 for index in named {
                     sub.ack(index, entries[index].messages, ack);
                 }
             }
-            (Say::AckBatch(_, still), Some(index)) => {
+            (Command::AckBatch(_, still), Some(index)) => {
                 sub.ack_part(index, entries[index].messages, ack, still);
             }
-            // Only where entries go in order (D97).
-            (Say::AckCumulative(_, still), Some(last)) if sub.kind.is_single() => {
+            // Cumulative acks apply only to Exclusive and Failover subscriptions.
+            (Command::AckCumulative(_, still), Some(last)) if sub.kind.is_single() => {
                 let whole = still.iter().all(|&word| word == 0);
                 let through = last + usize::from(whole);
                 for (index, entry) in entries[..through].iter().enumerate() {
@@ -423,22 +428,24 @@ impl Oracle {
                 }
                 sub.ack_part(last, entries[last].messages, ack, still);
             }
-            (&Say::Nack(_, delay_ns), Some(index)) => sub.nack((at, index), delay_ns, now_ns),
-            (Say::Release(_), Some(index)) if sub.states.get(&index) == Some(&State::Held(at)) => {
+            (&Command::Nack(_, delay_ns), Some(index)) => sub.nack((at, index), delay_ns, now_ns),
+            (Command::Release(_), Some(index))
+                if sub.states.get(&index) == Some(&State::Held(at)) =>
+            {
                 sub.states.insert(index, State::Replay);
             }
-            (Say::NackAll, _) => {
+            (Command::NackAll, _) => {
                 for index in sub.held_by(at) {
                     sub.nack((at, index), None, now_ns);
                 }
             }
             _ => {}
         }
-        sub.weigh(entries);
+        sub.update_blocking(entries);
     }
 
-    /// A seek is answered: it is carried out, or could not be; whether that may be (rule D133).
-    pub(crate) fn sought(
+    /// Checks and applies the outcome of a seek.
+    pub(crate) fn complete_seek(
         &mut self,
         topic: usize,
         ack: u64,
@@ -446,15 +453,15 @@ impl Oracle {
         harmed: bool,
     ) -> Result<bool, Violation> {
         let life = self.topics[topic].life.as_mut();
-        let of = |sub: &Sub| sub.seeks.iter().position(|seek| seek.ack == ack);
+        let of = |sub: &Subscription| sub.seeks.iter().position(|seek| seek.ack == ack);
         let mut subs = life.into_iter().flat_map(|life| &mut life.subs);
         let poisoned = harmed && matches!(reply, Err(RequestError::Poisoned { .. }));
         let Some((sub, at)) = subs.find_map(|sub| of(sub).map(|at| (sub, at))) else {
             return Ok(poisoned || matches!(reply, Err(RequestError::NotFound { .. })));
         };
         let first = sub.seeks.iter().position(|seek| !seek.failed);
-        hold("D134 order", first == Some(at), || {
-            format!("{ack} is answered before others of {:?}", sub.seeks)
+        ensure("seek order", first == Some(at), || {
+            format!("seek {ack} completed out of order among {:?}", sub.seeks)
         })?;
         match reply {
             Ok(Reply::Done) => sub.end_seek(at),
@@ -463,32 +470,32 @@ impl Oracle {
         Ok(poisoned || matches!(reply, Ok(Reply::Done)))
     }
 
-    /// Where a topic ends at least, and how far a subscription is, if it is there (rule D136).
-    pub(crate) fn last_of(&mut self, topic: usize, name: &str) -> Option<Last> {
+    /// Returns the expected reply to a last-position request.
+    pub(crate) fn last_of(&mut self, topic: usize, name: &str) -> Option<ExpectedLast> {
         let durability = self.topics[topic].durability;
         let life = self.topics[topic].life.as_ref()?;
         let sub = life.subs.iter().find(|sub| sub.name == name)?;
         let floor = sub.cursor.lowest_unacked(life.entries.len());
-        // What nobody was told of may be known to the core alone.
+        // The model may not know the positions of entries that were never receipted.
         let mark_delete = floor.checked_sub(1).and_then(|at| life.position(at));
         let ready = match durability {
             Durability::Written => life.ready(durability).min(life.opened_at),
             _ => life.ready(durability),
         };
         let is_known = life.position(life.opened_at).is_some();
-        // Where nothing is stored there is nothing to be last.
+        // A non-persistent topic has no last entry.
         let is_stored = durability != Durability::NonPersistent;
-        Some(Last {
+        Some(ExpectedLast {
             topic,
             ready: if is_known && is_stored { ready } else { 0 },
             mark_delete: mark_delete.filter(|_| is_stored && sub.may_start.is_none()),
         })
     }
 
-    /// Whether that is so.
+    /// Returns `true` if a last-position reply matches the expectation.
     pub(crate) fn is_last(
         &self,
-        expected: &Last,
+        expected: &ExpectedLast,
         last: Option<Position>,
         mark_delete: Option<Position>,
     ) -> bool {
@@ -502,7 +509,7 @@ impl Oracle {
         known.is_none_or(|known| mark_delete == Some(known)) && end >= expected.ready
     }
 
-    /// Reads of a shard failed too often to be repeated at once.
+    /// Records that a shard's reads failed beyond their immediate retries.
     pub(crate) fn note_outage(&mut self, shard: usize) {
         let ours = self.topics.iter_mut().filter(|topic| topic.shard == shard);
         for life in ours
@@ -517,12 +524,12 @@ impl Oracle {
         self.life(topic).subs.retain(|sub| sub.name != name);
     }
 
-    /// A run was handed over.
+    /// Checks and records a delivery.
     pub(crate) fn delivered(
         &mut self,
         at: usize,
         consumers: &mut [Consumer],
-        run: &HandOver,
+        run: &Delivery,
         lied: bool,
     ) -> Check {
         let consumer = &consumers[at];
@@ -530,78 +537,83 @@ impl Oracle {
             life, durability, ..
         } = &mut self.topics[consumer.topic];
         let life = life.as_mut().filter(|_| consumer.attached);
-        hold("T7 nobody", life.is_some(), || {
+        ensure("unknown recipient", life.is_some(), || {
             format!("a delivery to consumer {at}, which is not attached")
         })?;
         let Some(life) = life else { return Ok(()) };
         if *durability == Durability::NonPersistent {
-            return handed_out(life, at, consumers, run);
+            return check_delivery(life, at, consumers, run);
         }
         let mut messages = 0;
         for delivered in &run.entries {
             let index = life.recognize(delivered)?;
             life.learn(index, delivered.position)?;
             let entry = &life.entries[index];
-            // A sync that was in flight when the log failed may have proved what got no receipt.
-            let ready = !durability.is_stored() || entry.fate != Fate::Owed;
-            hold("D3 not durable", ready, || {
+            // A sync in flight when the log failed may have persisted entries without a receipt.
+            let ready = !durability.is_stored() || entry.fate != PublishState::Owed;
+            ensure("not durable", ready, || {
                 format!("entry {index} is {:?}", entry.fate)
             })?;
             let permits = consumers[at].granted as i64 - consumers[at].delivered as i64;
-            hold("T1 overrun", permits > 0, || {
+            ensure("permit overrun", permits > 0, || {
                 format!("consumer {at} has {permits} permits and gets entry {index}")
             })?;
-            let Life {
+            let Incarnation {
                 subs,
                 entries,
                 pace,
                 ..
             } = life;
-            let named = |sub: &&mut Sub| sub.name == consumers[at].sub;
+            let named = |sub: &&mut Subscription| sub.name == consumers[at].sub;
             let Some(sub) = subs.iter_mut().find(named) else {
-                return hold("T7 nobody", false, || "the subscription is gone".to_owned());
+                return ensure("unknown recipient", false, || {
+                    "the subscription is gone".to_owned()
+                });
             };
-            hold("T7 twice", sub.is_free(index), || {
+            ensure("duplicate delivery", sub.is_free(index), || {
                 let (acked, state) = (sub.cursor.is_acked(index), sub.states.get(&index));
                 format!("entry {index} of {}, acked: {acked}, {state:?}", sub.name)
             })?;
             match sub.check_may_get((at, index), entries, consumers) {
-                // What a failed sync lost is passed over.
+                // Entries lost by a failed sync are skipped.
                 Err(violation) if lied && violation.rule.ends_with("order") => {}
                 checked => checked?,
             }
-            let given_back = sub
+            let redelivery_count = sub
                 .redeliveries
                 .get(&index)
                 .filter(|_| !sub.kind.is_single());
-            let count = given_back.copied().unwrap_or(0);
-            hold("D109 count", count == run.redeliveries, || {
+            let count = redelivery_count.copied().unwrap_or(0);
+            ensure("redelivery count", count == run.redeliveries, || {
                 format!(
-                    "entry {index} was given back {count} times, not {}",
+                    "entry {index}: expected redelivery count {count}, got {}",
                     run.redeliveries
                 )
             })?;
             let still = sub.still(index);
-            hold("D7 part", still == run.still.as_ref(), || {
-                format!("of entry {index} is left {still:?}, not {:?}", run.still)
+            ensure("ack set", still == run.still.as_ref(), || {
+                format!(
+                    "entry {index}: expected ack set {still:?}, got {:?}",
+                    run.still
+                )
             })?;
             let left = sub.left(index, entries);
             let (by_topic, by_sub) = (pace.take(left), sub.pace.take(left));
-            hold("T4 rate", by_topic && by_sub, || {
+            ensure("rate", by_topic && by_sub, || {
                 format!(
                     "entry {index} of {} has no token: {pace:?}, {:?}",
                     sub.name, sub.pace
                 )
             })?;
             sub.states.insert(index, State::Held(at));
-            sub.weigh(entries);
+            sub.update_blocking(entries);
             sub.delivered_messages += left;
             consumers[at].delivered += left;
             consumers[at].saw.push(index);
             messages += left;
         }
-        hold("D7 messages", messages == u64::from(run.messages), || {
-            format!("a run of {messages} messages says {}", run.messages)
+        ensure("message count", messages == u64::from(run.messages), || {
+            format!("delivery of {messages} messages reports {}", run.messages)
         })
     }
 }

@@ -1,23 +1,23 @@
-//! What a rate limit allows: a bucket that is told of every entry, and knows when the next may go (T4).
+//! A reference token bucket for dispatch rate limits.
 
 use pelton_broker::flow::DispatchRate;
 
-/// A token, in the unit of levels: what one a second gains in a nanosecond.
+/// Level units per token. A rate of one message per second adds one unit per nanosecond.
 const TOKEN: i128 = 1_000_000_000;
 
-/// A limit on messages with the burst of a second, exact to the nanosecond.
+/// A message rate limit with a one-second burst, exact to the nanosecond.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct TokenBucket {
     is_on: bool,
-    /// The last one while it is off; 0 if it never was on.
+    /// The most recent enabled rate, or 0 if there has been none.
     per_s: i64,
     level: i128,
     at_ns: u64,
 }
 
-impl Pace {
-    /// It is now so late, and that rate holds. A change keeps the level: no debt is forgiven, no burst
-    /// granted; the first rate starts with one (rule D48).
+impl TokenBucket {
+    /// Refills up to `now_ns` and applies `rate`. The first rate starts with a full burst; later
+    /// changes neither forgive debt nor grant a burst.
     pub(crate) fn set(&mut self, rate: &DispatchRate, now_ns: u64) {
         let full = |per_s: i64| i128::from(per_s) * TOKEN;
         let gained = i128::from(self.per_s) * i128::from(now_ns - self.at_ns);
@@ -32,7 +32,7 @@ impl Pace {
         }
     }
 
-    /// An entry of so many messages goes; whether it may.
+    /// Debits an entry and returns whether the limit allowed it.
     pub(crate) fn take(&mut self, messages: u64) -> bool {
         let may = self.ready_ns().is_none();
         if self.is_on {
@@ -41,7 +41,7 @@ impl Pace {
         may
     }
 
-    /// When the next entry may go, if that is not now.
+    /// Returns when the next entry is allowed, or `None` if it is allowed now.
     pub(crate) fn ready_ns(&self) -> Option<u64> {
         let missing = TOKEN - self.level;
         let waits_ns = missing

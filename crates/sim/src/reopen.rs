@@ -1,33 +1,40 @@
-//! What must be left of a topic when an engine is opened again.
+//! Checks of the recovered state after a restart.
 //!
-//! Of what was promised nothing is missing, of what was never there nothing is found, and what is
-//! missing is an end of the topic, never a hole in it.
+//! Confirmed data must survive, no unpublished data may appear, and lost entries must not leave a
+//! gap within the topic.
 
 use pelton_broker::storage::{CursorState, Durability, Position};
 
 use crate::core::Found;
-use crate::cursor::{Cursor, Still, all_of, both};
-use crate::oracle::{Check, Entry, FOUND, Fate, Ledger, Life, Oracle, Violation, hold};
-use crate::sub::{Seek, Start, Sub};
+use crate::cursor::{AckSet, Cursor, full_ack_set, intersect};
+use crate::oracle::{
+    Check, Entry, Incarnation, Ledger, Oracle, PublishState, RECOVERED_ACK, Violation, ensure,
+};
+use crate::sub::{Seek, Start, Subscription};
 
-/// What the end of a life leaves standing.
+/// The durability guarantees of a shutdown or crash.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ending {
-    /// Orderly: all that was taken is durable.
+pub(crate) struct Guarantees {
+    /// A clean shutdown, which makes every accepted entry durable.
     pub(crate) orderly: bool,
-    /// What was written and not synced may be gone.
+    /// Unsynced writes may be lost.
     pub(crate) loses_written: bool,
 }
 
-impl Ending {
+impl Guarantees {
     fn keeps(self, durability: Durability) -> bool {
         self.orderly || durability == Durability::Synced || !self.loses_written
     }
 }
 
 impl Oracle {
-    /// The engine was opened again: compares what recovery found on a shard, and goes on from there.
-    pub(crate) fn reopened(&mut self, shard: usize, found: Vec<Found>, ending: Ending) -> Check {
+    /// Checks a shard's recovered state and adopts it as the new model.
+    pub(crate) fn reopened(
+        &mut self,
+        shard: usize,
+        found: Vec<Found>,
+        ending: Guarantees,
+    ) -> Check {
         let mut found = found;
         for topic in self.topics.iter_mut().filter(|topic| topic.shard == shard) {
             let at = found
@@ -39,26 +46,33 @@ impl Oracle {
                 found.as_ref().map(|found| found.record.key),
                 life.as_ref().map(|life| life.key),
             );
-            // What was deleted stays deleted, and what was made stays.
-            hold("T7 topic", keys.0 == keys.1, || {
-                format!("{}: {:?} is there, not {:?}", topic.name, keys.0, keys.1)
+            // Topic creation and deletion must both be durable.
+            ensure("topic", keys.0 == keys.1, || {
+                format!(
+                    "{}: recovered {:?}, expected {:?}",
+                    topic.name, keys.0, keys.1
+                )
             })?;
             let (Some(found), Some(life)) = (found, life) else {
                 continue;
             };
-            hold("T7 topic", found.durability == topic.durability, || {
-                format!("nobody made {:?}", found.record)
+            ensure("topic", found.durability == topic.durability, || {
+                format!("{:?} was never created", found.record)
             })?;
-            topic.life = Some(survive(life, &found, ending)?);
+            topic.life = Some(check_recovered(life, &found, ending)?);
         }
-        hold("T7 topic", found.is_empty(), || {
-            format!("{found:?} came from nowhere")
+        ensure("topic", found.is_empty(), || {
+            format!("recovered unknown topics {found:?}")
         })
     }
 }
 
-/// What is left of a topic, only what is there.
-fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violation> {
+/// Checks a recovered topic and drops the lost entries from its model.
+fn check_recovered(
+    mut life: Incarnation,
+    found: &Found,
+    ending: Guarantees,
+) -> Result<Incarnation, Violation> {
     let keeps = ending.keeps(found.durability);
     let present = place(&mut life, &found.positions)?;
     life.check_found(&found.sequences, &present, keeps)?;
@@ -69,10 +83,11 @@ fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violat
             .iter()
             .all(|sub| !sub.durable || sub.cursor.is_acked(at));
         let consumed = consumed && at < life.stored_from();
-        let promised = entry.fate == Fate::Found || entry.fate == Fate::Stored && keeps;
+        let promised =
+            entry.fate == PublishState::Found || entry.fate == PublishState::Stored && keeps;
         let there = present.binary_search(&at).is_ok();
         let fine = there || consumed || (!promised && last.is_none_or(|last| at > last));
-        hold("T7 lost", fine, || {
+        ensure("lost", fine, || {
             let (name, fate) = (&found.record.name, entry.fate);
             format!("entry {at} of {name} ({fate:?}), last found is {last:?}")
         })?;
@@ -80,21 +95,21 @@ fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violat
     let record = &found.record;
     let stored = record.subscriptions.iter();
     let stored: Vec<(String, u64)> = stored.map(|sub| (sub.name.clone(), sub.key)).collect();
-    hold("T7 subscription", stored == life.durable_subs(), || {
+    ensure("subscription", stored == life.durable_subs(), || {
         format!(
-            "{}: {:?}, {stored:?} are there",
+            "{}: expected {:?}, recovered {stored:?}",
             record.name,
             life.durable_subs()
         )
     })?;
     let policy = record.policy.clone().unwrap_or_default();
-    hold("T7 policy", policy == *life.policy(), || {
-        format!("{} goes by {policy:?}", record.name)
+    ensure("policy", policy == *life.policy(), || {
+        format!("{} has unexpected policy {policy:?}", record.name)
     })?;
-    hold("T7 end", record.terminated == life.ended, || {
+    ensure("end", record.terminated == life.ended, || {
         format!("{}: {}, {:?}", record.name, record.terminated, life.ended)
     })?;
-    let mut left = Life {
+    let mut left = Incarnation {
         key: life.key,
         serial: life.serial,
         opened_at: present.len(),
@@ -103,24 +118,24 @@ fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violat
         sequences: found.sequences.clone(),
         policy,
         ended: life.ended,
-        ..Life::default()
+        ..Incarnation::default()
     };
     for stored in &found.record.subscriptions {
         let known = life
             .subs
             .iter()
             .find(|sub| sub.durable && sub.key == stored.key);
-        let mut sub = Sub::new(&stored.name, true, left.policy());
+        let mut sub = Subscription::new(&stored.name, true, left.policy());
         sub.key = stored.key;
         sub.cursor = cursor_of(found, stored.key, &present, &life.entries);
         if let Some(known) = known {
             let promise = (keeps, ending.orderly);
             let as_known =
                 |known: &Cursor| compare(&sub.cursor, known, (&present, &life.entries), promise);
-            // A seek that was not answered may be there, and one that was lost with all else not.
+            // An unconfirmed seek may have persisted, and an unsynced one may have been lost.
             let former = known.former.iter().any(|former| as_known(former).is_ok());
-            let sought = |seek: &Seek| is_at(&sub.cursor, &seek.start, &present);
-            let another = former && !keeps || known.seeks.iter().any(sought);
+            let complete_seek = |seek: &Seek| is_at(&sub.cursor, &seek.start, &present);
+            let another = former && !keeps || known.seeks.iter().any(complete_seek);
             as_known(&known.cursor).or_else(|violation| {
                 let what = format!("{} of {}/{}", violation.what, found.record.name, sub.name);
                 let rule = violation.rule;
@@ -135,7 +150,7 @@ fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violat
     }
     for (at, (&index, &position)) in present.iter().zip(&found.positions).enumerate() {
         let mut entry = life.entries[index].clone();
-        entry.fate = Fate::Found;
+        entry.fate = PublishState::Found;
         left.entries.push(entry);
         match left.ledgers.last_mut() {
             Some(run) if run.follows(position) => run.end = Some(at + 1),
@@ -150,19 +165,19 @@ fn survive(mut life: Life, found: &Found, ending: Ending) -> Result<Life, Violat
     Ok(left)
 }
 
-/// Which entries are there, by the positions found. Those of this life that were never answered come
-/// last and in order, at positions nobody was told.
-fn place(life: &mut Life, positions: &[Position]) -> Result<Vec<usize>, Violation> {
-    let told = life.position(life.opened_at).is_some();
+/// Maps recovered positions to entry indices. Entries without a receipt have no known position, so
+/// they are matched last and in order.
+fn place(life: &mut Incarnation, positions: &[Position]) -> Result<Vec<usize>, Violation> {
+    let reported = life.position(life.opened_at).is_some();
     let mut next = life.opened_at;
     let mut present = Vec::new();
     for &position in positions {
         let known = life.resolve(position);
-        let index = known.or(Some(next).filter(|&next| !told && next < life.entries.len()));
-        hold(
-            "T7 phantom",
+        let index = known.or(Some(next).filter(|&next| !reported && next < life.entries.len()));
+        ensure(
+            "phantom",
             index.is_some() && index > present.last().copied(),
-            || format!("{position:?} was found, which is entry {index:?}, behind {present:?}"),
+            || format!("recovered {position:?} (entry {index:?}) after {present:?}"),
         )?;
         let Some(index) = index else { break };
         life.learn(index, position)?;
@@ -172,27 +187,27 @@ fn place(life: &mut Life, positions: &[Position]) -> Result<Vec<usize>, Violatio
     Ok(present)
 }
 
-/// What recovery found of a cursor, with the entries that are there counted from 0.
+/// Converts a recovered cursor, renumbering the surviving entries from 0.
 fn cursor_of(found: &Found, key: u64, present: &[usize], entries: &[Entry]) -> Cursor {
     let mut cursor = Cursor::default();
-    cursor.promised = FOUND;
+    cursor.promised = RECOVERED_ACK;
     let state = found.cursors.iter().find(|cursor| cursor.0 == key);
     let Some((_, state)) = state else {
         return cursor;
     };
     for (at, (&index, &position)) in present.iter().zip(&found.positions).enumerate() {
         let part = state.partial.iter().find(|part| part.0 == position);
-        let part = part.map(|(_, words)| both(&all_of(entries[index].messages), words));
+        let part = part.map(|(_, words)| intersect(&full_ack_set(entries[index].messages), words));
         if is_acked(state, position) {
-            cursor.set_acked(at, FOUND);
+            cursor.set_acked(at, RECOVERED_ACK);
         } else if let Some(part) = part {
-            cursor.set_part(at, FOUND, part);
+            cursor.set_part(at, RECOVERED_ACK, part);
         }
     }
     cursor
 }
 
-/// Nothing is acked that was not, and what was promised is.
+/// Checks that recovery invented no ack and lost no confirmed one.
 fn compare(
     found: &Cursor,
     known: &Cursor,
@@ -200,7 +215,7 @@ fn compare(
     (keeps, orderly): (bool, bool),
 ) -> Check {
     for (at, &index) in present.iter().enumerate() {
-        let all = all_of(entries[index].messages);
+        let all = full_ack_set(entries[index].messages);
         let what = || {
             format!(
                 "entry {index}: {:?}, known {:?}",
@@ -208,27 +223,27 @@ fn compare(
                 known.part(index)
             )
         };
-        let least = |acked: bool, part: Option<&Still>| match part {
+        let least = |acked: bool, part: Option<&AckSet>| match part {
             _ if acked => Vec::new(),
             Some(part) => part.clone(),
             None => all.clone(),
         };
         let left = least(found.is_acked(at), found.part(at));
         let known_left = least(known.is_acked(index), known.part(index));
-        hold("T7 never acked", covers(&left, &known_left), what)?;
+        ensure("never acked", covers(&left, &known_left), what)?;
         let promised_left = if orderly {
             known_left
-        } else if known.ack_of(index) == FOUND || known.is_promised(index) && keeps {
+        } else if known.ack_of(index) == RECOVERED_ACK || known.is_promised(index) && keeps {
             Vec::new()
         } else {
             least(false, known.promised_part(index, keeps))
         };
-        hold("T7 ack lost", covers(&promised_left, &left), what)?;
+        ensure("ack lost", covers(&promised_left, &left), what)?;
     }
     Ok(())
 }
 
-/// Whether the cursor is where a seek was to put it.
+/// Returns `true` if the cursor is at the seek target.
 fn is_at(found: &Cursor, start: &Start, present: &[usize]) -> bool {
     let before = (0..present.len())
         .take_while(|&at| found.is_acked(at))
@@ -236,7 +251,7 @@ fn is_at(found: &Cursor, start: &Start, present: &[usize]) -> bool {
     let none_behind = (before..present.len()).all(|at| !found.is_acked(at));
     let first = present.get(before).copied();
     let last = before.checked_sub(1).map(|at| present[at]);
-    // Between the last that is acked and the first that is not, of those that are there.
+    // The target must lie between the last acked and the first unacked surviving entry.
     let may = first.is_none_or(|first| first >= *start.may.start())
         && last.is_none_or(|last| last < *start.may.end());
     let at_start = first == Some(*start.may.start());
@@ -244,7 +259,7 @@ fn is_at(found: &Cursor, start: &Start, present: &[usize]) -> bool {
     none_behind && may && found.part(before) == expected
 }
 
-/// Whether `left` has every message of `part`.
+/// Returns `true` if `left` is a superset of `part`.
 fn covers(left: &[u64], part: &[u64]) -> bool {
     let word = |at: usize| left.get(at).copied().unwrap_or(0);
     part.iter()

@@ -1,52 +1,52 @@
-//! What producers and clients are answered, and whether that is right.
+//! Checks of receipts and replies.
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{BacklogPolicy, Outcome, Receipts, Refusal, Reply, RequestError};
 
 use crate::clients::{Owed, Producer};
-use crate::oracle::{Check, Fate, hold};
+use crate::oracle::{Check, PublishState, ensure};
 use crate::sequences::producer_name;
 use crate::world::World;
 
-/// A request that waits for its answer, and what the answer must be.
+/// The expected reply to a pending request.
 #[derive(Clone, Debug)]
-pub(crate) enum Asked {
-    /// It waits until a write for its topic is answered.
+pub(crate) enum Expected {
+    /// None yet: queued behind a metadata write for its topic.
     Waits,
-    /// Its own write is under way.
+    /// None yet: its own metadata write is in flight.
     Writes,
     OpenTopic {
         topic: usize,
         life: u64,
     },
     OpenProducer(usize),
-    /// The same, if where the newest subscription starts leaves no backlog that is too large.
+    /// Like `OpenProducer`, but may fail if the newest subscription exceeds the backlog quota.
     MayOpenProducer(usize),
-    /// The consumer of this index.
+    /// Attaches the consumer at this index.
     Subscribe(usize),
     FlushAcks {
         consumer: usize,
         ack: u64,
     },
-    /// By its number among the acks.
+    /// A seek, identified by its ack number.
     Seek {
         topic: usize,
         ack: u64,
     },
-    LastPosition(Last),
-    /// Answered well.
+    LastPosition(ExpectedLast),
+    /// Success.
     Done,
-    /// Nothing may change.
+    /// An error of this kind, with no change of state.
     Refused(&'static str),
 }
 
-/// What the last position of a topic must be, and the mark-delete position of a subscription.
+/// The expected last position of a topic and mark-delete position of a subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct Last {
+pub(crate) struct ExpectedLast {
     pub(crate) topic: usize,
-    /// So many entries are not behind it.
+    /// Minimum number of entries up to and including the last position.
     pub(crate) ready: usize,
-    /// As far as it is known.
+    /// `None` if the model does not know it.
     pub(crate) mark_delete: Option<Position>,
 }
 
@@ -56,8 +56,8 @@ impl World {
         let topics = &self.oracle.topics;
         let of = |p: &&mut Producer| topics[p.topic].shard == at && p.id == Some(id);
         let producer = self.producers.iter_mut().find(of);
-        hold("receipts", producer.is_some(), || {
-            format!("{receipts:?} for nobody")
+        ensure("receipts", producer.is_some(), || {
+            format!("{receipts:?} for an unknown producer")
         })?;
         let Some(producer) = producer else {
             return Ok(());
@@ -66,8 +66,8 @@ impl World {
         for offset in 0..receipts.count {
             let sequence = receipts.first_sequence + u64::from(offset);
             let owed = producer.owed.remove(&sequence);
-            hold("receipts", owed.is_some(), || {
-                format!("{receipts:?}: nothing is owed for {sequence}")
+            ensure("receipts", owed.is_some(), || {
+                format!("{receipts:?}: sequence {sequence} is not pending")
             })?;
             let Some(owed) = owed else { return Ok(()) };
             let stored = self.oracle.topics[producer.topic].durability;
@@ -84,22 +84,22 @@ impl World {
                 Outcome::Refused(Refusal::BacklogQuota) => {
                     let before = match owed {
                         Owed::Entry(index) => index,
-                        Owed::Repeats(_) => life.entries.len(),
+                        Owed::DuplicateOf(_) => life.entries.len(),
                     };
                     let last = life.entries.split_off(before);
-                    let why = life.takes_less(self.now.wall_ms);
+                    let why = life.exceeded_quota(self.now.wall_ms);
                     life.entries.extend(last);
                     why == Some(BacklogPolicy::ProducerException)
                 }
                 Outcome::Refused(_) => false,
                 Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => true,
             };
-            hold("receipts", refused, || {
+            ensure("receipts", refused, || {
                 format!("{receipts:?} without a reason")
             })?;
             let index = match owed {
                 Owed::Entry(index) => index,
-                Owed::Repeats(highest) => {
+                Owed::DuplicateOf(highest) => {
                     let name = producer_name(producer.slot);
                     life.check_repeated(&name, highest, receipts.outcome)?;
                     continue;
@@ -107,24 +107,24 @@ impl World {
             };
             match receipts.outcome {
                 Outcome::Stored(first) => {
-                    hold("receipts", stored, || format!("{receipts:?} is not stored"))?;
+                    ensure("receipts", stored, || format!("{receipts:?} is not stored"))?;
                     let mut position = first;
                     position.entry += u64::from(offset);
                     life.learn(index, position)?;
-                    life.entries[index].fate = Fate::Stored;
+                    life.entries[index].fate = PublishState::Stored;
                 }
                 Outcome::Unstored => {
-                    hold("receipts", !stored, || format!("{receipts:?} is stored"))?;
-                    life.entries[index].fate = Fate::Unstored;
+                    ensure("receipts", !stored, || format!("{receipts:?} is stored"))?;
+                    life.entries[index].fate = PublishState::Unstored;
                 }
-                Outcome::Duplicate => hold("D141 once", false, || {
+                Outcome::Duplicate => ensure("deduplication", false, || {
                     format!("{receipts:?} of {:?}", life.entries[index])
                 })?,
-                Outcome::Unknown => life.entries[index].fate = Fate::Unknown,
+                Outcome::Unknown => life.entries[index].fate = PublishState::Unknown,
                 Outcome::Refused(_) => {
-                    // It was the last one taken, and was not.
+                    // Only the most recent publish can be rejected.
                     let last = life.entries.len() == index + 1;
-                    hold("receipts", last, || format!("{receipts:?} comes too late"))?;
+                    ensure("receipts", last, || format!("{receipts:?} comes too late"))?;
                     life.entries.pop();
                 }
             }
@@ -135,33 +135,33 @@ impl World {
     pub(crate) fn answered(
         &mut self,
         at: usize,
-        asked: Asked,
+        asked: Expected,
         reply: Result<Reply, RequestError>,
     ) -> Check {
         let shard = &self.shards[at];
         let fine = match (&asked, &reply) {
-            (&Asked::OpenTopic { topic, life }, &Ok(Reply::Topic(id))) => {
+            (&Expected::OpenTopic { topic, life }, &Ok(Reply::Topic(id))) => {
                 let now = self.oracle.topics[topic].life.as_mut();
                 now.filter(|now| now.serial == life)
                     .is_some_and(|now| now.id.replace(id).is_none_or(|old| old == id))
             }
-            (&Asked::OpenProducer(producer), &Ok(Reply::Producer(opened))) => {
+            (&Expected::OpenProducer(producer), &Ok(Reply::Producer(opened))) => {
                 self.producers[producer].id = Some(opened.id);
                 true
             }
-            (&Asked::MayOpenProducer(producer), Ok(Reply::Producer(opened))) => {
+            (&Expected::MayOpenProducer(producer), Ok(Reply::Producer(opened))) => {
                 let producer = &mut self.producers[producer];
                 (producer.id, producer.open) = (Some(opened.id), true);
                 self.oracle.life(producer.topic).producers += 1;
                 true
             }
-            (Asked::MayOpenProducer(_), Err(error)) => name_of(error) == "quota",
-            (&Asked::Subscribe(consumer), &Ok(Reply::Consumer(id))) => {
+            (Expected::MayOpenProducer(_), Err(error)) => name_of(error) == "quota",
+            (&Expected::Subscribe(consumer), &Ok(Reply::Consumer(id))) => {
                 let consumer = &mut self.consumers[consumer];
-                consumer.told = true;
+                consumer.reported = true;
                 consumer.attached && *consumer.id.get_or_insert(id) == id
             }
-            (&Asked::FlushAcks { consumer, ack }, Ok(Reply::Done)) => {
+            (&Expected::FlushAcks { consumer, ack }, Ok(Reply::Done)) => {
                 let consumer = &self.consumers[consumer];
                 let life = self.oracle.topics[consumer.topic].life.as_mut();
                 if let Some(sub) = life.and_then(|life| life.sub(&consumer.sub)) {
@@ -169,25 +169,25 @@ impl World {
                 }
                 true
             }
-            (&Asked::FlushAcks { consumer, .. }, Err(RequestError::NotFound { .. })) => {
+            (&Expected::FlushAcks { consumer, .. }, Err(RequestError::NotFound { .. })) => {
                 !self.consumers[consumer].attached
             }
-            (Asked::FlushAcks { .. }, Err(RequestError::Poisoned { .. })) => shard.disk.harmed,
-            (&Asked::Seek { topic, ack }, reply) => {
+            (Expected::FlushAcks { .. }, Err(RequestError::Poisoned { .. })) => shard.disk.harmed,
+            (&Expected::Seek { topic, ack }, reply) => {
                 let harmed = shard.disk.harmed;
-                self.oracle.sought(topic, ack, reply, harmed)?
+                self.oracle.complete_seek(topic, ack, reply, harmed)?
             }
             (
-                Asked::LastPosition(expected),
+                Expected::LastPosition(expected),
                 Ok(Reply::LastPosition {
                     last, mark_delete, ..
                 }),
             ) => self.oracle.is_last(expected, *last, *mark_delete),
-            (Asked::Done, Ok(Reply::Done)) => true,
-            (Asked::Refused(why), Err(error)) => name_of(error) == *why,
+            (Expected::Done, Ok(Reply::Done)) => true,
+            (Expected::Refused(why), Err(error)) => name_of(error) == *why,
             _ => false,
         };
-        hold("D20 answers", fine, || format!("{asked:?} got {reply:?}"))
+        ensure("wrong reply", fine, || format!("{asked:?} got {reply:?}"))
     }
 }
 

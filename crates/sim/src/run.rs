@@ -1,15 +1,15 @@
-//! Runs of the world: from a seed, from bytes, and again without what does not matter.
+//! Entry points that run a scenario and report or shrink its failure.
 
 use std::cell::Cell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use crate::steps::{Step, follow, from_bytes, from_seed};
+use crate::steps::{Step, from_bytes, from_seed, run_steps};
 use crate::world::{Totals, World};
 use crate::{Violation, moves, shrink, times};
 
-/// Which world a run is in. The same steps mean other things there.
+/// The scenario that interprets the steps.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     All,
@@ -17,48 +17,48 @@ enum Kind {
     Moves,
 }
 
-/// A run in which a rule did not hold.
+/// A run that violated an invariant.
 #[derive(Clone, Debug)]
 pub struct Failure {
     kind: Kind,
-    /// Seed of the world's shape.
+    /// Seed of the scenario's configuration.
     pub seed: u64,
-    /// How many steps the run had.
+    /// Length of the original run.
     pub steps: usize,
-    /// The rule, and what was seen.
+    /// The first violation.
     pub violation: Violation,
-    /// The steps up to the one that failed; [`Failure::shrink`] makes them few.
+    /// The steps up to the violation, minimized by [`Failure::shrink`].
     trace: Vec<Step>,
 }
 
-/// Runs `steps` steps from a seed, then everything to its end.
+/// Runs `steps` seeded steps of the general scenario, then drains all topics.
 ///
 /// # Errors
-/// [`Failure`]: the first rule that did not hold.
+/// Returns the first violated invariant.
 pub fn run_seed(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::All, seed, steps, from_seed(seed, steps))
 }
 
-/// As [`run_seed`], in the world of times and dead letters.
+/// Like [`run_seed`], for delayed delivery, expiry and dead letters.
 ///
 /// # Errors
-/// [`Failure`]: the first rule that did not hold.
+/// Returns the first violated invariant.
 pub fn run_times(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::Times, seed, steps, from_seed(seed, steps))
 }
 
-/// As [`run_seed`], in the world of a topic that moves between two shards.
+/// Like [`run_seed`], for topic migration.
 ///
 /// # Errors
-/// [`Failure`]: the first rule that did not hold.
+/// Returns the first violated invariant.
 pub fn run_moves(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::Moves, seed, steps, from_seed(seed, steps))
 }
 
-/// Runs the steps that any bytes mean, in the world that the first two bytes choose.
+/// Decodes fuzzer input into steps and runs them. The first two bytes are the seed.
 ///
 /// # Errors
-/// [`Failure`]: the first rule that did not hold.
+/// Returns the first violated invariant.
 pub fn run_bytes(bytes: &[u8]) -> Result<Totals, Box<Failure>> {
     let Some((seed, rest)) = bytes.split_first_chunk() else {
         return Ok(Totals::default());
@@ -82,7 +82,7 @@ fn run(kind: Kind, seed: u64, count: usize, mut steps: Vec<Step>) -> Result<Tota
 }
 
 impl Failure {
-    /// The same failure by fewer steps: none of those left can be dropped alone.
+    /// Removes steps until no single one can be dropped without losing the failure.
     #[must_use]
     pub fn shrink(mut self) -> Failure {
         let rule = self.violation.rule;
@@ -115,16 +115,16 @@ impl fmt::Display for Failure {
             "PELTON_SIM_SEED={} PELTON_SIM_STEPS={} cargo test -p pelton-tests --test sim -- --exact tests::{test} --nocapture",
             self.seed, self.steps
         )?;
-        writeln!(f, "{} steps are enough:", self.trace.len())?;
+        writeln!(f, "reproduced in {} steps:", self.trace.len())?;
         self.trace
             .iter()
             .try_for_each(|step| writeln!(f, "  {step:?}"))
     }
 }
 
-/// Runs the steps and the end; a panic of the core is a rule of its own.
+/// Runs the steps and the final checks, reporting a panic as a violation.
 fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Violation)> {
-    keep_quiet();
+    silence_panics();
     let at = Cell::new(0);
     let caught = catch_unwind(AssertUnwindSafe(|| {
         match kind {
@@ -133,7 +133,7 @@ fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Vi
             Kind::Moves => return moves::run(seed, steps, &at),
         }
         let mut world = World::new(seed)?;
-        follow(steps, &at, |step| world.step(step))?;
+        run_steps(steps, &at, |step| world.step(step))?;
         world.finish()?;
         Ok(world.totals)
     }));
@@ -154,8 +154,8 @@ thread_local! {
     static PLACE: Cell<String> = const { Cell::new(String::new()) };
 }
 
-/// Panics within a run are reported by it, once, and not by each try of a shrink.
-fn keep_quiet() {
+/// Silences the panic hook during runs, since shrinking would print the panic on every attempt.
+fn silence_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();

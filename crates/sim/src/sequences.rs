@@ -1,25 +1,25 @@
-//! What is stored once only: the sequences of each producer's name (rule D141).
+//! Model of deduplication by producer name and sequence id.
 
 use std::collections::BTreeMap;
 
 use pelton_broker::{Numbered, Outcome};
 
-use crate::oracle::{Check, Entry, Fate, Life, hold};
+use crate::oracle::{Check, Entry, Incarnation, PublishState, ensure};
 
-/// Producers of two names publish to each topic, so that some share theirs.
+/// Number of distinct producer names, small so that producers share them.
 const NAMES: u32 = 2;
 
-/// The name that the producer in this slot has.
+/// Returns the name of the producer in `slot`.
 pub(crate) fn producer_name(slot: u32) -> String {
     format!("p{}", slot % NAMES)
 }
 
-/// All there are.
+/// Iterates over all producer names.
 pub(crate) fn names() -> impl Iterator<Item = String> {
     (0..NAMES).map(producer_name)
 }
 
-/// Sequences of an entry, mostly the next ones, by the few bits that say how it is.
+/// Derives an entry's sequence ids from `seed`, usually continuing after `highest`.
 pub(crate) fn numbered(highest: Option<u64>, seed: u64) -> Option<Numbered> {
     let next = highest.map_or(0, |highest| highest + 1);
     let first = match seed % 16 {
@@ -40,8 +40,8 @@ impl Entry {
     }
 }
 
-impl Life {
-    /// The highest sequence that counts for a name.
+impl Incarnation {
+    /// Returns the highest accepted sequence id of a producer name.
     pub(crate) fn highest(&self, name: &str) -> Option<u64> {
         let of_entries = self
             .entries
@@ -63,23 +63,26 @@ impl Life {
             .extend(sequences.map(|it| ((name.to_owned(), it), refused)));
     }
 
-    /// What must not be stored was answered: if well, what it repeats is as durable as it should be.
+    /// Checks that a duplicate is confirmed only once the original is durable.
     pub(crate) fn check_repeated(&self, name: &str, highest: u64, outcome: Outcome) -> Check {
         let stored = matches!(outcome, Outcome::Stored(_) | Outcome::Unstored);
-        hold("D141 once", !stored, || {
+        ensure("deduplication", !stored, || {
             format!("{name} {highest}: {outcome:?}")
         })?;
         let of = |entry: &&Entry| entry.sequence_of(name) == Some(highest);
         let known = self.entries.iter().find(of).map(|entry| entry.fate);
-        let durable = matches!(known, None | Some(Fate::Stored | Fate::Found));
-        hold(
-            "D141 durable",
+        let durable = matches!(
+            known,
+            None | Some(PublishState::Stored | PublishState::Found)
+        );
+        ensure(
+            "duplicate durability",
             durable || outcome != Outcome::Duplicate,
             || format!("{name} {highest}: {known:?} when a duplicate was receipted"),
         )
     }
 
-    /// Compares what recovery found with what must be there: `keeps` if receipts were promises.
+    /// Checks the recovered sequence ids. `keeps` is true if receipted entries had to survive.
     pub(crate) fn check_found(
         &self,
         found: &BTreeMap<String, u64>,
@@ -88,16 +91,19 @@ impl Life {
     ) -> Check {
         for name in names() {
             let stored = |(at, entry): (usize, &Entry)| {
-                let promised = entry.fate == Fate::Found || entry.fate == Fate::Stored && keeps;
+                let promised = entry.fate == PublishState::Found
+                    || entry.fate == PublishState::Stored && keeps;
                 let there = promised || present.binary_search(&at).is_ok();
                 entry.sequence_of(&name).filter(|_| there)
             };
             let least = self.entries.iter().enumerate().filter_map(stored).max();
             let least = least.max(self.sequences.get(&name).copied());
             let (found, most) = (found.get(&name).copied(), self.highest(&name));
-            hold("D141 found", least <= found && found <= most, || {
-                format!("{name}: found {found:?}, must be {least:?} to {most:?}")
-            })?;
+            ensure(
+                "recovered sequence id",
+                least <= found && found <= most,
+                || format!("{name}: found {found:?}, must be {least:?} to {most:?}"),
+            )?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Makes a failing list of steps short (Zeller and Hildebrandt, delta debugging, IEEE TSE 2002).
+//! Minimizes a failing list of steps by delta debugging (Zeller and Hildebrandt, IEEE TSE 2002).
 
-/// The shortest list found by dropping stretches, long ones first, for which `fails` still holds. It is
-/// called last with the list that is returned, unless nothing could be dropped.
+/// Removes ranges of steps, longest first, while `fails` holds. The result is the last list for
+/// which `fails` returned `true`, or the input.
 pub(crate) fn shortest<T: Clone>(steps: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut steps = steps;
     let mut stretch = steps.len().div_ceil(2);
@@ -18,7 +18,7 @@ pub(crate) fn shortest<T: Clone>(steps: Vec<T>, mut fails: impl FnMut(&[T]) -> b
                 at += stretch;
             }
         }
-        // A pass of single steps is repeated until none can go.
+        // Repeat the single-step pass until it removes nothing.
         if stretch > 1 || !dropped {
             stretch /= 2;
         }
@@ -31,7 +31,7 @@ mod tests {
     use super::shortest;
 
     #[test]
-    fn only_what_the_failure_needs_is_left() {
+    fn removes_all_irrelevant_steps() {
         let mut tries = 0;
         let needed = [17, 400, 401, 999];
         let found = shortest((0..1_000).collect(), |steps: &[i32]| {

@@ -1,8 +1,7 @@
-//! What can happen in a world, one step at a time, and lists of steps from a seed or from bytes.
+//! Simulation steps, generated from a seed or decoded from bytes.
 //!
-//! A step names its subject by a number that is taken modulo what exists when it runs, and carries all
-//! the chance it needs. So any list of steps can be run, and so can what is left after some are dropped:
-//! that is what makes failures shrink.
+//! A step selects its target modulo the number of candidates and carries its own randomness. Any
+//! list of steps is therefore valid, which allows failures to be shrunk.
 
 use std::cell::Cell;
 
@@ -10,8 +9,8 @@ use pelton_fakes::{Chance, Fault};
 
 use crate::oracle::Check;
 
-/// Takes the steps in order until a rule is broken; `at` says how far it is, also after a panic.
-pub(crate) fn follow(
+/// Executes steps until the first violation. `at` records progress and survives a panic.
+pub(crate) fn run_steps(
     steps: &[Step],
     at: &Cell<usize>,
     mut take: impl FnMut(Step) -> Check,
@@ -24,21 +23,21 @@ pub(crate) fn follow(
     Ok(())
 }
 
-/// One thing that happens.
+/// One simulated action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A client asks for a topic; `odd`: with another durability than it has.
+    /// Opens a topic, with a mismatched durability if `odd`.
     OpenTopic { topic: u8, odd: bool },
-    /// A client asks for the end of a topic, used or not.
+    /// Deletes a topic, which may be in use.
     DeleteTopic { topic: u8 },
-    /// A producer attaches.
+    /// Opens a producer.
     OpenProducer { topic: u8 },
-    /// A producer leaves.
+    /// Closes a producer.
     CloseProducer { producer: u8 },
-    /// A producer sends a few entries; `size` chooses messages and bytes. Also one that has left.
+    /// Publishes entries, possibly on a closed producer. `size` selects batch and payload sizes.
     Publish { producer: u8, entries: u8, size: u8 },
-    /// A consumer attaches, granting so many messages before it is told so. `kind` says how it wants
-    /// to share, mostly as the others of that subscription do; `who` its name and level.
+    /// Attaches a consumer and grants permits before the reply. `kind` selects the subscription
+    /// kind, usually a compatible one, and `who` the name and priority.
     Subscribe {
         topic: u8,
         sub: u8,
@@ -47,7 +46,7 @@ pub(crate) enum Step {
         start: u8,
         granted: u8,
     },
-    /// A subscription is to go on somewhere else.
+    /// Seeks a subscription.
     Seek {
         topic: u8,
         sub: u8,
@@ -55,73 +54,71 @@ pub(crate) enum Step {
         pick: u8,
         index: u16,
     },
-    /// A topic is to take nothing more.
+    /// Terminates a topic.
     Terminate { topic: u8 },
-    /// A client asks where a topic ends and how far a subscription is.
+    /// Requests the last and mark-delete positions.
     LastPosition { topic: u8, sub: u8 },
-    /// A consumer leaves.
+    /// Closes a consumer.
     CloseConsumer { consumer: u8 },
-    /// A client asks for the end of a subscription, used or not.
+    /// Deletes a subscription, which may be in use.
     Unsubscribe { topic: u8, sub: u8 },
-    /// A consumer asks for messages.
+    /// Grants permits.
     Grant { consumer: u8, messages: u16 },
-    /// A consumer acks one of the last entries it saw: held, acked before, or taken from it. Also one
-    /// that has left.
+    /// Acks a recent delivery, even if it was acked or reassigned or the consumer is closed.
     Ack { consumer: u8, pick: u8 },
-    /// A consumer acks consecutive entries, from one that it saw on.
+    /// Acks consecutive entries, starting at a delivered one.
     AckRun { consumer: u8, pick: u8, entries: u8 },
-    /// A consumer acks some messages of an entry that it saw: those of which `seed` has no bit.
+    /// Acks the messages of a batch whose bits in `seed` are clear.
     AckBatch { consumer: u8, pick: u8, seed: u16 },
-    /// A consumer acks everything up to an entry that it saw, and of that all or a part.
+    /// Acks cumulatively up to a delivered entry or a message within it.
     AckCumulative { consumer: u8, pick: u8, part: u8 },
-    /// A consumer acks what another saw, or what does not exist.
-    AckFalse { consumer: u8, pick: u8, kind: u8 },
-    /// A consumer gives back so many of the last entries it saw, held or not, to have them again at
-    /// once, later, or when the policy says.
+    /// Acks another consumer's entry or a nonexistent one.
+    InvalidAck { consumer: u8, pick: u8, kind: u8 },
+    /// Nacks recent deliveries with no delay, an explicit delay or the policy's backoff.
     Nack {
         consumer: u8,
         pick: u8,
         entries: u8,
         delay: u8,
     },
-    /// A consumer gives back all it holds.
+    /// Requests redelivery of all of a consumer's unacked entries.
     NackAll { consumer: u8 },
-    /// A consumer gives back an entry as if it had not had it.
+    /// Returns an entry without incrementing its redelivery count.
     Release { consumer: u8, pick: u8 },
-    /// A topic gets another policy.
+    /// Replaces a topic's policy.
     SetPolicy { topic: u8, seed: u16 },
-    /// A consumer asks to hear when its acks are durable.
+    /// Requests confirmation that a consumer's acks are durable.
     FlushAcks { consumer: u8 },
-    /// A shard takes a turn.
+    /// Runs one turn of a shard.
     Turn { shard: u8 },
-    /// One operation of a shard's disk or metadata ends.
+    /// Completes one disk or metadata operation.
     Complete { shard: u8, pick: u8 },
-    /// Turns and completions until a shard comes to rest.
+    /// Runs a shard until it is idle.
     Settle { shard: u8 },
-    /// Time passes.
+    /// Advances time.
     Pass { micros: u32 },
-    /// The wall clock is set.
+    /// Steps the wall clock.
     SetWall { back: bool, seconds: u16 },
-    /// Something will go wrong on a shard's disk.
+    /// Injects a disk fault.
     Fault {
         shard: u8,
         fault: Fault,
         chance: u16,
     },
-    /// The next metadata transaction of a shard fails.
+    /// Fails a shard's next metadata transaction.
     MetaFault { shard: u8 },
-    /// The process ends and a new one opens what is left.
+    /// Ends the process and recovers.
     Crash { end: End, chance: u16 },
 }
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// In order: what was taken is committed first.
+    /// Clean shutdown: accepted entries are committed first.
     Stop,
-    /// Killed; the page cache lives.
+    /// Process kill: the page cache survives.
     Kill,
-    /// With the machine: of what was not synced any part is left.
+    /// Power cut: an arbitrary subset of unsynced data survives.
     PowerCut,
 }
 
@@ -131,10 +128,10 @@ const WEIGHTS: [u32; KINDS] = [
 ];
 const KINDS: usize = 30;
 
-/// Bytes of detail of a step.
+/// Parameter bytes per step.
 const DETAIL: usize = 6;
 
-/// The step of a kind with this detail.
+/// Builds a step from its kind and parameter bytes.
 fn decode(kind: usize, [a, b, c, d, e, f]: [u8; DETAIL]) -> Step {
     match kind {
         0 => Step::OpenTopic {
@@ -177,7 +174,7 @@ fn decode(kind: usize, [a, b, c, d, e, f]: [u8; DETAIL]) -> Step {
             pick: b,
             part: c,
         },
-        12 => Step::AckFalse {
+        12 => Step::InvalidAck {
             consumer: a,
             pick: b,
             kind: c,
@@ -231,13 +228,13 @@ fn decode(kind: usize, [a, b, c, d, e, f]: [u8; DETAIL]) -> Step {
             index: u16::from_le_bytes([e, f]),
         },
         28 => Step::LastPosition { topic: a, sub: b },
-        // A topic that is over from the start shows little.
+        // Early termination leaves little to test, so halve its frequency.
         _ if b < 128 => Step::Turn { shard: a },
         _ => Step::Terminate { topic: a },
     }
 }
 
-/// Those that end a life's usefulness are rare, or few lives would see much.
+/// Chooses a fault. Those that poison the log are rare, so that most runs make progress.
 fn fault_of(b: u8) -> Fault {
     match b {
         0..6 => Fault::Write,
@@ -253,12 +250,12 @@ fn fault_of(b: u8) -> Fault {
     }
 }
 
-/// A list of steps from a seed. Each seed has its own mixture: what is rare in one is frequent in
-/// another, which finds more than any one mixture does (Groce et al., swarm testing, ISSTA 2012).
+/// Generates steps from a seed. Each seed uses different weights, which finds more bugs than a
+/// fixed distribution (Groce et al., swarm testing, ISSTA 2012).
 pub(crate) fn from_seed(seed: u64, count: usize) -> Vec<Step> {
     let mut chance = Chance(seed ^ 0x57EB_5EED);
     let weights = WEIGHTS.map(|weight| weight * [0, 1, 1, 1, 3][chance.below(5) as usize]);
-    // Without these nothing happens.
+    // Steps needed for progress always stay enabled.
     let weights: Vec<u32> = (0..WEIGHTS.len())
         .map(|kind| match kind {
             0 | 2 | 4 | 5 | 8 | 15 | 16 => weights[kind].max(WEIGHTS[kind]),
@@ -278,14 +275,14 @@ pub(crate) fn from_seed(seed: u64, count: usize) -> Vec<Step> {
     };
     let mut steps: Vec<Step> = (0..count).map(|_| one()).collect();
     if seed % 4 == 2 {
-        steps.extend(promises_then_dark(&mut chance));
+        steps.extend(flush_then_power_cut(&mut chance));
     }
     steps
 }
 
-/// Acks that ask to be durable, and a power cut right behind them: chance alone has that happen once
-/// in thousands of worlds.
-fn promises_then_dark(chance: &mut Chance) -> Vec<Step> {
+/// Returns an ack flush followed by a power cut, which random steps produce only once in thousands
+/// of runs.
+fn flush_then_power_cut(chance: &mut Chance) -> Vec<Step> {
     let mut steps = Vec::new();
     for consumer in 0..4 {
         let pick = chance.byte();
@@ -296,7 +293,7 @@ fn promises_then_dark(chance: &mut Chance) -> Vec<Step> {
     steps
 }
 
-/// A list of steps from any bytes: seven a step, so that nearly every mutation is another list.
+/// Decodes seven bytes per step, so that nearly every mutation changes the run.
 pub(crate) fn from_bytes(bytes: &[u8]) -> Vec<Step> {
     let step = |bytes: &[u8; 1 + DETAIL]| {
         let [kind, detail @ ..] = *bytes;

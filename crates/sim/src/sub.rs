@@ -1,4 +1,4 @@
-//! A subscription as it must be: what is acked, held and owed, and who may get what.
+//! Model of a subscription: the state of each entry and the consumers eligible to receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -6,91 +6,91 @@ use std::ops::RangeInclusive;
 use pelton_broker::{Policy, SubscriptionKind, SubscriptionStats};
 
 use crate::clients::Consumer;
-use crate::cursor::{Cursor, Still, all_of, both, count};
+use crate::cursor::{AckSet, Cursor, count, full_ack_set, intersect};
 use crate::election::Election;
 use crate::keys::{KEYS, Keys, look_ahead};
-use crate::oracle::{Check, Entry, FOUND, hold};
-use crate::pace::Pace;
-use crate::unstored::Passed;
+use crate::oracle::{Check, Entry, RECOVERED_ACK, ensure};
+use crate::pace::TokenBucket;
+use crate::unstored::NonPersistentState;
 
 /// How long a subscription that is not durable waits after a seek (`nonDurableSeekGraceMs`).
 const SEEK_GRACE_NS: u64 = 10_000_000_000;
 
 #[derive(Debug)]
-pub(crate) struct Sub {
+pub(crate) struct Subscription {
     pub(crate) name: String,
-    /// Durable id, 0 while it is not known.
+    /// Durable id, or 0 until known.
     pub(crate) key: u64,
     pub(crate) kind: SubscriptionKind,
-    /// Kept when its last consumer leaves, and holds back what it has not acked.
+    /// A durable subscription outlives its consumers and retains its unacked entries.
     pub(crate) durable: bool,
     pub(crate) policy: Policy,
-    /// Its own limit.
-    pub(crate) pace: Pace,
-    /// Until the core has said where it starts: where it may, and the number of that ack.
+    /// The subscription's own rate limit.
+    pub(crate) pace: TokenBucket,
+    /// Allowed start indices and their ack number, until the broker reports the actual start.
     pub(crate) may_start: Option<(RangeInclusive<usize>, u64)>,
     pub(crate) cursor: Cursor,
-    /// Where it was before the seeks since the engine was opened.
+    /// The cursors replaced by seeks since the last restart.
     pub(crate) former: Vec<Cursor>,
     pub(crate) seeks: Vec<Seek>,
-    /// Attachments that a seek has ended and that have not been told.
+    /// Consumers awaiting a reset notification after a seek.
     pub(crate) to_reset: Vec<usize>,
-    /// Not durable, after a seek: until when it waits for a consumer.
+    /// End of a non-durable subscription's grace period after a seek.
     waits_until_ns: Option<u64>,
-    /// Entries that were handed over and are not acked.
+    /// Delivered, unacked entries.
     pub(crate) states: BTreeMap<usize, State>,
     pub(crate) redeliveries: BTreeMap<usize, u32>,
-    /// Those attached, in order of arrival.
+    /// Attached consumers, in arrival order.
     pub(crate) consumers: Vec<usize>,
-    /// Who is active, or owns what, of Failover and KeyShared.
+    /// Set for Failover subscriptions.
     pub(crate) election: Option<Election>,
     pub(crate) keys: Option<Keys>,
-    /// Entries that were never handed over and were put aside for their keys, as last told.
-    pub(crate) aside: u64,
-    /// Reads failed in this life: see [`Sub::may_pass`].
+    /// Undelivered entries deferred because of their key, as last reported.
+    pub(crate) deferred: u64,
+    /// True if reads failed since the last restart. See [`Subscription::may_pass`].
     pub(crate) had_outage: bool,
-    /// Consumers at their unacked cap, and whether the subscription is at its own (rule D104).
+    /// Consumers at their unacked limit.
     pub(crate) at_cap: BTreeSet<usize>,
     pub(crate) full: bool,
     pub(crate) delivered_messages: u64,
     pub(crate) acked_messages: u64,
-    /// Of a topic that stores nothing.
-    pub(crate) passed: Option<Passed>,
-    /// Not durable: messages that were removed before they were handed over.
+    /// Set on non-persistent topics.
+    pub(crate) passed: Option<NonPersistentState>,
+    /// Messages trimmed before this non-durable subscription delivered them.
     pub(crate) jumped_messages: u64,
-    /// Messages that the engine has acked because the backlog was too large.
+    /// Messages evicted by the backlog quota.
     pub(crate) evicted_messages: u64,
 }
 
-/// Where a subscription was asked to go on.
+/// A pending seek.
 #[derive(Debug)]
 pub(crate) struct Seek {
     pub(crate) start: Start,
-    /// Its number among the acks.
+    /// The ack number assigned to the seek.
     pub(crate) ack: u64,
-    /// The log failed: nobody knows whether it is on the disk.
+    /// True if the log failed, so the seek may or may not be on disk.
     pub(crate) failed: bool,
 }
 
-/// A place where a subscription begins: which entries it may be, and what of the first is left.
+/// The allowed start indices of a subscription, and the ack set of the first entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Start {
     pub(crate) may: RangeInclusive<usize>,
-    pub(crate) part: Option<Still>,
+    pub(crate) part: Option<AckSet>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// By a consumer of this index.
+    /// Held by the consumer at this index.
     Held(usize),
     Replay,
-    /// Owed again from this monotonic nanosecond on.
+    /// Due for redelivery at this monotonic time, in nanoseconds.
     Delayed(u64),
 }
 
-/// What a consumer brings along.
+/// A consumer's subscribe options.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct SubscribeOptions {
     pub(crate) kind: SubscriptionKind,
     pub(crate) durable: bool,
     pub(crate) name: String,
@@ -98,15 +98,15 @@ pub(crate) struct Wish {
     pub(crate) keys: pelton_broker::KeyShared,
 }
 
-impl Sub {
-    pub(crate) fn new(name: &str, durable: bool, policy: &Policy) -> Sub {
-        Sub {
+impl Subscription {
+    pub(crate) fn new(name: &str, durable: bool, policy: &Policy) -> Subscription {
+        Subscription {
             name: name.to_owned(),
             key: 0,
             kind: SubscriptionKind::Shared,
             durable,
             policy: policy.clone(),
-            pace: Pace::default(),
+            pace: TokenBucket::default(),
             may_start: None,
             cursor: Cursor::default(),
             former: Vec::new(),
@@ -118,7 +118,7 @@ impl Sub {
             consumers: Vec::new(),
             election: None,
             keys: None,
-            aside: 0,
+            deferred: 0,
             had_outage: false,
             at_cap: BTreeSet::new(),
             full: false,
@@ -130,9 +130,9 @@ impl Sub {
         }
     }
 
-    // Where it is.
+    // Cursor position.
 
-    /// It begins there, by an ack of this number.
+    /// Moves the cursor to `start`, recording earlier entries under ack number `ack`.
     pub(crate) fn start(&mut self, start: Start, ack: u64) {
         let first = *start.may.start();
         (0..first).for_each(|at| self.cursor.set_acked(at, ack));
@@ -146,11 +146,10 @@ impl Sub {
         self.seeks.iter().any(|seek| !seek.failed)
     }
 
-    /// A seek is asked for: every attachment ends, and what was handed over is owed again until it is
-    /// carried out (rule D133).
+    /// Starts a seek: resets all consumers and queues their unacked entries for replay.
     pub(crate) fn begin_seek(&mut self, seek: Seek, entries: &[Entry], now_ns: u64) {
-        self.give_back(|_| true);
-        self.weigh(entries);
+        self.requeue(|_| true);
+        self.update_blocking(entries);
         self.to_reset.clone_from(&self.consumers);
         if !self.durable {
             self.waits_until_ns = Some(now_ns + SEEK_GRACE_NS);
@@ -158,7 +157,7 @@ impl Sub {
         self.seeks.push(seek);
     }
 
-    /// It is carried out.
+    /// Applies a completed seek.
     pub(crate) fn end_seek(&mut self, at: usize) {
         let seek = self.seeks.remove(at);
         let cursor = Cursor::promised(seek.ack);
@@ -169,16 +168,16 @@ impl Sub {
         self.start(seek.start, seek.ack);
     }
 
-    /// The first entry that must be kept for it.
+    /// Returns the first entry that the topic must retain for this subscription.
     pub(crate) fn needs(&self, entries: usize) -> usize {
         let seeks = self.seeks.iter().filter(|seek| !seek.failed);
-        let sought = seeks.map(|seek| *seek.start.may.end()).min();
+        let complete_seek = seeks.map(|seek| *seek.start.may.end()).min();
         let lowest = self.cursor.lowest_unacked(entries);
-        let needs = lowest.min(sought.unwrap_or(entries));
+        let needs = lowest.min(complete_seek.unwrap_or(entries));
         if self.durable { needs } else { entries }
     }
 
-    /// Entries before `first` were removed: one that is not durable moves on (rule D127).
+    /// Advances a non-durable subscription past the entries trimmed before `first`.
     pub(crate) fn jump(&mut self, first: usize, entries: &[Entry]) {
         for at in (0..first).filter(|_| !self.durable) {
             if self.cursor.is_acked(at) {
@@ -188,59 +187,68 @@ impl Sub {
                 self.jumped_messages += self.left(at, entries);
             }
             self.redeliveries.remove(&at);
-            self.cursor.set_acked(at, FOUND);
+            self.cursor.set_acked(at, RECOVERED_ACK);
         }
-        self.weigh(entries);
+        self.update_blocking(entries);
     }
 
-    /// Whether it ends when its last consumer has left (rule D137).
+    /// Returns `true` if the subscription is removed when its last consumer closes.
     pub(crate) fn ends(&self, came_back: bool) -> bool {
         !self.durable && self.consumers.is_empty() && (came_back || self.waits_until_ns.is_none())
     }
 
-    /// Whether it has waited long enough for a consumer.
+    /// Returns `true` if the grace period expired without a consumer.
     pub(crate) fn is_over(&self, now_ns: u64) -> bool {
         self.consumers.is_empty() && self.waits_until_ns.is_some_and(|until| until <= now_ns)
     }
 
     // Attachments.
 
-    /// A consumer attaches: false, and nothing changed but the kind, if others have its keys.
+    /// Attaches a consumer. Returns `false`, changing only the kind, if its key ranges are taken.
     pub(crate) fn attach(
         &mut self,
         consumer: usize,
-        wish: &Wish,
+        subscribe_options: &SubscribeOptions,
         (topic, entries): (&str, &[Entry]),
         now_ns: u64,
     ) -> bool {
         if self.consumers.is_empty() {
-            self.kind = wish.kind;
-            let failover = wish.kind == SubscriptionKind::Failover;
+            self.kind = subscribe_options.kind;
+            let failover = subscribe_options.kind == SubscriptionKind::Failover;
             self.election = failover.then(|| Election::new(topic, &self.policy));
-            let keyed = wish.kind == SubscriptionKind::KeyShared;
-            self.keys = keyed.then(|| Keys::new(&wish.keys, &self.policy));
+            let keyed = subscribe_options.kind == SubscriptionKind::KeyShared;
+            self.keys = keyed.then(|| Keys::new(&subscribe_options.keys, &self.policy));
         }
         if let Some(keys) = &mut self.keys
-            && !keys.join(consumer, &wish.name, &wish.keys.ranges)
+            && !keys.join(
+                consumer,
+                &subscribe_options.name,
+                &subscribe_options.keys.ranges,
+            )
         {
             return false;
         }
         if self.kind.is_single() {
-            // Position order is all there is (rule D66): nothing stays behind for a delay.
+            // These kinds deliver strictly in position order, so delays no longer apply.
             self.end_delays(u64::MAX);
         }
         self.consumers.push(consumer);
         self.waits_until_ns = None;
         if let Some(election) = &mut self.election {
-            election.join(consumer, &wish.name, wish.priority, now_ns);
+            election.join(
+                consumer,
+                &subscribe_options.name,
+                subscribe_options.priority,
+                now_ns,
+            );
         }
-        self.weigh(entries);
+        self.update_blocking(entries);
         true
     }
 
-    /// The end of an attachment: what it held is owed again.
+    /// Detaches a consumer and queues its unacked entries for replay.
     pub(crate) fn detach(&mut self, consumer: usize, entries: &[Entry], now_ns: u64) {
-        self.give_back(|holder| holder == consumer);
+        self.requeue(|holder| holder == consumer);
         self.consumers.retain(|&other| other != consumer);
         if let Some(keys) = &mut self.keys {
             keys.leave(consumer);
@@ -248,13 +256,13 @@ impl Sub {
         if let Some(election) = &mut self.election {
             election.leave(consumer, now_ns);
         }
-        self.weigh(entries);
+        self.update_blocking(entries);
     }
 
-    // What is owed.
+    // Acks and redelivery.
 
-    /// What some hold is owed again at once.
-    pub(crate) fn give_back(&mut self, whose: impl Fn(usize) -> bool) {
+    /// Queues the unacked entries of the matching consumers for replay.
+    pub(crate) fn requeue(&mut self, whose: impl Fn(usize) -> bool) {
         for state in self.states.values_mut() {
             if matches!(state, State::Held(holder) if whose(*holder)) {
                 *state = State::Replay;
@@ -270,26 +278,26 @@ impl Sub {
         }
     }
 
-    /// A turn is about to be taken at this time.
+    /// Fires the timers that are due before a turn.
     pub(crate) fn tick(&mut self, entries: &[Entry], now_ns: u64) {
         if let Some(passed) = &mut self.passed {
             passed.tick();
         }
         self.end_delays(now_ns);
-        // Who takes over now may start now as well.
+        // The new active consumer's own wait may already be over.
         while let Some(election) = &mut self.election
             && election.due_ns().is_some_and(|due_ns| due_ns <= now_ns)
         {
             if election.tick(now_ns) {
                 let active = election.active();
-                self.give_back(|holder| Some(holder) != active);
+                self.requeue(|holder| Some(holder) != active);
             }
-            self.weigh(entries);
+            self.update_blocking(entries);
         }
-        self.weigh(entries);
+        self.update_blocking(entries);
     }
 
-    /// When something must happen though nobody does anything.
+    /// Returns the next timer deadline.
     pub(crate) fn due_ns(&self) -> Option<u64> {
         let delayed = self.states.values().filter_map(|state| match state {
             State::Delayed(due_ns) => Some(*due_ns),
@@ -308,21 +316,21 @@ impl Sub {
         }
     }
 
-    /// The subscription is done with an entry.
+    /// Marks an entry as fully acked.
     pub(crate) fn drop_entry(&mut self, index: usize, ack: u64) {
         self.cursor.set_acked(index, ack);
         self.states.remove(&index);
         self.redeliveries.remove(&index);
     }
 
-    /// Only some messages of an entry are acked (rules D95 and D96).
+    /// Acks part of a batch.
     pub(crate) fn ack_part(&mut self, index: usize, messages: u32, ack: u64, still: &[u64]) {
         if self.cursor.is_acked(index) {
             return;
         }
         let before = self.still(index).cloned();
-        let before = before.unwrap_or_else(|| all_of(messages));
-        let left = both(&before, still);
+        let before = before.unwrap_or_else(|| full_ack_set(messages));
+        let left = intersect(&before, still);
         if count(&left) == 0 {
             self.ack(index, messages, ack);
         } else if self.policy.acknowledgment_at_batch_index_level_enabled && left != before {
@@ -331,25 +339,25 @@ impl Sub {
         }
     }
 
-    /// A consumer gives an entry back (rules D107, D66 and D112).
+    /// Applies a nack from consumer `at`.
     pub(crate) fn nack(&mut self, (at, index): (usize, usize), delay_ns: Option<u64>, now_ns: u64) {
         if self.states.get(&index) != Some(&State::Held(at)) {
             return;
         }
         if self.kind.is_single() {
-            return self.give_back(|_| true);
+            return self.requeue(|_| true);
         }
-        let given_back = self.redeliveries.entry(index).or_default();
-        *given_back += 1;
-        let state = match delay_ns.unwrap_or_else(|| backoff_ns(&self.policy, *given_back)) {
+        let redelivery_count = self.redeliveries.entry(index).or_default();
+        *redelivery_count += 1;
+        let state = match delay_ns.unwrap_or_else(|| backoff_ns(&self.policy, *redelivery_count)) {
             0 => State::Replay,
             delay_ns => State::Delayed(now_ns + delay_ns),
         };
         self.states.insert(index, state);
     }
 
-    /// What is left of an entry, if it is acked in part.
-    pub(crate) fn still(&self, index: usize) -> Option<&Still> {
+    /// Returns the ack set of a partially acked entry.
+    pub(crate) fn still(&self, index: usize) -> Option<&AckSet> {
         self.cursor.part(index)
     }
 
@@ -366,18 +374,18 @@ impl Sub {
         matches!(self.states.get(&index), Some(State::Delayed(_)))
     }
 
-    /// Which entry is next where keys do not matter: what was handed over lies before what was not.
+    /// Returns the next entry to deliver, ignoring keys. Replays precede new entries.
     pub(crate) fn next(&self, entries: usize) -> Option<usize> {
         (0..entries).find(|&at| self.is_free(at) && !self.is_delayed(at))
     }
 
-    /// Which entry of a key is next, whether it may go or not.
+    /// Returns the next entry of a key, even if it is blocked.
     fn next_of(&self, key: u16, entries: &[Entry]) -> Option<usize> {
         let of_key = |at: &usize| entries[*at].key_hash == u32::from(key);
         (0..entries.len()).find(|at| of_key(at) && self.is_free(*at))
     }
 
-    /// Who holds entries of a key.
+    /// Returns the consumer with unacked entries of a key.
     fn holder_of(&self, key: u16, entries: &[Entry]) -> Option<usize> {
         self.states.iter().find_map(|(&at, &state)| match state {
             State::Held(holder) if entries[at].key_hash == u32::from(key) => Some(holder),
@@ -390,7 +398,7 @@ impl Sub {
         self.states.iter().filter_map(held).collect()
     }
 
-    /// Messages that a consumer holds, or all of them do.
+    /// Returns the unacked message count of one consumer, or of all.
     pub(crate) fn unacked(&self, consumer: Option<usize>, entries: &[Entry]) -> u64 {
         let of = |(&at, &state): (&usize, &State)| match state {
             State::Held(by) if consumer.is_none_or(|wanted| wanted == by) => self.left(at, entries),
@@ -399,11 +407,10 @@ impl Sub {
         self.states.iter().map(of).sum()
     }
 
-    // Who may get what.
+    // Dispatch eligibility.
 
-    /// Who is at a cap, after any change of what is unacked (rules D103 and D104), and whether the
-    /// former active has nothing left.
-    pub(crate) fn weigh(&mut self, entries: &[Entry]) {
+    /// Reevaluates the unacked limits and the failover wait after the unacked set changes.
+    pub(crate) fn update_blocking(&mut self, entries: &[Entry]) {
         if let Some(election) = &mut self.election {
             let states = &self.states;
             election.settle(|old| states.values().any(|&state| state == State::Held(old)));
@@ -432,7 +439,7 @@ impl Sub {
         self.at_cap = self.consumers.iter().copied().filter(blocked).collect();
     }
 
-    /// Whether the subscription gets nothing at all, not even what it is owed again.
+    /// Returns `true` if the unacked limit blocks even replays.
     fn has_no_headroom(&self, entries: &[Entry]) -> bool {
         let all = self.policy.max_unacked_messages_per_subscription;
         self.full && self.unacked(None, entries) >= all
@@ -443,7 +450,7 @@ impl Sub {
         of.granted > of.delivered && !self.at_cap.contains(&at)
     }
 
-    /// Whether a consumer may be handed this entry now.
+    /// Checks that the entry may be delivered to this consumer now.
     pub(crate) fn check_may_get(
         &self,
         (at, index): (usize, usize),
@@ -451,21 +458,21 @@ impl Sub {
         consumers: &[Consumer],
     ) -> Check {
         let name = &self.name;
-        hold("D133 seeking", !self.is_seeking(), || {
+        ensure("delivery during seek", !self.is_seeking(), || {
             format!(
                 "consumer {at} of {name} gets {index} during {:?}",
                 self.seeks
             )
         })?;
         let state = self.states.get(&index);
-        let never_sent = state.is_none() && self.aside == 0;
+        let never_sent = state.is_none() && self.deferred == 0;
         let capped = self.at_cap.contains(&at) || self.full && never_sent;
-        hold(
-            "D105 cap",
+        ensure(
+            "unacked limit",
             !capped && !self.has_no_headroom(entries),
             || format!("consumer {at} or {name} is at its cap"),
         )?;
-        hold("D112 delay", !self.is_delayed(index), || {
+        ensure("redelivery delay", !self.is_delayed(index), || {
             format!("entry {index} of {name} comes early: {state:?}")
         })?;
         self.check_chosen((at, index), entries, consumers)?;
@@ -473,17 +480,19 @@ impl Sub {
             return self.check_key((at, index), entries);
         }
         let next = self.next(entries.len());
-        hold("T7 order", next == Some(index) || self.may_pass(), || {
-            format!("entry {index} of {name} is sent while {next:?} is next")
-        })
+        ensure(
+            "delivery order",
+            next == Some(index) || self.may_pass(),
+            || format!("entry {index} of {name} is sent while {next:?} is next"),
+        )
     }
 
-    /// Whether entries may be put aside because they cannot be read, and others pass them (rule D38).
+    /// Returns `true` if later entries may overtake unreadable ones.
     fn may_pass(&self) -> bool {
         self.had_outage && !self.kind.is_single()
     }
 
-    /// Whether it is this consumer's turn, whatever else is owed.
+    /// Checks the choice of consumer, ignoring entry order.
     pub(crate) fn check_chosen(
         &self,
         (at, index): (usize, usize),
@@ -495,13 +504,13 @@ impl Sub {
             SubscriptionKind::KeyShared => {
                 let key = entries[index].key_hash as u16;
                 let owner = self.keys.as_ref().and_then(|keys| keys.owner(key));
-                hold("D86 owner", key == 0 || owner == Some(at), || {
+                ensure("key owner", key == 0 || owner == Some(at), || {
                     format!("consumer {at} of {name} gets {index}, whose key is {owner:?}'s")
                 })
             }
             SubscriptionKind::Failover => {
                 let start = self.election.as_ref().and_then(Election::may_start);
-                hold("D73 not active", start == Some(at), || {
+                ensure("not active", start == Some(at), || {
                     format!("consumer {at} of {name} gets {index}: {:?}", self.election)
                 })
             }
@@ -510,7 +519,7 @@ impl Sub {
                 let mut lower = self.consumers.iter().copied();
                 let lower = lower
                     .find(|&c| consumers[c].priority < level && self.is_eligible(c, consumers));
-                hold("D77 level", lower.is_none(), || {
+                ensure("priority", lower.is_none(), || {
                     format!("consumer {at} of {name} gets {index} before {lower:?}")
                 })
             }
@@ -526,18 +535,18 @@ impl Sub {
         }
         let name = &self.name;
         let holder = self.holder_of(key, entries);
-        hold(
-            "T6 two holders",
+        ensure(
+            "two holders",
             holder.is_none_or(|holder| holder == at),
             || format!("consumer {at} of {name} gets {index}, {holder:?} holds its key"),
         )?;
         let next = self.next_of(key, entries);
-        hold("T6 key order", next == Some(index), || {
+        ensure("key order", next == Some(index), || {
             format!("entry {index} of {name} is sent while {next:?} is next of its key")
         })
     }
 
-    /// An entry that should have been sent, and to whom, if there is one (T3).
+    /// Returns an entry that should have been delivered, and a consumer ready for it.
     pub(crate) fn stalled(
         &self,
         (entries, ready): (&[Entry], usize),
@@ -572,9 +581,9 @@ impl Sub {
     ) -> Option<(usize, usize)> {
         let keys = self.keys.as_ref()?;
         let replay = |at: usize| self.states.get(&at) == Some(&State::Replay);
-        // Only what was handed over before is known to be within reach.
+        // Only previously delivered entries are certain to be within the look-ahead.
         let reach = look_ahead(self.consumers.len(), &self.policy);
-        let far = self.full || self.aside + self.replay_entries() >= reach;
+        let far = self.full || self.deferred + self.replay_entries() >= reach;
         let sendable = |at: usize| !self.is_delayed(at) && (!far || replay(at));
         let keyed = KEYS.iter().find_map(|&key| {
             let owner = keys.owner(key).filter(|owner| eligible.contains(owner))?;
@@ -589,7 +598,7 @@ impl Sub {
             let next = free.by_ref().filter(of_key).find(in_order)?;
             Some((next, owner))
         });
-        // Nobody outside knows whose an entry without a key is.
+        // The model does not know the owner of a keyless entry.
         let anybody = !keys.is_sticky() && eligible.len() == self.consumers.len();
         let any = eligible.first().filter(|_| anybody);
         keyed.or_else(|| {
@@ -612,37 +621,39 @@ impl Sub {
         replay.count() as u64
     }
 
-    /// Takes note of what is put aside, which keys alone do, and only so far (rules D90 and D91).
-    pub(crate) fn note_aside(&mut self, told: &SubscriptionStats) -> Check {
-        let aside = told.replay_entries.saturating_sub(self.replay_entries());
+    /// Records the number of deferred entries and checks it against the look-ahead limit.
+    pub(crate) fn record_deferred(&mut self, reported: &SubscriptionStats) -> Check {
+        let deferred = reported
+            .replay_entries
+            .saturating_sub(self.replay_entries());
         let keyed = self.kind == SubscriptionKind::KeyShared;
         let reach = look_ahead(self.consumers.len(), &self.policy);
-        let fine = aside <= self.aside || keyed && aside <= reach || self.may_pass();
-        hold("D90 look-ahead", fine, || {
-            let (before, name) = (self.aside, &self.name);
-            format!("{aside} entries of {name} are put aside, {before} before, of {reach}")
+        let fine = deferred <= self.deferred || keyed && deferred <= reach || self.may_pass();
+        ensure("look-ahead", fine, || {
+            let (before, name) = (self.deferred, &self.name);
+            format!("{deferred} entries of {name} are deferred, previously {before}, limit {reach}")
         })?;
-        self.aside = aside;
+        self.deferred = deferred;
         Ok(())
     }
 
-    /// Takes the core's word for where it starts, within what is right.
-    pub(crate) fn learn_start(&mut self, entries: usize, told: &SubscriptionStats) -> Check {
+    /// Adopts the start position that the broker reports, if it is in the allowed range.
+    pub(crate) fn learn_start(&mut self, entries: usize, reported: &SubscriptionStats) -> Check {
         let Some((may, ack)) = self.may_start.take() else {
             return Ok(());
         };
-        let start = entries.saturating_sub(told.backlog_entries as usize);
-        hold("D136 start", may.contains(&start), || {
-            format!("{told:?} starts at {start}, may at {may:?}")
+        let start = entries.saturating_sub(reported.backlog_entries as usize);
+        ensure("start position", may.contains(&start), || {
+            format!("{reported:?} starts at {start}, expected {may:?}")
         })?;
         (*may.start()..start).for_each(|at| self.cursor.set_acked(at, ack));
         Ok(())
     }
 }
 
-/// How long an entry waits that was given back so often.
-fn backoff_ns(policy: &Policy, given_back: u32) -> u64 {
+/// Returns the redelivery delay of an entry with this redelivery count.
+fn backoff_ns(policy: &Policy, redelivery_count: u32) -> u64 {
     let of = &policy.redelivery_backoff;
     let longer = |ms: u64, _| (ms * of.multiplier as u64).min(of.max_ms);
-    (1..given_back).fold(of.initial_ms.min(of.max_ms), longer) * 1_000_000
+    (1..redelivery_count).fold(of.initial_ms.min(of.max_ms), longer) * 1_000_000
 }

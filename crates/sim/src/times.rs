@@ -1,8 +1,7 @@
-//! The world of times, rejects and dead letters: one shard, one topic with a Shared subscription, and the
-//! topic of its dead letters, which the same core owns.
+//! Delayed delivery, expiry and dead letters on one shard, with one Shared subscription and its
+//! dead-letter topic.
 //!
-//! It takes the steps of the large world and lets them mean what there is here. Requests wait for their
-//! answers, so all that is left to chance is what the rules are about.
+//! Requests run to completion, so that the randomness is spent on timing.
 
 mod rules;
 
@@ -17,25 +16,25 @@ use pelton_broker::{
 use pelton_fakes::{Chance, Disk, Meta};
 
 use crate::clients::Consumer;
-use crate::core::{Ask, Core, Out, Say};
-use crate::oracle::{Check, Violation, hold};
-use crate::steps::{End, Step, follow};
-use crate::sub::Wish;
+use crate::core::{ClientRequest, Command, Driver, Output};
+use crate::oracle::{Check, Violation, ensure};
+use crate::steps::{End, Step, run_steps};
+use crate::sub::SubscribeOptions;
 use crate::world::Totals;
-use rules::Rules;
+use rules::TimingModel;
 
 const TOPIC: &str = "t";
 const SUBSCRIPTION: &str = "s";
-/// Where its dead letters go, and who keeps them there (rule D118).
+/// The dead-letter topic and its initial subscription.
 const LETTERS: (&str, &str) = ("t-s-DLQ", "dlq");
 const CONSUMERS: usize = 3;
-/// Turns after which something must have come to rest or been answered.
+/// Maximum number of turns to wait for a reply or for the shard to become idle.
 const ROUNDS_MAX: u32 = 10_000;
 
-/// Runs the steps; `at` follows them.
+/// Runs the steps, recording progress in `at`.
 pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals, Violation> {
     let mut world = World::new(seed)?;
-    follow(steps, at, |step| world.step(step))?;
+    run_steps(steps, at, |step| world.step(step))?;
     world.finish()?;
     Ok(world.totals)
 }
@@ -43,23 +42,23 @@ pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals,
 #[derive(Debug)]
 struct World {
     now: Now,
-    core: Core,
+    core: Driver,
     disk: Disk,
     meta: Meta,
     policy: Policy,
     durability: Durability,
-    rules: Rules,
+    rules: TimingModel,
     topic: TopicId,
     producer: ProducerId,
     next_sequence: u64,
     consumers: [Option<Consumer>; CONSUMERS],
-    /// Copies on their way to their topic.
+    /// Dead letters in flight.
     letters: VecDeque<(u64, Box<Letter>)>,
-    /// So many of them come back.
+    /// Number of upcoming dead letters to reject.
     refused: u32,
     last_request: u64,
     replies: Vec<(u64, Result<Reply, RequestError>)>,
-    /// Letters as they are read in the end.
+    /// Dead letters consumed at the end of the run.
     read: Vec<(Vec<u8>, Vec<u8>)>,
     totals: Totals,
 }
@@ -76,7 +75,7 @@ fn log_options() -> LogOptions {
     }
 }
 
-/// Short times, so that a short run meets their ends.
+/// Returns a policy with timeouts short enough to expire during a run.
 fn policy(chance: &mut Chance) -> Policy {
     let mut one_of = |all: &[u64]| all[chance.below(all.len() as u64) as usize];
     let dead_letter = DeadLetter {
@@ -112,14 +111,14 @@ impl World {
             wall_ms: 1_700_000_000_000,
         };
         let (mut disk, meta) = (Disk::default(), Meta::new(1));
-        let opened = Core::open(0, &log_options(), &mut disk, &meta.records(), now);
+        let opened = Driver::open(0, &log_options(), &mut disk, &meta.records(), now);
         let policy = policy(&mut chance);
         let mut world = World {
             now,
             core: opened.map_err(recovery)?.core,
             disk,
             meta,
-            rules: Rules::new(policy.clone()),
+            rules: TimingModel::new(policy.clone()),
             policy,
             durability: [Durability::Synced, Durability::Memory][chance.below(2) as usize],
             topic: TopicId(0),
@@ -133,19 +132,22 @@ impl World {
             read: Vec::new(),
             totals: Totals::default(),
         };
-        world.begin_life()?;
+        world.open_clients()?;
         Ok(world)
     }
 
-    /// Opens what the clients need; the first time it is made.
-    fn begin_life(&mut self) -> Check {
+    /// Opens or creates the topic and its clients.
+    fn open_clients(&mut self) -> Check {
         self.totals.lives += 1;
-        let open = Ask::OpenTopic(TOPIC.to_owned(), self.durability);
+        let open = ClientRequest::OpenTopic(TOPIC.to_owned(), self.durability);
         if let Reply::Topic(topic) = self.ask(open)? {
             self.topic = topic;
         }
-        self.ask(Ask::SetPolicy(self.topic, Box::new(self.policy.clone())))?;
-        if let Reply::Producer(opened) = self.ask(Ask::OpenProducer(self.topic, 0))? {
+        self.ask(ClientRequest::SetPolicy(
+            self.topic,
+            Box::new(self.policy.clone()),
+        ))?;
+        if let Reply::Producer(opened) = self.ask(ClientRequest::OpenProducer(self.topic, 0))? {
             (self.producer, self.next_sequence) = (opened.id, 0);
         }
         self.attach(0)
@@ -162,10 +164,11 @@ impl World {
             Step::Subscribe { who, .. } => self.attach(usize::from(who) % CONSUMERS),
             Step::CloseConsumer { consumer } => self.detach(usize::from(consumer) % CONSUMERS),
             Step::Grant { consumer, messages } => self.grant(consumer, u32::from(messages)),
-            Step::Ack { consumer, pick } => self.say(consumer, pick, &Say::Ack),
-            Step::Release { consumer, pick } => self.say(consumer, pick, &Say::Release),
-            Step::AckFalse { consumer, pick, .. } | Step::AckCumulative { consumer, pick, .. } => {
-                self.say(consumer, pick, &Say::Reject)
+            Step::Ack { consumer, pick } => self.send(consumer, pick, &Command::Ack),
+            Step::Release { consumer, pick } => self.send(consumer, pick, &Command::Release),
+            Step::InvalidAck { consumer, pick, .. }
+            | Step::AckCumulative { consumer, pick, .. } => {
+                self.send(consumer, pick, &Command::Reject)
             }
             Step::Nack {
                 consumer,
@@ -174,7 +177,7 @@ impl World {
                 ..
             } => {
                 let delay_ns = Some(u64::from(delay) * 1_000_000).filter(|_| delay > 200);
-                self.say(consumer, pick, &|at| Say::Nack(at, delay_ns))
+                self.send(consumer, pick, &|at| Command::Nack(at, delay_ns))
             }
             Step::MetaFault { .. } => {
                 self.refused += 1;
@@ -183,7 +186,8 @@ impl World {
             Step::Complete { pick, .. } => self.complete(usize::from(pick)),
             Step::Settle { .. } => self.settle(),
             Step::Pass { micros } => self.pass(u64::from(micros.min(11_000)) / 10),
-            // Only on: what was over would not be, and nobody could say what is left of it.
+            // Only step forward. Stepping back would revive entries that may already have been
+            // dropped.
             Step::SetWall { seconds, .. } => {
                 self.now.wall_ms += u64::from(seconds % 2_000);
                 self.turn()
@@ -238,7 +242,7 @@ impl World {
         (topic, sub): (TopicId, &str),
         at: usize,
     ) -> Result<Consumer, Violation> {
-        let wish = Wish {
+        let subscribe_options = SubscribeOptions {
             kind: SubscriptionKind::Shared,
             durable: true,
             name: format!("c{at}"),
@@ -246,11 +250,11 @@ impl World {
             keys: KeyShared::default(),
         };
         let slot = at as u32;
-        let (mut consumer, account) = Consumer::new(&wish, 0, sub.to_owned(), slot);
-        let reply = self.ask(Ask::Subscribe {
+        let (mut consumer, account) = Consumer::new(&subscribe_options, 0, sub.to_owned(), slot);
+        let reply = self.ask(ClientRequest::Subscribe {
             topic,
             sub: sub.to_owned(),
-            wish,
+            subscribe_options,
             initial: InitialPosition::Earliest,
             account,
             slot,
@@ -266,7 +270,7 @@ impl World {
             return Ok(());
         };
         self.rules.left(at);
-        self.ask(Ask::CloseConsumer(id)).map(drop)
+        self.ask(ClientRequest::CloseConsumer(id)).map(drop)
     }
 
     fn grant(&mut self, consumer: u8, messages: u32) -> Check {
@@ -282,8 +286,8 @@ impl World {
         self.pump()
     }
 
-    /// Of one of the entries that it holds.
-    fn say(&mut self, consumer: u8, pick: u8, say: &dyn Fn(Position) -> Say) -> Check {
+    /// Acks or nacks one of the consumer's unacked entries.
+    fn send(&mut self, consumer: u8, pick: u8, command: &dyn Fn(Position) -> Command) -> Check {
         let at = usize::from(consumer) % CONSUMERS;
         let Some(id) = self.consumers[at].as_ref().and_then(|consumer| consumer.id) else {
             return Ok(());
@@ -291,16 +295,16 @@ impl World {
         let Some((number, position)) = self.rules.held(at, usize::from(pick)) else {
             return Ok(());
         };
-        let say = say(position);
-        self.rules.said(number, &say, self.now);
-        self.core.say(id, &say, self.now);
+        let command = command(position);
+        self.rules.apply_command(number, &command, self.now);
+        self.core.send(id, &command, self.now);
         self.pump()
     }
 
-    // The shell.
+    // Shard runtime.
 
-    /// Asks, and does everything that the answer waits for.
-    fn ask(&mut self, ask: Ask) -> Result<Reply, Violation> {
+    /// Sends a request and runs until the reply arrives.
+    fn ask(&mut self, ask: ClientRequest) -> Result<Reply, Violation> {
         let what = format!("{ask:?}");
         self.last_request += 1;
         let id = self.last_request;
@@ -317,7 +321,7 @@ impl World {
             self.complete(0)?;
             self.turn()?;
         }
-        let rule = "D20 no answer";
+        let rule = "missing reply";
         Err(Violation { rule, what })
     }
 
@@ -331,7 +335,7 @@ impl World {
         self.disk.in_flight() > 0 || self.meta.in_flight(0) || !self.letters.is_empty()
     }
 
-    /// Ends something that is on its way: an operation of the disk, a letter, a write of metadata.
+    /// Completes one disk operation, dead letter or metadata write.
     fn complete(&mut self, pick: usize) -> Check {
         let in_flight = self.disk.in_flight();
         if in_flight > 0 {
@@ -345,7 +349,7 @@ impl World {
                 self.core.dead_lettered(token, false, self.now);
             } else {
                 let number = rules::number_of(&letter.body);
-                self.ask(Ask::Letter(letter))?;
+                self.ask(ClientRequest::Letter(letter))?;
                 self.rules.copied(number);
                 self.core.dead_lettered(token, true, self.now);
             }
@@ -353,7 +357,7 @@ impl World {
         self.pump()
     }
 
-    /// Lets time pass, and whatever is due in it happen when it is.
+    /// Advances time, firing each timer at its deadline.
     fn pass(&mut self, ms: u64) -> Check {
         let until_ns = self.now.mono_ns + ms * 1_000_000;
         for _ in 0..ROUNDS_MAX {
@@ -368,17 +372,17 @@ impl World {
             };
             self.move_clocks(due_ns);
         }
-        hold("rest", false, || "time does not pass".to_owned())
+        ensure("idle", false, || "time does not advance".to_owned())
     }
 
-    /// Both clocks go on.
+    /// Advances the monotonic and wall clocks.
     fn move_clocks(&mut self, mono_ns: u64) {
         let mono_ns = mono_ns.max(self.now.mono_ns + 1_000);
         self.now.wall_ms += mono_ns / 1_000_000 - self.now.mono_ns / 1_000_000;
         self.now.mono_ns = mono_ns;
     }
 
-    /// Turns and completions until nothing is left to do now; then nobody may be left waiting.
+    /// Runs until the shard is idle, then checks that nothing is stalled.
     fn settle(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
             while self.in_flight() {
@@ -389,19 +393,17 @@ impl World {
             let is_due = due.is_some_and(|due_ns| due_ns <= self.now.mono_ns);
             if !self.in_flight() && !self.core.has_work() && !is_due {
                 self.core.check_reasons()?;
-                return self.rules.check_rest(&self.consumers, (self.now, due));
+                return self.rules.check_idle(&self.consumers, (self.now, due));
             }
         }
-        hold("rest", false, || {
-            "the shard does not come to rest".to_owned()
-        })
+        ensure("idle", false, || "the shard never becomes idle".to_owned())
     }
 
-    /// Carries out what the core asks for, and checks what it did.
+    /// Executes and checks the broker's effects.
     fn pump(&mut self) -> Check {
         for out in self.core.drain(&mut self.disk, &mut self.meta, self.now) {
             match out {
-                Out::HandOver(run) => {
+                Output::Delivery(run) => {
                     let at = run.consumer.slot as usize;
                     self.totals.delivered += run.entries.len() as u64;
                     let consumer = self.consumers.get_mut(at).and_then(Option::as_mut);
@@ -414,32 +416,32 @@ impl World {
                             .extend(letters.map(|letter| (letter.properties, letter.body)));
                     }
                 }
-                Out::Receipts(receipts) => {
+                Output::Receipts(receipts) => {
                     let stored = matches!(receipts.outcome, Outcome::Stored(_));
-                    hold("refused", stored, || format!("{receipts:?}"))?;
+                    ensure("refused", stored, || format!("{receipts:?}"))?;
                     self.rules.stored(u64::from(receipts.count));
                 }
-                Out::Reply(id, reply) => self.replies.push((id, reply)),
-                Out::Letter(token, letter) => {
-                    self.rules.died(&letter, self.now)?;
+                Output::Reply(id, reply) => self.replies.push((id, reply)),
+                Output::Letter(token, letter) => {
+                    self.rules.check_dead_letter(&letter, self.now)?;
                     self.letters.push_back((token, letter));
                 }
-                Out::Write(..) => {}
-                other => return hold("nobody asked", false, || format!("{other:?}")),
+                Output::Write(..) => {}
+                other => return ensure("nobody asked", false, || format!("{other:?}")),
             }
         }
         let stats = self.core.stats(self.now).map_err(|what| Violation {
-            rule: "T8 statistics",
+            rule: "statistics",
             what,
         })?;
         let topic = stats.topics.iter().find(|topic| topic.name == TOPIC);
-        let told = topic.and_then(|topic| topic.subscriptions.first());
-        told.map_or(Ok(()), |told| {
-            self.rules.check_counts(told, &self.consumers, self.now)
+        let reported = topic.and_then(|topic| topic.subscriptions.first());
+        reported.map_or(Ok(()), |reported| {
+            self.rules.check_counts(reported, &self.consumers, self.now)
         })
     }
 
-    /// The process dies, and maybe the machine; the next one opens what is left.
+    /// Simulates a process crash or power cut, then recovers.
     fn crash(&mut self, end: End, chance: u64) -> Check {
         if self.durability == Durability::Memory {
             return self.settle();
@@ -448,16 +450,16 @@ impl World {
         self.meta.crash(&mut chance);
         self.disk.crash(end != End::Kill, &mut chance);
         let records = self.meta.records();
-        let opened = Core::open(0, &log_options(), &mut self.disk, &records, self.now);
+        let opened = Driver::open(0, &log_options(), &mut self.disk, &records, self.now);
         self.core = opened.map_err(recovery)?.core;
         self.consumers = Default::default();
         self.letters.clear();
         self.replies.clear();
         self.rules.crashed();
-        self.begin_life()
+        self.open_clients()
     }
 
-    /// Everything that can still be delivered is, and each entry is accounted for.
+    /// Drains the topic and accounts for every entry.
     fn finish(&mut self) -> Check {
         self.refused = 0;
         self.attach(0)?;
@@ -466,7 +468,7 @@ impl World {
             self.settle()?;
             for at in 0..CONSUMERS as u8 {
                 while self.rules.held(usize::from(at), 0).is_some() {
-                    self.say(at, 0, &Say::Ack)?;
+                    self.send(at, 0, &Command::Ack)?;
                 }
             }
             self.settle()?;
@@ -476,7 +478,7 @@ impl World {
             self.move_clocks(due_ns);
         }
         if let Some(topic) = self.find_letters()? {
-            // In a slot that none of the others has.
+            // Use a slot that no other consumer has.
             let mut reader = self.subscribe((topic, LETTERS.1), CONSUMERS)?;
             if reader.grant(1 << 20)
                 && let Some(id) = reader.id
@@ -488,12 +490,12 @@ impl World {
         self.rules.check_end(&self.read, self.now)
     }
 
-    /// The topic of dead letters, if any was sent.
+    /// Returns the dead-letter topic, if it was created.
     fn find_letters(&mut self) -> Result<Option<TopicId>, Violation> {
         if !self.rules.any_copied() {
             return Ok(None);
         }
-        let open = Ask::OpenTopic(LETTERS.0.to_owned(), self.durability);
+        let open = ClientRequest::OpenTopic(LETTERS.0.to_owned(), self.durability);
         Ok(match self.ask(open)? {
             Reply::Topic(topic) => Some(topic),
             _ => None,

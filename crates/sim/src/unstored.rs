@@ -1,29 +1,29 @@
-//! Subscriptions of topics that store nothing: each entry goes to whoever can take it when its turn
-//! ends, or is dropped and counted (rule D138).
+//! Model of non-persistent topics. By the end of a turn, each entry is either delivered to a ready
+//! consumer or counted as dropped.
 
 use pelton_broker::{SubscriptionKind, SubscriptionStats};
 
 use crate::clients::Consumer;
-use crate::core::HandOver;
+use crate::core::Delivery;
 use crate::election::Election;
-use crate::oracle::{Check, Entry, Life, hold};
-use crate::sub::Sub;
+use crate::oracle::{Check, Entry, Incarnation, ensure};
+use crate::sub::Subscription;
 
-/// What one of them has seen pass.
+/// Progress of a subscription on a non-persistent topic.
 #[derive(Debug)]
-pub(crate) struct Passed {
-    /// The first entry that was published since it was made.
+pub(crate) struct NonPersistentState {
+    /// The first entry published after the subscription was created.
     pub(crate) from: usize,
-    /// One past the last entry that was handed over.
+    /// One past the last delivered entry.
     next: usize,
-    /// Messages dropped, as last told, and before the turn.
+    /// Dropped messages, as last reported.
     dropped: u64,
     dropped_before: u64,
 }
 
-impl Passed {
-    pub(crate) fn new(from: usize) -> Passed {
-        Passed {
+impl NonPersistentState {
+    pub(crate) fn new(from: usize) -> NonPersistentState {
+        NonPersistentState {
             from,
             next: from,
             dropped: 0,
@@ -31,65 +31,70 @@ impl Passed {
         }
     }
 
-    /// A turn begins.
+    /// Starts a turn.
     pub(crate) fn tick(&mut self) {
         self.dropped_before = self.dropped;
     }
 
-    /// What is counted for it: nothing is kept, whatever else.
-    pub(crate) fn counts(&mut self, told: &SubscriptionStats) -> SubscriptionStats {
-        self.dropped = told.dropped_messages;
+    /// Returns the expected statistics, which never show a backlog.
+    pub(crate) fn counts(&mut self, reported: &SubscriptionStats) -> SubscriptionStats {
+        self.dropped = reported.dropped_messages;
         SubscriptionStats {
             unacked_messages: 0,
             replay_entries: 0,
             acked_messages: 0,
             seeking: false,
             jumped_messages: 0,
-            ..told.clone()
+            ..reported.clone()
         }
     }
 }
 
-/// A run was handed over: each entry at most once, in order, to one who has permits and whose turn it is.
-pub(crate) fn handed_out(
-    life: &mut Life,
+/// Checks that entries are delivered at most once, in order, to an eligible consumer with permits.
+pub(crate) fn check_delivery(
+    life: &mut Incarnation,
     at: usize,
     consumers: &mut [Consumer],
-    run: &HandOver,
+    run: &Delivery,
 ) -> Check {
     for delivered in &run.entries {
         let index = life.recognize(delivered)?;
-        let Life { subs, entries, .. } = life;
-        let named = |sub: &&mut Sub| sub.name == consumers[at].sub;
+        let Incarnation { subs, entries, .. } = life;
+        let named = |sub: &&mut Subscription| sub.name == consumers[at].sub;
         let Some(sub) = subs.iter_mut().find(named) else {
-            return hold("T7 nobody", false, || "the subscription is gone".to_owned());
+            return ensure("unknown recipient", false, || {
+                "the subscription is gone".to_owned()
+            });
         };
         let permits = consumers[at].granted as i64 - consumers[at].delivered as i64;
-        hold("T1 overrun", permits > 0, || {
+        ensure("permit overrun", permits > 0, || {
             format!("consumer {at} has {permits} permits and gets entry {index}")
         })?;
         sub.check_chosen((at, index), entries, consumers)?;
         let messages = u64::from(entries[index].messages);
         sub.delivered_messages += messages;
         consumers[at].delivered += messages;
-        let passed = sub.passed.as_mut().expect("of such a topic");
+        let passed = sub.passed.as_mut().expect("the topic is non-persistent");
         let once = passed.next <= index;
-        hold("D138 once", once, || format!("entry {index}: {passed:?}"))?;
+        ensure("at most once", once, || {
+            format!("entry {index}: {passed:?}")
+        })?;
         passed.next = index + 1;
     }
     Ok(())
 }
 
-impl Sub {
-    /// A turn is over: everything went or was dropped, and nothing was while somebody could take it.
-    pub(crate) fn check_passed(&self, entries: &[Entry], consumers: &[Consumer]) -> Check {
+impl Subscription {
+    /// Checks that every entry was delivered or dropped, and none dropped while a consumer was
+    /// ready.
+    pub(crate) fn check_non_persistent(&self, entries: &[Entry], consumers: &[Consumer]) -> Check {
         let Some(passed) = &self.passed else {
             return Ok(());
         };
         let published = entries[passed.from..].iter();
         let published: u64 = published.map(|entry| u64::from(entry.messages)).sum();
         let counted = self.delivered_messages + passed.dropped;
-        hold("D138 counted", published == counted, || {
+        ensure("drop count", published == counted, || {
             format!("{published} messages for {}, counted {counted}", self.name)
         })?;
         let eligible = |at: &usize| consumers[*at].granted > consumers[*at].delivered;
@@ -99,14 +104,14 @@ impl Sub {
                 let start = self.election.as_ref().and_then(Election::may_start);
                 start.filter(eligible)
             }
-            // Nobody outside knows whose key was dropped.
+            // The model does not know which keys were dropped.
             SubscriptionKind::KeyShared => None,
             SubscriptionKind::Exclusive | SubscriptionKind::Shared => consumers.find(eligible),
         };
         let dropped = passed.dropped - passed.dropped_before;
-        hold("D138 dropped", dropped == 0 || willing.is_none(), || {
+        ensure("needless drop", dropped == 0 || willing.is_none(), || {
             format!(
-                "{dropped} messages for {}, and {willing:?} could take them",
+                "dropped {dropped} messages of {} while {willing:?} was ready",
                 self.name
             )
         })

@@ -1,5 +1,4 @@
-//! What clients wish for, made from the few bytes of a step: how a consumer wants to share, what a topic's
-//! policy is to be, how long a nack asks to wait.
+//! Derives subscribe options, policies and nack delays from a step's parameter bytes.
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::keys::KeyRange;
@@ -8,7 +7,7 @@ use pelton_broker::{
 };
 use pelton_fakes::Chance;
 
-use crate::sub::Wish;
+use crate::sub::SubscribeOptions;
 
 const KINDS: [SubscriptionKind; 4] = [
     SubscriptionKind::Shared,
@@ -17,15 +16,19 @@ const KINDS: [SubscriptionKind; 4] = [
     SubscriptionKind::Exclusive,
 ];
 
-/// What a consumer of a subscription wants. Mostly that is a habit of the subscription, so that several
-/// get along.
-pub(crate) fn wish((habit, reader): (usize, bool), kind: u8, who: u8) -> Wish {
+/// Returns subscribe options. Most follow a per-subscription default, so that consumers are
+/// compatible.
+pub(crate) fn subscribe_options(
+    (habit, reader): (usize, bool),
+    kind: u8,
+    who: u8,
+) -> SubscribeOptions {
     let (habit, odd) = match kind {
         0..16 => (usize::from(kind), true),
         _ => (habit, false),
     };
     let (ordered, sticky) = [(true, false), (true, true), (false, false)][habit / 4 % 3];
-    Wish {
+    SubscribeOptions {
         kind: KINDS[habit % 4],
         durable: !reader ^ (kind == 16),
         name: format!("c{}", who % 5),
@@ -41,7 +44,7 @@ pub(crate) fn wish((habit, reader): (usize, bool), kind: u8, who: u8) -> Wish {
     }
 }
 
-/// A few quarters of all hashes: some leave holes, some meet those of others.
+/// Picks quarters of the hash space, which may leave gaps or overlap other consumers' ranges.
 fn ranges(seed: u8, odd: bool) -> Vec<KeyRange> {
     let quarter = u16::from(seed % 4) << 14;
     let range = |first: u16| KeyRange {
@@ -55,7 +58,7 @@ fn ranges(seed: u8, odd: bool) -> Vec<KeyRange> {
     }
 }
 
-/// Small limits, so that a short run meets them.
+/// Returns a policy with limits small enough to be reached in a short run.
 pub(crate) fn policy(seed: u16) -> Policy {
     let mut chance = Chance(u64::from(seed));
     let mut one_of = |all: &[u64]| all[chance.below(all.len() as u64) as usize];
@@ -81,7 +84,7 @@ pub(crate) fn policy(seed: u16) -> Policy {
         backlog_quota: quota(one_of(&[0, 0, 0, 1, 2, 3]), one_of(&[0, 1, 2])),
         dispatch_rate: per_second(one_of(&[0, 0, 0, 50, 700])),
         subscription_dispatch_rate: per_second(one_of(&[0, 0, 0, 30, 500])),
-        // Times and dead letters are in a world of their own.
+        // The timing scenario covers expiry and dead letters.
         ..Policy::default()
     }
 }
@@ -112,7 +115,7 @@ fn quota(habit: u64, policy: u64) -> BacklogQuota {
     }
 }
 
-/// Nanoseconds; none: as the policy says.
+/// Returns a nack delay, or `None` for the policy's backoff.
 pub(crate) fn delay_ns(seed: u8) -> Option<u64> {
     match seed {
         0..128 => None,

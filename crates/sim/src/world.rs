@@ -1,4 +1,4 @@
-//! The world: shards of the real core on one thread, their disks, metadata and clients, and the oracle.
+//! Several shards, topics and clients, checked against the full model after every step.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,17 +7,17 @@ use pelton_broker::{ConsumerId, InitialPosition, Now};
 use pelton_fakes::{Chance, Disk, Meta};
 
 use crate::clients::{Consumer, Producer};
-use crate::core::{Ask, Core, Out};
-use crate::oracle::{Check, Life, Oracle, Topic, Violation, hold};
-use crate::reopen::Ending;
-use crate::replies::Asked;
-use crate::requests::{GoingOn, Write};
+use crate::core::{ClientRequest, Driver, Output};
+use crate::oracle::{Check, Incarnation, Oracle, Topic, Violation, ensure};
+use crate::reopen::Guarantees;
+use crate::replies::Expected;
+use crate::requests::{Resuming, Write};
 use crate::steps::{End, Step};
-use crate::wishes::wish;
+use crate::wishes::subscribe_options;
 
-/// Rounds after which a shard must have come to rest.
+/// Maximum number of rounds for a shard to become idle.
 const ROUNDS_MAX: u32 = 3_000;
-/// A shard that only waits for room on its disk looks again for ever; so often is enough.
+/// A shard with a full disk retries forever, so treat it as idle after this many rounds.
 const IDLE_ROUNDS_MAX: u32 = 12;
 
 const DURABILITIES: [Durability; 4] = [
@@ -27,7 +27,7 @@ const DURABILITIES: [Durability; 4] = [
     Durability::NonPersistent,
 ];
 
-/// The seeded world.
+/// The simulated system and its model.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) now: Now,
@@ -36,11 +36,11 @@ pub(crate) struct World {
     pub(crate) oracle: Oracle,
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
-    /// Requests without an answer.
-    pub(crate) asked: BTreeMap<u64, (usize, Asked)>,
-    /// Consumers that were just told the end of their topic.
-    told_end: Vec<usize>,
-    pub(crate) going_on: Option<GoingOn>,
+    /// Requests awaiting a reply.
+    pub(crate) asked: BTreeMap<u64, (usize, Expected)>,
+    /// Consumers with an end-of-topic notification still to be checked.
+    end_notified: Vec<usize>,
+    pub(crate) resuming: Option<Resuming>,
     pub(crate) last_request: u64,
     pub(crate) last_entry: u64,
     pub(crate) totals: Totals,
@@ -48,32 +48,32 @@ pub(crate) struct World {
 
 #[derive(Debug)]
 pub(crate) struct Shard {
-    pub(crate) core: Core,
+    pub(crate) core: Driver,
     pub(crate) disk: Disk,
     options: LogOptions,
     /// Consumers whose grant rang the doorbell.
     pub(crate) bells: Vec<usize>,
     pub(crate) poisoned: bool,
-    /// Writes of metadata under way, in their order.
+    /// Metadata writes in flight, oldest first.
     pub(crate) writes: VecDeque<Write>,
 }
 
-/// What a run of the world came to.
+/// Counters of a completed run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Entries taken.
+    /// Entries accepted.
     pub entries: u64,
-    /// Entries handed over.
+    /// Entries delivered.
     pub delivered: u64,
-    /// Lives of the engine.
+    /// Engine starts.
     pub lives: u64,
     /// Topics and subscriptions that were removed.
     pub removed: u64,
-    /// Writes of metadata that failed.
+    /// Failed metadata writes.
     pub failed: u64,
-    /// Requests that waited for the end of such a write.
+    /// Requests queued behind a metadata write.
     pub waited: u64,
-    /// Moves of a topic to another shard.
+    /// Topic migrations.
     pub moves: u64,
 }
 
@@ -95,7 +95,7 @@ impl World {
         };
         let oracle = Oracle {
             topics: (0..topics).map(topic).collect(),
-            last_ack: crate::oracle::FOUND,
+            last_ack: crate::oracle::RECOVERED_ACK,
             last_life: 0,
         };
         let mut world = World {
@@ -109,8 +109,8 @@ impl World {
             producers: Vec::new(),
             consumers: Vec::new(),
             asked: BTreeMap::new(),
-            told_end: Vec::new(),
-            going_on: None,
+            end_notified: Vec::new(),
+            resuming: None,
             last_request: 0,
             last_entry: 0,
             totals: Totals::default(),
@@ -129,7 +129,7 @@ impl World {
         mut disk: Disk,
         options: LogOptions,
     ) -> Result<(Shard, Vec<crate::core::Found>, bool), Violation> {
-        let opened = Core::open(at, &options, &mut disk, &self.meta.records(), self.now);
+        let opened = Driver::open(at, &options, &mut disk, &self.meta.records(), self.now);
         let opened = opened.map_err(|what| Violation {
             rule: "recovery",
             what,
@@ -145,7 +145,7 @@ impl World {
         Ok((shard, opened.found, opened.clean))
     }
 
-    /// Carries out one step, then checks what it touched.
+    /// Executes one step and checks the affected state.
     pub(crate) fn step(&mut self, step: Step) -> Check {
         self.now.mono_ns += 1_000;
         match step {
@@ -194,7 +194,7 @@ impl World {
         usize::from(pick) % self.shards.len()
     }
 
-    pub(crate) fn ask(&mut self, shard: usize, ask: Ask, asked: Asked) -> Check {
+    pub(crate) fn ask(&mut self, shard: usize, ask: ClientRequest, asked: Expected) -> Check {
         self.last_request += 1;
         self.asked.insert(self.last_request, (shard, asked));
         let (id, now) = (self.last_request, self.now);
@@ -213,15 +213,15 @@ impl World {
         self.oracle.tick(at, now.mono_ns);
         shard.core.tick(now);
         self.pump(at)?;
-        self.oracle.check_passed(at, &self.consumers)?;
+        self.oracle.check_non_persistent(at, &self.consumers)?;
         self.shards[at].core.check_reasons()?;
         let shard = &self.shards[at];
-        // Within a millisecond of a deadline it may wait for a buffer.
+        // A deadline within a millisecond may indicate a wait for a buffer.
         let soon = |at: u64| at <= now.mono_ns + 1_000_000;
         let waits = shard.core.next_deadline().is_some_and(soon);
         if !self.in_flight(at) && !waits && !shard.core.has_work() && !shard.disk.lied {
             let rest = (shard.poisoned, shard.core.next_deadline());
-            let at_rest = self.oracle.check_rest(at, rest, &self.consumers);
+            let at_rest = self.oracle.check_idle(at, rest, &self.consumers);
             if at_rest.is_err() && !self.shards[at].core.waits_for_retry(now) {
                 return at_rest;
             }
@@ -233,7 +233,7 @@ impl World {
         self.shards[at].disk.in_flight() > 0 || self.meta.in_flight(at)
     }
 
-    /// Ends one operation in flight, if there is one.
+    /// Completes one in-flight operation, if any.
     fn complete(&mut self, at: usize, pick: usize) -> Check {
         let (shard, now) = (&mut self.shards[at], self.now);
         let disk = shard.disk.in_flight();
@@ -251,7 +251,7 @@ impl World {
         Ok(())
     }
 
-    /// Turns and completions until nothing is left to do; then nobody may be left waiting.
+    /// Runs until the shard is idle, then checks that nothing is stalled.
     pub(crate) fn settle(&mut self, at: usize) -> Check {
         let mut idle = 0;
         for _ in 0..ROUNDS_MAX {
@@ -276,37 +276,35 @@ impl World {
             }
             idle += 1;
             if self.shards[at].core.waits_for_retry(self.now) {
-                // It may be seconds away: time passes in long steps, and this is not the end.
+                // The retry may be seconds away, so keep advancing in long steps.
                 idle = idle.min(IDLE_ROUNDS_MAX / 2);
             }
             match due {
                 Some(due) if idle < IDLE_ROUNDS_MAX => {
-                    // A buffer that nobody came for is free after a second.
+                    // An unclaimed buffer is released after one second.
                     let least = if idle > 4 { 300_000_000 } else { 1_000 };
                     self.now.mono_ns = due.max(self.now.mono_ns + least);
                 }
                 _ => return self.check_settled(at),
             }
         }
-        hold("rest", false, || {
-            format!("shard {at} does not come to rest")
-        })
+        ensure("idle", false, || format!("shard {at} never becomes idle"))
     }
 
     fn check_settled(&mut self, at: usize) -> Check {
         let shard = &self.shards[at];
         if !shard.disk.lied {
             let rest = (shard.poisoned, shard.core.next_deadline());
-            self.oracle.check_rest(at, rest, &self.consumers)?;
+            self.oracle.check_idle(at, rest, &self.consumers)?;
         }
         if shard.poisoned || !shard.disk.has_room() {
             return Ok(());
         }
         let waiting = self.asked.values().find(|asked| asked.0 == at);
-        hold("D20 no answer", waiting.is_none(), || {
+        ensure("missing reply", waiting.is_none(), || {
             format!("{waiting:?}")
         })?;
-        self.oracle.check_keeping(at, self.now.wall_ms)?;
+        self.oracle.check_retention(at, self.now.wall_ms)?;
         if shard.core.next_deadline().is_some() {
             return Ok(());
         }
@@ -315,7 +313,7 @@ impl World {
         self.oracle.check_settled(at)
     }
 
-    /// Carries out what the core asks for, and checks everything it did.
+    /// Executes and checks the broker's effects.
     pub(crate) fn pump(&mut self, at: usize) -> Check {
         let shard = &mut self.shards[at];
         if shard.disk.had_outage {
@@ -324,83 +322,85 @@ impl World {
         let out = shard.core.drain(&mut shard.disk, &mut self.meta, self.now);
         for out in out {
             self.take(at, out)?;
-            self.go_on();
+            self.resume_queued();
         }
-        hold("D20 queue", self.going_on.is_none(), || {
-            format!("{:?} did not go on", self.going_on)
+        ensure("request queue", self.resuming.is_none(), || {
+            format!("{:?} did not resume", self.resuming)
         })?;
         let shard = &mut self.shards[at];
         let misuse = shard.disk.misuse.take();
-        hold("T5 disk", misuse.is_none(), || format!("{misuse:?}"))?;
+        ensure("disk", misuse.is_none(), || format!("{misuse:?}"))?;
         let stats = shard.core.stats(self.now).map_err(|what| Violation {
-            rule: "T8 statistics",
+            rule: "statistics",
             what,
         })?;
         let (lied, next_ns) = (shard.disk.lied, shard.core.next_deadline());
         let look = (lied, self.now.wall_ms);
         self.oracle.check_stats(at, &stats, look, &self.consumers)?;
         self.oracle.check_owed(at, next_ns)?;
-        for told in std::mem::take(&mut self.told_end) {
-            // One whose attachment a seek has ended since had nothing left before it.
-            let consumer = &self.consumers[told];
+        for reported in std::mem::take(&mut self.end_notified) {
+            // The notification may predate a seek that has since reset the consumer.
+            let consumer = &self.consumers[reported];
             if consumer.at_end {
-                self.oracle.check_end(told, consumer)?;
+                self.oracle.check_end(reported, consumer)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, at: usize, out: Out) -> Check {
+    fn take(&mut self, at: usize, out: Output) -> Check {
         match out {
-            Out::HandOver(run) => {
+            Output::Delivery(run) => {
                 let found = self.attached(at, run.consumer)?;
                 self.totals.delivered += run.entries.len() as u64;
                 let lied = self.shards[at].disk.lied;
                 self.oracle
                     .delivered(found, &mut self.consumers, &run, lied)
             }
-            Out::Reset(id, becomes, granter) => {
+            Output::Reset(id, becomes, granter) => {
                 let found = self.attached(at, id)?;
-                self.consumers[found].begin_again(becomes, granter);
+                self.consumers[found].reattach(becomes, granter);
                 let sub = self.oracle.sub_of(&self.consumers[found]);
                 let owed = sub.and_then(|(sub, _)| {
                     let owed = sub.to_reset.iter().position(|&owed| owed == found)?;
                     Some(sub.to_reset.remove(owed))
                 });
-                hold("D133 reset", owed.is_some(), || {
-                    format!("nobody sought under {id:?}")
+                ensure("seek reset", owed.is_some(), || {
+                    format!("{id:?} was reset without a seek")
                 })
             }
-            Out::EndOfTopic(id) => {
+            Output::EndOfTopic(id) => {
                 let found = self.attached(at, id)?;
                 let again = std::mem::replace(&mut self.consumers[found].at_end, true);
-                self.told_end.push(found);
-                hold("D132 end", !again, || {
-                    format!("consumer {found} is told again")
+                self.end_notified.push(found);
+                ensure("end of topic", !again, || {
+                    format!("consumer {found} notified twice")
                 })
             }
-            Out::Terminated(id) => {
+            Output::Terminated(id) => {
                 let topics = &self.oracle.topics;
                 let of = |p: &&mut Producer| topics[p.topic].shard == at && p.id == Some(id);
                 let producer = self.producers.iter_mut().find(of);
                 let first = producer.map(|producer| !std::mem::replace(&mut producer.at_end, true));
-                hold("D132 end", first == Some(true), || {
-                    format!("{id:?} is told again: {first:?}")
+                ensure("end of topic", first == Some(true), || {
+                    format!("{id:?} notified twice: {first:?}")
                 })
             }
-            Out::Active(id, active) => {
+            Output::Active(id, active) => {
                 let found = self.attached(at, id)?;
                 let sub = self.oracle.sub_of(&self.consumers[found]);
                 let election = sub.and_then(|(sub, _)| sub.election.as_mut());
                 match election {
-                    Some(election) => election.told(found, active),
-                    None => hold("D75 notice", false, || format!("{id:?} is no candidate")),
+                    Some(election) => election.notify(found, active),
+                    None => ensure("failover notification", false, || {
+                        format!("{id:?} is no candidate")
+                    }),
                 }
             }
-            Out::Receipts(receipts) => self.receipts(at, receipts),
-            Out::Reply(id, reply) => {
+            Output::Receipts(receipts) => self.receipts(at, receipts),
+            Output::Reply(id, reply) => {
                 let asked = self.asked.remove(&id);
-                hold("D20 answers", asked.is_some(), || {
+                ensure("wrong reply", asked.is_some(), || {
                     format!("{id} is answered twice")
                 })?;
                 self.end_wait(id);
@@ -409,18 +409,20 @@ impl World {
                     None => Ok(()),
                 }
             }
-            Out::Letter(_, letter) => hold("D116 dead", false, || format!("{letter:?}")),
-            Out::Write(name, record) => self.begun(at, &name, record.as_deref()),
-            Out::Poisoned => {
+            Output::Letter(_, letter) => {
+                ensure("dead-letter cause", false, || format!("{letter:?}"))
+            }
+            Output::Write(name, record) => self.write_issued(at, &name, record.as_deref()),
+            Output::Poisoned => {
                 self.shards[at].poisoned = true;
-                hold("poisoned", self.shards[at].disk.harmed, || {
+                ensure("poisoned", self.shards[at].disk.harmed, || {
                     "nothing failed on the disk".to_owned()
                 })
             }
         }
     }
 
-    /// Whom something is for. One that was not told yet that it is attached is known by its slot.
+    /// Returns the index of a consumer, matching by slot if its subscribe reply is still pending.
     fn attached(&mut self, at: usize, id: ConsumerId) -> Result<usize, Violation> {
         let topics = &self.oracle.topics;
         let found = self.consumers.iter().position(|c| {
@@ -428,14 +430,14 @@ impl World {
             here && c.id.is_none_or(|known| known == id)
         });
         let found = found.ok_or_else(|| Violation {
-            rule: "T7 nobody",
+            rule: "unknown recipient",
             what: format!("{id:?} is not attached"),
         })?;
         self.consumers[found].id = Some(id);
         Ok(found)
     }
 
-    /// Whoever asked to be attached has an answer: without an attachment its slot is another's.
+    /// Clears a client's pending request, which frees its slot if it did not attach.
     fn end_wait(&mut self, id: u64) {
         let ended = |asked: &mut Option<u64>| {
             asked.take_if(|asked| *asked == id);
@@ -449,7 +451,7 @@ impl World {
         sub.map_or_else(Vec::new, |(sub, _)| sub.held_by(consumer))
     }
 
-    /// The process ends, in order or not, and the next one opens what is left.
+    /// Stops or crashes the process, then recovers.
     fn crash(&mut self, end: End, chance: u64) -> Check {
         self.totals.lives += 1;
         let mut chance = Chance(chance);
@@ -463,20 +465,20 @@ impl World {
                 self.settle_stop(at)?;
                 *orderly = !self.shards[at].poisoned;
                 let quiet = self.shards[at].core.quiet();
-                hold("stop", quiet, || {
-                    format!("shard {at} is not quiet after its stop")
+                ensure("stop", quiet, || {
+                    format!("shard {at} is not idle after shutdown")
                 })?;
             }
         }
         let power = end == End::PowerCut || end == End::Stop && chance.one_in(2);
         for (at, is_stored) in self.meta.crash(&mut chance).into_iter().enumerate() {
-            self.cut_off(at, is_stored);
+            self.interrupt_write(at, is_stored);
         }
         (self.producers, self.consumers) = (Vec::new(), Vec::new());
         self.asked.clear();
         for (at, orderly) in orderly.into_iter().enumerate() {
             let shard = &mut self.shards[at];
-            let ending = Ending {
+            let ending = Guarantees {
                 orderly,
                 loses_written: power || shard.disk.lied,
             };
@@ -484,8 +486,8 @@ impl World {
             let disk = std::mem::take(&mut shard.disk);
             let options = shard.options.clone();
             let (shard, found, clean) = self.open(at, disk, options)?;
-            hold("stop", clean || !orderly, || {
-                format!("shard {at} left no mark")
+            ensure("stop", clean || !orderly, || {
+                format!("shard {at} left no clean-shutdown marker")
             })?;
             self.shards[at] = shard;
             self.oracle.reopened(at, found, ending)?;
@@ -494,7 +496,7 @@ impl World {
         Ok(())
     }
 
-    /// After a close: turns until the core says that it is done.
+    /// Runs turns until the broker has shut down.
     fn settle_stop(&mut self, at: usize) -> Check {
         for round in 0..ROUNDS_MAX {
             self.turn(at)?;
@@ -506,15 +508,15 @@ impl World {
                 break;
             }
             let due = self.shards[at].core.next_deadline().unwrap_or(0);
-            // Records look for room more often than files are tried again.
+            // Record writes retry more often than file creation, so lengthen the steps.
             let least = if round > 200 { 10_000_000 } else { 1_000 };
             self.now.mono_ns = due.max(self.now.mono_ns + least);
         }
         Ok(())
     }
 
-    /// The end of every run: with a disk that works again, everything that was promised reaches a
-    /// consumer, and once it is acked nothing of it comes back.
+    /// Heals the disks, then checks that all confirmed entries are delivered and stay acked after a
+    /// restart.
     pub(crate) fn finish(&mut self) -> Check {
         for round in 0..2 {
             self.meta.heal();
@@ -540,7 +542,7 @@ impl World {
                 let len = topic.life.as_ref().map_or(0, |life| life.entries.len());
                 let lowest = sub.cursor.lowest_unacked(len);
                 let durable = topic.durability == Durability::Written || lowest == len;
-                hold("T7 ack lost", durable, || {
+                ensure("ack lost", durable, || {
                     format!("{}/{} starts at {lowest} of {len}", topic.name, sub.name)
                 })?;
             }
@@ -548,7 +550,7 @@ impl World {
         Ok(())
     }
 
-    /// Gives everything of a topic to new consumers, and acks it; gives the ids of its subscriptions.
+    /// Consumes and acks a topic's backlog. Returns the ids of its subscriptions.
     fn drain(&mut self, topic: usize) -> Result<Vec<u64>, Violation> {
         let at = self.oracle.topics[topic].shard;
         if self.oracle.topics[topic].life.is_none() {
@@ -565,11 +567,10 @@ impl World {
         let subs: Vec<_> = subs.map(|sub| (sub.key, sub.name.clone())).collect();
         for (_, name) in &subs {
             let consumer = self.consumers.len();
-            let shared = wish((0, false), u8::MAX, 0);
+            let shared = subscribe_options((0, false), u8::MAX, 0);
             self.subscribe(topic, name, (shared, InitialPosition::Earliest), 1 << 30)?;
             self.settle(at)?;
-            // Its unacked cap may let it have no more than a part at a time, some may be delayed, and
-            // a rate limit may have it wait longer than a world takes to settle.
+            // Unacked limits, delays and rate limits may each require several rounds.
             loop {
                 let held = self.holds(consumer);
                 let is_timed = self.shards[at].core.next_deadline().is_some();
@@ -595,16 +596,16 @@ impl World {
         Ok(subs.into_iter().map(|(key, _)| key).collect())
     }
 
-    pub(crate) fn new_life(&mut self) -> Life {
+    pub(crate) fn new_life(&mut self) -> Incarnation {
         self.oracle.last_life += 1;
-        Life {
+        Incarnation {
             serial: self.oracle.last_life,
-            ..Life::default()
+            ..Incarnation::default()
         }
     }
 }
 
-/// Small sizes, so that a short run sees rolls, evictions and full buffers.
+/// Returns sizes small enough for a short run to roll segments, evict pages and fill buffers.
 fn log_options(chance: &mut Chance, shard: usize) -> LogOptions {
     LogOptions {
         segment_bytes: 64 << 10,

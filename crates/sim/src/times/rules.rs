@@ -1,27 +1,26 @@
-//! What must be so of each entry: not early, not late, not after its end, and never lost.
+//! Checks that no entry is delivered early, late or after expiry, and that none is lost.
 //!
-//! The core may take away what is over whenever it likes, so of such entries only that is asked which
-//! holds either way.
+//! The broker may remove an expired entry at any time, so the checks allow either state.
 
 use pelton_broker::storage::Position;
 use pelton_broker::{DeadlineAction, Letter, Now, Policy, Properties, SubscriptionStats};
 
 use crate::clients::Consumer;
-use crate::core::{HandOver, Say};
-use crate::oracle::{Check, hold};
+use crate::core::{Command, Delivery};
+use crate::oracle::{Check, ensure};
 
-/// A sweep comes at most so long after the first entry it is for, and one more turn later.
+/// Maximum delay between an entry's expiry and its sweep, including one turn.
 const SWEEP_MS: u64 = 1_100;
 
 #[derive(Debug)]
-pub(super) struct Rules {
+pub(super) struct TimingModel {
     policy: Policy,
-    /// By number, which is their order too.
+    /// Indexed by entry number, in publish order.
     entries: Vec<Entry>,
-    /// Entries whose receipt has come.
+    /// Number of receipted entries.
     stored: usize,
     crashes: u32,
-    /// Entries that the subscription has not done with, as last told.
+    /// Backlog in entries, as last reported.
     backlog: u64,
 }
 
@@ -33,12 +32,12 @@ struct Entry {
     messages: u32,
     state: State,
     position: Position,
-    /// Since the engine was opened: times it was asked for again, and times it came back at all.
+    /// Nacks since the last restart.
     nacks: u32,
     returns: u32,
-    /// Owed again from this monotonic nanosecond on.
+    /// Monotonic time at which redelivery is due.
     due_ns: u64,
-    /// Letters about it that were stored.
+    /// Number of stored dead letters for this entry.
     copies: u32,
 }
 
@@ -46,23 +45,23 @@ struct Entry {
 enum State {
     Free,
     Held(usize),
-    /// To be copied, for this reason.
+    /// Awaiting dead-lettering for this reason.
     Dead(&'static str),
     Done,
-    /// Done before a crash, or never known to be stored: it may come again, or not.
+    /// Acked before a crash, or never confirmed as stored, so redelivery is optional.
     Maybe,
 }
 
-/// The number of an entry, which is all there is in its body.
+/// Decodes the entry number from a payload.
 pub(super) fn number_of(body: &[u8]) -> u64 {
     body.first_chunk()
         .copied()
         .map_or(u64::MAX, u64::from_le_bytes)
 }
 
-impl Rules {
-    pub(super) fn new(policy: Policy) -> Rules {
-        Rules {
+impl TimingModel {
+    pub(super) fn new(policy: Policy) -> TimingModel {
+        TimingModel {
             policy,
             entries: Vec::new(),
             stored: 0,
@@ -71,7 +70,7 @@ impl Rules {
         }
     }
 
-    // What happens.
+    // Events.
 
     pub(super) fn published(
         &mut self,
@@ -94,17 +93,17 @@ impl Rules {
         self.entries.len() as u64 - 1
     }
 
-    /// The last one was not taken.
+    /// Forgets the last entry, which the broker did not accept.
     pub(super) fn take_back(&mut self) {
         self.entries.pop();
     }
 
-    /// Receipts come in the order of the entries.
+    /// Records `count` receipts, which arrive in publish order.
     pub(super) fn stored(&mut self, count: u64) {
         self.stored += count as usize;
     }
 
-    /// An entry that a consumer holds, and where it is.
+    /// Picks one of the consumer's unacked entries.
     pub(super) fn held(&self, consumer: usize, pick: usize) -> Option<(usize, Position)> {
         let of = |entry: &(usize, &Entry)| entry.1.state == State::Held(consumer);
         let held: Vec<_> = self.entries.iter().enumerate().filter(of).collect();
@@ -112,7 +111,7 @@ impl Rules {
         Some((number, entry.position))
     }
 
-    pub(super) fn said(&mut self, number: usize, say: &Say, now: Now) {
+    pub(super) fn apply_command(&mut self, number: usize, command: &Command, now: Now) {
         let max = self
             .policy
             .dead_letter
@@ -120,16 +119,16 @@ impl Rules {
             .map_or(0, |of| of.max_redeliver_count);
         let backoff = self.policy.redelivery_backoff;
         let entry = &mut self.entries[number];
-        match *say {
-            Say::Ack(_) => entry.state = State::Done,
-            Say::Reject(_) if self.policy.dead_letter.is_some() => {
+        match *command {
+            Command::Ack(_) => entry.state = State::Done,
+            Command::Reject(_) if self.policy.dead_letter.is_some() => {
                 entry.state = State::Dead("rejected");
             }
-            Say::Reject(_) => entry.state = State::Done,
-            Say::Nack(..) if max > 0 && entry.nacks >= max => {
+            Command::Reject(_) => entry.state = State::Done,
+            Command::Nack(..) if max > 0 && entry.nacks >= max => {
                 entry.state = State::Dead("max_redeliveries");
             }
-            Say::Nack(_, delay_ns) => {
+            Command::Nack(_, delay_ns) => {
                 self.came_back(number);
                 let entry = &mut self.entries[number];
                 if entry.state == State::Free {
@@ -143,7 +142,7 @@ impl Rules {
         }
     }
 
-    /// It is owed again, unless that was once too often (rule D116).
+    /// Queues an entry for redelivery, or for dead-lettering once it exceeds the limit.
     fn came_back(&mut self, number: usize) {
         let max = self
             .policy
@@ -158,7 +157,7 @@ impl Rules {
         };
     }
 
-    /// A consumer has gone, and what it held is owed again at once.
+    /// Requeues the unacked entries of a closed consumer.
     pub(super) fn left(&mut self, consumer: usize) {
         for number in 0..self.entries.len() {
             if self.entries[number].state == State::Held(consumer) {
@@ -173,29 +172,29 @@ impl Rules {
         for (number, entry) in self.entries.iter_mut().enumerate() {
             entry.state = match entry.state {
                 State::Done | State::Maybe => State::Maybe,
-                // A copy may be there already; the original comes again then.
+                // The original may be redelivered even though its dead letter was stored.
                 _ if number >= stored || entry.copies > 0 => State::Maybe,
                 _ => State::Free,
             };
             (entry.nacks, entry.returns, entry.due_ns) = (0, 0, 0);
         }
-        // What had no receipt gets none any more.
+        // Outstanding receipts will never arrive.
         self.stored = self.entries.len();
     }
 
     pub(super) fn delivered(
         &mut self,
         (at, consumer): (usize, &mut Consumer),
-        run: &HandOver,
+        run: &Delivery,
         now: Now,
     ) -> Check {
         for delivered in &run.entries {
             let permits = consumer.granted as i64 - consumer.delivered as i64;
-            hold("T1 overrun", permits > 0, || {
+            ensure("permit overrun", permits > 0, || {
                 format!("{permits} permits, {delivered:?}")
             })?;
             let number = number_of(&delivered.body) as usize;
-            hold("T7 phantom", number < self.entries.len(), || {
+            ensure("phantom", number < self.entries.len(), || {
                 format!("{delivered:?}")
             })?;
             let (is_over, delays) = (
@@ -204,15 +203,17 @@ impl Rules {
             );
             let entry = &mut self.entries[number];
             let free = matches!(entry.state, State::Free | State::Maybe);
-            hold("T7 twice", free, || format!("entry {number}: {entry:?}"))?;
-            hold("D126 over", !is_over, || {
+            ensure("duplicate delivery", free, || {
+                format!("entry {number}: {entry:?}")
+            })?;
+            ensure("expired delivery", !is_over, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
             let early = delays && entry.deliver_at_ms > now.wall_ms || entry.due_ns > now.mono_ns;
-            hold("D122 early", !early, || {
+            ensure("early delivery", !early, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
-            hold("D109 count", entry.nacks == run.redeliveries, || {
+            ensure("redelivery count", entry.nacks == run.redeliveries, || {
                 format!("entry {number}: {} times, {entry:?}", run.redeliveries)
             })?;
             (entry.state, entry.position) = (State::Held(at), delivered.position);
@@ -221,12 +222,12 @@ impl Rules {
         Ok(())
     }
 
-    /// A copy is on its way: only of what is dead, and it says why (rules D116 and D121).
-    pub(super) fn died(&mut self, letter: &Letter, now: Now) -> Check {
+    /// Checks that a dead letter is justified and carries the right reason.
+    pub(super) fn check_dead_letter(&mut self, letter: &Letter, now: Now) -> Check {
         let number = number_of(&letter.body) as usize;
         let is_late = self.entries.get(number).is_some() && self.is_late(number, now);
         let Some(entry) = self.entries.get_mut(number) else {
-            return hold("T7 phantom", false, || format!("{letter:?}"));
+            return ensure("phantom", false, || format!("{letter:?}"));
         };
         let reason = Properties::of(&letter.properties).get("PELTON_REASON");
         if reason == Some("deadline") {
@@ -235,20 +236,20 @@ impl Rules {
                 State::Free | State::Maybe | State::Dead("deadline")
             );
             let wanted = self.policy.deadline_action == DeadlineAction::DeadLetter;
-            hold("D131 letter", is_late && free && wanted, || {
+            ensure("dead-letter reason", is_late && free && wanted, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
             entry.state = State::Dead("deadline");
         }
         let right = matches!(entry.state, State::Dead(why) if Some(why) == reason);
-        hold(
-            "D116 dead",
+        ensure(
+            "dead-letter cause",
             right && self.policy.dead_letter.is_some(),
             || format!("entry {number} for {reason:?}: {entry:?}"),
         )
     }
 
-    /// Its copy is durable.
+    /// Records that an entry's dead letter is durable.
     pub(super) fn copied(&mut self, number: u64) {
         let entry = &mut self.entries[number as usize];
         entry.copies += 1;
@@ -261,7 +262,7 @@ impl Rules {
 
     // Times.
 
-    /// When its time to live is over (rule D126).
+    /// Returns the time at which the entry's TTL expires.
     fn expires_ms(&self, number: usize) -> u64 {
         match self.policy.message_ttl_seconds {
             0 => u64::MAX,
@@ -269,7 +270,7 @@ impl Rules {
         }
     }
 
-    /// Whether the earliest of its deadlines has passed (rule D130).
+    /// Returns `true` if the entry's earliest deadline has passed.
     fn is_late(&self, number: usize, now: Now) -> bool {
         let entry = &self.entries[number];
         let lag_ms = self.policy.max_delivery_lag_millis;
@@ -281,17 +282,17 @@ impl Rules {
         self.expires_ms(number) <= now.wall_ms || self.is_late(number, now)
     }
 
-    /// When it may be delivered, if nothing else is in the way; Unix milliseconds.
+    /// Returns `true` if the entry's delivery time has been reached.
     fn is_due(&self, number: usize, now: Now) -> bool {
         let entry = &self.entries[number];
         let waits = self.policy.delayed_delivery_enabled && entry.deliver_at_ms > now.wall_ms;
         !waits && entry.due_ns <= now.mono_ns
     }
 
-    // What must be so.
+    // Invariants.
 
-    /// At rest: whoever can take something has what is due, and what is not due has its wake-up.
-    pub(super) fn check_rest(
+    /// Checks that an idle shard has delivered all due entries it can and has timers for the rest.
+    pub(super) fn check_idle(
         &self,
         consumers: &[Option<Consumer>],
         (now, next_ns): (Now, Option<u64>),
@@ -300,7 +301,7 @@ impl Rules {
         let left = (0..self.entries.len())
             .filter(|&number| self.entries[number].state != State::Done && !expired(number))
             .count();
-        hold("D126 sweep", self.backlog <= left as u64, || {
+        ensure("expiry sweep", self.backlog <= left as u64, || {
             format!(
                 "{} entries are left at {now:?}, {left} have not expired",
                 self.backlog
@@ -313,11 +314,11 @@ impl Rules {
                 continue;
             }
             let is_due = self.is_due(number, now);
-            hold("T3 stalled", !is_due || eligible.is_none(), || {
+            ensure("stalled", !is_due || eligible.is_none(), || {
                 format!("entry {number} at {now:?}: {entry:?}, {eligible:?}")
             })?;
-            hold(
-                "D62 not armed",
+            ensure(
+                "missing timer",
                 is_due || next_ns.is_some() || eligible.is_none(),
                 || format!("entry {number} at {now:?}: {entry:?}"),
             )?;
@@ -325,10 +326,10 @@ impl Rules {
         Ok(())
     }
 
-    /// What the core counts lies between what must be left and what may be.
+    /// Checks that the broker's statistics are within the model's bounds.
     pub(super) fn check_counts(
         &mut self,
-        told: &SubscriptionStats,
+        reported: &SubscriptionStats,
         consumers: &[Option<Consumer>],
         now: Now,
     ) -> Check {
@@ -349,38 +350,43 @@ impl Rules {
             }
         }
         let within = |(least, most): (u64, u64), count| (least..=most).contains(&count);
-        hold("T2 backlog", within(backlog, told.backlog_entries), || {
-            format!("{backlog:?} entries are left, told {told:?}")
+        ensure("backlog", within(backlog, reported.backlog_entries), || {
+            format!("expected a backlog of {backlog:?}, got {reported:?}")
         })?;
-        hold("T2 unacked", within(unacked, told.unacked_messages), || {
-            format!("{unacked:?} messages are held, told {told:?}")
-        })?;
-        self.backlog = told.backlog_entries;
+        ensure(
+            "unacked",
+            within(unacked, reported.unacked_messages),
+            || format!("expected {unacked:?} unacked messages, got {reported:?}"),
+        )?;
+        self.backlog = reported.backlog_entries;
         for consumer in consumers.iter().flatten() {
-            let mut named = told.consumers.iter();
-            let Some(told) = named.find(|told| told.name == consumer.name) else {
-                return hold("T2 consumers", false, || format!("{consumer:?} is missing"));
+            let mut named = reported.consumers.iter();
+            let Some(reported) = named.find(|reported| reported.name == consumer.name) else {
+                return ensure("consumers", false, || format!("{consumer:?} is missing"));
             };
             let permits = consumer.granted as i64 - consumer.delivered as i64;
-            hold("T1 conservation", told.available_permits == permits, || {
-                format!("{permits} permits, told {told:?}")
-            })?;
+            ensure(
+                "permit conservation",
+                reported.available_permits == permits,
+                || format!("expected {permits} permits, got {reported:?}"),
+            )?;
         }
         Ok(())
     }
 
-    /// In the end: each entry was acked, was over, or is among the dead letters, once if nothing crashed.
+    /// Checks that each entry was acked, expired or dead-lettered, with duplicates only after a
+    /// crash.
     pub(super) fn check_end(&self, letters: &[(Vec<u8>, Vec<u8>)], now: Now) -> Check {
         for (number, entry) in self.entries.iter().enumerate() {
             let of = |letter: &&(Vec<u8>, Vec<u8>)| number_of(&letter.1) == number as u64;
             let found = letters.iter().filter(of).count() as u32;
             let fine = found == entry.copies && found <= 1 + self.crashes;
-            hold("D119 letters", fine, || {
+            ensure("dead-letter count", fine, || {
                 format!("{found} letters of entry {number}: {entry:?}")
             })?;
             let left = matches!(entry.state, State::Free | State::Held(_) | State::Dead(_));
             let lost = left && !self.is_over(number, now);
-            hold("T7 lost", !lost, || format!("entry {number}: {entry:?}"))?;
+            ensure("lost", !lost, || format!("entry {number}: {entry:?}"))?;
         }
         Ok(())
     }

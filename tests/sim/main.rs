@@ -1,7 +1,11 @@
-//! Worlds from seeds (`crates/sim`): whatever happens, in any order, the rules of dispatch hold.
+//! Runs the simulator over many seeds.
 //!
-//! `PELTON_SIM_SEEDS` sets how many seeds are run (2,000 unless told), `PELTON_SIM_FIRST` the first of them,
-//! `PELTON_SIM_STEPS` the steps of each, `PELTON_SIM_SEED` the one that `replay` runs.
+//! Environment variables:
+//!
+//! - `PELTON_SIM_SEEDS`: number of seeds (default 2,000).
+//! - `PELTON_SIM_FIRST`: first seed.
+//! - `PELTON_SIM_STEPS`: steps per seed.
+//! - `PELTON_SIM_SEED`: the seed for the `replay` tests.
 #![forbid(unsafe_code)]
 
 #[cfg(test)]
@@ -13,7 +17,7 @@ mod tests {
     const SEEDS: u64 = 2_000;
     const STEPS: u64 = 400;
 
-    /// One world: its seed, and how many steps.
+    /// A scenario, called with a seed and a step count.
     type Run = fn(u64, usize) -> Result<Totals, Box<Failure>>;
 
     fn number(name: &str) -> Option<u64> {
@@ -24,7 +28,7 @@ mod tests {
         number("PELTON_SIM_STEPS").unwrap_or(STEPS) as usize
     }
 
-    /// Runs the seeds on every processor; the first failure ends all.
+    /// Runs the seeds in parallel and stops at the first failure.
     fn run_seeds(run: Run, first: u64, count: u64) -> Result<Totals, Box<Failure>> {
         let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
         let some = || -> Result<Totals, Box<Failure>> {
@@ -36,13 +40,7 @@ mod tests {
                 }
                 let totals = run(first + at, steps());
                 let totals = totals.inspect_err(|_| failed.store(true, Ordering::Relaxed))?;
-                sum.entries += totals.entries;
-                sum.delivered += totals.delivered;
-                sum.lives += totals.lives;
-                sum.removed += totals.removed;
-                sum.failed += totals.failed;
-                sum.waited += totals.waited;
-                sum.moves += totals.moves;
+                sum += totals;
             }
         };
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -51,13 +49,7 @@ mod tests {
             let mut sum = Totals::default();
             for one in all {
                 let totals = one.join().expect("a run catches its panics")?;
-                sum.entries += totals.entries;
-                sum.delivered += totals.delivered;
-                sum.lives += totals.lives;
-                sum.removed += totals.removed;
-                sum.failed += totals.failed;
-                sum.waited += totals.waited;
-                sum.moves += totals.moves;
+                sum += totals;
             }
             Ok(sum)
         })
@@ -91,12 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_moves_and_crashes_and_keeps_what_was_promised() {
+    fn migration_keeps_confirmed_data_across_crashes() {
         run_all(run_moves);
     }
 
     #[test]
-    fn seeds_that_once_failed_hold() {
+    fn regression_seeds_pass() {
         for seed in [3_568, 4_966, 4_991, 47_321] {
             if let Err(failure) = run_seed(seed, STEPS as usize) {
                 panic!("{}", failure.shrink());

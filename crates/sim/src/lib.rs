@@ -15,31 +15,15 @@
 //! for the broker in `driver`, and describe its expected result in `model`.
 #![forbid(unsafe_code)]
 
-mod actions;
-mod attach;
-mod clients;
-mod core;
-mod counts;
-mod cursor;
-mod election;
-mod keeping;
-mod keys;
-mod moves;
-mod oracle;
-mod pace;
-mod reopen;
-mod replies;
-mod requests;
+mod check;
+mod client;
+mod driver;
+mod model;
 mod run;
-mod sequences;
+mod scenario;
 mod shrink;
 mod steps;
-mod sub;
-mod times;
-mod unstored;
-mod wishes;
-mod world;
 
-pub use oracle::Violation;
+pub use check::Violation;
 pub use run::{Failure, run_bytes, run_moves, run_seed, run_times};
-pub use world::Totals;
+pub use scenario::Totals;

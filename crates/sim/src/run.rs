@@ -5,9 +5,11 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
+use crate::check::Violation;
+use crate::scenario::general::World;
+use crate::scenario::{Totals, migration, timing};
+use crate::shrink;
 use crate::steps::{Step, from_bytes, from_seed, run_steps};
-use crate::world::{Totals, World};
-use crate::{Violation, moves, shrink, times};
 
 /// The scenario that interprets the steps.
 #[derive(Clone, Copy, Debug)]
@@ -129,8 +131,8 @@ fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Vi
     let caught = catch_unwind(AssertUnwindSafe(|| {
         match kind {
             Kind::All => {}
-            Kind::Times => return times::run(seed, steps, &at),
-            Kind::Moves => return moves::run(seed, steps, &at),
+            Kind::Times => return timing::run(seed, steps, &at),
+            Kind::Moves => return migration::run(seed, steps, &at),
         }
         let mut world = World::new(seed)?;
         run_steps(steps, &at, |step| world.step(step))?;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use pelton_fakes::{Chance, Fault};
 
-use crate::oracle::Check;
+use crate::check::Check;
 
 /// Executes steps until the first violation. `at` records progress and survives a panic.
 pub(crate) fn run_steps(

@@ -15,12 +15,11 @@ use pelton_broker::{
 };
 use pelton_fakes::{Chance, Disk, Meta};
 
-use crate::clients::Consumer;
-use crate::core::{ClientRequest, Command, Driver, Output};
-use crate::oracle::{Check, Violation, ensure};
+use crate::check::{Check, Violation, ensure};
+use crate::client::{Consumer, SubscribeOptions};
+use crate::driver::{ClientRequest, Command, Driver, Output};
+use crate::scenario::Totals;
 use crate::steps::{End, Step, run_steps};
-use crate::sub::SubscribeOptions;
-use crate::world::Totals;
 use rules::TimingModel;
 
 const TOPIC: &str = "t";

@@ -4,20 +4,9 @@ use std::collections::BTreeMap;
 
 use pelton_broker::{Numbered, Outcome};
 
-use crate::oracle::{Check, Entry, Incarnation, PublishState, ensure};
-
-/// Number of distinct producer names, small so that producers share them.
-const NAMES: u32 = 2;
-
-/// Returns the name of the producer in `slot`.
-pub(crate) fn producer_name(slot: u32) -> String {
-    format!("p{}", slot % NAMES)
-}
-
-/// Iterates over all producer names.
-pub(crate) fn names() -> impl Iterator<Item = String> {
-    (0..NAMES).map(producer_name)
-}
+use crate::check::{Check, ensure};
+use crate::client::names;
+use crate::model::{Entry, Incarnation, PublishState};
 
 /// Derives an entry's sequence ids from `seed`, usually continuing after `highest`.
 pub(crate) fn numbered(highest: Option<u64>, seed: u64) -> Option<Numbered> {

@@ -1,12 +1,13 @@
 //! Checks of receipts and replies.
 
-use pelton_broker::storage::{Durability, Position};
+use pelton_broker::storage::Durability;
 use pelton_broker::{BacklogPolicy, Outcome, Receipts, Refusal, Reply, RequestError};
 
-use crate::clients::{Owed, Producer};
-use crate::oracle::{Check, PublishState, ensure};
-use crate::sequences::producer_name;
-use crate::world::World;
+use crate::check::{Check, ensure};
+use crate::client::{Owed, Producer, producer_name};
+use crate::model::PublishState;
+use crate::model::request::ExpectedLast;
+use crate::scenario::general::World;
 
 /// The expected reply to a pending request.
 #[derive(Clone, Debug)]
@@ -38,16 +39,6 @@ pub(crate) enum Expected {
     Done,
     /// An error of this kind, with no change of state.
     Refused(&'static str),
-}
-
-/// The expected last position of a topic and mark-delete position of a subscription.
-#[derive(Clone, Debug)]
-pub(crate) struct ExpectedLast {
-    pub(crate) topic: usize,
-    /// Minimum number of entries up to and including the last position.
-    pub(crate) ready: usize,
-    /// `None` if the model does not know it.
-    pub(crate) mark_delete: Option<Position>,
 }
 
 impl World {

@@ -2,14 +2,13 @@
 
 use pelton_broker::{InitialPosition, Policy, SeekTo};
 
-use crate::actions::free_slot;
-use crate::clients::Consumer;
-use crate::core::ClientRequest;
-use crate::oracle::{Check, ensure};
-use crate::replies::Expected;
-use crate::requests::Operation;
-use crate::sub::SubscribeOptions;
-use crate::world::World;
+use crate::check::{Check, ensure};
+use crate::client::{Consumer, SubscribeOptions};
+use crate::driver::ClientRequest;
+use crate::model::request::Operation;
+use crate::scenario::general::World;
+use crate::scenario::general::actions::free_slot;
+use crate::scenario::general::replies::Expected;
 
 impl World {
     pub(crate) fn subscribe(

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::oracle::RECOVERED_ACK;
+use crate::client::AckSet;
+use crate::model::RECOVERED_ACK;
 
 /// Ack state since the last seek.
 #[derive(Clone, Debug, Default)]
@@ -14,9 +15,6 @@ pub(crate) struct Cursor {
     /// Acks up to this number are as durable as the topic.
     pub(crate) promised: u64,
 }
-
-/// Bit set of the unacked messages of an entry.
-pub(crate) type AckSet = Vec<u64>;
 
 /// Returns the ack set of a wholly unacked batch.
 pub(crate) fn full_ack_set(messages: u32) -> AckSet {

@@ -7,7 +7,7 @@ use pelton_broker::{
 };
 use pelton_fakes::Chance;
 
-use crate::sub::SubscribeOptions;
+use crate::client::SubscribeOptions;
 
 const KINDS: [SubscriptionKind; 4] = [
     SubscriptionKind::Shared,

@@ -5,17 +5,17 @@ use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{InitialPosition, Publish, SeekTo};
 use pelton_fakes::Chance;
 
-use crate::clients::{Owed, Producer};
-use crate::core::{ClientRequest, Command};
-use crate::cursor::AckSet;
-use crate::keys::KEYS;
-use crate::oracle::{Check, Entry, PublishState, ensure};
-use crate::replies::Expected;
-use crate::requests::Operation;
-use crate::sequences::{numbered, producer_name};
+use crate::check::{Check, ensure};
+use crate::client::options::{delay_ns, policy, subscribe_options};
+use crate::client::{AckSet, Owed, Producer, producer_name};
+use crate::driver::{ClientRequest, Command};
+use crate::model::dedup::numbered;
+use crate::model::key_shared::KEYS;
+use crate::model::request::Operation;
+use crate::model::{Entry, PublishState};
+use crate::scenario::general::World;
+use crate::scenario::general::replies::Expected;
 use crate::steps::Step;
-use crate::wishes::{delay_ns, policy, subscribe_options};
-use crate::world::World;
 
 /// Subscriptions per topic. The last one is non-durable.
 const SUBS: u8 = 4;

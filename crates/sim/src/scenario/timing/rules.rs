@@ -5,9 +5,9 @@
 use pelton_broker::storage::Position;
 use pelton_broker::{DeadlineAction, Letter, Now, Policy, Properties, SubscriptionStats};
 
-use crate::clients::Consumer;
-use crate::core::{Command, Delivery};
-use crate::oracle::{Check, ensure};
+use crate::check::{Check, ensure};
+use crate::client::Consumer;
+use crate::driver::{Command, Delivery};
 
 /// Maximum delay between an entry's expiry and its sweep, including one turn.
 const SWEEP_MS: u64 = 1_100;
@@ -236,7 +236,7 @@ impl TimingModel {
                 State::Free | State::Maybe | State::Dead("deadline")
             );
             let wanted = self.policy.deadline_action == DeadlineAction::DeadLetter;
-            ensure("dead-letter reason", is_late && free && wanted, || {
+            ensure("deadline dead letter", is_late && free && wanted, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
             entry.state = State::Dead("deadline");

@@ -8,36 +8,15 @@ use std::collections::VecDeque;
 use pelton_broker::storage::Durability;
 use pelton_broker::{InitialPosition, Policy, SeekTo, SubscriptionKind, TopicRecord};
 
-use crate::core::ClientRequest;
-use crate::oracle::{Check, Incarnation, ensure};
-use crate::replies::Expected;
-use crate::sub::{Seek, SubscribeOptions, Subscription};
-use crate::unstored::NonPersistentState;
-use crate::world::World;
-
-/// An operation on a topic.
-#[derive(Clone, Debug)]
-pub(crate) enum Operation {
-    OpenTopic(Durability),
-    DeleteTopic,
-    /// Opens the producer at this index.
-    OpenProducer(usize),
-    /// Attaches the consumer at this index.
-    Subscribe(usize, SubscribeOptions, InitialPosition),
-    Unsubscribe(String),
-    Seek(String, SeekTo),
-    LastPosition(String),
-    SetPolicy(Box<Policy>),
-    Terminate,
-}
-
-#[derive(Debug)]
-pub(crate) struct QueuedRequest {
-    id: u64,
-    /// The targeted incarnation, or `None` to address the topic by name.
-    life: Option<u64>,
-    operation: Operation,
-}
+use crate::check::{Check, ensure};
+use crate::client::SubscribeOptions;
+use crate::driver::ClientRequest;
+use crate::model::Incarnation;
+use crate::model::non_persistent::NonPersistentState;
+use crate::model::request::{Operation, QueuedRequest};
+use crate::model::subscription::{Seek, Subscription};
+use crate::scenario::general::World;
+use crate::scenario::general::replies::Expected;
 
 /// A metadata write in flight.
 #[derive(Debug)]

@@ -1,19 +1,26 @@
 //! Several shards, topics and clients, checked against the full model after every step.
 
+mod actions;
+mod attach;
+mod replies;
+mod requests;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Options as LogOptions};
 use pelton_broker::{ConsumerId, InitialPosition, Now};
 use pelton_fakes::{Chance, Disk, Meta};
 
-use crate::clients::{Consumer, Producer};
-use crate::core::{ClientRequest, Driver, Output};
-use crate::oracle::{Check, Incarnation, Oracle, Topic, Violation, ensure};
-use crate::reopen::Guarantees;
-use crate::replies::Expected;
-use crate::requests::{Resuming, Write};
+use crate::check::{Check, Violation, ensure};
+use crate::client::options::subscribe_options;
+use crate::client::{Consumer, Producer};
+use crate::driver::{ClientRequest, Driver, Output};
+use crate::model::recovery::Guarantees;
+use crate::model::{Incarnation, Oracle, Topic};
+use crate::scenario::Totals;
+use crate::scenario::general::replies::Expected;
+use crate::scenario::general::requests::{Resuming, Write};
 use crate::steps::{End, Step};
-use crate::wishes::subscribe_options;
 
 /// Maximum number of rounds for a shard to become idle.
 const ROUNDS_MAX: u32 = 3_000;
@@ -58,25 +65,6 @@ pub(crate) struct Shard {
     pub(crate) writes: VecDeque<Write>,
 }
 
-/// Counters of a completed run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// Entries accepted.
-    pub entries: u64,
-    /// Entries delivered.
-    pub delivered: u64,
-    /// Engine starts.
-    pub lives: u64,
-    /// Topics and subscriptions that were removed.
-    pub removed: u64,
-    /// Failed metadata writes.
-    pub failed: u64,
-    /// Requests queued behind a metadata write.
-    pub waited: u64,
-    /// Topic migrations.
-    pub moves: u64,
-}
-
 impl World {
     pub(crate) fn new(seed: u64) -> Result<World, Violation> {
         let mut chance = Chance(seed ^ 0x0B5E_55ED);
@@ -95,7 +83,7 @@ impl World {
         };
         let oracle = Oracle {
             topics: (0..topics).map(topic).collect(),
-            last_ack: crate::oracle::RECOVERED_ACK,
+            last_ack: crate::model::RECOVERED_ACK,
             last_life: 0,
         };
         let mut world = World {
@@ -128,7 +116,7 @@ impl World {
         at: usize,
         mut disk: Disk,
         options: LogOptions,
-    ) -> Result<(Shard, Vec<crate::core::Found>, bool), Violation> {
+    ) -> Result<(Shard, Vec<crate::driver::Found>, bool), Violation> {
         let opened = Driver::open(at, &options, &mut disk, &self.meta.records(), self.now);
         let opened = opened.map_err(|what| Violation {
             rule: "recovery",

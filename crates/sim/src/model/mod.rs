@@ -3,41 +3,34 @@
 //! Entries are identified by their index in the topic's append order. A recreated topic or
 //! subscription shares no state with its predecessor.
 
+pub(crate) mod cursor;
+pub(crate) mod dedup;
+mod failover;
+pub(crate) mod key_shared;
+pub(crate) mod non_persistent;
+mod rate_limit;
+pub(crate) mod recovery;
+pub(crate) mod request;
+mod retention;
+mod stats;
+pub(crate) mod subscription;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{InitialPosition, Policy, Reply, RequestError, SeekTo, TopicId};
 
-use crate::clients::Consumer;
-use crate::core::{Command, DeliveredEntry, Delivery};
-use crate::cursor::{count, full_ack_set, intersect};
-use crate::pace::TokenBucket;
-use crate::replies::ExpectedLast;
-use crate::requests::QueuedRequest;
-use crate::sub::{Start, State, Subscription};
-use crate::unstored::check_delivery;
-
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// Name of the invariant.
-    pub rule: &'static str,
-    /// The observed behavior.
-    pub what: String,
-}
+use crate::check::{Check, Violation, ensure};
+use crate::client::Consumer;
+use crate::driver::{Command, DeliveredEntry, Delivery};
+use crate::model::cursor::{count, full_ack_set, intersect};
+use crate::model::non_persistent::check_delivery;
+use crate::model::rate_limit::TokenBucket;
+use crate::model::request::{ExpectedLast, QueuedRequest};
+use crate::model::subscription::{Start, State, Subscription};
 
 /// Ack number of recovered acks, which are always durable.
 pub(crate) const RECOVERED_ACK: u64 = 1;
-
-pub(crate) type Check = Result<(), Violation>;
-
-pub(crate) fn ensure(rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Check {
-    if holds {
-        return Ok(());
-    }
-    let what = what();
-    Err(Violation { rule, what })
-}
 
 #[derive(Debug)]
 pub(crate) struct Topic {

@@ -5,13 +5,14 @@ use std::ops::RangeInclusive;
 
 use pelton_broker::{Policy, SubscriptionKind, SubscriptionStats};
 
-use crate::clients::Consumer;
-use crate::cursor::{AckSet, Cursor, count, full_ack_set, intersect};
-use crate::election::Election;
-use crate::keys::{KEYS, Keys, look_ahead};
-use crate::oracle::{Check, Entry, RECOVERED_ACK, ensure};
-use crate::pace::TokenBucket;
-use crate::unstored::NonPersistentState;
+use crate::check::{Check, ensure};
+use crate::client::{AckSet, Consumer, SubscribeOptions};
+use crate::model::cursor::{Cursor, count, full_ack_set, intersect};
+use crate::model::failover::Election;
+use crate::model::key_shared::{KEYS, Keys, look_ahead};
+use crate::model::non_persistent::NonPersistentState;
+use crate::model::rate_limit::TokenBucket;
+use crate::model::{Entry, RECOVERED_ACK};
 
 /// How long a subscription that is not durable waits after a seek (`nonDurableSeekGraceMs`).
 const SEEK_GRACE_NS: u64 = 10_000_000_000;
@@ -86,16 +87,6 @@ pub(crate) enum State {
     Replay,
     /// Due for redelivery at this monotonic time, in nanoseconds.
     Delayed(u64),
-}
-
-/// A consumer's subscribe options.
-#[derive(Clone, Debug)]
-pub(crate) struct SubscribeOptions {
-    pub(crate) kind: SubscriptionKind,
-    pub(crate) durable: bool,
-    pub(crate) name: String,
-    pub(crate) priority: i32,
-    pub(crate) keys: pelton_broker::KeyShared,
 }
 
 impl Subscription {

@@ -15,10 +15,8 @@ use pelton_broker::{
 };
 use pelton_fakes::{Disk, Meta};
 
-use crate::cursor::AckSet;
-use crate::oracle::{Check, ensure};
-use crate::sequences::{names, producer_name};
-use crate::sub::SubscribeOptions;
+use crate::check::{Check, ensure};
+use crate::client::{AckSet, SubscribeOptions, names, producer_name};
 
 #[derive(Debug)]
 pub(crate) struct Driver {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pelton_broker::Policy;
 use pelton_broker::keys::murmur3_32;
 
-use crate::oracle::{Check, ensure};
+use crate::check::{Check, ensure};
 
 const SECOND_NS: u64 = 1_000_000_000;
 

@@ -1,11 +1,11 @@
 //! Simulated producers and consumers, which behave like the library's handles.
 
+pub(crate) mod options;
+
 use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Grant, Granter};
-use pelton_broker::{ConsumerId, ProducerId};
-
-use crate::sub::SubscribeOptions;
+use pelton_broker::{ConsumerId, KeyShared, ProducerId, SubscriptionKind};
 
 #[derive(Debug)]
 pub(crate) struct Producer {
@@ -108,4 +108,30 @@ impl Consumer {
         }
         grant == Grant::Ring
     }
+}
+
+/// A consumer's subscribe options.
+#[derive(Clone, Debug)]
+pub(crate) struct SubscribeOptions {
+    pub(crate) kind: SubscriptionKind,
+    pub(crate) durable: bool,
+    pub(crate) name: String,
+    pub(crate) priority: i32,
+    pub(crate) keys: KeyShared,
+}
+
+/// Bit set of the unacked messages of an entry.
+pub(crate) type AckSet = Vec<u64>;
+
+/// Number of distinct producer names, small so that producers share them.
+const NAMES: u32 = 2;
+
+/// Returns the name of the producer in `slot`.
+pub(crate) fn producer_name(slot: u32) -> String {
+    format!("p{}", slot % NAMES)
+}
+
+/// Iterates over all producer names.
+pub(crate) fn names() -> impl Iterator<Item = String> {
+    (0..NAMES).map(producer_name)
 }

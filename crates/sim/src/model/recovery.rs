@@ -5,12 +5,12 @@
 
 use pelton_broker::storage::{CursorState, Durability, Position};
 
-use crate::core::Found;
-use crate::cursor::{AckSet, Cursor, full_ack_set, intersect};
-use crate::oracle::{
-    Check, Entry, Incarnation, Ledger, Oracle, PublishState, RECOVERED_ACK, Violation, ensure,
-};
-use crate::sub::{Seek, Start, Subscription};
+use crate::check::{Check, Violation, ensure};
+use crate::client::AckSet;
+use crate::driver::Found;
+use crate::model::cursor::{Cursor, full_ack_set, intersect};
+use crate::model::subscription::{Seek, Start, Subscription};
+use crate::model::{Entry, Incarnation, Ledger, Oracle, PublishState, RECOVERED_ACK};
 
 /// The durability guarantees of a shutdown or crash.
 #[derive(Clone, Copy, Debug)]

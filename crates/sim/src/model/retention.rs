@@ -3,8 +3,9 @@
 use pelton_broker::storage::Durability;
 use pelton_broker::{BacklogPolicy, SubscriptionStats};
 
-use crate::oracle::{Check, Entry, Incarnation, Oracle, ensure};
-use crate::sub::Subscription;
+use crate::check::{Check, ensure};
+use crate::model::subscription::Subscription;
+use crate::model::{Entry, Incarnation, Oracle};
 
 fn bytes_of(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.body.len() as u64).sum()

@@ -3,11 +3,12 @@
 
 use pelton_broker::{SubscriptionKind, SubscriptionStats};
 
-use crate::clients::Consumer;
-use crate::core::Delivery;
-use crate::election::Election;
-use crate::oracle::{Check, Entry, Incarnation, ensure};
-use crate::sub::Subscription;
+use crate::check::{Check, ensure};
+use crate::client::Consumer;
+use crate::driver::Delivery;
+use crate::model::failover::Election;
+use crate::model::subscription::Subscription;
+use crate::model::{Entry, Incarnation};
 
 /// Progress of a subscription on a non-persistent topic.
 #[derive(Debug)]

@@ -3,10 +3,11 @@
 use pelton_broker::storage::Durability;
 use pelton_broker::{BrokerStats, ConsumerStats, SubscriptionStats, TopicStats};
 
-use crate::clients::{Consumer, Producer};
-use crate::oracle::{Check, Entry, Incarnation, Oracle, PublishState, Topic, ensure};
-use crate::pace::TokenBucket;
-use crate::sub::Subscription;
+use crate::check::{Check, ensure};
+use crate::client::{Consumer, Producer};
+use crate::model::rate_limit::TokenBucket;
+use crate::model::subscription::Subscription;
+use crate::model::{Entry, Incarnation, Oracle, PublishState, Topic};
 
 impl Oracle {
     /// Compares the broker's statistics with the model.

@@ -1,0 +1,36 @@
+//! The simulated systems. Each interprets the same steps in its own way.
+
+pub(crate) mod general;
+pub(crate) mod migration;
+pub(crate) mod timing;
+
+/// Counters of a completed run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Entries accepted.
+    pub entries: u64,
+    /// Entries delivered.
+    pub delivered: u64,
+    /// Engine starts.
+    pub lives: u64,
+    /// Topics and subscriptions that were removed.
+    pub removed: u64,
+    /// Failed metadata writes.
+    pub failed: u64,
+    /// Requests queued behind a metadata write.
+    pub waited: u64,
+    /// Topic migrations.
+    pub moves: u64,
+}
+
+impl std::ops::AddAssign for Totals {
+    fn add_assign(&mut self, other: Totals) {
+        self.entries += other.entries;
+        self.delivered += other.delivered;
+        self.lives += other.lives;
+        self.removed += other.removed;
+        self.failed += other.failed;
+        self.waited += other.waited;
+        self.moves += other.moves;
+    }
+}

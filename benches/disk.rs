@@ -1,4 +1,4 @@
-//! A log on a disk that does everything at once: in memory, or nowhere.
+//! A log on a fake disk that completes every operation immediately.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +9,23 @@ use pelton_broker::storage::{
 
 /// A log with one synced topic.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct BenchLog {
     log: Log,
     topic: TopicSlot,
     now_ns: u64,
     body: Vec<u8>,
     last: Ticket,
-    /// What was written, if it is kept; a bench is not about copying it.
+    /// File contents, or `None` to discard writes so that copying is not measured.
     files: Option<BTreeMap<SegmentId, Vec<u8>>>,
 }
 
-impl Shelf {
-    /// With bodies of so many bytes.
-    pub(crate) fn new(body_bytes: usize, keep: bool) -> Shelf {
-        Shelf::over(keep.then(BTreeMap::new), body_bytes)
+impl BenchLog {
+    /// Creates an empty log, which stores its files only if `keep` is set.
+    pub(crate) fn new(body_bytes: usize, keep: bool) -> BenchLog {
+        BenchLog::over(keep.then(BTreeMap::new), body_bytes)
     }
 
-    fn over(files: Option<BTreeMap<SegmentId, Vec<u8>>>, body_bytes: usize) -> Shelf {
+    fn over(files: Option<BTreeMap<SegmentId, Vec<u8>>>, body_bytes: usize) -> BenchLog {
         let segments: Vec<SegmentInfo> = files
             .iter()
             .flatten()
@@ -40,7 +40,7 @@ impl Shelf {
             ..Options::default()
         };
         let recovered = Log::recover(options, &segments, &mut |segment, offset, buffer| {
-            let file = &files.as_ref().expect("it has segments")[&segment][offset as usize..];
+            let file = &files.as_ref().expect("the files were kept")[&segment][offset as usize..];
             let bytes = buffer.len().min(file.len());
             buffer[..bytes].copy_from_slice(&file[..bytes]);
             Ok(bytes)
@@ -48,7 +48,7 @@ impl Shelf {
         let mut log = recovered.expect("written by a log").log;
         let topic = log.open_topic(TopicKey(1), Durability::Synced);
         let (body, last) = (vec![7; body_bytes], Ticket(0));
-        let mut shelf = Shelf {
+        let mut shelf = BenchLog {
             log,
             topic,
             now_ns: 1,
@@ -60,9 +60,9 @@ impl Shelf {
         shelf
     }
 
-    /// Crosses a few segment borders, so that buffers have their size and segments are recycled.
-    pub(crate) fn warm(body_bytes: usize) -> Shelf {
-        let mut shelf = Shelf::new(body_bytes, false);
+    /// Rolls a few segments, so that buffers are fully grown and segments are being recycled.
+    pub(crate) fn warm(body_bytes: usize) -> BenchLog {
+        let mut shelf = BenchLog::new(body_bytes, false);
         let entries = (20 << 20) / body_bytes.max(64) as u64;
         for _ in 0..entries / 100 {
             shelf.append(100);
@@ -89,7 +89,7 @@ impl Shelf {
         }
     }
 
-    /// Turns until everything appended is synced.
+    /// Runs until all appended entries are synced.
     pub(crate) fn commit(&mut self) {
         loop {
             self.now_ns += 1_000;
@@ -105,7 +105,7 @@ impl Shelf {
         }
     }
 
-    /// Takes everything that may be dispatched, as runs, and trims it; returns how many entries.
+    /// Reads and trims all dispatchable entries, and returns their count.
     pub(crate) fn consume(&mut self) -> u64 {
         let (first, end) = (self.log.first(self.topic), self.log.ready_end(self.topic));
         let mut next = first;
@@ -121,10 +121,10 @@ impl Shelf {
         end - first
     }
 
-    /// Entries that are there after the log is opened again.
+    /// Reopens the log and returns the number of recovered entries.
     pub(crate) fn reopened(self) -> u64 {
-        assert!(self.files.is_some(), "only what was kept can be opened");
-        let again = Shelf::over(self.files, self.body.len());
+        assert!(self.files.is_some(), "the files were kept");
+        let again = BenchLog::over(self.files, self.body.len());
         again.log.end(again.topic) - again.log.first(again.topic)
     }
 

@@ -1,6 +1,6 @@
-//! The core of a shard in memory: publish, plan and hand over, ack, without threads or rings.
+//! In-memory publish, dispatch and ack, without threads or rings.
 //!
-//! Entries of one message and 64 bytes; one Shared subscription.
+//! Uses single 64-byte messages and one Shared subscription.
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 mod world;
@@ -12,10 +12,10 @@ use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterio
 
 use crate::world::World;
 
-/// A part of a turn, and its name.
+/// A named phase of a turn.
 type Step = (&'static str, fn(&mut World));
 
-/// Entries that one turn finds when the shard is busy.
+/// Entries per turn on a busy shard.
 const TURN: u64 = 100;
 
 fn whole_way(criterion: &mut Criterion) {
@@ -41,7 +41,7 @@ fn parts(criterion: &mut Criterion) {
     }
 }
 
-/// Publishes, hands over and acks `entries` in two turns.
+/// Publishes, delivers and acks `entries` in two turns.
 fn turn(world: &mut World, entries: u64) {
     world.publish(entries);
     world.tick();
@@ -49,7 +49,7 @@ fn turn(world: &mut World, entries: u64) {
     world.tick();
 }
 
-/// Everything published comes once, and nothing comes again after its ack.
+/// Checks that every entry is delivered once and not redelivered after its ack.
 fn check(consumers: u32) -> World {
     let mut world = World::warm(consumers);
     let first = world.published();
@@ -61,7 +61,7 @@ fn check(consumers: u32) -> World {
     world
 }
 
-/// Times the step of that name in a turn of 100, and none of the others.
+/// Times only the named phase of a turn.
 fn part(group: &mut BenchmarkGroup<'_, WallTime>, name: &str) {
     let steps: [Step; 4] = [
         ("publish", |world| world.publish(TURN)),

@@ -1,8 +1,8 @@
-//! The rings: what one message costs on one thread, and what two threads reach together.
+//! Per-message cost of the rings on one thread, and throughput between two.
 //!
-//! Shapes: `1p1c` is one pushing and one popping thread, `alone` publishes every message, `by_16`
-//! sixteen at a time. One-thread figures leave out shared cache lines, two-thread ones need two free
-//! cores to mean anything.
+//! `1p1c` uses one producer and one consumer thread and needs two idle cores. `alone` publishes
+//! each message separately, and `by_16` in batches. Single-threaded figures exclude cache
+//! contention.
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use std::{
@@ -14,7 +14,7 @@ use std::{
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use pelton_rings::{Wake, priority_ring, slots, spsc};
 
-/// Places in every ring; the delivery ring of a consumer has about as many.
+/// About the capacity of a consumer's delivery ring.
 const CAPACITY: usize = 1_024;
 
 /// Values published together.
@@ -152,7 +152,7 @@ fn spsc_1p1c(count: u64, chunk: u64) -> Duration {
     })
 }
 
-/// `count` times there and back, one value in flight.
+/// Times `count` round trips with one value in flight.
 fn round_trips(count: u64) -> Duration {
     let (mut there, mut ping) = spsc::<u64>(CAPACITY);
     let (mut back, mut pong) = spsc::<u64>(CAPACITY);

@@ -1,4 +1,4 @@
-//! A broker in memory with one topic, one producer and one Shared subscription, driven by hand.
+//! An in-memory broker with one topic, one producer and one Shared subscription.
 
 use std::collections::VecDeque;
 
@@ -10,14 +10,14 @@ use pelton_broker::{
     storage::{Durability, Log, Options as LogOptions, Position},
 };
 
-/// A broker and what it has handed over that is not yet acked.
+/// A broker and its unacked deliveries.
 #[derive(Debug)]
 pub(crate) struct World {
     broker: Broker,
     now: Now,
     topic: TopicId,
     producer: ProducerId,
-    /// Kept: a consumer whose granter is gone gets no more permits.
+    /// Kept alive because dropping a granter stops its consumer's permits.
     granters: Vec<Granter>,
     body: [u8; 64],
     next_sequence: u64,
@@ -25,7 +25,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Consumers with permits for more messages than any bench sends.
+    /// Creates a broker whose consumers never run out of permits.
     pub(crate) fn new(consumers: u32) -> World {
         let log = Log::in_memory(LogOptions::default());
         let mut world = World {
@@ -43,12 +43,12 @@ impl World {
         };
         let (name, durability) = ("topic".to_owned(), Durability::Memory);
         let Reply::Topic(topic) = world.ask(Request::OpenTopic { name, durability }) else {
-            panic!("asked for a topic")
+            panic!("expected a topic")
         };
         world.topic = topic;
         let open = OpenProducer::shared(topic, "producer").into();
         let Reply::Producer(opened) = world.ask(open) else {
-            panic!("asked for a producer")
+            panic!("expected a producer")
         };
         world.producer = opened.id;
         for slot in 0..consumers {
@@ -72,12 +72,12 @@ impl World {
         world
     }
 
-    /// The same, with every buffer grown to its size and nothing left over.
+    /// Like `new`, with fully grown buffers and no backlog.
     pub(crate) fn warm(consumers: u32) -> World {
         World::limited(consumers, [DispatchRate::default(); 3])
     }
 
-    /// The same under rate limits: of the engine, of the topic, and of each subscription.
+    /// Like `warm`, with engine, topic and subscription rate limits.
     pub(crate) fn limited(consumers: u32, [engine, of_topic, of_each]: [DispatchRate; 3]) -> World {
         let mut world = World::new(consumers);
         world.ask(Request::SetDispatchRate { rate: engine });
@@ -97,12 +97,12 @@ impl World {
         world
     }
 
-    /// Entries published so far.
+    /// Returns the number of entries published.
     pub(crate) fn published(&self) -> u64 {
         self.next_sequence
     }
 
-    /// Entries of one message with a body of 64 bytes; dispatched by the next tick.
+    /// Publishes single 64-byte messages for the next tick to dispatch.
     pub(crate) fn publish(&mut self, entries: u64) {
         for _ in 0..entries {
             let entry = Publish {
@@ -115,7 +115,7 @@ impl World {
             };
             let event = Event::Publish {
                 producer: self.producer,
-                // As from a ring: nothing of it is known when this is compiled.
+                // Prevent constant folding, as if the entry came from a ring.
                 entry: std::hint::black_box(&entry),
             };
             assert_eq!(self.broker.handle(event, self.now), Handled::Taken);
@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// The end of a turn: commit, dispatch, trim. Returns how many entries were handed over.
+    /// Commits, dispatches and trims. Returns the number of entries delivered.
     pub(crate) fn tick(&mut self) -> usize {
         let before = self.held.len();
         self.now.mono_ns += 1_000;
@@ -138,14 +138,14 @@ impl World {
         self.held.len() - before
     }
 
-    /// Acks everything that was handed over, in order.
+    /// Acks all delivered entries in order.
     pub(crate) fn ack_all(&mut self) {
         while let Some((consumer, position)) = self.held.pop_front() {
             self.send(Event::Ack { consumer, position });
         }
     }
 
-    /// Whether what is held is every entry from `first` on, each once, in order of position.
+    /// Returns `true` if the unacked deliveries are exactly the entries from `first` on.
     pub(crate) fn holds_all_from(&self, first: u64) -> bool {
         let mut entries: Vec<u64> = self
             .held
@@ -167,9 +167,9 @@ impl World {
         });
         while let Some(effect) = self.broker.poll_effect() {
             if let Effect::Reply { reply, .. } = effect {
-                return reply.expect("the bench asks for what can be had");
+                return reply.expect("the request is valid");
             }
         }
-        panic!("a request in memory is answered at once")
+        panic!("in-memory requests complete immediately")
     }
 }

@@ -1,14 +1,14 @@
-//! Instruction counts that the benches beside it are held to.
+//! Instruction count baselines, measured by callgrind with Rust 1.95 and the `bench` profile.
 //!
-//! A count above its baseline by more than [`SLACK_PERCENT`] fails. A new baseline is a commit that
-//! says why. Counted by callgrind with Rust 1.95, profile `bench`.
+//! A benchmark fails if it exceeds its baseline by more than [`SLACK_PERCENT`]. Explain any change
+//! to a baseline in its commit message.
 
 use gungraun::{Callgrind, EventKind, LibraryBenchmarkConfig};
 
-/// Room for what differs between machines: the width of memory copies that libc chooses.
+/// Tolerance for libc choosing a different `memcpy` on each CPU.
 const SLACK_PERCENT: u64 = 2;
 
-/// Name of the bench, instructions of one run of it.
+/// Instructions per run, by benchmark name.
 const BASELINE: &[(&str, u64)] = &[
     ("spsc_push_pop_1000", 35_033),
     ("spsc_by_16_1000", 26_442),
@@ -35,7 +35,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("wire_message_100", 52_530),
 ];
 
-/// Holds the bench of that name to its baseline.
+/// Returns a configuration that enforces the baseline of `name`.
 pub(crate) fn limit(name: &str) -> LibraryBenchmarkConfig {
     let (_, instructions) = BASELINE
         .iter()

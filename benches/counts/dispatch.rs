@@ -1,4 +1,4 @@
-//! The core of a shard in memory: entries of one message and 64 bytes, one consumer.
+//! In-memory dispatch of single 64-byte messages to one consumer.
 
 use gungraun::prelude::*;
 use pelton_broker::flow::DispatchRate;
@@ -11,7 +11,8 @@ fn published() -> World {
     world
 }
 
-/// Published under limits that are not reached, at one scope (messages) or at three (both).
+/// Publishes under limits that are never reached: one message limit, or message and byte limits at
+/// all three scopes.
 fn limited(all_scopes: bool) -> World {
     let (off, messages) = (DispatchRate::default(), 1 << 40);
     let one = DispatchRate { messages, ..off };
@@ -45,7 +46,7 @@ fn publish_100(mut world: World) -> World {
     world
 }
 
-// One entry a turn, so that nothing is shared between entries: plan, hand over, ack, trim.
+// One entry per turn, so that no cost is amortized.
 #[library_benchmark(config = limit("publish_dispatch_ack_1_x100"))]
 #[bench::run(World::warm(1))]
 fn publish_dispatch_ack_1_x100(mut world: World) -> World {
@@ -78,7 +79,7 @@ fn dispatch_3_scopes_100(mut world: World) -> World {
     world
 }
 
-// With the turn that trims what was acked.
+// Includes the turn that trims the acked entries.
 #[library_benchmark(config = limit("ack_100"))]
 #[bench::run(delivered())]
 fn ack_100(mut world: World) -> World {

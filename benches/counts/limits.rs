@@ -1,5 +1,5 @@
-//! What exact rate limits cost: a pass of a dispatcher from its opening to its settlement, entries
-//! of one message and 64 bytes, with no limit, at one scope (messages) and at three (both).
+//! Rate limiting overhead of one dispatch pass over single 64-byte messages: unlimited, with one
+//! message limit, and with message and byte limits at three scopes.
 
 use std::hint::black_box;
 
@@ -49,7 +49,7 @@ fn three() -> Scopes {
     scopes
 }
 
-/// One pass of so many entries, handed over at once.
+/// Runs one pass that delivers `entries` entries together.
 fn pass(scopes: &mut Scopes, entries: u64) {
     scopes.now_ns += 100_000;
     let mut limiter = Limiter {

@@ -1,12 +1,11 @@
-//! Instruction counts of the hot path, one shape per bench, against `baseline.rs`.
+//! Instruction counts of the hot path, checked against `baseline.rs`.
 //!
-//! Blind to shared cache lines and to the kernel, but the same at every run whatever else the machine
-//! does, so this may gate where wall time may not. What a bench is handed is made, and what it
-//! returns is dropped, outside the count.
+//! Counts ignore cache contention and kernel time, but are reproducible under load and can
+//! therefore gate CI. Creating a benchmark's input and dropping its result are not counted.
 #![expect(
     unreachable_pub,
     clippy::disallowed_types,
-    reason = "what gungraun's macros expand to"
+    reason = "triggered by gungraun's macros"
 )]
 
 mod baseline;

@@ -1,4 +1,4 @@
-//! Push and pop, alone and by 16.
+//! Push and pop, singly and in batches of 16.
 
 use std::hint::black_box;
 
@@ -14,7 +14,7 @@ type Spsc = (Sender<u64>, Receiver<u64>);
 type Slots = (SlotSender<Vec<u8>>, SlotReceiver<Vec<u8>>);
 type Priority = (PriorityRing<u64, u64>, PriorityReceiver<u64, u64>);
 
-/// Slots that have all held a body once, so that none allocates any more.
+/// Returns a ring whose slots have already allocated their buffers.
 fn warm_slots() -> Slots {
     let (mut sender, mut receiver) = slots::<Vec<u8>>(64);
     for _ in 0..64 {

@@ -1,4 +1,4 @@
-//! The four commands of which there is one for each message: their frames, in one receive buffer.
+//! Encoding and decoding of the four per-message commands.
 
 use gungraun::prelude::*;
 use pelton_wire::{
@@ -12,7 +12,7 @@ use crate::baseline::limit;
 const FRAMES: u64 = 100;
 const FRAME_BYTES_MAX: u32 = pelton_wire::frame_bytes_max(pelton_wire::MESSAGE_BYTES_MAX);
 
-/// Entries of one message and 64 bytes.
+/// Returns SEND frames of one 64-byte message each.
 fn sends() -> Vec<u8> {
     let mut stream = Vec::new();
     for sequence_id in 0..FRAMES {
@@ -70,7 +70,7 @@ fn flows() -> Vec<u8> {
     stream
 }
 
-/// Hands each frame of a stream to `each`, which gives a number of it, and sums those.
+/// Sums the results of `each` over the frames of a stream.
 fn walk(mut stream: &[u8], each: impl Fn(Command<'_>, &[u8]) -> u64) -> u64 {
     let mut sum = 0;
     while let Ok(Split::Whole { frame, bytes }) = split(stream, FRAME_BYTES_MAX) {
@@ -85,7 +85,7 @@ fn walk(mut stream: &[u8], each: impl Fn(Command<'_>, &[u8]) -> u64) -> u64 {
 fn wire_send_100(stream: Vec<u8>) -> Vec<u8> {
     let sum = walk(&stream, |command, content| match command {
         Command::Send(_) => {
-            let entry = Entry::received(content).expect("we made it");
+            let entry = Entry::received(content).expect("the input is valid");
             u64::from(entry.metadata.message_count()) + entry.metadata.sequence_id
         }
         other => panic!("{other:?}"),

@@ -1,11 +1,10 @@
-//! Any sequence of events into the core, against every rule of the simulator's oracle (`crates/sim`).
+//! Fuzzes the broker against the simulator's model.
 //!
-//! An input is the shape of a world and then seven bytes a step: publishes, acks, grants, clients that come
-//! and go, faults of the disk, crashes.
+//! An input is a two-byte seed followed by seven bytes per simulation step.
 #![cfg_attr(fuzzing, no_main)]
 
 #[cfg(all(test, not(fuzzing)))]
-#[expect(dead_code, reason = "nothing was found here yet")]
+#[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
 
 fn check(data: &[u8]) {
@@ -17,7 +16,7 @@ fn check(data: &[u8]) {
 #[cfg(fuzzing)]
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 
-/// Runs the check over the given files: a finding under a debugger, without libFuzzer.
+/// Replays the given input files without libFuzzer, for debugging.
 #[cfg(not(fuzzing))]
 fn main() -> std::io::Result<()> {
     for path in std::env::args_os().skip(1) {
@@ -29,7 +28,7 @@ fn main() -> std::io::Result<()> {
 #[cfg(all(test, not(fuzzing)))]
 mod tests {
     #[test]
-    fn generated_steps_keep_every_rule() {
+    fn generated_steps_satisfy_the_model() {
         crate::inputs::each(300, 1_500, super::check);
     }
 }

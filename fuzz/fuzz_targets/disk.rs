@@ -1,4 +1,4 @@
-//! The files of a log in memory: they do what the log asks, and can be damaged.
+//! In-memory segment files that can be corrupted.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,12 @@ use pelton_storage::{
     Repair, SegmentId, SegmentInfo,
 };
 
-/// Segment files by number. Everything written is there at once: what a power cut may lose of what
-/// was not synced is the business of the simulator.
+/// Segment files by id. Writes are durable immediately; the simulator covers loss of unsynced data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Files(BTreeMap<SegmentId, Vec<u8>>);
 
 impl Files {
-    /// Only this file.
+    /// Creates a disk with a single segment.
     pub(crate) fn one(bytes: Vec<u8>) -> Files {
         Files(BTreeMap::from([(SegmentId(1), bytes)]))
     }
@@ -36,10 +35,7 @@ impl Files {
                 offset,
                 buffer,
             } => {
-                let file = self
-                    .0
-                    .get_mut(&segment)
-                    .expect("written to while it exists");
+                let file = self.0.get_mut(&segment).expect("the segment exists");
                 write(file, offset, buffer.as_slice());
                 done(buffer.len(), Some(buffer))
             }
@@ -63,14 +59,14 @@ impl Files {
                 file[..header.len()].copy_from_slice(header.as_slice());
                 assert!(
                     self.0.insert(segment, file).is_none(),
-                    "{segment} is made twice"
+                    "{segment} created twice"
                 );
                 done(0, Some(header))
             }
             DiskOpKind::Recycle { from, to, header } => {
-                let mut file = self.0.remove(&from).expect("recycled while it exists");
+                let mut file = self.0.remove(&from).expect("the segment exists");
                 file[..header.len()].copy_from_slice(header.as_slice());
-                assert!(self.0.insert(to, file).is_none(), "{to} is made twice");
+                assert!(self.0.insert(to, file).is_none(), "{to} created twice");
                 done(0, Some(header))
             }
             DiskOpKind::Prewrite { .. } => done(0, None),
@@ -82,7 +78,7 @@ impl Files {
         }
     }
 
-    /// The first `pages` pages of a write, as a crash in the middle of it leaves them.
+    /// Applies only the first `pages` pages of a write, as a crash might.
     pub(crate) fn tear(&mut self, op: &DiskOp, pages: usize) {
         if let DiskOpKind::Write {
             segment,
@@ -116,7 +112,7 @@ impl Files {
             &mut |segment, offset, buffer| {
                 let file = self.0.get(&segment).ok_or_else(|| DiskError {
                     errno: 2,
-                    text: format!("open {segment}: not there"),
+                    text: format!("open {segment}: not found"),
                 })?;
                 Ok(read(file, offset, buffer))
             },
@@ -131,7 +127,7 @@ impl Files {
                     offset,
                     bytes,
                 } => {
-                    let file = self.0.get_mut(&segment).expect("repaired while it exists");
+                    let file = self.0.get_mut(&segment).expect("the segment exists");
                     let zeros = vec![0; usize::try_from(bytes).expect("small files")];
                     write(file, offset, &zeros);
                 }
@@ -141,7 +137,7 @@ impl Files {
         }
     }
 
-    /// One fault. `code` says which kind, the others where.
+    /// Applies one corruption of the kind selected by `code`.
     pub(crate) fn damage(&mut self, [code, segment, place, value]: [u8; 4]) {
         let count = self.0.len();
         let Some(id) = self
@@ -157,7 +153,7 @@ impl Files {
         let page = usize::from(place) % pages * PAGE_BYTES;
         let rest = file.len().saturating_sub(page);
         match code % 8 {
-            // A byte of the first 256 of a page, where the headers are; then anywhere.
+            // Favor the first 256 bytes of a page, which hold the headers.
             0..=2 => set(
                 file,
                 page + usize::from(code / 8) * 8 + usize::from(value % 8),
@@ -180,7 +176,7 @@ impl Files {
             6 => file.truncate(page + usize::from(value) % PAGE_BYTES.min(rest.max(1))),
             _ => {
                 let file = self.0.remove(&id).expect("just seen");
-                // Lost, or found under another name.
+                // Delete or rename the file.
                 if value % 4 != 0 {
                     self.0
                         .insert(SegmentId(id.0.wrapping_add(u64::from(value) / 4)), file);
@@ -189,8 +185,8 @@ impl Files {
         }
     }
 
-    /// Makes every checksum right for what is there, so that damage reaches the code behind them.
-    /// Layout: `format.rs` and `entry.rs` of the storage crate.
+    /// Recomputes all checksums, so that corruption reaches the parsers. Must match the storage
+    /// crate's on-disk format.
     pub(crate) fn seal(&mut self) {
         let mut previous = 0;
         for file in self.0.values_mut() {
@@ -226,7 +222,7 @@ fn read(file: &[u8], offset: u64, buffer: &mut [u8]) -> usize {
     bytes
 }
 
-/// A file that was cut grows again.
+/// Writes at `offset`, extending a truncated file.
 fn write(file: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     let at = usize::try_from(offset).expect("small files");
     file.resize(file.len().max(at + bytes.len()), 0);

@@ -1,23 +1,21 @@
-//! Inputs for `cargo test`: what a fuzzer starts from, the same at every run, and what one found.
+//! Generated and regression inputs for `cargo test`.
 
 use std::path::Path;
 
-/// Hands `check` every file of `findings/TARGET`: inputs that a fuzzer once broke it with. Each is
-/// named after what was wrong.
+/// Runs `check` on each file in `findings/TARGET`. The files are named after the bugs they found.
 pub(crate) fn findings(target: &str, mut check: impl FnMut(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("findings")
         .join(target);
     for entry in folder.read_dir().expect("the folder is in the repository") {
-        let path = entry.expect("a folder can be listed to its end").path();
+        let path = entry.expect("the directory is readable").path();
         let replay = Replay(path.display().to_string());
         check(&std::fs::read(&path).expect("a file that was just listed"));
         std::mem::forget(replay);
     }
 }
 
-/// Hands `check` `count` inputs of 0 to `bytes_max` pseudo-random bytes. A failure prints the number
-/// of its input.
+/// Runs `check` on `count` seeded inputs of up to `bytes_max` bytes, printing the index on failure.
 pub(crate) fn each(count: u64, bytes_max: usize, mut check: impl FnMut(&[u8])) {
     for number in 0..count {
         let replay = Replay(format!("input {number} of inputs::each"));
@@ -27,7 +25,7 @@ pub(crate) fn each(count: u64, bytes_max: usize, mut check: impl FnMut(&[u8])) {
 }
 
 fn input(number: u64, bytes_max: usize) -> Vec<u8> {
-    // xorshift64*: any seed but 0 will do.
+    // xorshift64* needs a nonzero seed.
     let mut state = (number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let mut next = || {
         state ^= state >> 12;

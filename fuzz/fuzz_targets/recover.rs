@@ -1,13 +1,14 @@
-//! Recovery from any bytes.
+//! Fuzzes log recovery.
 //!
-//! An input is a short life of a log (appends, acks, trims, turns, crashes), then damage to its
-//! files; some inputs are raw bytes instead. Half of the damaged ones get correct checksums again, so
-//! that the damage reaches what lies behind them.
+//! An input is either a raw segment, or a sequence of log operations followed by corruption. Half
+//! of the corrupted logs get valid checksums, so that the corruption reaches the parsers.
 //!
-//! Oracles: no panic, memory bounded (`-rss_limit_mb`); a crash alone always recovers, with every entry
-//! whose sync was seen, unless trimmed; what recovers once recovers the same after its repairs were
-//! carried out, and takes appends; an entry that is read back is the one that was written there,
-//! unless checksums were forged.
+//! Checked properties:
+//!
+//! - Recovery does not panic, and its memory is bounded (`-rss_limit_mb`).
+//! - Without corruption, every synced and untrimmed entry is recovered.
+//! - A repaired log recovers to the same state and accepts appends.
+//! - Entries read back unchanged, unless checksums were recomputed.
 #![cfg_attr(fuzzing, no_main)]
 
 mod disk;
@@ -30,7 +31,7 @@ const TOPICS: [(TopicKey, Durability); 2] = [
 const SUB: SubKey = SubKey(5);
 const BODY_BYTES: [usize; 8] = [0, 1, 64, 100, 3_900, 4_096, 12_000, 30_000];
 
-/// Turns that finish whatever is going on; each moves every operation on.
+/// Enough turns to complete all pending operations.
 const TURNS_MAX: usize = 200;
 
 fn options() -> Options {
@@ -56,19 +57,19 @@ fn options() -> Options {
     }
 }
 
-/// What was appended and may be there after a crash.
+/// An appended entry.
 #[derive(Clone, Copy, Debug)]
 struct Written {
     sequence: u64,
     bytes: usize,
     ticket: Ticket,
-    /// Its sync was seen: it has to be there.
-    promised: bool,
-    /// It may come back after a crash, or not.
+    /// Its sync completed, so it must survive a crash.
+    must_survive: bool,
+    /// A trimmed entry may reappear after a crash.
     trimmed: bool,
 }
 
-/// A log, its files, and what is known about both.
+/// A log, its files and their expected contents.
 struct World {
     log: Log,
     files: Files,
@@ -111,11 +112,11 @@ fn check(data: &[u8]) {
 }
 
 impl World {
-    /// Opens what must be openable.
+    /// Opens an uncorrupted log, panicking on failure.
     fn open(mut files: Files) -> World {
         let recovered = files
             .recover(&options())
-            .expect("a crash loses nothing that was promised");
+            .expect("an uncorrupted log recovers");
         files.repair(&recovered.repairs);
         World::over(files, recovered)
     }
@@ -175,7 +176,7 @@ impl World {
             sequence: self.next_sequence,
             bytes,
             ticket: appended.ticket,
-            promised: false,
+            must_survive: false,
             trimmed: false,
         };
         self.next_sequence += 1;
@@ -212,12 +213,12 @@ impl World {
         self.log.trim(slot, before);
         for ((t, position), written) in &mut self.written {
             if *t == topic && self.log.ordinal(slot, *position).is_none_or(|o| o < before) {
-                (written.trimmed, written.promised) = (true, false);
+                (written.trimmed, written.must_survive) = (true, false);
             }
         }
     }
 
-    /// One turn in which the disk completes at most `operations`.
+    /// Runs one turn, completing at most `operations` disk operations.
     fn turn(&mut self, operations: usize) {
         self.now_ns += 10_000;
         self.log.flush_turn(self.now_ns);
@@ -233,7 +234,7 @@ impl World {
         while self.log.poll_event().is_some() {}
         let synced = self.log.done_through(Durability::Synced);
         for written in self.written.values_mut() {
-            written.promised |= written.ticket <= synced && !written.trimmed;
+            written.must_survive |= written.ticket <= synced && !written.trimmed;
         }
     }
 
@@ -250,10 +251,10 @@ impl World {
                 return;
             }
         }
-        panic!("the log does not come to rest");
+        panic!("the log never becomes idle");
     }
 
-    /// An orderly stop, then the next start.
+    /// Shuts down cleanly and reopens.
     fn stop(&mut self) {
         self.settle();
         self.log.close_mark();
@@ -261,7 +262,7 @@ impl World {
         self.reopen(0);
     }
 
-    /// A crash while `pages` pages of the next write have got to the file.
+    /// Crashes after `pages` pages of the next write.
     fn crash(&mut self, pages: usize) {
         if let Some(op) = self.waiting.front() {
             self.files.tear(op, pages % 8);
@@ -276,10 +277,10 @@ impl World {
         self.now_ns = old.now_ns;
         self.written = old.written;
         self.check_promised();
-        // What was not promised and has gone is gone for good; the rest was synced by the repairs.
+        // Forget lost unsynced entries. The repairs have synced the others.
         let (log, slots) = (&self.log, self.slots);
         self.written.retain(|(topic, position), written| {
-            (written.promised, written.trimmed) = (true, false);
+            (written.must_survive, written.trimmed) = (true, false);
             written.ticket = Ticket(0);
             log.ordinal(slots[*topic], *position).is_some()
         });
@@ -289,17 +290,17 @@ impl World {
         for ((topic, position), written) in &self.written {
             let there = self.log.ordinal(self.slots[*topic], *position).is_some();
             assert!(
-                there || !written.promised,
+                there || !written.must_survive,
                 "topic {topic}: {position:?} is lost"
             );
         }
     }
 
-    /// After a crash and nothing else.
+    /// Checks recovery from a crash without corruption.
     fn check(mut self) {
         self.reopen(0);
         self.check_bodies();
-        self.check_goes_on();
+        self.check_appendable();
     }
 
     fn check_damaged(self) {
@@ -311,11 +312,11 @@ impl World {
         after.forged = self.forged;
         after.check_bodies();
         if !after.forged {
-            after.check_goes_on();
+            after.check_appendable();
         }
     }
 
-    /// What is read back is what was written, or is said to be unreadable.
+    /// Checks that each entry reads back unchanged or is reported as unreadable.
     fn check_bodies(&mut self) {
         for (topic, slot) in self.slots.into_iter().enumerate() {
             for ordinal in self.log.first(slot)..self.log.end(slot) {
@@ -331,15 +332,15 @@ impl World {
                     continue;
                 }
                 let written = self.written.get(&(topic, position));
-                let written = written.expect("an entry that nobody wrote");
+                let written = written.expect("the entry was appended");
                 assert_eq!(block.meta(at).sequence, written.sequence);
                 assert_eq!(block.body(at), body(written.sequence, written.bytes));
             }
         }
     }
 
-    /// It takes an append, which is there after the next crash.
-    fn check_goes_on(mut self) {
+    /// Checks that a new append survives another crash.
+    fn check_appendable(mut self) {
         let Some(position) = self.append(0, 100) else {
             return;
         };
@@ -361,7 +362,7 @@ fn body(sequence: u64, bytes: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Any bytes under the name of a segment.
+/// Checks recovery from arbitrary segment contents.
 fn check_any(files: Files) {
     if let Some(mut world) = recovers_twice(files) {
         world.forged = true;
@@ -369,7 +370,7 @@ fn check_any(files: Files) {
     }
 }
 
-/// Recovers, carries out the repairs and recovers again; nothing if it cannot be recovered at all.
+/// Recovers, repairs and recovers again. Returns `None` if the log is unrecoverable.
 fn recovers_twice(files: Files) -> Option<World> {
     let first = match files.recover(&options()) {
         Ok(first) => first,
@@ -377,7 +378,7 @@ fn recovers_twice(files: Files) -> Option<World> {
             assert_eq!(
                 files.recover(&options()).err(),
                 Some(error),
-                "the same answer again"
+                "recovery is deterministic"
             );
             return None;
         }
@@ -386,7 +387,7 @@ fn recovers_twice(files: Files) -> Option<World> {
     repaired.repair(&first.repairs);
     let second = repaired
         .recover(&options())
-        .expect("what recovers once recovers again");
+        .expect("a repaired log recovers");
     assert_eq!(first.topics, second.topics);
     assert_eq!(first.cursors, second.cursors);
     let counts = |r: &Recovered| (r.report.entries, r.report.ledgers, r.report.segments);
@@ -398,7 +399,7 @@ fn recovers_twice(files: Files) -> Option<World> {
 #[cfg(fuzzing)]
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 
-/// Runs the check over the given files: a finding under a debugger, without libFuzzer.
+/// Replays the given input files without libFuzzer, for debugging.
 #[cfg(not(fuzzing))]
 fn main() -> std::io::Result<()> {
     for path in std::env::args_os().skip(1) {
@@ -410,12 +411,12 @@ fn main() -> std::io::Result<()> {
 #[cfg(all(test, not(fuzzing)))]
 mod tests {
     #[test]
-    fn what_was_found_once_stays_fixed() {
+    fn regression_inputs_pass() {
         crate::inputs::findings("recover", super::check);
     }
 
     #[test]
-    fn generated_lives_and_damage_keep_every_promise() {
+    fn recovery_handles_generated_crashes_and_corruption() {
         crate::inputs::each(500, 300, super::check);
     }
 }

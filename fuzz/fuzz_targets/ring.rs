@@ -1,14 +1,11 @@
-//! Any sequence of operations on each kind of ring, beside a model of `VecDeque`s.
+//! Fuzzes each kind of ring against a `VecDeque` model.
 //!
-//! Oracle: the same values in the same order, nothing accepted beyond the capacity, nothing refused
-//! below it, everything dropped exactly once. Values own memory, so the address sanitizer sees one
-//! that is dropped twice and the leak sanitizer one that is not dropped.
-//!
-//! One thread only: what threads may see in between is the business of the loom models.
+//! Checks order, exact capacity and that each value is dropped once. Values are boxed, so that the
+//! sanitizers detect double drops and leaks. The loom models cover concurrency.
 #![cfg_attr(fuzzing, no_main)]
 
 #[cfg(all(test, not(fuzzing)))]
-#[expect(dead_code, reason = "nothing was found here yet")]
+#[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
 
 use std::collections::VecDeque;
@@ -18,10 +15,10 @@ use pelton_rings::{
     priority_ring, slots, spsc,
 };
 
-/// A value with its number, in memory of its own.
+/// A heap-allocated sequence number.
 type Value = Box<u64>;
 
-/// Credit of the lane rule, A3: full, and per data item.
+/// The control lane's maximum credit, and the credit it regains per data item.
 const CREDIT: (u32, u32) = (32, 8);
 
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +34,8 @@ enum Op {
     CloseReceiver,
 }
 
-/// The first byte says which ring and how large, then two bytes are an operation and its argument:
-/// dense, so that nearly every mutation is another sequence of operations.
+/// The first byte selects the ring and capacity, and each following pair an operation and its
+/// argument. The encoding is dense so that nearly every mutation changes the run.
 fn check(data: &[u8]) {
     let [shape, rest @ ..] = data else { return };
     let ops = rest.chunks_exact(2).map(|op| decode(op[0], op[1]));
@@ -66,8 +63,7 @@ fn decode(code: u8, argument: u8) -> Op {
     }
 }
 
-/// A bounded queue, exact: a place is free as soon as its value is popped, and a ring whose other
-/// end is gone fills up like any other.
+/// A bounded queue. Popping frees a slot immediately, and a disconnected ring still fills up.
 #[derive(Debug)]
 struct Model {
     capacity: usize,
@@ -96,7 +92,7 @@ impl Model {
         }
     }
 
-    /// Of `offered` values numbered from `next`, `accepted` went.
+    /// Checks and records a bulk push that accepted `accepted` of `offered` values.
     fn pushed_many(&mut self, offered: u64, accepted: usize) {
         let room = self.capacity - self.queue.len();
         assert_eq!(
@@ -146,7 +142,7 @@ impl Spsc {
                 Op::CloseReceiver => self.receiver = None,
             }
         }
-        // What was published before its sender went is still there, and nothing else.
+        // Published values outlive the sender.
         self.sender = None;
         if let Some(mut receiver) = self.receiver.take() {
             while let Some(value) = receiver.pop() {
@@ -162,7 +158,7 @@ impl Spsc {
         };
         let pushed = sender.push(self.model.value());
         if let Err(Full(value)) = &pushed {
-            assert_eq!(**value, self.model.next, "a refused value comes back");
+            assert_eq!(**value, self.model.next, "a rejected value is returned");
         }
         self.model.pushed(pushed.is_ok());
     }
@@ -177,7 +173,7 @@ impl Spsc {
         assert_eq!(
             values.count() + pushed,
             usize::from(n),
-            "what did not go stays here"
+            "rejected values stay with the caller"
         );
         self.model.pushed_many(u64::from(n), pushed);
     }
@@ -218,7 +214,7 @@ impl Spsc {
     }
 }
 
-/// A ring whose slots keep their buffers: a slot holds what was last written into it.
+/// A ring whose slots reuse their buffers.
 struct Slots {
     model: Model,
     sender: Option<SlotSender<Vec<u64>>>,
@@ -268,8 +264,8 @@ impl Slots {
         self.model.pushed(pushed.is_ok());
     }
 
-    /// A writer that panics half-way publishes nothing. (libFuzzer aborts on any panic, so that this
-    /// happens in `cargo test` only.)
+    /// Checks that a panicking writer publishes nothing. Runs only in `cargo test`, because
+    /// libFuzzer aborts on any panic.
     fn push_panicking(&mut self) {
         let Some(sender) = &mut self.sender else {
             return;
@@ -318,7 +314,7 @@ impl Slots {
     }
 }
 
-/// Two lanes, the lane rule and the doorbell.
+/// A two-lane priority ring with its doorbell.
 struct Priority {
     control: Model,
     data: Model,
@@ -330,7 +326,7 @@ struct Priority {
 
 impl Priority {
     fn new(capacity: usize) -> Priority {
-        // The lanes differ in size, so that one taken for the other shows.
+        // Different capacities expose swapped lanes.
         let (ring, receiver) = priority_ring(capacity, 2 * capacity);
         Priority {
             control: Model::new(capacity),
@@ -370,7 +366,7 @@ impl Priority {
         let pushed = self.ring.push_control(self.control.value());
         self.control.pushed(pushed.is_ok());
         match pushed {
-            Ok(wake) => self.rang(wake),
+            Ok(wake) => self.check_wake(wake),
             Err(Full(value)) => assert_eq!(*value, self.control.next),
         }
     }
@@ -379,7 +375,7 @@ impl Priority {
         let pushed = self.ring.push_data(self.data.value());
         self.data.pushed(pushed.is_ok());
         match pushed {
-            Ok(wake) => self.rang(wake),
+            Ok(wake) => self.check_wake(wake),
             Err(Full(value)) => assert_eq!(*value, self.data.next),
         }
     }
@@ -391,12 +387,12 @@ impl Priority {
         assert_eq!(pushed + batch.len(), usize::try_from(n).expect("a byte"));
         self.data.pushed_many(n, pushed);
         if pushed > 0 {
-            self.rang(wake);
+            self.check_wake(wake);
         }
     }
 
-    /// Exactly the first publish after an announced sleep wakes.
-    fn rang(&mut self, wake: Wake) {
+    /// Checks that only the first publish after an announced sleep requests a wake-up.
+    fn check_wake(&mut self, wake: Wake) {
         assert_eq!(wake == Wake::Needed, self.asleep);
         self.asleep = false;
     }
@@ -405,7 +401,7 @@ impl Priority {
         let (control, data) = (!self.control.queue.is_empty(), !self.data.queue.is_empty());
         match self.receiver.pop() {
             Some(Item::Control(value)) => {
-                assert!(self.credit > 0 || !data, "data is owed");
+                assert!(self.credit > 0 || !data, "the data lane is due");
                 self.credit -= u32::from(data);
                 self.control.popped(Some(*value));
             }
@@ -427,14 +423,10 @@ impl Priority {
         assert_eq!(self.receiver.control_len(), control);
         assert_eq!(self.receiver.data_len(), data);
         assert_eq!(self.ring.len(), control + data);
-        assert_eq!(
-            self.receiver.stalled(),
-            None,
-            "nobody is between claim and publish"
-        );
+        assert_eq!(self.receiver.stalled(), None, "no push is in progress");
     }
 
-    /// The sleeper's half of the protocol: announce, look again, stay awake if there is work.
+    /// Announces sleep, rechecks the ring, and stays awake if there is work.
     fn sleep(&mut self) {
         self.receiver.doorbell().announce();
         self.asleep = true;
@@ -448,7 +440,7 @@ impl Priority {
 #[cfg(fuzzing)]
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 
-/// Runs the check over the given files: a finding under a debugger, without libFuzzer.
+/// Replays the given input files without libFuzzer, for debugging.
 #[cfg(not(fuzzing))]
 fn main() -> std::io::Result<()> {
     for path in std::env::args_os().skip(1) {

@@ -1,20 +1,20 @@
-//! The state of a server's connection from any bytes, beside a connection that must notice nothing.
+//! Fuzzes one server connection while a second one checks that the server stays responsive.
 //!
-//! An input is a script: each of its steps sends a valid command with small ids, so that they meet, a
-//! recorded frame with changes, or bytes as they are; the first byte says whether CONNECT comes first.
-//! Then the client says no more, and reads to the end.
+//! Each step of an input sends a valid command with small ids that often collide, a mutated
+//! recorded frame, or raw bytes. The first byte decides whether CONNECT is sent first. The client
+//! then stops writing and reads until EOF.
 //!
-//! Oracles: no panic; the connection ends; what it was answered are frames that servers send; the witness is
-//! served. Memory is held to the limit that libFuzzer is given, with a new server now and then, because
-//! topics stay.
+//! The server must not panic, must close the connection, and must reply only with valid server
+//! frames. Topics accumulate, so it is restarted periodically to stay within libFuzzer's memory
+//! limit.
 #![cfg_attr(fuzzing, no_main)]
 #![expect(
     clippy::disallowed_types,
-    reason = "it is a client, on the other side of a socket"
+    reason = "the fuzzer is a blocking TCP client"
 )]
 
 #[cfg(all(test, not(fuzzing)))]
-#[expect(dead_code, reason = "nothing was found here yet")]
+#[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
 
 use std::cell::RefCell;
@@ -35,13 +35,13 @@ use pelton_wire::{
     MessageId, MessageMetadata, Split, Values, encode, encode_before, encode_entry_before, split,
 };
 
-/// A server lives for so many inputs.
+/// Number of inputs between server restarts.
 const INPUTS_PER_SERVER: u32 = 2_000;
 
-/// Nothing takes so long: a connection that has not ended then is held for ever.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// A connection still open after this long is considered hung.
+const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// One frame of each command, to begin with.
+/// One recorded frame per command, as a basis for mutation.
 static RECORDED: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let lines = include_str!("../../crates/wire/tests/data/every_field.tsv").lines();
     lines
@@ -57,11 +57,11 @@ fn recorded(line: &str) -> Vec<u8> {
 }
 
 thread_local! {
-    static SERVED: RefCell<Option<Served>> = const { RefCell::new(None) };
+    static SERVED: RefCell<Option<Fixture>> = const { RefCell::new(None) };
 }
 
-/// A server, and one who is served by it.
-struct Served {
+/// A server and a well-behaved connection to it.
+struct Fixture {
     runtime: Runtime,
     server: Server,
     address: String,
@@ -69,8 +69,8 @@ struct Served {
     inputs_left: u32,
 }
 
-impl Served {
-    fn start() -> Served {
+impl Fixture {
+    fn start() -> Fixture {
         let runtime = pelton_shard::open(EngineOptions::default()).expect("an engine in memory");
         let serving = Serving {
             addresses: vec!["127.0.0.1:0".parse().expect("an address")],
@@ -88,7 +88,7 @@ impl Served {
         let mut hello = Vec::new();
         encode(connect_command(), &mut hello);
         witness.write_all(&hello).expect("it listens");
-        Served {
+        Fixture {
             runtime,
             server,
             address,
@@ -99,13 +99,13 @@ impl Served {
 
     fn check(&mut self, script: &[u8]) {
         let mut stream = connect(&self.address);
-        // It may close before it has taken all of it.
+        // The server may close the connection before reading everything.
         let _ = stream.write_all(script);
         let _ = stream.shutdown(Shutdown::Write);
         let mut answers = Vec::new();
         if let Err(error) = stream.read_to_end(&mut answers) {
             let reset = error.kind() == std::io::ErrorKind::ConnectionReset;
-            assert!(reset, "the connection does not end: {error}");
+            assert!(reset, "the connection was not closed: {error}");
         }
         of_a_server(&answers);
         self.witness_is_served();
@@ -114,14 +114,16 @@ impl Served {
     fn witness_is_served(&mut self) {
         let mut ping = Vec::new();
         encode(Ping {}, &mut ping);
-        self.witness.write_all(&ping).expect("it is not closed");
+        self.witness
+            .write_all(&ping)
+            .expect("the witness is connected");
         let mut received = Vec::new();
         loop {
             let mut piece = [0; 1 << 10];
-            let read = self.witness.read(&mut piece).expect("it is answered");
+            let read = self.witness.read(&mut piece).expect("the server replies");
             assert!(read > 0, "the witness was closed");
             received.extend_from_slice(&piece[..read]);
-            // CONNECTED comes in front of its first one.
+            // The first PONG is preceded by CONNECTED.
             if received.ends_with(&pong()) {
                 return;
             }
@@ -137,13 +139,13 @@ fn pong() -> Vec<u8> {
 
 fn connect(address: &str) -> TcpStream {
     let stream = TcpStream::connect(address).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-    stream.set_write_timeout(Some(PATIENCE)).expect("a socket");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    stream.set_write_timeout(Some(TIMEOUT)).expect("a socket");
     stream
 }
 
 fn of_a_server(mut answers: &[u8]) {
-    // The last one may be cut off: the connection was closed while it was written.
+    // Closing the connection may truncate the last frame.
     while let Split::Whole { frame, bytes } = split(answers, u32::MAX).expect("frames") {
         let sender = frame.command.sender();
         assert_ne!(sender, Sender::Client, "{:?}", frame.command);
@@ -162,22 +164,22 @@ fn connect_command() -> Connect<'static> {
 fn check(data: &[u8]) {
     let script = script(data);
     SERVED.with_borrow_mut(|served| {
-        let alive = served.get_or_insert_with(Served::start);
+        let alive = served.get_or_insert_with(Fixture::start);
         alive.check(&script);
         alive.inputs_left -= 1;
         if alive.inputs_left == 0
-            && let Some(Served {
+            && let Some(Fixture {
                 runtime, server, ..
             }) = served.take()
         {
             server.drain();
-            let report = runtime.shutdown(PATIENCE, false);
+            let report = runtime.shutdown(TIMEOUT, false);
             assert!(report.clean, "{report}");
         }
     });
 }
 
-/// What a client sends, by the bytes of an input.
+/// Decodes an input into the bytes that the client sends.
 fn script(data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let Some((&first, mut rest)) = data.split_first() else {
@@ -196,7 +198,7 @@ fn script(data: &[u8]) -> Vec<u8> {
             }
             23 => {
                 let taken = rest.len().min(2 * (usize::from(*b) % 8));
-                changed(*a, &rest[..taken], &mut out);
+                mutated(*a, &rest[..taken], &mut out);
                 rest = &rest[taken..];
             }
             kind => valid(kind, *a, *b, &mut out),
@@ -205,8 +207,8 @@ fn script(data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A recorded frame of which each pair of bytes, place and value, changes one; its lengths stay.
-fn changed(which: u8, changes: &[u8], out: &mut Vec<u8>) {
+/// Applies (offset, value) pairs to a recorded frame, preserving its length fields.
+fn mutated(which: u8, changes: &[u8], out: &mut Vec<u8>) {
     let mut frame = RECORDED[usize::from(which) % RECORDED.len()].clone();
     for [place, value] in changes.as_chunks().0 {
         let places = frame.len() - 8;
@@ -358,7 +360,7 @@ fn publish(producer_id: u64, payload: u8, out: &mut Vec<u8>) {
 #[cfg(fuzzing)]
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 
-/// Runs the check over the given files: a finding under a debugger, without libFuzzer.
+/// Replays the given input files without libFuzzer, for debugging.
 #[cfg(not(fuzzing))]
 fn main() -> std::io::Result<()> {
     for path in std::env::args_os().skip(1) {
@@ -370,7 +372,7 @@ fn main() -> std::io::Result<()> {
 #[cfg(all(test, not(fuzzing)))]
 mod tests {
     #[test]
-    fn any_script_ends_and_its_neighbour_is_served_on_generated_inputs() {
+    fn generated_scripts_terminate_and_do_not_affect_other_connections() {
         crate::inputs::each(3_000, 120, super::check);
     }
 }

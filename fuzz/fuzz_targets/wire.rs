@@ -1,15 +1,19 @@
-//! The wire protocol from any bytes.
+//! Fuzzes the wire protocol.
 //!
-//! The first byte of an input chooses what the rest is: a stream as it came from a socket, the envelope
-//! of a command, changes to a recorded frame, the covered part of an entry, or the payload of a batch.
+//! The first byte selects how the rest is used: as a socket stream, a command envelope, mutations
+//! of a recorded frame, the checksummed part of an entry, or a batch payload.
 //!
-//! Oracles: no panic; a frame cut anywhere asks for more, or fails as the whole does; decode, encode,
-//! decode gives the same command; what an entry says to store ends as the content does; a batch is never
-//! longer than its bytes.
+//! Checked properties:
+//!
+//! - Decoding does not panic.
+//! - A truncated frame is incomplete or fails like the whole frame.
+//! - Decoded commands survive a round trip.
+//! - The stored part of an entry ends where its content does.
+//! - A batch yields no more messages than its bytes can hold.
 #![cfg_attr(fuzzing, no_main)]
 
 #[cfg(all(test, not(fuzzing)))]
-#[expect(dead_code, reason = "nothing was found here yet")]
+#[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
 
 use std::sync::LazyLock;
@@ -22,7 +26,7 @@ use pelton_wire::{
 /// Small, so that inputs reach it.
 const FRAME_BYTES_MAX: u32 = 2_000;
 
-/// One frame of each command, to begin with.
+/// One recorded frame per command, as a basis for mutation.
 static RECORDED: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let lines = include_str!("../../crates/wire/tests/data/every_field.tsv").lines();
     lines
@@ -44,7 +48,7 @@ fn check(data: &[u8]) {
     match kind % 5 {
         0 => stream(rest),
         1 => stream(&framed(rest)),
-        2 => stream(&changed(rest)),
+        2 => stream(&mutated(rest)),
         3 => entry(&[&checksum_of(rest), rest].concat()),
         _ => batch(rest),
     }
@@ -56,8 +60,8 @@ fn framed(envelope: &[u8]) -> Vec<u8> {
     [lengths.as_flattened(), envelope].concat()
 }
 
-/// A recorded frame of which each pair of bytes, place and value, changes one; its lengths stay.
-fn changed(changes: &[u8]) -> Vec<u8> {
+/// Applies (offset, value) pairs to a recorded frame, preserving its length fields.
+fn mutated(changes: &[u8]) -> Vec<u8> {
     let Some((which, changes)) = changes.split_first() else {
         return Vec::new();
     };
@@ -88,7 +92,7 @@ fn stream(mut received: &[u8]) {
     }
 }
 
-/// Fewer bytes never say something else than all of them.
+/// Checks that no prefix of a frame contradicts the result for the whole.
 fn cut(frame: &[u8], expected: Option<ProtocolError>) {
     for length in [
         1,
@@ -110,10 +114,10 @@ fn cut(frame: &[u8], expected: Option<ProtocolError>) {
 fn stable(command: Command<'_>, content: &[u8]) {
     let once = encoded(command, content);
     let Ok(Split::Whole { frame, bytes }) = split(&once, u32::MAX) else {
-        panic!("what was encoded is not a frame: {command:?}");
+        panic!("encoded an invalid frame: {command:?}");
     };
     assert_eq!((bytes, frame.content), (once.len(), content));
-    // Compared as bytes, because a rate may be no number.
+    // Compare the bytes, because a rate may be NaN.
     assert_eq!(encoded(frame.command, content), once, "{command:?}");
 }
 
@@ -129,7 +133,7 @@ fn entry(content: &[u8]) {
         return;
     };
     assert!(content.ends_with(entry.stored) && entry.stored.ends_with(entry.payload));
-    let again = Entry::trusted(entry.stored).expect("it was understood before");
+    let again = Entry::trusted(entry.stored).expect("the input already parsed once");
     assert_eq!(
         (again.metadata, again.payload),
         (entry.metadata, entry.payload)
@@ -137,7 +141,7 @@ fn entry(content: &[u8]) {
     let mut built = Vec::new();
     encode_entry_before(&entry.metadata, entry.payload, &mut built);
     built.extend_from_slice(entry.payload);
-    let built = Entry::received(&built).expect("we made it");
+    let built = Entry::received(&built).expect("the encoder's output is valid");
     assert_eq!(
         (built.metadata, built.payload),
         (entry.metadata, entry.payload)
@@ -149,14 +153,14 @@ fn entry(content: &[u8]) {
 
 fn batch(payload: &[u8]) {
     let count = Batch::new(payload, u32::MAX).count();
-    // Each has a length and a size at least; the last one found may be an error.
+    // A message takes at least 6 bytes, and the last item may be an error.
     assert!(count <= payload.len() / 6 + 1);
 }
 
 #[cfg(fuzzing)]
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 
-/// Runs the check over the given files: a finding under a debugger, without libFuzzer.
+/// Replays the given input files without libFuzzer, for debugging.
 #[cfg(not(fuzzing))]
 fn main() -> std::io::Result<()> {
     for path in std::env::args_os().skip(1) {
@@ -168,7 +172,7 @@ fn main() -> std::io::Result<()> {
 #[cfg(all(test, not(fuzzing)))]
 mod tests {
     #[test]
-    fn any_bytes_are_refused_or_understood_on_generated_inputs() {
+    fn generated_inputs_are_decoded_or_rejected() {
         crate::inputs::each(30_000, 300, super::check);
     }
 }

@@ -1,4 +1,4 @@
-//! The child: a synced load that says what it was promised, until it is killed.
+//! The child process, which runs a synced workload and prints its confirmations until killed.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -6,20 +6,19 @@ use std::path::Path;
 
 use pelton::{Consumer, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
-/// Set to the directory in the child's environment.
+/// Environment variable with the child's data directory.
 pub(crate) const DIR_VARIABLE: &str = "PELTON_CRASH_CHILD_DIR";
 /// The first number to publish.
 pub(crate) const FIRST_VARIABLE: &str = "PELTON_CRASH_CHILD_FIRST";
 
-/// Set if the topic moves between two shards all the time.
+/// Set if the topic migrates continuously between two shards.
 pub(crate) const MOVES_VARIABLE: &str = "PELTON_CRASH_CHILD_MOVES";
 
 pub(crate) const TOPIC: &str = "crash";
 pub(crate) const SUBSCRIPTION: &str = "checked";
 pub(crate) const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// The payload of message `number`: checkable, and of a size that depends on it (8 to 3,007 bytes),
-/// so that blocks end everywhere.
+/// Returns a verifiable payload. Sizes range from 8 to 3,007 bytes to vary the block boundaries.
 pub(crate) fn payload(number: u64) -> Vec<u8> {
     let bytes = usize::try_from(number.wrapping_mul(2_654_435_761) % 3_000).expect("small");
     let mut payload = number.to_le_bytes().to_vec();
@@ -27,7 +26,7 @@ pub(crate) fn payload(number: u64) -> Vec<u8> {
     payload
 }
 
-/// The number of a payload, if every byte of it is right.
+/// Returns the message number if the payload is intact.
 pub(crate) fn number(bytes: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?);
     (payload(number) == bytes).then_some(number)
@@ -53,8 +52,8 @@ pub(crate) fn subscribe(engine: &Engine) -> Consumer {
         .expect("the subscription attaches")
 }
 
-/// Runs the load for ever if this process was started as the child.
-pub(crate) fn run_if_asked() -> bool {
+/// Runs the workload forever if this process is the child.
+pub(crate) fn run_if_child() -> bool {
     let Ok(dir) = std::env::var(DIR_VARIABLE) else {
         return false;
     };
@@ -68,15 +67,15 @@ pub(crate) fn run_if_asked() -> bool {
     let topic = engine.topic(TOPIC).open().expect("the topic opens");
     let mut producer = topic.producer().open().expect("the producer attaches");
     let mut out = std::io::stdout();
-    // The test harness has begun a line, in which the parent would not find what is said first.
+    // End the test harness's line, so that the parent can parse the first confirmation.
     writeln!(out).expect("the parent reads");
     let mut moving = None;
     let mut owed: VecDeque<(u64, Receipt)> = VecDeque::new();
     let mut acked: Vec<u64> = Vec::new();
     for next in first.. {
-        let receipt = producer.send(payload(next)).expect("the log takes it");
+        let receipt = producer.send(payload(next)).expect("send succeeds");
         owed.push_back((next, receipt));
-        // A burst of up to 16 in flight, so that commits hold one message and many.
+        // Vary the messages in flight up to 16, so that commits differ in size.
         while owed.len() > (next % 16) as usize {
             let (number, receipt) = owed.pop_front().expect("not empty");
             receipt.wait().expect("it becomes durable");
@@ -89,13 +88,13 @@ pub(crate) fn run_if_asked() -> bool {
                 moving = None;
                 match moved {
                     Ok(_) => writeln!(out, "m {next}").expect("the parent reads"),
-                    // By a slow disk. The parent sees to it that some succeed.
+                    // A slow disk may abort a migration. The parent checks that some succeed.
                     Err(error) => assert!(matches!(error, MoveError::Refused { .. }), "{error}"),
                 }
             }
         }
-        while let Some(delivery) = consumer.try_recv().expect("the consumer lives") {
-            // Every fifth stays unacked: holes in the cursor.
+        while let Some(delivery) = consumer.try_recv().expect("the consumer is open") {
+            // Leave every fifth message unacked to create holes in the cursor.
             let number = number(delivery.payload()).expect("an intact payload");
             if number.is_multiple_of(5) {
                 delivery.keep();

@@ -1,5 +1,5 @@
-//! Disks that are full, read-only or failing, through the API: every error has a type and one line,
-//! nothing receipted is lost, nothing refused is stored, and every call comes back.
+//! The public API on full, read-only and failing disks. Errors must be typed and fit one line,
+//! receipted messages must survive, rejected ones must not be stored, and no call may hang.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
@@ -19,13 +19,13 @@ use crate::power::{LoopDisk, Tmpfs};
 
 /// Reached only by a call that hangs.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// More than any of these disks takes.
+/// More than any test disk can hold.
 const MESSAGES_MAX: u64 = 1_000_000;
-/// In flight at a time.
+/// Maximum number of messages in flight.
 const WINDOW: u64 = 16;
 
-/// Gives what `work` gives; if that takes too long, something hangs.
-fn in_time<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+/// Runs `work`, panicking if it exceeds the deadline.
+fn with_deadline<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, ended) = mpsc::channel();
     let worker = std::thread::Builder::new().spawn(move || done.send(work()));
     let worker = worker.expect("a thread");
@@ -33,13 +33,13 @@ fn in_time<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'sta
         Ok(value) => value,
         Err(mpsc::RecvTimeoutError::Timeout) => panic!("{what} did not end in {DEADLINE:?}"),
         Err(mpsc::RecvTimeoutError::Disconnected) => {
-            let panicked = worker.join().expect_err("it gave nothing");
+            let panicked = worker.join().expect_err("the worker returned no result");
             std::panic::resume_unwind(panicked)
         }
     }
 }
 
-/// One line that says what to do, with these words in it.
+/// Asserts that the error is one descriptive line that contains `words`.
 fn check_text(error: &dyn Error, words: &[&str]) {
     let text = error.to_string();
     println!("{text}");
@@ -49,19 +49,18 @@ fn check_text(error: &dyn Error, words: &[&str]) {
     }
 }
 
-/// What became of the messages that were sent.
+/// Outcomes of the sent messages.
 #[derive(Debug, Default)]
 struct Sent {
     receipted: BTreeSet<u64>,
-    /// Not stored, for sure.
+    /// Messages reported as not stored.
     refused: BTreeSet<u64>,
-    /// The first that was not stored, or may not be, and why the producer took no more.
+    /// The first failed receipt.
     receipt_error: Option<ReceiptError>,
     send_error: Option<SendError>,
 }
 
-/// Sends from `first` on, up to `WINDOW` in flight, until the producer takes no more or so many are
-/// receipted.
+/// Sends messages numbered from `first` until sending fails or `receipts` are confirmed.
 fn send(producer: &mut Producer, first: u64, receipts: u64) -> Sent {
     let mut sent = Sent::default();
     let mut owed: Vec<(u64, Receipt)> = Vec::new();
@@ -103,19 +102,19 @@ impl Sent {
         }
     }
 
-    /// Opens a healthy directory: all that was receipted is there, in order, and nothing refused.
+    /// Reopens `dir` and checks that it has all receipted messages in order, and no rejected ones.
     fn check(&self, dir: &Path) -> (Engine, Consumer) {
         let engine = open(dir);
         let mut consumer = subscribe(&engine);
         let mut seen: Vec<u64> = Vec::new();
         while seen.len() < self.receipted.len() || seen.last() < self.receipted.last() {
             let delivery = consumer.recv_timeout(DEADLINE);
-            let delivery = delivery.expect("the consumer lives");
+            let delivery = delivery.expect("the consumer is open");
             let delivery = delivery.unwrap_or_else(|| panic!("after {seen:?}: {self:?}"));
             seen.push(number(delivery.payload()).expect("an intact payload"));
             delivery.keep();
         }
-        while let Some(delivery) = consumer.try_recv().expect("the consumer lives") {
+        while let Some(delivery) = consumer.try_recv().expect("the consumer is open") {
             seen.push(number(delivery.payload()).expect("an intact payload"));
             delivery.keep();
         }
@@ -134,7 +133,7 @@ fn producer(engine: &Engine) -> Producer {
     topic.producer().open().expect("the producer attaches")
 }
 
-/// Fills the file system to the last block; gone when it is removed.
+/// Fills the file system and returns the path to remove to free it.
 fn fill(dir: &Path) -> PathBuf {
     let path = dir.join("balloon");
     let mut options = std::fs::OpenOptions::new();
@@ -152,7 +151,7 @@ fn fill(dir: &Path) -> PathBuf {
     path
 }
 
-/// Every file under `dir` with what is in it.
+/// Returns the path and contents of every file under `dir`.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).expect("a directory") {
@@ -169,13 +168,13 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
+fn full_disk_rejects_publishes_until_acks_free_space() {
     let disk = match LoopDisk::new() {
         Ok(disk) => disk,
         Err(why) => return crate::skip::skip("mount", why),
     };
     let (root, dir) = (disk.path().to_owned(), disk.path().join("data"));
-    in_time("a full disk", move || {
+    with_deadline("a full disk", move || {
         let engine = open(&dir);
         let mut consumer = subscribe(&engine);
         let mut producer = producer(&engine);
@@ -191,9 +190,9 @@ fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
         }
         sent.receipted.extend(&rest.receipted);
         sent.refused.extend(&rest.refused);
-        // Everything else goes on, or says why not.
+        // Other operations either work or return a clear error.
         engine.stats().expect("statistics need no disk");
-        let delivery = consumer.try_recv().expect("the consumer lives");
+        let delivery = consumer.try_recv().expect("the consumer is open");
         delivery.expect("what is stored is delivered").keep();
         if let Err(error) = engine.topic("another").open() {
             assert!(matches!(error, TopicError::Metadata { .. }), "{error}");
@@ -218,10 +217,10 @@ fn a_full_disk_refuses_and_keeps_and_acks_make_room() {
             let delivery = consumer.recv_timeout(DEADLINE).expect("it lives");
             delivery.expect("it is stored").ack();
         }
-        consumer.flush_acks().expect("acks have room kept for them");
-        // Room is made by the shard in its own time: each answer ends a round trip to it.
+        consumer.flush_acks().expect("space is reserved for acks");
+        // The shard frees space asynchronously. Each retry is a round trip to it.
         let receipt = loop {
-            engine.stats().expect("the engine lives");
+            engine.stats().expect("the engine is running");
             match producer.send(payload(30_000)) {
                 Ok(receipt) => break receipt,
                 Err(error) => assert!(matches!(error, SendError::DiskFull { .. }), "{error}"),
@@ -249,7 +248,7 @@ fn a_read_only_disk_is_refused_and_unchanged() {
     let before = files(disk.path());
     for dir in [dir.clone(), disk.path().join("new")] {
         let path = dir.clone();
-        let refused = in_time("opening", move || Engine::builder(dir).open().map(drop));
+        let refused = with_deadline("opening", move || Engine::builder(dir).open().map(drop));
         let error = refused.expect_err("nothing can be written");
         check_text(&error, &[&path.display().to_string(), "check"]);
     }
@@ -258,23 +257,22 @@ fn a_read_only_disk_is_refused_and_unchanged() {
     drop(sent.check(&dir));
 }
 
-/// What is true of every engine whose log was poisoned under this load.
+/// Checks the behavior of an engine whose log is poisoned.
 fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
-    let error = sent.send_error.clone().expect("the log takes no more");
+    let error = sent.send_error.clone().expect("the log rejects writes");
     assert!(matches!(error, SendError::Poisoned { .. }), "{error}");
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
     let error = sent.receipt_error.clone().expect("one was in flight");
     assert!(matches!(error, ReceiptError::Unknown { .. }), "{error}");
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
     engine.stats().expect("statistics need no disk");
-    if let Some(delivery) = consumer.try_recv().expect("the consumer lives") {
+    if let Some(delivery) = consumer.try_recv().expect("the consumer is open") {
         delivery.ack();
     }
     let error = consumer.flush_acks().expect_err("acks need the log");
     assert!(matches!(error, AckError::NotDurable { .. }), "{error}");
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
-    // A new topic is metadata first, whose file may still have had room on a disk that is full; what is
-    // known meets the log.
+    // Creating a topic writes only metadata at first, which may still fit on a full disk.
     match engine.topic("another").open() {
         Ok(another) => check_refused(&another),
         Err(error @ TopicError::Metadata { .. }) => check_text(&error, &["meta.redb", "try again"]),
@@ -290,7 +288,7 @@ fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
     assert!(!report.clean && report.running.is_empty(), "{report}");
 }
 
-/// A topic of a poisoned log takes nothing.
+/// Checks that a topic on a poisoned log rejects publishes.
 fn check_refused(topic: &pelton::Topic) {
     let mut producer = topic.producer().open().expect("attaching needs no disk");
     let receipt = producer.send(payload(0)).map(|receipt| receipt.wait());
@@ -301,7 +299,7 @@ fn check_refused(topic: &pelton::Topic) {
     assert!(refused, "{receipt:?}");
 }
 
-/// Set in the child of [`a_write_that_fails_poisons_the_log`], to its directory.
+/// Environment variable with the directory for the child of [`a_write_that_fails_poisons_the_log`].
 const LIMITED: &str = "PELTON_LIMITED_DIR";
 
 #[test]
@@ -309,26 +307,26 @@ fn a_write_that_fails_poisons_the_log() {
     if let Some(dir) = std::env::var_os(LIMITED) {
         for durability in [Durability::Synced, Durability::Written] {
             let dir = Path::new(&dir).join(format!("{durability:?}"));
-            in_time("a failing write", move || write_fails(&dir, durability));
+            with_deadline("a failing write", move || write_fails(&dir, durability));
         }
         return;
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    // The signal that goes with the failure is inherited as ignored.
+    // Ignore SIGXFSZ in a shell, so that the child inherits the disposition.
     let mut child = Command::new("sh");
     child.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""]);
     child.arg(std::env::current_exe().expect("a test binary"));
     child.args(["--exact", "faults::a_write_that_fails_poisons_the_log"]);
     child.args(["--nocapture", "--test-threads=1"]);
     child.env(LIMITED, dir.path());
-    // By way of a pipe: what it says may not meet the limit.
+    // Capture the output in a pipe, to which the file size limit does not apply.
     let output = child.output().expect("a shell");
     println!("{}", String::from_utf8_lossy(&output.stdout));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");
 }
 
-/// Every write beyond the first pages of any file fails with EFBIG from some moment on.
+/// Lowers the file size limit so that writes past the first pages fail with EFBIG.
 fn write_fails(dir: &Path, durability: Durability) {
     let engine = open(dir);
     let other = engine.topic("other").durability(durability);
@@ -336,13 +334,13 @@ fn write_fails(dir: &Path, durability: Durability) {
     let consumer = subscribe(&engine);
     let mut producer = producer(&engine);
     let mut sent = send(&mut producer, 0, 200);
-    let (soft, hard) = getrlimit(Resource::RLIMIT_FSIZE).expect("there is a limit");
-    setrlimit(Resource::RLIMIT_FSIZE, 4_096, hard).expect("it may be lowered");
+    let (soft, hard) = getrlimit(Resource::RLIMIT_FSIZE).expect("getrlimit succeeds");
+    setrlimit(Resource::RLIMIT_FSIZE, 4_096, hard).expect("the limit can be lowered");
     let rest = send(&mut producer, 10_000, MESSAGES_MAX);
     drop(producer);
     check_poisoned(engine, consumer, &rest);
     assert!(rest.receipted.is_empty(), "nothing can have been written");
-    setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("and raised again");
+    setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("the limit can be restored");
     sent.refused.extend(rest.refused);
     drop(sent.check(dir));
 }
@@ -355,15 +353,15 @@ fn a_sync_that_fails_poisons_the_log() {
             Err(why) => return crate::skip::skip("mount", why),
         };
         let dir = disk.path().join("data");
-        let sent = in_time("a failing sync", move || sync_fails(&dir, durability));
+        let sent = with_deadline("a failing sync", move || sync_fails(&dir, durability));
         disk.heal();
         let dir = disk.path().join("data");
-        in_time("the reopen", move || drop(sent.check(&dir)));
+        with_deadline("the reopen", move || drop(sent.check(&dir)));
     }
 }
 
-/// The disk has less room than its file system believes. With a `written` topic in the log, writes go
-/// to the page cache and it is the sync that fails.
+/// Fills a thin-provisioned disk. With a `Written` topic, writes reach the page cache and only the
+/// sync fails.
 fn sync_fails(dir: &Path, durability: Durability) -> Sent {
     let engine = Engine::builder(dir).open().expect("it opens");
     let other = engine.topic("other").durability(durability);
@@ -377,16 +375,15 @@ fn sync_fails(dir: &Path, durability: Durability) -> Sent {
     sent
 }
 
-/// A small disk that another program fills and frees again, while one subscription keeps what the other
-/// has acked: the flush behind it comes back.
+/// Another program fills and frees the disk while a second subscription retains the acked entries.
 #[test]
-fn a_flush_ends_after_a_disk_was_full_and_is_not() {
+fn ack_flush_completes_after_disk_space_returns() {
     let disk = match Tmpfs::new(12 << 20) {
         Ok(disk) => disk,
         Err(why) => return crate::skip::skip("mount", why),
     };
     let root = disk.path().to_owned();
-    in_time("a flush", move || {
+    with_deadline("a flush", move || {
         let engine = Engine::builder(root.join("data"))
             .segment_bytes(256 << 10)
             .open();
@@ -408,10 +405,10 @@ fn a_flush_ends_after_a_disk_was_full_and_is_not() {
                 Err(SendError::DiskFull { .. }) => refusals += 1,
                 Err(error) => panic!("{error}"),
             }
-            while let Some(delivery) = quick.try_recv().expect("the consumer lives") {
+            while let Some(delivery) = quick.try_recv().expect("the consumer is open") {
                 delivery.ack();
             }
-            while let Some(delivery) = slow.try_recv().expect("the consumer lives") {
+            while let Some(delivery) = slow.try_recv().expect("the consumer is open") {
                 kept_bytes += delivery.payload().len();
                 kept.push_back(delivery);
             }
@@ -426,14 +423,14 @@ fn a_flush_ends_after_a_disk_was_full_and_is_not() {
         if let Err(error) = producer.flush() {
             assert_eq!(error, ReceiptError::DiskFull);
         }
-        // The shard finds the room in its own time, which refused sends do not wait for.
+        // The shard notices the free space asynchronously, so retry rejected sends.
         loop {
             match producer.send("again").map(|receipt| receipt.wait()) {
                 Ok(Ok(_)) => break,
                 Err(SendError::DiskFull { .. }) | Ok(Err(ReceiptError::DiskFull)) => {}
                 other => panic!("{other:?}"),
             }
-            engine.stats().expect("the engine lives");
+            engine.stats().expect("the engine is running");
         }
     });
 }

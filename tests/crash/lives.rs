@@ -1,4 +1,4 @@
-//! The parent: kills a child, opens what it left, compares with what it was told.
+//! The parent process, which kills the child and checks the recovered data against its output.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -9,43 +9,43 @@ use std::time::Duration;
 use crate::child::{DIR_VARIABLE, FIRST_VARIABLE, MOVES_VARIABLE, number, open_on, subscribe};
 use crate::power::LoopDisk;
 
-pub(crate) struct Lives {
-    home: Home,
+pub(crate) struct CrashLoop {
+    home: Storage,
     seed: u64,
     runs: u32,
-    /// First number the next child publishes: above all that any child can have published.
+    /// First message number for the next child, above any published so far.
     next: u64,
     receipted: BTreeSet<u64>,
     acked: BTreeSet<u64>,
-    /// About to be acked: gone or not, either is right.
+    /// Messages with an unconfirmed ack, which may or may not be redelivered.
     undecided: BTreeSet<u64>,
     reopen_ms_max: u128,
-    /// The topic moves between two shards all the time.
+    /// Whether the topic migrates continuously between two shards.
     moving: bool,
     moves: u64,
     receipts: u64,
     redelivered: u64,
 }
 
-/// Where the data is, and so how a life ends.
-pub(crate) enum Home {
-    /// By SIGKILL: the page cache survives.
+/// The data location, which determines the kind of crash.
+pub(crate) enum Storage {
+    /// SIGKILL: the page cache survives.
     Directory(tempfile::TempDir),
-    /// By a power cut: what was not synced may be gone.
+    /// Power cut: unsynced data may be lost.
     Disk(LoopDisk),
 }
 
-impl Home {
+impl Storage {
     fn path(&self) -> &Path {
         match self {
-            Home::Directory(dir) => dir.path(),
-            Home::Disk(disk) => disk.path(),
+            Storage::Directory(dir) => dir.path(),
+            Storage::Disk(disk) => disk.path(),
         }
     }
 }
 
-impl Lives {
-    pub(crate) fn new(home: Home, seed: u64) -> Self {
+impl CrashLoop {
+    pub(crate) fn new(home: Storage, seed: u64) -> Self {
         Self {
             home,
             seed,
@@ -62,8 +62,8 @@ impl Lives {
         }
     }
 
-    /// The same of a topic that moves.
-    pub(crate) fn moving(home: Home, seed: u64) -> Self {
+    /// Like `new`, with a continuously migrating topic.
+    pub(crate) fn moving(home: Storage, seed: u64) -> Self {
         let moving = true;
         Self {
             moving,
@@ -82,23 +82,23 @@ impl Lives {
     pub(crate) fn end_one_and_check(&mut self) {
         self.runs += 1;
         let mut child = self.start();
-        let promises = self.random(3_000);
-        let mut highest = self.listen(&mut child, promises);
-        // However many promises the first move takes.
+        let confirmations = self.random(3_000);
+        let mut highest = self.listen(&mut child, confirmations);
+        // Wait for the first migration.
         for _ in 0..100_000 {
             if !self.moving || self.moves > 0 {
                 break;
             }
             highest = highest.max(self.listen(&mut child, 1));
         }
-        if let Home::Disk(disk) = &self.home {
+        if let Storage::Disk(disk) = &self.home {
             disk.cut(&child);
         }
         child.kill().expect("the child is killed");
-        // What it still managed to say before it died counts as well.
+        // Read the confirmations printed just before the kill.
         let highest = highest.max(self.listen(&mut child, u64::MAX));
         child.wait().expect("the child is gone");
-        if let Home::Disk(disk) = &self.home {
+        if let Storage::Disk(disk) = &self.home {
             disk.swap();
         }
         self.next = self.next.max(highest + 10_000);
@@ -123,13 +123,13 @@ impl Lives {
             .expect("the child starts")
     }
 
-    /// Reads up to `promises` lines; returns the highest number seen.
-    fn listen(&mut self, child: &mut Child, promises: u64) -> u64 {
+    /// Reads up to `confirmations` lines; returns the highest number seen.
+    fn listen(&mut self, child: &mut Child, confirmations: u64) -> u64 {
         let mut highest = self.next;
         let stdout = child.stdout.as_mut().expect("piped");
         let mut lines = BufReader::with_capacity(1, stdout);
         let (mut line, mut heard) = (String::new(), 0);
-        while heard < promises && lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
+        while heard < confirmations && lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
             if let Some(told) = line.trim_end_matches('\n').split_once(' ')
                 && line.ends_with('\n')
                 && let Ok(number) = told.1.parse::<u64>()
@@ -149,7 +149,7 @@ impl Lives {
         highest
     }
 
-    /// Opens the directory: all that was receipted and not acked is there, in order, each once.
+    /// Checks that every receipted, unacked message is recovered once and in order.
     fn check(&mut self) {
         let clock = pelton::Clock::new();
         let started_ns = clock.now_ns();
@@ -163,10 +163,10 @@ impl Lives {
         for _ in 0..backlog {
             let delivery = consumer
                 .recv_timeout(Duration::from_secs(60))
-                .expect("the consumer lives")
+                .expect("the consumer is open")
                 .expect("the backlog arrives");
             let found = number(delivery.payload());
-            let number = found.unwrap_or_else(|| panic!("a payload nobody published ({self:?})"));
+            let number = found.unwrap_or_else(|| panic!("unknown payload ({self:?})"));
             assert!(
                 last < Some(number),
                 "{number} came after {last:?} ({self:?})"
@@ -174,7 +174,7 @@ impl Lives {
             last = Some(number);
             assert!(
                 !self.acked.contains(&number),
-                "{number} was acked and came back ({self:?})"
+                "{number} was redelivered after its ack ({self:?})"
             );
             seen.insert(number);
             delivery.keep();
@@ -183,10 +183,10 @@ impl Lives {
             let gone = self.acked.contains(lost) || self.undecided.contains(lost);
             assert!(gone, "{lost} was receipted and is lost ({self:?})");
         }
-        // What an ack took is settled; what came back in spite of one was not acked.
+        // Recovery has resolved the unconfirmed acks.
         self.receipted.retain(|number| seen.contains(number));
         self.undecided.clear();
-        // What came without a receipt has been seen now: it may not vanish any more.
+        // A recovered message must survive from now on, even if it was never receipted.
         for &number in &seen {
             self.redelivered += 1;
             self.receipted.insert(number);
@@ -212,7 +212,7 @@ impl Lives {
     }
 }
 
-impl std::fmt::Debug for Lives {
+impl std::fmt::Debug for CrashLoop {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,

@@ -1,15 +1,16 @@
-//! kill -9 at random points of a synced load: nothing receipted is lost, nothing acked comes back,
-//! and nothing is delivered that was not published.
+//! Kills a synced workload at random points. Receipted messages must survive, acked ones must not
+//! return, and only published ones may be delivered.
 //!
-//! The parent (this test) starts itself again as a child that publishes, consumes and acks, and
-//! prints what it was promised: `r N` once message N is receipted, `a N` once its ack is durable.
-//! The parent kills it, opens the directory itself and compares. One directory goes through many
-//! lives, so recovery also runs over what earlier recoveries left.
+//! The test runs itself as a child, which prints `r N` when message N is receipted and `a N` when
+//! its ack is durable. The parent kills it and checks the directory. Runs share the directory, so
+//! recovery also sees the results of earlier recoveries.
 //!
-//! Beside these, disks that do not do as they are told (`faults.rs`): full, read-only, failing.
+//! Environment variables:
 //!
-//! `CRASH_RUNS` sets the number of kills (10 unless told; 200 by hand), `POWER_CUTS` that of power
-//! cuts (2 unless told; 20 by hand; root only), `CRASH_SEED` the seed, `PELTON_DISK` the disk driver.
+//! - `CRASH_RUNS`: number of kills (default 10; use 200 for a long run).
+//! - `POWER_CUTS`: number of power cuts, which need root (default 2; use 20 for a long run).
+//! - `CRASH_SEED`: random seed.
+//! - `PELTON_DISK`: disk driver.
 #![forbid(unsafe_code)]
 
 mod child;
@@ -22,7 +23,7 @@ mod skip;
 
 #[cfg(test)]
 mod tests {
-    use crate::lives::{Home, Lives};
+    use crate::lives::{CrashLoop, Storage};
     use crate::power::LoopDisk;
 
     fn number(name: &str, default: u64) -> u64 {
@@ -32,11 +33,11 @@ mod tests {
             .unwrap_or(default)
     }
 
-    fn lives(home: Home, runs: u64) {
-        end(Lives::new(home, number("CRASH_SEED", 1)), runs);
+    fn lives(home: Storage, runs: u64) {
+        end(CrashLoop::new(home, number("CRASH_SEED", 1)), runs);
     }
 
-    fn end(mut lives: Lives, runs: u64) {
+    fn end(mut lives: CrashLoop, runs: u64) {
         for _ in 0..runs {
             lives.end_one_and_check();
         }
@@ -45,18 +46,18 @@ mod tests {
 
     #[test]
     fn nothing_promised_is_lost_when_the_process_is_killed() {
-        if crate::child::run_if_asked() {
+        if crate::child::run_if_child() {
             return;
         }
-        // Not the system's temporary directory: that may be memory.
+        // The system's temporary directory may be a tmpfs.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        lives(Home::Directory(dir), number("CRASH_RUNS", 10));
+        lives(Storage::Directory(dir), number("CRASH_RUNS", 10));
     }
 
     #[test]
     fn nothing_promised_is_lost_when_the_process_is_killed_while_its_topic_moves() {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let lives = Lives::moving(Home::Directory(dir), number("CRASH_SEED", 1));
+        let lives = CrashLoop::moving(Storage::Directory(dir), number("CRASH_SEED", 1));
         end(lives, number("CRASH_RUNS", 10));
     }
 
@@ -67,9 +68,9 @@ mod tests {
             return;
         }
         let disk = LoopDisk::new().expect("a loop file can be mounted");
-        lives(Home::Disk(disk), number("POWER_CUTS", 2));
+        lives(Storage::Disk(disk), number("POWER_CUTS", 2));
         let disk = LoopDisk::new().expect("a loop file can be mounted");
-        let lives = Lives::moving(Home::Disk(disk), number("CRASH_SEED", 1));
+        let lives = CrashLoop::moving(Storage::Disk(disk), number("CRASH_SEED", 1));
         end(lives, number("POWER_CUTS", 2));
     }
 }

@@ -1,25 +1,23 @@
-//! A file system in a loop file, whose power can be cut, and which can have less room than it says.
+//! A loop-mounted file system that simulates power cuts and thin provisioning.
 //!
-//! A cut: the process is stopped, the backing file is copied (what the file system had not written yet
-//! is not in it), and the copy takes the place of the original: mounted, its journal replays.
+//! A power cut stops the process and copies the backing file, which lacks the unflushed data. The
+//! copy is then mounted in place of the original and replays its journal.
 //!
-//! Less room, as on a thin volume: the backing file is sparse and lies in a small tmpfs. Once that is
-//! full, writes to blocks that were never written fail with EIO. They go to it page by page: of a longer
-//! one that only begins before the end, the loop device would say that all of it was written (seen with
-//! Linux 6.18: a short write of the backing file counts as a whole one).
+//! A thin disk has a sparse backing file in a small tmpfs. Once that is full, writes to new blocks
+//! fail with EIO. Requests are limited to one page, because the loop device reports a short write
+//! to the backing file as complete (observed on Linux 6.18).
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-/// Size of the backing file: room for the segments of a few lives.
+/// Size of the backing file, enough for a few runs.
 const DISK_BYTES: u64 = 256 << 20;
 
-/// A file system in memory, of so many bytes.
+/// A size-limited tmpfs mount.
 pub(crate) struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
-    /// # Errors
-    /// Why there can be none, in a line.
+    /// Mounts a tmpfs of `bytes` bytes.
     pub(crate) fn new(bytes: u64) -> Result<Self, String> {
         if let Some(why) = LoopDisk::missing() {
             return Err(why.to_owned());
@@ -39,7 +37,7 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        // Busy until the engine has let go of it: detached now, gone then.
+        // Unmount lazily, because the engine may still have files open.
         let _ = run(Command::new("umount").arg("-l").arg(self.0.path()));
     }
 }
@@ -47,12 +45,12 @@ impl Drop for Tmpfs {
 pub(crate) struct LoopDisk {
     work: tempfile::TempDir,
     mount: PathBuf,
-    /// The backing file lies in a tmpfs of its own.
+    /// Whether the backing file is in its own tmpfs.
     thin: bool,
 }
 
 impl LoopDisk {
-    /// Why this user or machine can have none, in a line; `None` if it can.
+    /// Returns the reason why loop mounts are unavailable, if they are.
     pub(crate) fn missing() -> Option<&'static str> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let is_root = status
@@ -67,13 +65,12 @@ impl LoopDisk {
         }
     }
 
-    /// # Errors
-    /// What went wrong, in a line.
+    /// Creates and mounts a fully provisioned disk.
     pub(crate) fn new() -> Result<Self, String> {
         Self::make(None)
     }
 
-    /// With so many bytes behind the [`DISK_BYTES`] that it seems to have.
+    /// Creates a disk that reports [`DISK_BYTES`] but can store only `bytes`.
     pub(crate) fn thin(bytes: u64) -> Result<Self, String> {
         Self::make(Some(bytes))
     }
@@ -99,7 +96,7 @@ impl LoopDisk {
             .and_then(|file| file.set_len(DISK_BYTES))
             .map_err(|e| e.to_string())?;
         run(Command::new("mkfs.ext4")
-            // Nothing is left for the kernel to write by itself.
+            // Disable lazy initialization, which would write in the background.
             .args(["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0"])
             // Whole pages, and room beside the journal on a thin disk.
             .args(["-b", "4096", "-J", "size=8"])
@@ -131,7 +128,7 @@ impl LoopDisk {
             .arg(&self.mount))
     }
 
-    /// Makes what is mounted read-only (`ro`) or writable (`rw`).
+    /// Remounts read-only (`ro`) or writable (`rw`).
     pub(crate) fn remount(&self, mode: &str) {
         run(Command::new("mount")
             .args(["-o", &format!("remount,{mode}")])
@@ -139,23 +136,23 @@ impl LoopDisk {
         .expect("it is mounted");
     }
 
-    /// Gives a thin disk all the room it said it had, and mounts it afresh.
+    /// Fully provisions a thin disk and mounts it again.
     pub(crate) fn heal(&self) {
         run(Command::new("mount")
             .args(["-o", &format!("remount,size={}", 2 * DISK_BYTES)])
             .arg(self.work.path()))
         .expect("a tmpfs grows");
-        run(Command::new("umount").arg(&self.mount)).expect("nobody uses it");
+        run(Command::new("umount").arg(&self.mount)).expect("the disk is not in use");
         self.mount_image().expect("the journal replays");
     }
 
-    /// Stops the process and takes the disk as it is at this instant.
+    /// Stops the process and snapshots the disk.
     pub(crate) fn cut(&self, child: &Child) {
         run(Command::new("kill").args(["-STOP", &child.id().to_string()])).expect("it stops");
-        // A copy takes its time, and is of no instant if the disk was written meanwhile.
+        // Retry if a write during the copy made it inconsistent.
         loop {
             let before = self.writes();
-            // With its holes: else the first sync after the cut waits for the whole copy to be written.
+            // Copy sparsely, or the first sync after the cut would wait for the whole file.
             run(Command::new("cp")
                 .arg("--sparse=always")
                 .args([self.image(), self.copy()]))
@@ -166,7 +163,7 @@ impl LoopDisk {
         }
     }
 
-    /// What the kernel shows of the loop device.
+    /// Returns the loop device's sysfs directory.
     fn device(&self) -> PathBuf {
         let mut list = Command::new("losetup");
         list.args(["--noheadings", "--output", "NAME", "--associated"]);
@@ -177,7 +174,7 @@ impl LoopDisk {
         Path::new("/sys/block").join(name)
     }
 
-    /// Writes that the loop device has done or is doing, as the kernel counts them.
+    /// Returns the loop device's write counters.
     fn writes(&self) -> Vec<String> {
         let stat = std::fs::read_to_string(self.device().join("stat"));
         let stat = stat.expect("the loop device is there");
@@ -186,9 +183,9 @@ impl LoopDisk {
         [4, 6, 8, 15].map(|at| fields[at].clone()).to_vec()
     }
 
-    /// Puts the copy in place, once the process is gone.
+    /// Replaces the disk with the snapshot. The process must have exited.
     pub(crate) fn swap(&self) {
-        // Lazily: the kernel may still be tearing down what the process had in flight.
+        // Unmount lazily, because the kernel may still be cancelling the process's I/O.
         run(Command::new("umount").arg("-l").arg(&self.mount)).expect("it is mounted");
         std::fs::rename(self.copy(), self.image()).expect("the copy is there");
         self.mount_image().expect("the journal replays");

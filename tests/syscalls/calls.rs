@@ -5,7 +5,7 @@ use std::fmt;
 
 use nix::libc;
 
-/// The calls that an engine makes once it runs; any other is shown by its number.
+/// System calls of a running engine. Others are printed by number.
 const NAMES: [(i64, &str); 14] = [
     (libc::SYS_read, "read"),
     (libc::SYS_write, "write"),
@@ -23,13 +23,13 @@ const NAMES: [(i64, &str); 14] = [
     (libc::SYS_clock_nanosleep, "clock_nanosleep"),
 ];
 
-/// How often each system call was made between two marks.
+/// System call counts between two marks.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     by_number: BTreeMap<i64, u64>,
-    /// Parks that did not sleep, because their thread was unparked on its way into the kernel. The
-    /// tracer holds the waker up too, so its call may come a message late and end the next sleep for
-    /// nothing: each of these can cost one call more.
+    /// Parks that returned immediately because the thread was already unparked. The tracer also
+    /// delays the waker, whose late call can spuriously end the next sleep, so each may cost one
+    /// extra call.
     pub(crate) overtaken: u64,
 }
 

@@ -40,7 +40,7 @@ fn a_lone_message_rings_twice_and_parks_once() {
         let (mut producer, mut consumer) = attach(&engine);
         measure(|| {
             for _ in 0..MESSAGES {
-                producer.send([7; 64]).expect("the shard takes it");
+                producer.send([7; 64]).expect("send succeeds");
                 receive(&mut consumer);
             }
         });

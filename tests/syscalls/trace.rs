@@ -15,17 +15,17 @@ use crate::calls::Calls;
 /// Set to the name of its test in the child's environment.
 const CHILD: &str = "PELTON_SYSCALLS_CHILD";
 
-/// Starts or ends what is counted: a system call that nothing else here makes.
+/// Starts or stops counting by issuing an otherwise unused system call.
 pub(crate) fn mark() {
     let _ = std::os::unix::process::parent_id();
 }
 
-/// In the child: does `work` once it is traced, and gives nothing. In the parent: the calls between
-/// the two marks, or nothing if tracing is not permitted.
+/// In the child, runs `work` under the tracer and returns `None`. In the parent, returns the calls
+/// between the two marks, or `None` if tracing is not permitted.
 pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Calls> {
     if std::env::var(CHILD).is_ok_and(|child| child == test) {
         let read = std::io::stdin().read_exact(&mut [0]);
-        read.expect("the parent says when");
+        read.expect("the parent signals the start");
         work();
         return None;
     }
@@ -50,8 +50,8 @@ fn count(test: &str) -> Result<Vec<Calls>, String> {
     let mut child = Command::new(std::env::current_exe().expect("a test binary"))
         .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .env(CHILD, test)
-        // Pools grow whenever a thread falls further behind than ever, in any round. With room in
-        // the heap that is no system call; `zero_alloc` holds that a message allocates nothing.
+        // Pools may grow in any round. Heap padding keeps that from causing system calls;
+        // `zero_alloc` checks separately that messages do not allocate.
         .env("MALLOC_TOP_PAD_", (4 << 20).to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -71,7 +71,7 @@ fn pid(id: u32) -> Pid {
     Pid::from_raw(id.try_into().expect("a process number"))
 }
 
-/// Takes every thread of the child; those it makes later are taken by the kernel.
+/// Attaches to all of the child's threads. The kernel attaches later ones automatically.
 fn seize(child: &Child) -> Result<(), Errno> {
     let options =
         Options::PTRACE_O_TRACESYSGOOD | Options::PTRACE_O_TRACECLONE | Options::PTRACE_O_EXITKILL;
@@ -88,7 +88,7 @@ fn seize(child: &Child) -> Result<(), Errno> {
         for id in new {
             match ptrace::seize(pid(id), options) {
                 Ok(()) => ptrace::interrupt(pid(id))?,
-                // A child of a thread taken just now: the kernel was faster.
+                // Already attached automatically, as the child of a traced thread.
                 Err(Errno::EPERM) if !taken.is_empty() => {}
                 Err(error) => return Err(error),
             }
@@ -97,12 +97,12 @@ fn seize(child: &Child) -> Result<(), Errno> {
     }
 }
 
-/// Until the child's end.
+/// Counts system calls until the child exits.
 fn follow(child: Pid) -> Vec<Calls> {
     let mut rounds: Vec<Calls> = Vec::new();
     let mut counting = false;
     loop {
-        // Not the children of other tests, which other threads wait for.
+        // Do not reap the children of other test threads.
         let any = WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
         let (thread, signal) = match waitpid(None, Some(any)).expect("there is a child") {
             WaitStatus::PtraceSyscall(thread) => {
@@ -135,16 +135,16 @@ fn follow(child: Pid) -> Vec<Calls> {
         };
         match ptrace::syscall(thread, signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
-            Err(error) => panic!("thread {thread} cannot go on: {error}"),
+            Err(error) => panic!("cannot resume thread {thread}: {error}"),
         }
     }
 }
 
-/// The result in front of a call: the kernel sets it so, and no call here gives it.
+/// The result register on system call entry. No traced call returns this value.
 const BEFORE: i64 = -(libc::ENOSYS as i64);
 const AGAIN: i64 = -(libc::EAGAIN as i64);
 
-/// Number and result of the system call that the thread has stopped at.
+/// Returns the number and result of the system call at which the thread stopped.
 fn stopped_at(thread: Pid) -> Option<(i64, i64)> {
     let registers = ptrace::getregs(thread).ok()?;
     Some((

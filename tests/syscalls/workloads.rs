@@ -37,15 +37,15 @@ pub(crate) fn attach(engine: &Engine) -> (Producer, Consumer) {
 }
 
 pub(crate) fn receive(consumer: &mut Consumer) {
-    let delivery = consumer.recv_timeout(LONG).expect("the consumer lives");
+    let delivery = consumer.recv_timeout(LONG).expect("the consumer is open");
     delivery.expect("it arrives").ack();
 }
 
-/// Sends and receives so many messages in bursts, on this thread.
+/// Sends and receives `messages` messages in bursts on the calling thread.
 pub(crate) fn bursts(producer: &mut Producer, consumer: &mut Consumer, messages: u64) {
     for _ in 0..messages / BURST {
         for _ in 0..BURST {
-            producer.send([7; 64]).expect("the shard takes it");
+            producer.send([7; 64]).expect("send succeeds");
         }
         for _ in 0..BURST {
             receive(consumer);
@@ -58,7 +58,7 @@ pub(crate) fn spares_ready(dir: &Path) -> bool {
     segments_made(&dir.join("shard-0")) > SPARES
 }
 
-/// Segment files with a header.
+/// Counts the segment files that have a header.
 fn segments_made(dir: &Path) -> usize {
     let files = std::fs::read_dir(dir).expect("the folder of the shard");
     let made = files.filter(|file| {

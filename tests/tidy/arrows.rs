@@ -1,4 +1,4 @@
-//! Who may depend on whom (DESIGN 2, style 3.1).
+//! Checks the dependency graph of the workspace.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 use crate::{expect_none, root};
 
-/// An arrow that is not here does not exist. Leaves stand at the end.
-const ARROWS: [(&str, &[&str]); 14] = [
+/// The allowed dependencies of each crate, leaves last.
+const ALLOWED: [(&str, &[&str]); 14] = [
     (
         "pelton-server",
         &[
@@ -47,16 +47,16 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("pelton-metrics", &[]),
 ];
 
-/// More arrows for tests, each for one thing.
-const TEST_ARROWS: [(&str, &str); 1] = [
+/// Additional allowed dev-dependencies.
+const ALLOWED_IN_TESTS: [(&str, &str); 1] = [
     // The counting allocator, which is unsafe code.
     ("pelton", "pelton-sys"),
 ];
 
-/// Packages that may depend on anything of ours, and on which nothing depends.
+/// Packages that may depend on any workspace crate but must have no dependents.
 const OUTSIDE: [&str; 3] = ["pelton-tests", "pelton-benches", "pelton-fuzz"];
 
-/// Crates that would bring files, sockets, threads, clocks or chance into the core.
+/// Crates that would bring I/O, threads, clocks or randomness into the core.
 const NOT_IN_CORE: [&str; 10] = [
     "libc",
     "mio",
@@ -70,11 +70,11 @@ const NOT_IN_CORE: [&str; 10] = [
     "crossbeam-channel",
 ];
 
-/// The crates that are pure: events and `now` in, effects out.
+/// The sans-I/O crates.
 pub(crate) const CORE: [&str; 6] = ["broker", "storage", "flow", "wire", "balance", "metrics"];
 
 fn metadata() -> Metadata {
-    // Offline and without resolving: what the manifests say is all that is asked.
+    // Only the manifests are needed, so skip dependency resolution.
     MetadataCommand::new()
         .manifest_path(root().join("Cargo.toml"))
         .no_deps()
@@ -83,12 +83,12 @@ fn metadata() -> Metadata {
 }
 
 #[test]
-fn every_dependency_between_our_crates_follows_an_arrow() {
-    let arrows = BTreeMap::from(ARROWS);
+fn workspace_dependencies_are_allowed() {
+    let arrows = BTreeMap::from(ALLOWED);
     let mut findings = Vec::new();
     for package in &metadata().packages {
         let name = package.name.as_str();
-        let for_tests = |d: &str| TEST_ARROWS.contains(&(name, d));
+        let for_tests = |d: &str| ALLOWED_IN_TESTS.contains(&(name, d));
         let ours = package
             .dependencies
             .iter()
@@ -97,7 +97,7 @@ fn every_dependency_between_our_crates_follows_an_arrow() {
             .filter(|d| *d == "pelton" || d.starts_with("pelton-"));
         if OUTSIDE.contains(&name) {
             let wrong = ours.filter(|d| OUTSIDE.contains(d));
-            findings.extend(wrong.map(|d| format!("{name} -> {d}: nothing depends on it")));
+            findings.extend(wrong.map(|d| format!("{name} -> {d}: must have no dependents")));
             continue;
         }
         let Some(allowed) = arrows.get(name) else {
@@ -105,16 +105,13 @@ fn every_dependency_between_our_crates_follows_an_arrow() {
             continue;
         };
         let wrong = ours.filter(|d| !allowed.contains(d));
-        findings.extend(wrong.map(|d| format!("{name} -> {d}: not an arrow of the design")));
+        findings.extend(wrong.map(|d| format!("{name} -> {d}: not allowed")));
     }
-    expect_none(
-        &findings,
-        "dependencies follow the arrows of docs/ARCHITECTURE.md:",
-    );
+    expect_none(&findings, "dependencies must follow docs/ARCHITECTURE.md:");
 }
 
 #[test]
-fn the_core_depends_on_nothing_that_brings_io_threads_clocks_or_chance() {
+fn core_crates_have_no_impure_dependencies() {
     let mut findings = Vec::new();
     for package in &metadata().packages {
         let name = package.name.strip_prefix("pelton-").unwrap_or_default();
@@ -129,7 +126,7 @@ fn the_core_depends_on_nothing_that_brings_io_threads_clocks_or_chance() {
     }
     expect_none(
         &findings,
-        "the core takes events and `now`, and gives effects:",
+        "core crates must be deterministic and free of I/O:",
     );
 }
 
@@ -145,5 +142,5 @@ fn every_package_takes_its_lints_from_the_workspace() {
             ));
         }
     }
-    expect_none(&findings, "the rules that are lints hold in every package:");
+    expect_none(&findings, "every package must inherit the workspace lints:");
 }

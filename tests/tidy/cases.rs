@@ -1,10 +1,10 @@
-//! `docs/CASES.md` says where each known way to go wrong is tested: the tests are there.
+//! Checks that every case in `docs/CASES.md` has a test.
 
 use crate::{expect_none, read, root, sources};
 
 const TABLE: &str = "docs/CASES.md";
 
-/// One row: the id of the case, and the folders that hold tests of it.
+/// Returns each case id with the folders that must test it.
 fn rows() -> Vec<(String, Vec<String>)> {
     let table = read(root().join(TABLE)).text;
     let rows: Vec<_> = table.lines().filter_map(row).collect();
@@ -23,7 +23,7 @@ fn row(line: &str) -> Option<(String, Vec<String>)> {
     is_id.then(|| (id.to_owned(), folders.map(str::to_owned).collect()))
 }
 
-/// Whether the text has a test that carries the id in its name.
+/// Returns `true` if `text` has a test whose name contains `id`.
 fn has_test(text: &str, id: &str) -> bool {
     let name = id.to_lowercase().replace('-', "_");
     let tests = text.split("#[test]\n").skip(1);
@@ -49,11 +49,11 @@ fn every_case_has_the_tests_that_its_row_names() {
             }
         }
     }
-    expect_none(&findings, "docs/CASES.md names tests that are not there:");
+    expect_none(&findings, "docs/CASES.md refers to missing tests:");
 }
 
 #[test]
-fn what_is_no_test_is_not_taken_for_one() {
+fn parser_matches_only_tests_and_case_rows() {
     let id = "A-CASE";
     assert!(has_test("#[test]\nfn a_case_of_two() {}", id));
     assert!(has_test("#[test]\n#[ignore]\npub fn it_is_a_case() {}", id));

@@ -1,7 +1,6 @@
 //! Just enough of Rust's lexical structure to tell code from comments and literals.
 
-/// The text with the inside of comments and of string and character literals replaced by spaces;
-/// line breaks stay, so lines keep their numbers.
+/// Replaces comments and string and character literals with spaces, preserving line numbers.
 pub(crate) fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
@@ -23,7 +22,7 @@ pub(crate) fn code_only(text: &str) -> String {
     out
 }
 
-/// Where the comment or literal that begins at `at` ends; `at` itself if none begins there.
+/// Returns the end of the comment or literal at `at`, or `at` if there is none.
 fn literal_or_comment_end(chars: &[char], at: usize) -> usize {
     let next = chars.get(at + 1).copied();
     match (chars[at], next) {
@@ -93,7 +92,7 @@ fn raw_string_end(chars: &[char], at: usize) -> usize {
         .map_or(chars.len(), |i| i + 1 + hashes)
 }
 
-/// The identifiers and keywords of `code`, each with the offset behind it.
+/// Iterates over identifiers and keywords with their end offsets.
 pub(crate) fn words(code: &str) -> impl Iterator<Item = (&str, usize)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut at = 0;
@@ -129,7 +128,7 @@ fn comments_and_literals_are_blanked_and_code_is_kept() {
 }
 
 #[test]
-fn words_come_with_the_place_behind_them() {
+fn words_include_their_end_offsets() {
     let found: Vec<_> = words("unsafe{f_1(a)}").collect();
     assert_eq!(found, [("unsafe", 6), ("f_1", 10), ("a", 12)]);
 }

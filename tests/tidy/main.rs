@@ -1,4 +1,4 @@
-//! Tests about the source itself: what no compiler holds, or would hold only where it looks.
+//! Source checks that the compiler and clippy cannot enforce.
 #![forbid(unsafe_code)]
 
 mod arrows;
@@ -13,28 +13,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The folder of the workspace.
+/// Returns the workspace root.
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("tests/ is a folder of the workspace")
 }
 
-/// A file of ours, as text.
+/// A text file in the repository.
 struct Source {
-    /// From the root, `/` between the parts.
+    /// Relative to the root, with `/` separators.
     path: String,
     text: String,
 }
 
 impl Source {
-    /// `storage` for `crates/storage/src/log.rs`; nothing for what is not in `crates/`.
+    /// Returns the crate's folder name, or `None` outside `crates/`.
     fn crate_name(&self) -> Option<&str> {
         self.path.strip_prefix("crates/")?.split('/').next()
     }
 }
 
-/// Every Rust file of the workspace, in order of path.
+/// Returns all Rust files in the workspace, sorted by path.
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
     for folder in ["crates", "tests", "benches", "fuzz"] {
@@ -51,7 +51,7 @@ fn sources() -> Vec<Source> {
 
 fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap_or_else(|e| panic!("list {}: {e}", folder.display())) {
-        let path = entry.expect("a folder can be listed to its end").path();
+        let path = entry.expect("the directory is readable").path();
         if path.is_dir() && !path.ends_with("target") {
             collect(&path, paths);
         } else if path.extension().is_some_and(|e| e == "rs") {

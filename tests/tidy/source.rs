@@ -7,17 +7,16 @@ use crate::{
     sources,
 };
 
-/// The crates that may say `unsafe`; each use there is justified where it stands.
+/// The crates that may use `unsafe`.
 const UNSAFE_CRATES: [&str; 2] = ["rings", "sys"];
 
-/// A justification stands in the comment directly above; this many lines of it and of the beginning
-/// of the statement are looked at.
+/// Number of lines above `unsafe` that are searched for a safety comment.
 const LINES_ABOVE: usize = 12;
 
-/// Parts of std that the core does without, and where the need for one goes instead.
+/// Parts of std that are banned in core crates, with their alternatives.
 const NOT_IN_CORE: [(&str, &str); 6] = [
-    ("fs", "give a DiskOp"),
-    ("net", "give an effect"),
+    ("fs", "emit a DiskOp"),
+    ("net", "emit an effect"),
     ("thread", "the core has one caller"),
     ("Instant", "take `now`"),
     ("SystemTime", "take `now`"),
@@ -66,7 +65,7 @@ fn every_unsafe_block_and_impl_has_its_safety_comment() {
     }
     expect_none(
         &findings,
-        "say `// SAFETY:` with the invariant directly above:",
+        "add a `// SAFETY:` comment with the invariant above:",
     );
 }
 
@@ -75,7 +74,7 @@ fn the_core_names_no_file_socket_thread_clock_or_random_source() {
     let mut findings = Vec::new();
     for source in &sources() {
         let is_core = source.crate_name().is_some_and(|name| CORE.contains(&name));
-        // A file of tests has its `#[cfg(test)]` where it is named as a module.
+        // Test files have their `#[cfg(test)]` on the `mod` declaration.
         if is_core && source.path.contains("/src/") && !source.path.contains("/src/tests/") {
             let used = impure(&source.text);
             findings.extend(used.map(|(n, what)| format!("{}:{n}: {what}", source.path)));
@@ -83,16 +82,16 @@ fn the_core_names_no_file_socket_thread_clock_or_random_source() {
     }
     expect_none(
         &findings,
-        "the core takes events and `now`, and gives effects:",
+        "core crates must be deterministic and free of I/O:",
     );
 }
 
 #[test]
-fn positions_are_computed_with_in_the_storage_crate_alone() {
+fn position_arithmetic_stays_in_the_storage_crate() {
     let mut findings = Vec::new();
     for source in &sources() {
         let path = &source.path;
-        // The simulator computes what the log should have done; tests say what they expect.
+        // The simulator and tests compute expected positions independently.
         let may = ["crates/storage/", "crates/sim/", "/tests"];
         if !path.contains("/src/") || may.iter().any(|part| path.contains(part)) {
             continue;
@@ -104,11 +103,11 @@ fn positions_are_computed_with_in_the_storage_crate_alone() {
             findings.extend(lines.map(|n| format!("{path}:{n}: {sign}")));
         }
     }
-    expect_none(&findings, "ask Position::nth, last_of or is_behind:");
+    expect_none(&findings, "use Position::nth, last_of or is_behind:");
 }
 
 #[test]
-fn nothing_is_left_to_be_done_in_code() {
+fn code_has_no_unfinished_placeholders() {
     let mut findings = Vec::new();
     for source in &sources() {
         let code = code_only(&source.text);
@@ -118,10 +117,10 @@ fn nothing_is_left_to_be_done_in_code() {
             findings.extend(lines.map(|n| format!("{}:{n}: {word}!", source.path)));
         }
     }
-    expect_none(&findings, "a path that can be taken does something:");
+    expect_none(&findings, "unimplemented code paths:");
 }
 
-/// Numbers of the lines with an `unsafe` block or impl that nothing above justifies.
+/// Returns the lines of `unsafe` blocks and impls that lack a safety comment.
 fn unjustified(text: &str) -> impl Iterator<Item = usize> {
     let code = code_only(text);
     let lines: Vec<&str> = text.lines().collect();
@@ -132,7 +131,7 @@ fn unjustified(text: &str) -> impl Iterator<Item = usize> {
         })
         .map(|(_, end)| line_of(&code, end))
         .collect();
-    // Of one line each is found, so that two blocks on a line share the comment above it.
+    // Blocks on the same line share one comment.
     needing.dedup();
     let all = needing.clone();
     needing.into_iter().filter(move |&line| {
@@ -146,7 +145,7 @@ fn unjustified(text: &str) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Line numbers and names of what the core must not use. Unit tests, which stand last in a file, may.
+/// Returns the line and name of each banned item used outside unit tests.
 fn impure(text: &str) -> impl Iterator<Item = (usize, String)> {
     let code = code_only(text);
     let code = without_tests(&code);
@@ -162,7 +161,7 @@ fn impure(text: &str) -> impl Iterator<Item = (usize, String)> {
     found.into_iter()
 }
 
-/// Code up to its unit tests, which stand last in a file. A single item for tests ends nothing.
+/// Strips the trailing unit test module, but not individual `#[cfg(test)]` items.
 fn without_tests(code: &str) -> &str {
     let tests = code.match_indices("#[cfg(test)]\nmod ").find(|(at, _)| {
         let line = code[*at..].lines().nth(1).unwrap_or_default();
@@ -171,7 +170,7 @@ fn without_tests(code: &str) -> &str {
     tests.map_or(code, |(at, _)| &code[..at])
 }
 
-/// A path and all branches of its groups: `time::{Duration, Instant}`.
+/// Returns the leading path including its groups, such as `time::{Duration, Instant}`.
 fn path_end(path: &str) -> &str {
     let mut depth = 0;
     for (i, c) in path.char_indices() {
@@ -217,7 +216,7 @@ fn a_block_without_its_own_comment_is_found() {
 }
 
 #[test]
-fn what_the_core_must_not_use_is_found_in_every_spelling() {
+fn banned_items_are_found_in_every_import_form() {
     let table: [(&str, &[usize]); 8] = [
         ("use std::time::Duration;", &[]),
         (

@@ -1,7 +1,7 @@
-//! Sends and receives while its topic moves: nothing is lost, doubled or out of order, and after each move
-//! producer and consumer are on the port of the new owner.
+//! Checks that topic migration causes no loss, duplicates or reordering, and that clients reconnect
+//! to the new owner's port.
 //!
-//!     follows URL ADMIN MOVES
+//! Usage: `follows URL ADMIN MOVES`
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use pulsar::{Consumer, ProducerOptions, Pulsar, TokioExecutor};
 
-/// Messages on their way at a time.
-const UNDER_WAY: usize = 1_000;
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum number of messages in flight.
+const IN_FLIGHT: usize = 1_000;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -37,34 +37,34 @@ async fn main() -> Result<(), Failure> {
     while !mover.is_finished() && !receiver.is_finished() {
         receipts.push_back(producer.send_non_blocking(sent.to_string()).await?);
         sent += 1;
-        if receipts.len() == UNDER_WAY {
-            receipts.pop_front().ok_or("none is under way")?.await?;
+        if receipts.len() == IN_FLIGHT {
+            receipts.pop_front().ok_or("no message in flight")?.await?;
         }
     }
     receipts.push_back(producer.send_non_blocking("end").await?);
     futures::future::try_join_all(receipts).await?;
     assert_eq!(receiver.await??, sent);
-    mover.join().map_err(|_| "moving it failed")??;
-    println!("ok   {moves} moves followed, {sent} messages: 0 lost, 0 doubled, order kept");
+    mover.join().map_err(|_| "migration failed")??;
+    println!("ok   {moves} moves followed, {sent} messages: 0 lost, 0 duplicated, order kept");
     Ok(())
 }
 
-/// How many came before the end, each in its turn.
+/// Receives in order until the end marker and returns the message count.
 async fn receive(mut consumer: Consumer<String, TokioExecutor>) -> Result<usize, Failure> {
     let mut expected = 0_usize;
     loop {
-        let next = tokio::time::timeout(PATIENCE, consumer.next()).await?;
+        let next = tokio::time::timeout(TIMEOUT, consumer.next()).await?;
         let message = next.ok_or("it ended")??;
         consumer.ack(&message).await?;
         match message.deserialize()? {
             got if got == "end" => return Ok(expected),
             got if got == expected.to_string() => expected += 1,
-            got => return Err(format!("got {got} in place of {expected}").into()),
+            got => return Err(format!("expected {expected}, got {got}").into()),
         }
     }
 }
 
-/// Moves it, and waits until its clients have followed.
+/// Migrates the topic and waits for its clients to reconnect.
 fn move_topic(admin: &str) -> Result<(), Failure> {
     let ask = |method: &str, row: &str| -> Result<String, Failure> {
         let url = format!("{admin}/admin/v2/persistent/public/default/moved/{row}");
@@ -88,8 +88,8 @@ fn move_topic(admin: &str) -> Result<(), Failure> {
         if signs.iter().all(|sign| stats.contains(sign)) {
             return Ok(());
         }
-        if began.elapsed() > PATIENCE {
-            return Err(format!("they do not follow: {stats}").into());
+        if began.elapsed() > TIMEOUT {
+            return Err(format!("clients did not reconnect: {stats}").into());
         }
     }
 }

@@ -1,7 +1,6 @@
-//! What the `magnetar-driver` crate does with `pelton serve`: messages in order, each ack answered,
-//! across an unload.
+//! Checks ordering and ack receipts across a topic unload with the `magnetar-driver` client.
 //!
-//!     magnetar URL ADMIN
+//! Usage: `magnetar URL ADMIN`
 
 use std::error::Error;
 use std::process::Command;
@@ -37,7 +36,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         consumer.ack(message.message_id).await?;
     }
     let more = tokio::time::timeout(Duration::from_millis(300), consumer.receive()).await;
-    assert!(more.is_err(), "there were ten");
+    assert!(more.is_err(), "expected only ten messages");
     println!("ok   ten messages, each ack answered, across an unload");
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! What the `pulsar` crate does with `pelton serve`; one scenario after the other.
+//! Runs scenarios against `pelton serve` with the `pulsar` crate.
 //!
-//!     pulsar URL
+//! Usage: `pulsar URL`
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -17,8 +17,8 @@ type Client = pulsar::Pulsar<TokioExecutor>;
 type Texts = Consumer<String, TokioExecutor>;
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Whatever is to come comes within it.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for any expected event.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn produce_and_consume(client: &Client) -> Outcome {
     let topic = name("plain");
@@ -91,7 +91,7 @@ async fn key_shared(client: &Client) -> Outcome {
     let mut of_key: BTreeMap<String, (usize, Vec<i32>)> = BTreeMap::new();
     for (index, some) in spread(&mut consumers, 100).await?.into_iter().enumerate() {
         for message in some {
-            let key = message.key().ok_or("it had a key")?;
+            let key = message.key().ok_or("missing key")?;
             let (owner, numbers) = of_key.entry(key).or_insert((index, Vec::new()));
             assert_eq!(*owner, index, "one key, two consumers");
             numbers.push(message.deserialize()?.parse()?);
@@ -112,7 +112,7 @@ async fn reader(client: &Client) -> Outcome {
     let reader = client.reader().with_topic(&topic).with_options(options);
     let mut reader = reader.into_reader::<String>().await?;
     for expected in texts(0..10) {
-        let next = tokio::time::timeout(PATIENCE, reader.next()).await?;
+        let next = tokio::time::timeout(TIMEOUT, reader.next()).await?;
         assert_eq!(next.ok_or("it ended")??.deserialize()?, expected);
     }
     Ok(())
@@ -169,7 +169,7 @@ async fn delayed(client: &Client) -> Outcome {
     let later = producer.create_message().with_content("1".to_string());
     later.deliver_at(due)?.send_non_blocking().await?.await?;
     assert_eq!(receive(&mut consumer, 1).await?, ["1"]);
-    // The client gives the time in whole milliseconds.
+    // The client rounds the time to milliseconds.
     assert!(
         SystemTime::now() + Duration::from_millis(1) >= due,
         "too early"
@@ -186,7 +186,7 @@ async fn non_persistent(client: &Client) -> Outcome {
     Ok(())
 }
 
-/// Unlike that of any other run.
+/// Returns a name unique to this run.
 fn name(kind: &str) -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     format!("rs-{kind}-{}", now.map_or(0, |now| now.as_nanos()))
@@ -213,12 +213,12 @@ async fn send(producer: &mut Producer<TokioExecutor>, numbers: std::ops::Range<u
     if producer.options().batch_size.is_some() {
         producer.send_batch().await?;
     }
-    tokio::time::timeout(PATIENCE, try_join_all(receipts)).await??;
+    tokio::time::timeout(TIMEOUT, try_join_all(receipts)).await??;
     Ok(())
 }
 
 async fn next(consumer: &mut Texts) -> Outcome<Message<String>> {
-    let next = tokio::time::timeout(PATIENCE, consumer.next()).await?;
+    let next = tokio::time::timeout(TIMEOUT, consumer.next()).await?;
     Ok(next.ok_or("it ended")??)
 }
 
@@ -232,7 +232,7 @@ async fn receive(consumer: &mut Texts, count: usize) -> Outcome<Vec<String>> {
     Ok(got)
 }
 
-/// What comes until nothing does for half a second.
+/// Receives until no message arrives for half a second.
 async fn arrived(consumer: &mut Texts) -> Outcome<Vec<Message<String>>> {
     let mut got = Vec::new();
     while let Ok(next) = tokio::time::timeout(Duration::from_millis(500), consumer.next()).await {
@@ -243,7 +243,7 @@ async fn arrived(consumer: &mut Texts) -> Outcome<Vec<Message<String>>> {
     Ok(got)
 }
 
-/// What each of them gets, once they have `count` messages together; with whatever comes on top.
+/// Receives at least `count` messages in total and returns them by consumer.
 async fn spread(consumers: &mut [Texts], count: usize) -> Outcome<Vec<Vec<Message<String>>>> {
     let mut got: Vec<_> = consumers.iter().map(|_| Vec::new()).collect();
     for _ in 0..120 {
@@ -254,14 +254,14 @@ async fn spread(consumers: &mut [Texts], count: usize) -> Outcome<Vec<Vec<Messag
             return Ok(got);
         }
     }
-    Err(format!("fewer than {count} have come").into())
+    Err(format!("received fewer than {count} messages").into())
 }
 
 async fn nothing_more(consumer: &mut Texts) -> Outcome {
     let more = arrived(consumer).await?;
     match more.first() {
         None => Ok(()),
-        Some(message) => Err(format!("got {:?} too", message.deserialize()?).into()),
+        Some(message) => Err(format!("unexpected message {:?}", message.deserialize()?).into()),
     }
 }
 

@@ -1,6 +1,6 @@
-//! Sends while its server is killed and started again, then checks that all is there: once, and in order.
+//! Publishes across server kills, then checks that every message was stored once and in order.
 //!
-//!     survives URL TOPIC MESSAGES
+//! Usage: `survives URL TOPIC MESSAGES`
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -10,8 +10,8 @@ use futures::StreamExt as _;
 use pulsar::consumer::InitialPosition;
 use pulsar::{Consumer, ConsumerOptions, ProducerOptions, Pulsar, TokioExecutor};
 
-/// Messages on their way at a time.
-const UNDER_WAY: usize = 1_000;
+/// Maximum number of messages in flight.
+const IN_FLIGHT: usize = 1_000;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -29,12 +29,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let producer = client.producer().with_topic(&topic).with_options(options);
     let mut producer = producer.build().await?;
     let (mut receipts, mut receipted) = (VecDeque::new(), 0);
-    for sent in 0..messages + UNDER_WAY {
+    for sent in 0..messages + IN_FLIGHT {
         if sent < messages {
             receipts.push_back(producer.send_non_blocking(sent.to_string()).await?);
         }
-        if sent >= UNDER_WAY {
-            receipts.pop_front().ok_or("all have a receipt")?.await?;
+        if sent >= IN_FLIGHT {
+            receipts.pop_front().ok_or("no message in flight")?.await?;
             receipted += 1;
             if receipted % 1_000 == 0 {
                 println!("{receipted} receipts");
@@ -54,12 +54,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let next = next.map_err(|_| format!("lost {expected} and what follows"))?;
         let got = next.ok_or("it ended")??.deserialize()?;
         if got != expected.to_string() {
-            return Err(format!("got {got} in place of {expected}").into());
+            return Err(format!("expected {expected}, got {got}").into());
         }
     }
     if let Ok(more) = tokio::time::timeout(Duration::from_secs(1), consumer.next()).await {
         return Err(format!(
-            "got {:?} behind the last",
+            "unexpected extra message {:?}",
             more.ok_or("it ended")??.deserialize()?
         )
         .into());

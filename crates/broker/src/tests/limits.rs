@@ -249,7 +249,7 @@ fn lowest_of_three_rate_limit_scopes_applies() {
     leave(&mut world, 10);
     let share = |id| world.got.iter().filter(|got| got.0 == id).count();
     let shares: Vec<usize> = consumers.into_iter().map(share).collect();
-    assert_eq!(shares, [1100; 3], "T29");
+    assert_eq!(shares, [1100; 3]);
     let rate = PER_S(30);
     world.ask(Request::SetDispatchRate { rate }).unwrap();
     world.got.clear();

@@ -40,7 +40,7 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
         ))
     })?;
     refuse_properties(&id.properties)?;
-    let mut position = match (id.ledger_id, id.entry_id) {
+    let position = match (id.ledger_id, id.entry_id) {
         (-1, -1) => return Ok(InitialPosition::Earliest.into()),
         (i64::MAX, i64::MAX) => return Ok(InitialPosition::Latest.into()),
         (ledger @ 0.., entry @ 0..) => Position {
@@ -67,9 +67,6 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
             let index = index.cast_unsigned() + u32::from(excluded);
             Ok(SeekTo::Message { position, index })
         }
-        _ => {
-            position.entry += u64::from(excluded);
-            Ok(InitialPosition::At(position).into())
-        }
+        _ => Ok(InitialPosition::At(position.nth(excluded.into())).into()),
     }
 }

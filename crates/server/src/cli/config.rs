@@ -161,14 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_but_two_is_a_key_and_there_are_at_most_32() {
-        let command = command();
-        let keys: Vec<_> = command
-            .get_arguments()
-            .map(|a| a.get_id().as_str())
-            .filter(|key| is_key(key))
-            .collect();
-        assert!((10..=32).contains(&keys.len()), "{keys:?}");
+    fn every_flag_is_a_documented_key() {
+        // JSON keeps unset options as null, whereas TOML omits them.
+        let values = serde_json::json!(merged("", Vec::new()).unwrap());
+        for argument in command().get_arguments() {
+            let key = argument.get_id().as_str();
+            assert_eq!(argument.get_long(), Some(&*key.replace('_', "-")));
+            assert!(argument.get_help().is_some(), "{key} has no help");
+            assert_eq!(values.get(key).is_some(), is_key(key), "{key}");
+        }
         for not in NOT_KEYS {
             let error = merged(&format!("{not} = true"), Vec::new()).unwrap_err();
             assert!(error.contains("there is no key"), "{error}");

@@ -9,28 +9,15 @@ use super::route::{Asked, CLUSTER};
 const GET: &str = "GET, HEAD";
 const ALL: &str = "GET, HEAD, POST, PUT, DELETE";
 
-/// Parameters about redirects and other clusters. With one broker, either value means the same.
-const HARMLESS: &[&str] = &[
-    "authoritative",
-    "createLocalTopicOnly",
-    "updateLocalTopicOnly",
-    "updateLocal",
-];
-
 /// Parameters that ask for a missing feature unless they are empty or `false`.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("replicated", "there is no geo-replication"),
     ("isGlobal", "there is no geo-replication"),
     ("listenerName", "there are no named listeners"),
     ("bundle", "there are no namespace bundles"),
-    (
-        "getEarliestTimeInBacklog",
-        "stats do not include the age of a backlog",
-    ),
 ];
 
-/// Checks the request against its route. Unknown parameters are refused if the request changes
-/// something, and ignored on GET, where proxies and scrapers add their own.
+/// Checks the request against its route. Unknown parameters are ignored, as in Pulsar.
 pub(super) fn check(path: &[&str], asked: &Asked<'_>) -> Result<(), Failure> {
     let method = asked.method.as_str();
     let (allowed, parameters) = of_path(path, method)?;
@@ -38,20 +25,17 @@ pub(super) fn check(path: &[&str], asked: &Asked<'_>) -> Result<(), Failure> {
         return Err(Failure::wrong_method(method, allowed));
     }
     for (name, value) in asked.parameters() {
-        if asked.of_query(name).is_some_and(|first| first != value) {
+        if parameters.contains(&name) && asked.of_query(name).is_some_and(|first| first != value) {
             return Err(Failure::bad(format!(
                 "parameter {name:?} has conflicting values"
             )));
         }
-        if let Some((_, why)) = UNSUPPORTED.iter().find(|it| it.0 == name) {
-            if !value.is_empty() && !value.eq_ignore_ascii_case("false") {
-                return Err(Failure::bad(format!(
-                    "parameter {name} is not supported: {why}"
-                )));
-            }
-        } else if method != "GET" && !HARMLESS.contains(&name) && !parameters.contains(&name) {
+        if let Some((_, why)) = UNSUPPORTED.iter().find(|it| it.0 == name)
+            && !value.is_empty()
+            && !value.eq_ignore_ascii_case("false")
+        {
             return Err(Failure::bad(format!(
-                "unknown parameter {name:?}; {method} on this path accepts {parameters:?}"
+                "parameter {name} is not supported: {why}"
             )));
         }
     }

@@ -82,7 +82,6 @@ fn unsupported_parameters_are_refused_by_name() {
     let it = Fixture::start();
     it.subscribe("t");
     for (request, cause) in [
-        ("DELETE t?dryRun=true", "dryRun"),
         ("DELETE t?force=yes", "force"),
         ("DELETE t?force=false&force=true", "force"),
         ("GET t/retention?applied=1", "applied"),
@@ -111,6 +110,20 @@ fn unsupported_parameters_are_refused_by_name() {
     }
     assert_eq!(it.get("t/subscriptions"), json!(["s"]));
     it.run("POST t/messageTTL?messageTTL=5&isGlobal=false&authoritative=true");
+}
+
+#[test]
+fn parameters_that_keep_the_meaning_are_ignored() {
+    let it = Fixture::start();
+    it.run("PUT t?trace=1&trace=2");
+    it.run("POST t/messageTTL?trace=1 5");
+    assert_eq!(it.get("t/messageTTL"), 5);
+    assert_eq!(
+        it.get("t/stats?getEarliestTimeInBacklog=true")["msgInCounter"],
+        0
+    );
+    it.run("DELETE t?trace=1");
+    it.expect(404, "GET t/stats");
 }
 
 #[test]

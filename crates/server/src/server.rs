@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::net::TcpListener;
-use pelton_shard::{Clock, Kv, Runtime, SERVER_FILE};
+use pelton_shard::{Clock, Runtime, SERVER_FILE};
 
 use crate::auth::{Security, SecurityOptions};
 use crate::catalog::Catalog;
@@ -88,7 +88,8 @@ impl Server {
             plain: (urls, plain),
             tls: (tls_urls, tls),
         } = entrances;
-        let catalog = records(runtime, serving.durability).map_err(|error| no_records(&error))?;
+        let catalog =
+            Catalog::start(runtime, serving.durability).map_err(|error| no_records(&error))?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
@@ -200,12 +201,6 @@ fn host_name() -> String {
         "" => "localhost".to_owned(),
         name => name.to_owned(),
     }
-}
-
-fn records(runtime: &Runtime, durability: Durability) -> io::Result<Catalog> {
-    let path = runtime.dir().map(|dir| dir.join(SERVER_FILE));
-    let store = path.map(|path| Kv::open(&path)).transpose()?;
-    Catalog::start(store, runtime, durability)
 }
 
 fn no_records(error: &io::Error) -> String {

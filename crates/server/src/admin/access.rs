@@ -15,7 +15,6 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{awaited, record};
 use super::route::{Asked, segments};
 use crate::auth::{AuthError, Credentials, Principal, Right};
-use crate::catalog::CatalogRequest;
 
 /// The client of an admin connection.
 #[derive(Clone, Debug)]
@@ -186,12 +185,13 @@ pub(super) async fn permissions(
             return Err(Failure::not_allowed(reason));
         }
     };
-    let ask = CatalogRequest::Grant {
-        namespace: namespace.to_owned(),
-        role: role.concat(),
-        rights,
-    };
-    record(state, ask).await?;
+    record(
+        state
+            .shared
+            .catalog
+            .grant(namespace.to_owned(), role.concat(), rights),
+    )
+    .await?;
     Ok(Answer::done())
 }
 

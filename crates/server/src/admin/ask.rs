@@ -14,7 +14,6 @@ use tokio::time;
 
 use super::State;
 use super::answer::Failure;
-use crate::catalog::{CatalogReply, CatalogRequest};
 use crate::registry::{OwnerRequest, Registration};
 
 /// Until a control lane that was full is tried again.
@@ -186,8 +185,10 @@ pub(super) fn unexpected(reply: &Reply) -> Failure {
 }
 
 /// Asks for what is kept beside the data.
-pub(super) async fn record(state: &State, ask: CatalogRequest) -> Result<CatalogReply, Failure> {
-    Ok(awaited(state.shared.catalog.request(ask)).await??)
+pub(super) async fn record<T>(
+    from: ReplyFrom<Result<T, crate::error::Refusal>>,
+) -> Result<T, Failure> {
+    Ok(awaited(from).await??)
 }
 
 async fn push(shard: &ShardHandle, mut control: Control) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use super::ask::record;
 use super::delete;
 use super::route::Asked;
 use super::topics::{On, refuse_properties};
-use crate::catalog::{CatalogReply, CatalogRequest, Operation};
+use crate::catalog::Operation;
 
 /// `{T}/partitions`.
 pub(super) async fn answer(on: &On<'_>, asked: &Asked<'_>) -> Answered {
@@ -40,7 +40,7 @@ async fn auto_create(on: &On<'_>) -> Result<u32, Failure> {
     let (named, partitions) = (on.named.clone(), on.state.shared.default_partitions);
     // Clients probe the system namespace to learn whether there are transactions.
     if partitions > 0 && named.namespace() != "pulsar/system" {
-        record(on.state, CatalogRequest::Partition { named, partitions }).await?;
+        record(on.state.shared.catalog.auto_partition(named, partitions)).await?;
     }
     count(on).await
 }
@@ -82,10 +82,7 @@ fn none(name: &str) -> Failure {
 
 pub(super) async fn count(on: &On<'_>) -> Result<u32, Failure> {
     let named = on.named.clone();
-    match record(on.state, CatalogRequest::Partitions { named }).await? {
-        CatalogReply::Partitions(partitions) => Ok(partitions),
-        _ => Ok(0),
-    }
+    record(on.state.shared.catalog.partition_count(named)).await
 }
 
 /// The names of the topic's partitions.

@@ -9,10 +9,7 @@ use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
 use super::{State, rates};
-use crate::catalog::{CatalogReply, CatalogRequest, PARTS, Part, QUOTA_POLICY, Quotas};
-
-/// The backlog quotas by type.
-const QUOTA_MAP: &str = "backlogQuotaMap";
+use crate::catalog::{POLICY_FIELDS, PolicyField, QUOTA_MAP, QUOTA_POLICY, Quotas};
 
 /// In place of the name of a part: all of them.
 const ALL: &str = "policies";
@@ -38,22 +35,19 @@ pub(super) fn is_known(name: &str) -> bool {
 
 /// A 404 that suggests the closest policy name.
 pub(super) fn unknown(name: &str) -> Failure {
-    let alike = |part: &&Part| (strsim::jaro_winkler(part.name, name) * 1e6) as u64;
-    let nearest = PARTS.iter().max_by_key(alike).map_or("", |part| part.name);
+    let alike = |part: &&PolicyField| (strsim::jaro_winkler(part.name(), name) * 1e6) as u64;
+    let nearest = POLICY_FIELDS
+        .iter()
+        .max_by_key(alike)
+        .map_or("", |part| part.name());
     Failure::not_found(format!(
         "there is no route or policy {name:?}; the nearest policy is {nearest}, and {ALL}?applied=true lists all"
     ))
 }
 
 /// Some have another name where it is of a namespace.
-fn part(name: &str) -> Option<&'static Part> {
-    Part::named(match name {
-        QUOTA_MAP => QUOTA_POLICY,
-        "deduplication" | "brokerDeduplicationEnabled" => "deduplicationEnabled",
-        "maxUnackedMessagesPerConsumer" => "maxUnackedMessagesOnConsumer",
-        "maxUnackedMessagesPerSubscription" => "maxUnackedMessagesOnSubscription",
-        name => name,
-    })
+fn part(name: &str) -> Option<&'static PolicyField> {
+    PolicyField::find(name)
 }
 
 pub(super) async fn of_namespace(
@@ -79,8 +73,8 @@ pub(super) async fn of_server(state: &State, asked: &Asked<'_>, row: &[&str]) ->
         ("GET", []) => return Ok(Answer::json(&[UNACKED_LIMIT])),
         ("GET", ["values"]) => {
             return Ok(Answer::json(
-                &match record(state, CatalogRequest::UnackedLimit).await? {
-                    CatalogReply::Policy(Some(limit)) => {
+                &match record(state.shared.catalog.unacked_limit()).await? {
+                    Some(limit) => {
                         json!({ UNACKED_LIMIT: limit.to_string() })
                     }
                     _ => json!({}),
@@ -95,7 +89,7 @@ pub(super) async fn of_server(state: &State, asked: &Asked<'_>, row: &[&str]) ->
             )));
         }
     };
-    record(state, CatalogRequest::SetUnackedLimit(limit)).await?;
+    record(state.shared.catalog.set_unacked_limit(limit)).await?;
     Ok(Answer::done())
 }
 
@@ -105,7 +99,7 @@ impl Scope<'_> {
             return self.all(asked).await;
         }
         let part = part(name).ok_or_else(|| unknown(name))?;
-        if part.name == QUOTA_POLICY {
+        if part.name() == QUOTA_POLICY {
             return self.answer_quota(name, part, asked).await;
         }
         let value = match asked.method.as_str() {
@@ -120,11 +114,16 @@ impl Scope<'_> {
             method => return Err(rates::not_offered(method)),
         };
         let scope = self.name.to_owned();
-        record(self.state, CatalogRequest::SetPolicy { scope, part, value }).await?;
+        record(self.state.shared.catalog.set_policy(scope, part, value)).await?;
         Ok(Answer::done())
     }
 
-    async fn answer_quota(&self, name: &str, part: &'static Part, asked: &Asked<'_>) -> Answered {
+    async fn answer_quota(
+        &self,
+        name: &str,
+        part: &'static PolicyField,
+        asked: &Asked<'_>,
+    ) -> Answered {
         let only = asked
             .of_query("backlogQuotaType")
             .filter(|it| !it.is_empty());
@@ -144,19 +143,15 @@ impl Scope<'_> {
             _ => Quotas::parse(value_of(name, asked)?, only)?,
         };
         let scope = self.name.to_owned();
-        record(
-            self.state,
-            CatalogRequest::SetQuotas {
-                scope,
-                only,
-                quotas,
-            },
-        )
-        .await?;
+        record(self.state.shared.catalog.set_quotas(scope, only, quotas)).await?;
         Ok(Answer::done())
     }
 
-    async fn quotas(&self, part: &'static Part, asked: &Asked<'_>) -> Result<Quotas, Failure> {
+    async fn quotas(
+        &self,
+        part: &'static PolicyField,
+        asked: &Asked<'_>,
+    ) -> Result<Quotas, Failure> {
         let mut quotas = Quotas::stored(self.set_for(self.name, part).await?)?;
         if asked.flag("applied", false)? {
             for outer in [self.parent, self.namespace] {
@@ -172,16 +167,20 @@ impl Scope<'_> {
 
     async fn all(&self, asked: &Asked<'_>) -> Answered {
         let mut all = Map::new();
-        for part in PARTS {
+        for part in POLICY_FIELDS {
             let value = self.get(part, asked).await?;
-            all.extend(value.map(|value| (part.name.to_owned(), value)));
+            all.extend(value.map(|value| (part.name().to_owned(), value)));
         }
         Ok(Answer::json(&all))
     }
 
     /// What is set here, or what is in force where nothing nearer is set.
-    async fn get(&self, part: &'static Part, asked: &Asked<'_>) -> Result<Option<Value>, Failure> {
-        if part.name == QUOTA_POLICY {
+    async fn get(
+        &self,
+        part: &'static PolicyField,
+        asked: &Asked<'_>,
+    ) -> Result<Option<Value>, Failure> {
+        if part.name() == QUOTA_POLICY {
             return Ok(self
                 .quotas(part, asked)
                 .await?
@@ -192,19 +191,20 @@ impl Scope<'_> {
             return self.set_for(self.name, part).await;
         }
         if let Some(policy) = &self.in_force {
-            return Ok(Some((part.get)(policy)));
+            return Ok(Some(part.get(policy)));
         }
         let own = self.set_for(self.name, part).await?;
         let set = own.or(self.set_for(self.namespace, part).await?);
-        Ok(set.or_else(|| Some((part.get)(&Policy::default()))))
+        Ok(set.or_else(|| Some(part.get(&Policy::default()))))
     }
 
-    async fn set_for(&self, scope: &str, part: &'static Part) -> Result<Option<Value>, Failure> {
+    async fn set_for(
+        &self,
+        scope: &str,
+        part: &'static PolicyField,
+    ) -> Result<Option<Value>, Failure> {
         let scope = scope.to_owned();
-        match record(self.state, CatalogRequest::Policy { scope, part }).await? {
-            CatalogReply::Policy(value) => Ok(value),
-            _ => Ok(None),
-        }
+        record(self.state.shared.catalog.policy(scope, part)).await
     }
 }
 

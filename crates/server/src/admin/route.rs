@@ -12,7 +12,6 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::topics::On;
 use super::{State, access, contract, explain, metrics, overview, policies, rates, schemas};
-use crate::catalog::{CatalogReply, CatalogRequest};
 use crate::topic::TopicPath;
 
 /// The one cluster there is.
@@ -97,10 +96,7 @@ pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered
             Some(domain_of(domain)?),
         )),
         ["admin", "v2", domain, tenant, name, "partitioned"] if asked.method == Method::GET => {
-            let names = match record(state, CatalogRequest::PartitionedTopics).await? {
-                CatalogReply::Names(names) => names,
-                _ => Vec::new(),
-            };
+            let names = record(state.shared.catalog.partitioned_topics()).await?;
             Ok(topics_of(&names, tenant, name, Some(domain_of(domain)?)))
         }
         [

@@ -11,7 +11,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::record;
 use super::route::Asked;
 use super::topics::number;
-use crate::catalog::{CatalogReply, CatalogRequest, StoredSchema};
+use crate::catalog::StoredSchema;
 use crate::topic::TopicPath;
 
 #[derive(Deserialize)]
@@ -29,30 +29,23 @@ pub(super) async fn answer(
     version: &[&str],
     asked: &Asked<'_>,
 ) -> Answered {
-    let ask = match asked.method.as_str() {
-        "POST" => CatalogRequest::Register {
-            schema: parse(asked.body, &named)?,
-            named,
-        },
-        "DELETE" => CatalogRequest::DeleteSchema {
-            named,
-            purge: asked.flag("force", false)?,
-        },
-        _ => CatalogRequest::Schema {
-            named,
-            version: version.first().copied().map(number).transpose()?,
-        },
-    };
-    let body = match record(state, ask).await? {
-        // Pulsar nests the version in the response to an upload.
-        CatalogReply::Version(Some(version)) if asked.method == "POST" => {
-            json!({ "version": { "version": version } })
+    let catalog = &state.shared.catalog;
+    let body = match asked.method.as_str() {
+        "POST" => {
+            let schema = parse(asked.body, &named)?;
+            let version = record(catalog.register_schema(named, schema)).await?;
+            Some(json!({ "version": { "version": version } }))
         }
-        CatalogReply::Version(Some(version)) => json!({ "version": version }),
-        CatalogReply::Schema(Some(found)) => describe(found.version, &found.schema),
-        _ => return Err(Failure::not_found("the topic has no such schema")),
+        "DELETE" => record(catalog.delete_schema(named, asked.flag("force", false)?))
+            .await?
+            .map(|version| json!({ "version": version })),
+        _ => record(catalog.schema(named, version.first().copied().map(number).transpose()?))
+            .await?
+            .map(|it| describe(it.version, &it.schema)),
     };
-    Ok(Answer::json(&body))
+    Ok(Answer::json(&body.ok_or_else(|| {
+        Failure::not_found("the topic has no such schema")
+    })?))
 }
 
 fn describe(version: u64, schema: &StoredSchema) -> Value {

@@ -10,7 +10,7 @@ use super::answer::{Answer, Answered, Failure};
 use super::ask::{Topic, ask, move_topic, record, unexpected};
 use super::route::Asked;
 use super::{State, delete, explain, partitions, policies, position, rates, stats};
-use crate::catalog::{CatalogReply, CatalogRequest, Operation};
+use crate::catalog::Operation;
 use crate::registry::OwnerRequest;
 use crate::topic::{TopicPath, create_subscription};
 
@@ -94,8 +94,8 @@ impl On<'_> {
             Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
             _ => format!("topic {:?}", named.name),
         };
-        match record(self.state, CatalogRequest::Operate { named, operation }).await? {
-            CatalogReply::Exists => Err(Failure::exists(format!("{subject} exists"))),
+        match record(self.state.shared.catalog.operate(named, operation)).await? {
+            crate::catalog::Outcome::Exists => Err(Failure::exists(format!("{subject} exists"))),
             _ => Ok(Answer::done()),
         }
     }

@@ -8,7 +8,7 @@ mod error;
 mod files;
 mod jwt_provider;
 mod passwords;
-mod rights;
+mod right;
 mod tls;
 mod token;
 mod x509;
@@ -22,7 +22,7 @@ use rustls::ServerConfig;
 
 pub(crate) use credentials::{AuthResult, Credentials, Principal};
 pub(crate) use error::AuthError;
-pub(crate) use rights::{Right, Rights};
+pub(crate) use right::Right;
 pub(crate) use token::{NewToken, read_secret};
 pub(crate) use x509::common_name;
 

@@ -6,16 +6,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use pelton_shard::{Kv, KvWrite};
 use serde::{Deserialize, Serialize};
 
-use super::not_kept;
 use super::skip::Target;
+use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::registry::Claim;
 
-/// Key prefix in the server's store, followed by the topic name.
-const KEY_PREFIX: &str = "intent/";
+const TABLE: &str = "intent";
 
 /// A committed operation on a topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,22 +31,15 @@ pub(super) enum Intent {
     Skip(Vec<Target>),
 }
 
-/// Unfinished operations by topic, each with the bars that keep clients out until it is done.
+/// Unfinished operations by topic, each with the fences that keep clients out until it is done.
 #[derive(Debug)]
 pub(super) struct Intents(BTreeMap<String, (Intent, Vec<Claim>)>);
 
 impl Intents {
-    pub(super) fn load(records: &[(String, Vec<u8>)]) -> io::Result<Intents> {
-        let mut pending = BTreeMap::new();
-        for (key, value) in records {
-            if let Some(topic) = key.strip_prefix(KEY_PREFIX) {
-                pending.insert(
-                    topic.to_owned(),
-                    (serde_json::from_slice(value)?, Vec::new()),
-                );
-            }
-        }
-        Ok(Intents(pending))
+    pub(super) fn load(snapshot: &Snapshot) -> io::Result<Intents> {
+        let stored = snapshot.table(TABLE)?.into_iter();
+        let pending = stored.map(|(topic, intent)| (topic, (intent, Vec::new())));
+        Ok(Intents(pending.collect()))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -65,26 +56,19 @@ impl Intents {
 
     pub(super) fn insert(
         &mut self,
-        store: Option<&Kv>,
+        store: &Store,
         topic: &str,
         intent: Intent,
-        bars: Vec<Claim>,
+        fences: Vec<Claim>,
     ) -> Result<(), Refusal> {
-        write(store, topic, Some(&intent))?;
-        self.0.insert(topic.to_owned(), (intent, bars));
+        store.put(TABLE, topic, &intent)?;
+        self.0.insert(topic.to_owned(), (intent, fences));
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, store: Option<&Kv>, topic: &str) -> Result<(), Refusal> {
-        write(store, topic, None)?;
+    pub(super) fn remove(&mut self, store: &Store, topic: &str) -> Result<(), Refusal> {
+        store.remove(TABLE, [topic])?;
         self.0.remove(topic);
         Ok(())
     }
-}
-
-fn write(store: Option<&Kv>, topic: &str, intent: Option<&Intent>) -> Result<(), Refusal> {
-    let key = format!("{KEY_PREFIX}{topic}");
-    let value = intent.map(|intent| serde_json::json!(intent).to_string().into_bytes());
-    let written = store.map_or(Ok(()), |store| store.apply(&[KvWrite { key, value }]));
-    written.map_err(|error| not_kept("record of the operation", &error))
 }

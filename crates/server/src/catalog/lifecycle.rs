@@ -1,23 +1,26 @@
 //! Creates and deletes topics, partitions and their subscriptions, all or nothing.
 //!
 //! An operation checks its preconditions, stores an [`Intent`], and then runs its steps. It runs on the
-//! records thread, which also admits clients to partitions, so no client attaches halfway through and
+//! catalog thread, which also admits clients to partitions, so no client attaches halfway through and
 //! an admin client that disconnects cannot cancel it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::broker::{InitialPosition, Request, SkipTo, check_name};
+use pelton_shard::broker::{InitialPosition, SkipTo, check_name};
+use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
+use serde_json::Value;
 
 use super::intents::Intent;
-use super::{Answer, CatalogReply, Keeper, unfinished};
+use super::policies::is_dead_letter_target;
+use super::{Worker, unfinished};
 use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
 
-/// A change to a topic. `bars` keep new clients out; the caller has dealt with attached ones.
+/// A change to a topic. `fences` keep new clients out; the caller has dealt with attached ones.
 #[derive(Debug)]
 pub(crate) enum Operation {
     /// Creates a topic without partitions.
@@ -31,7 +34,7 @@ pub(crate) enum Operation {
         partitions: u32,
         keep_schema: bool,
         force: bool,
-        bars: Vec<Claim>,
+        fences: Vec<Claim>,
     },
     /// Creates a subscription on every partition.
     Subscribe { name: String, earliest: bool },
@@ -39,7 +42,7 @@ pub(crate) enum Operation {
     Unsubscribe {
         partitions: u32,
         name: String,
-        bars: Vec<Claim>,
+        fences: Vec<Claim>,
     },
     /// Acks the oldest part of the backlog of each subscription.
     Skip {
@@ -50,39 +53,50 @@ pub(crate) enum Operation {
     Resume,
 }
 
-impl Keeper {
-    pub(super) fn operate(&mut self, topic: &TopicPath, operation: Operation) -> Answer {
+/// The result of an [`Operation`] that was not refused.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Done,
+    /// The topic or subscription to be created already exists.
+    Exists,
+}
+
+impl Worker {
+    pub(super) fn operate(
+        &mut self,
+        topic: &TopicPath,
+        operation: Operation,
+    ) -> Result<Outcome, Refusal> {
         self.complete(&topic.parent)?;
         self.complete(&topic.name)?;
-        let count = self.partitions.of(&topic.name);
+        let count = self.partitions.count(&topic.name);
         match operation {
-            Operation::Resume => Ok(CatalogReply::Done),
+            Operation::Resume => Ok(Outcome::Done),
             Operation::Skip { subscriptions, to } => {
                 let targets = self.shards.plan_skip(topic, subscriptions, to)?;
                 if targets.is_empty() {
-                    return Ok(CatalogReply::Done);
+                    return Ok(Outcome::Done);
                 }
                 match self.commit(topic, Intent::Skip(targets.clone()), Vec::new()) {
                     // Skipping is how an operator frees a full disk, so it must work without an intent.
-                    Err(_) if self.intents.get(&topic.name).is_none() => self
-                        .shards
-                        .skip(topic, &targets)
-                        .map(|()| CatalogReply::Done),
-                    answer => answer,
+                    Err(_) if self.intents.get(&topic.name).is_none() => {
+                        self.shards.skip(topic, &targets).map(|()| Outcome::Done)
+                    }
+                    result => result,
                 }
             }
             Operation::Create if self.partitions.contains(topic) => {
-                self.repair(&topic.parent).map(|()| CatalogReply::Done)
+                self.repair(&topic.parent).map(|()| Outcome::Done)
             }
             Operation::Create | Operation::CreatePartitioned(_)
                 if count > 0 || self.shards.exists(topic)? =>
             {
-                Ok(CatalogReply::Exists)
+                Ok(Outcome::Exists)
             }
             Operation::Create => {
                 self.admit(topic, true)?;
-                self.create_missing(std::slice::from_ref(topic), &BTreeSet::new())?;
-                Ok(CatalogReply::Done)
+                self.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
+                Ok(Outcome::Done)
             }
             Operation::Grow(_) if count == 0 => Err(no_topic(topic)),
             Operation::CreatePartitioned(to) | Operation::Grow(to) => self.grow(topic, to),
@@ -97,7 +111,7 @@ impl Keeper {
                 partitions,
                 keep_schema,
                 force,
-                bars,
+                fences,
             } => {
                 if partitions == 0 && !self.shards.exists(topic)? {
                     return Err(no_topic(topic));
@@ -108,7 +122,7 @@ impl Keeper {
                     return self
                         .shards
                         .delete(std::slice::from_ref(topic))
-                        .map(|()| CatalogReply::Done);
+                        .map(|()| Outcome::Done);
                 }
                 self.commit(
                     topic,
@@ -116,7 +130,7 @@ impl Keeper {
                         partitions,
                         keep_schema,
                     },
-                    bars,
+                    fences,
                 )
             }
             Operation::Subscribe { name, earliest } => {
@@ -128,29 +142,33 @@ impl Keeper {
                     return Err(no_topic(topic));
                 }
                 if found.iter().all(|(_, it)| it.subscriptions.contains(&name)) {
-                    return Ok(CatalogReply::Exists);
+                    return Ok(Outcome::Exists);
                 }
                 self.commit(topic, Intent::Subscribe { name, earliest }, Vec::new())
             }
-            Operation::Unsubscribe { name, bars, .. } => {
-                if !self.subscriptions(topic, count)?.contains(&name) {
+            Operation::Unsubscribe { name, fences, .. } => {
+                if !self
+                    .inherited(topic, count)?
+                    .subscriptions()
+                    .contains(&name)
+                {
                     return Err(Refusal::new(
                         ServerError::SubscriptionNotFound,
                         format!("no subscription {name:?}"),
                     ));
                 }
-                self.commit(topic, Intent::Unsubscribe { name }, bars)
+                self.commit(topic, Intent::Unsubscribe { name }, fences)
             }
         }
     }
 
     /// Creates a topic with the default partition count, unless it exists or cannot have partitions.
-    pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Answer {
+    pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Result<u32, Refusal> {
         // A consumer may open a dead-letter topic before the policy that feeds it is set.
         if !topic.has_dead_letter_suffix() && self.check_growth(topic, count).is_ok() {
             self.operate(topic, Operation::CreatePartitioned(count))?;
         }
-        Ok(CatalogReply::Partitions(self.partitions.of(&topic.name)))
+        Ok(self.partitions.count(&topic.name))
     }
 
     /// Checks that clients may attach to `topic`, which exists or may be created if `exists` is set.
@@ -203,16 +221,34 @@ impl Keeper {
     }
 
     fn repair(&self, topic: &str) -> Result<(), Refusal> {
-        let (count, topic) = (self.partitions.of(topic), TopicPath::parse(topic)?);
+        let (count, topic) = (self.partitions.count(topic), TopicPath::parse(topic)?);
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name("topic", &it.name).is_ok());
-        self.create_missing(&partitions, &self.subscriptions(&topic, count)?)
+        self.create_missing(&partitions, &self.inherited(&topic, count)?)
+    }
+
+    /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
+    pub(super) fn check_dead_letter(&self, scope: &str, policy: &Value) -> Result<(), Refusal> {
+        if let Some(Ok(topic)) = policy["topic"].as_str().map(TopicPath::parse) {
+            return self.partitions.admit(&topic, true);
+        }
+        let mut partitioned = self
+            .partitions
+            .topics()
+            .flat_map(|name| TopicPath::parse(name));
+        match partitioned.find(|topic| is_dead_letter_target(scope, policy, topic)) {
+            Some(topic) => Err(Refusal::not_allowed(format!(
+                "the default dead-letter topic {:?} has partitions; set another topic in deadLetter",
+                topic.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn check_growth(&self, topic: &TopicPath, to: u32) -> Result<(), Refusal> {
         self.partitions.check_growth(topic, to)?;
-        if self.partitions.of(&topic.name) == 0 && self.policies.sends_dead_letters_to(topic) {
+        if self.partitions.count(&topic.name) == 0 && self.policies.sends_dead_letters_to(topic) {
             return Err(Refusal::not_allowed(format!(
                 "topic {:?} is the target of a deadLetter policy and cannot have partitions",
                 topic.name
@@ -221,17 +257,24 @@ impl Keeper {
         Ok(())
     }
 
-    fn grow(&mut self, topic: &TopicPath, to: u32) -> Answer {
+    fn grow(&mut self, topic: &TopicPath, to: u32) -> Result<Outcome, Refusal> {
         self.check_growth(topic, to)?;
-        let from = self.partitions.of(&topic.name);
+        let from = self.partitions.count(&topic.name);
         self.commit(topic, Intent::Grow { from, to }, Vec::new())
     }
 
-    fn commit(&mut self, topic: &TopicPath, intent: Intent, bars: Vec<Claim>) -> Answer {
-        self.any_partitioned.store(true, Ordering::Release);
+    fn commit(
+        &mut self,
+        topic: &TopicPath,
+        intent: Intent,
+        fences: Vec<Claim>,
+    ) -> Result<Outcome, Refusal> {
+        self.published
+            .any_partitioned
+            .store(true, Ordering::Release);
         self.intents
-            .insert(self.store.as_ref(), &topic.name, intent, bars)?;
-        self.complete(&topic.name).map(|()| CatalogReply::Done)
+            .insert(&self.store, &topic.name, intent, fences)?;
+        self.complete(&topic.name).map(|()| Outcome::Done)
     }
 
     fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
@@ -239,27 +282,24 @@ impl Keeper {
             return Ok(());
         };
         self.run_steps(&TopicPath::parse(topic)?, intent)
-            .and_then(|()| self.intents.remove(self.store.as_ref(), topic))
+            .and_then(|()| self.intents.remove(&self.store, topic))
             .map_err(|refusal| unfinished(&refusal))
     }
 
     fn run_steps(&mut self, topic: &TopicPath, intent: Intent) -> Result<(), Refusal> {
-        let all = topic.partitions(0..self.partitions.of(&topic.name));
+        let all = topic.partitions(0..self.partitions.count(&topic.name));
         match intent {
             Intent::Skip(targets) => self.shards.skip(topic, &targets),
             Intent::Grow { from, to } => {
-                let (new, subscriptions) =
-                    (topic.partitions(from..to), self.subscriptions(topic, from)?);
-                self.create_missing(&new, &subscriptions)?;
+                let (new, inherited) = (topic.partitions(from..to), self.inherited(topic, from)?);
+                self.create_missing(&new, &inherited)?;
                 // For topics that already had the name of a new partition.
-                for name in &subscriptions {
+                for name in inherited.subscriptions() {
                     self.shards
                         .subscribe(&new, name, InitialPosition::Earliest)?;
                 }
                 // Last, because producers may use the new partitions from here on.
-                self.partitions
-                    .grow(self.store.as_ref(), topic, to)
-                    .map(drop)
+                self.partitions.grow(&self.store, topic, to).map(drop)
             }
             Intent::Delete {
                 partitions,
@@ -282,28 +322,28 @@ impl Keeper {
         partitions: u32,
         keep_schema: bool,
     ) -> Result<(), Refusal> {
-        let (store, topics) = (self.store.as_ref(), topic.or_partitions(partitions));
+        let (store, topics) = (&self.store, topic.or_partitions(partitions));
         if self.shards.delete(&topics).is_err() {
             // A producer that waits for backlog space cannot close until the subscriptions are gone.
             self.shards.unsubscribe(&topics, |_| true)?;
             self.shards.delete(&topics)?;
         }
         if partitions > 0 {
-            self.partitions.forget(store, topic)?;
+            self.partitions.remove(store, topic)?;
         }
         for deleted in topics.iter().chain([topic]) {
-            if self.partitions.of(&deleted.name) == 0 {
-                self.policies.forget(store, &deleted.name)?;
+            if self.partitions.count(&deleted.name) == 0 {
+                self.policies.remove(store, &deleted.name)?;
             }
         }
-        if self.partitions.of(&topic.parent) > 0 {
+        if self.partitions.count(&topic.parent) > 0 {
             // Producers still route to a partition that was deleted on its own, so it comes back empty.
             return self.repair(&topic.parent);
         }
         let shares_schema = |other: &TopicPath| other.parent == topic.parent;
         if !keep_schema
             && self.schemas.has(&topic.parent)
-            && !self.policies.topics()?.iter().any(shares_schema)
+            && !self.shards.topics()?.iter().any(shares_schema)
         {
             self.schemas.purge(store, &topic.parent)?;
         }
@@ -311,20 +351,13 @@ impl Keeper {
     }
 
     /// The durable subscriptions of any of the first `count` partitions.
-    fn subscriptions(&self, topic: &TopicPath, count: u32) -> Result<BTreeSet<String>, Refusal> {
+    fn inherited(&self, topic: &TopicPath, count: u32) -> Result<Inherited, Refusal> {
         let partitions = topic.partitions(0..count);
         let found = self.shards.find(&partitions)?;
-        Ok(found
-            .into_iter()
-            .flat_map(|(_, it)| it.subscriptions)
-            .collect())
+        Ok(found.into_iter().map(|(_, found)| found).collect())
     }
 
-    fn create_missing(
-        &self,
-        topics: &[TopicPath],
-        subscriptions: &BTreeSet<String>,
-    ) -> Result<(), Refusal> {
+    fn create_missing(&self, topics: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
         let existing: BTreeSet<_> = self
             .shards
             .find(topics)?
@@ -333,17 +366,16 @@ impl Keeper {
             .collect();
         let missing = topics.iter().filter(|it| !existing.contains(&it.name));
         self.shards.run(missing.map(|topic| {
-            let request = Request::CreateTopic {
-                name: topic.name.clone(),
-                durability: match topic.persistent {
-                    true => self.durability,
-                    false => Durability::NonPersistent,
-                },
-                subscriptions: subscriptions.clone(),
+            let durability = match topic.persistent {
+                true => self.durability,
+                false => Durability::NonPersistent,
             };
-            (topic, request)
+            (
+                topic,
+                inherited.create_request(topic.name.clone(), durability),
+            )
         }))?;
-        self.policies.govern(topics)
+        self.policies.apply(topics)
     }
 }
 

@@ -1,93 +1,78 @@
-//! Topics with partitions: how many each has. A partition is a topic of its own; the topic itself is none.
-//!
-//! Source: wire spec 5.2, rule D143.
+//! Partition counts. Each partition is an ordinary topic; its parent exists only here.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use pelton_shard::broker::check_name;
-use pelton_shard::{Kv, KvWrite};
-use pelton_wire::{ServerError, TopicName, partition_name};
+use pelton_shard::partition::{self, CountError};
+use pelton_wire::ServerError;
 
-use crate::catalog::not_kept;
+use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-/// Of keys in the server's store; behind it the topic.
-const KEY_PREFIX: &str = "partitions/";
+const TABLE: &str = "partitions";
 
-/// Partitions of one topic: each is a producer or a consumer of every client of it.
+/// The largest partition count. Clients open a producer or consumer for each partition.
 pub const PARTITIONS_MAX: u32 = 1_000;
 
-/// Numbers of partitions by topic, in full.
+/// Partition counts by full topic name. A count is at least 1 and never decreases.
 #[derive(Debug, Default)]
-pub(crate) struct Partitions(BTreeMap<String, u32>);
+pub(super) struct Partitions(BTreeMap<String, u32>);
 
 impl Partitions {
-    pub(crate) fn load(kept: &[(String, Vec<u8>)]) -> io::Result<Partitions> {
-        let mut topics = BTreeMap::new();
-        for (key, value) in kept {
-            if let Some(topic) = key.strip_prefix(KEY_PREFIX) {
-                topics.insert(topic.to_owned(), serde_json::from_slice(value)?);
-            }
-        }
-        Ok(Partitions(topics))
+    pub(super) fn load(snapshot: &Snapshot) -> io::Result<Partitions> {
+        snapshot.table(TABLE).map(Partitions)
     }
 
-    pub(crate) fn any(&self) -> bool {
+    pub(super) fn any(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// 0: it has none.
-    pub(crate) fn of(&self, topic: &str) -> u32 {
+    /// Returns 0 if the topic is not partitioned.
+    pub(super) fn count(&self, topic: &str) -> u32 {
         self.0.get(topic).copied().unwrap_or(0)
     }
 
     /// The names of all partitioned topics.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn topics(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
     }
 
-    /// Whether `named` is a declared partition.
-    pub(crate) fn contains(&self, named: &TopicPath) -> bool {
-        named
-            .partition
-            .is_some_and(|number| number.cast_unsigned() < self.of(&named.parent))
+    /// Whether `path` is a declared partition.
+    pub(super) fn contains(&self, path: &TopicPath) -> bool {
+        path.partition
+            .is_some_and(|number| number.cast_unsigned() < self.count(&path.parent))
     }
 
     /// The names of all partitions.
-    pub(crate) fn each(&self) -> impl Iterator<Item = String> {
-        self.0.iter().flat_map(|(topic, &partitions)| {
-            let name = TopicName::parse(topic).ok();
-            let names = name.map(|name| (0..partitions).map(move |n| partition_name(name, n)));
-            names
-                .into_iter()
-                .flatten()
-                .filter(|name| check_name("topic", name).is_ok())
-        })
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        self.0
+            .iter()
+            .flat_map(|(topic, &count)| (0..count).map(|index| partition::name(topic, index)))
+            .filter(|name| check_name("topic", name).is_ok())
     }
 
-    /// Whether producers and consumers may be of this topic, which `exists` or not.
+    /// Checks that clients may attach to a topic.
     ///
-    /// # Errors
-    /// It is one of partitions, not a partition; it is a partition that there is not, or no topic at all.
-    pub(crate) fn admit(&self, named: &TopicPath, exists: bool) -> Result<(), Refusal> {
-        let name = &named.name;
-        if self.of(name) > 0 {
+    /// Fails for the parent of partitions, a partition beyond the count and a missing topic.
+    pub(super) fn admit(&self, path: &TopicPath, exists: bool) -> Result<(), Refusal> {
+        let name = &path.name;
+        if self.count(name) > 0 {
             return Err(Refusal::not_allowed(format!(
-                "topic {name} has partitions: name one of them, as {name}-partition-0"
+                "topic {name} has partitions; use one of them, such as {name}-partition-0"
             )));
         }
-        let partitions = match named.partition {
-            Some(_) => self.of(&named.parent),
+        let partitions = match path.partition {
+            Some(_) => self.count(&path.parent),
             None => 0,
         };
-        match self.contains(named) || (exists && partitions == 0) {
+        match self.contains(path) || (exists && partitions == 0) {
             true => Ok(()),
             false => {
                 let text = match partitions {
-                    0 => format!("there is no topic {name}"),
-                    _ => format!("topic {} has {partitions} partitions", named.parent),
+                    0 => format!("topic {name} does not exist"),
+                    _ => format!("topic {} has {partitions} partitions", path.parent),
                 };
                 Err(Refusal::new(ServerError::TopicNotFound, text))
             }
@@ -95,103 +80,93 @@ impl Partitions {
     }
 
     /// Checks that a topic may have this many partitions.
-    pub(crate) fn check_growth(&self, named: &TopicPath, partitions: u32) -> Result<(), Refusal> {
-        let (name, has) = (&named.name, self.of(&named.name));
-        if named.partition.is_some() {
-            let text = format!("topic {name} is a partition: it has none");
+    pub(super) fn check_growth(&self, path: &TopicPath, partitions: u32) -> Result<(), Refusal> {
+        let (name, current) = (&path.name, self.count(&path.name));
+        if path.partition.is_some() {
+            let text = format!("topic {name} is a partition and cannot be partitioned");
             return Err(Refusal::not_allowed(text));
         }
-        if !(1..=PARTITIONS_MAX).contains(&partitions) || partitions < has {
-            return Err(Refusal::not_allowed(format!(
-                "topic {name} has {has} partitions and cannot have {partitions}: give {} to {PARTITIONS_MAX}",
-                has.max(1)
-            )));
+        match partition::check_count(name, current, partitions) {
+            Ok(()) if partitions <= PARTITIONS_MAX => Ok(()),
+            Err(CountError::InvalidName(error)) if partitions <= PARTITIONS_MAX => {
+                Err(Refusal::new(
+                    ServerError::InvalidTopicName,
+                    format!("with the suffix -partition-{}, {error}", partitions - 1),
+                ))
+            }
+            _ => Err(Refusal::not_allowed(format!(
+                "topic {name} has {current} partitions and cannot have {partitions}: expected {} to {PARTITIONS_MAX}",
+                current.max(1)
+            ))),
         }
-        let suffix = format!("-partition-{}", partitions - 1);
-        check_name("topic", &format!("{name}{suffix}")).map_err(|error| {
-            Refusal::new(
-                ServerError::InvalidTopicName,
-                format!("with the suffix {suffix}, {error}"),
-            )
-        })
     }
 
     /// Stores a new partition count, which is never lower than the current one.
-    pub(crate) fn grow(
+    pub(super) fn grow(
         &mut self,
-        store: Option<&Kv>,
-        named: &TopicPath,
+        store: &Store,
+        path: &TopicPath,
         partitions: u32,
     ) -> Result<u32, Refusal> {
-        self.check_growth(named, partitions)?;
-        let (name, has) = (&named.name, self.of(&named.name));
-        if let Some(store) = store
-            && partitions > has
-        {
-            keep(store, name, Some(partitions))?;
+        self.check_growth(path, partitions)?;
+        let (name, current) = (&path.name, self.count(&path.name));
+        if partitions > current {
+            store.put(TABLE, name, &partitions)?;
         }
         self.0.insert(name.clone(), partitions);
         Ok(partitions)
     }
 
-    /// It has none any more; its partitions were deleted before.
-    pub(crate) fn forget(&mut self, store: Option<&Kv>, named: &TopicPath) -> Result<(), Refusal> {
-        if let Some(store) = store {
-            keep(store, &named.name, None)?;
-        }
-        self.0.remove(&named.name);
+    /// Removes the count of a topic whose partitions have been deleted.
+    pub(super) fn remove(&mut self, store: &Store, path: &TopicPath) -> Result<(), Refusal> {
+        store.remove(TABLE, [&path.name])?;
+        self.0.remove(&path.name);
         Ok(())
     }
-}
-
-fn keep(store: &Kv, topic: &str, partitions: Option<u32>) -> Result<(), Refusal> {
-    let key = format!("{KEY_PREFIX}{topic}");
-    let value = partitions.map(|partitions| partitions.to_string().into_bytes());
-    (store.apply(&[KvWrite { key, value }]))
-        .map_err(|error| not_kept("number of partitions", &error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn named(topic: &str) -> TopicPath {
-        TopicPath::parse(topic).expect("a name")
+    fn path(topic: &str) -> TopicPath {
+        TopicPath::parse(topic).unwrap()
     }
 
     #[test]
-    fn a_topic_gets_more_partitions_and_never_fewer_after_a_restart_too() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = Kv::open(&dir.path().join("server.redb")).expect("a store");
+    fn counts_only_grow_and_persist() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(Some(dir.path())).unwrap();
         let mut partitions = Partitions::default();
-        let mut grow = |to| partitions.grow(Some(&store), &named("t"), to);
+        let mut grow = |to| partitions.grow(&store, &path("t"), to);
         assert_eq!(grow(3), Ok(3));
         assert_eq!(grow(5), Ok(5));
         for refused in [0, 4, PARTITIONS_MAX + 1] {
             assert!(grow(refused).is_err(), "{refused}");
         }
-        let of_partition = partitions.grow(Some(&store), &named("t-partition-1"), 2);
+        let of_partition = partitions.grow(&store, &path("t-partition-1"), 2);
         assert!(of_partition.is_err());
-        let kept = store.load().expect("readable");
-        let kept = Partitions::load(&kept).expect("readable");
+        let stored = store.snapshot().unwrap();
+        let stored = Partitions::load(&stored).unwrap();
         let topic = "persistent://public/default/t";
-        assert_eq!((kept.of(topic), kept.of("persistent://a/b/t")), (5, 0));
-        let names: Vec<String> = kept.each().collect();
+        assert_eq!(
+            (stored.count(topic), stored.count("persistent://a/b/t")),
+            (5, 0)
+        );
+        let names: Vec<String> = stored.names().collect();
         assert_eq!(names.len(), 5);
         assert_eq!(names[4], format!("{topic}-partition-4"));
-        partitions
-            .forget(Some(&store), &named("t"))
-            .expect("it may");
+        partitions.remove(&store, &path("t")).unwrap();
         assert!(!partitions.any());
-        assert_eq!(store.load().expect("readable"), []);
+        assert!(store.snapshot().unwrap().is_empty());
     }
 
     #[test]
-    fn one_produces_to_partitions_and_not_to_what_has_them() {
+    fn clients_attach_to_partitions_but_not_to_their_parent() {
         let mut partitions = Partitions::default();
-        partitions.grow(None, &named("t"), 2).expect("it may");
+        partitions.grow(&Store::default(), &path("t"), 2).unwrap();
         let admit = |topic, exists| {
-            let admitted = partitions.admit(&named(topic), exists);
+            let admitted = partitions.admit(&path(topic), exists);
             admitted.map_err(|refusal| refusal.code)
         };
         assert_eq!(admit("t", true), Err(ServerError::NotAllowed));
@@ -200,7 +175,7 @@ mod tests {
             admit("t-partition-2", true),
             Err(ServerError::TopicNotFound)
         );
-        // Of a topic that has no partitions the name is one like any other.
+        // Without a partitioned parent, the suffix has no special meaning.
         assert_eq!(admit("u-partition-2", true), Ok(()));
         assert_eq!(
             admit("u-partition-2", false),

@@ -1,71 +1,80 @@
-//! The parts of a policy, which operators set one by one: their names, and what values they take.
+//! The policy fields that operators can set.
+//!
+//! To add one, add it to [`Policy`] and to [`POLICY_FIELDS`]. That gives it routes on namespaces and
+//! topics, persistence and inheritance.
 
 use pelton_shard::broker::{DeadLetter, Policy, check_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::quotas::{QUOTA_MAP, QUOTA_POLICY};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-/// One part: how it is read and set.
+pub(super) const DEAD_LETTER_POLICY: &str = "deadLetter";
+
+/// A field of a policy, with its JSON conversions.
 #[derive(Debug)]
-pub(crate) struct Part {
-    pub(crate) name: &'static str,
-    pub(crate) get: fn(&Policy) -> Value,
+pub(crate) struct PolicyField {
+    /// The name in routes and in the store.
+    name: &'static str,
+    /// Other names that routes accept.
+    aliases: &'static [&'static str],
+    get: fn(&Policy) -> Value,
     set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
 }
 
-/// A part that is one field.
-macro_rules! part {
-    ($name:literal, $field:ident) => {
-        Part {
+macro_rules! field {
+    ($name:expr, $field:ident $(, $alias:expr)*) => {
+        PolicyField {
             name: $name,
+            aliases: &[$($alias),*],
             get: |policy| json!(policy.$field),
             set: |policy, value| put(&mut policy.$field, value),
         }
     };
 }
 
-/// By the names of Pulsar's paths where it has one, else by those of the dispatch specification.
+/// Every field, named after Pulsar's route or broker setting where there is one.
 #[rustfmt::skip]
-pub(crate) const PARTS: &[Part] = &[
-    part!("maxUnackedMessagesOnConsumer", max_unacked_messages_per_consumer),
-    part!("maxUnackedMessagesOnSubscription", max_unacked_messages_per_subscription),
-    part!("maxUnackedMessagesUnblockRatio", max_unacked_messages_unblock_ratio),
-    part!("maxConsumersPerSubscription", max_consumers_per_subscription),
-    part!("managedLedgerMaxUnackedRangesToPersist", managed_ledger_max_unacked_ranges_to_persist),
-    part!("autoSkipNonRecoverableData", auto_skip_non_recoverable_data),
-    part!("unblockStuckSubscriptionEnabled", unblock_stuck_subscription_enabled),
-    part!("dispatchPaused", dispatch_paused),
-    part!("dispatchRate", dispatch_rate),
-    part!("subscriptionDispatchRate", subscription_dispatch_rate),
-    part!("dispatchThrottlingOnNonBacklogConsumerEnabled", dispatch_throttling_on_non_backlog_consumer_enabled),
-    part!("managedLedgerCursorBackloggedThreshold", managed_ledger_cursor_backlogged_threshold),
-    part!("dispatchThrottlingOnBatchMessageEnabled", dispatch_throttling_on_batch_message_enabled),
-    part!("dispatcherMaxRoundRobinBatchSize", dispatcher_max_round_robin_batch_size),
-    part!("dispatcherMaxReadBatchSize", dispatcher_max_read_batch_size),
-    part!("dispatcherMaxReadSizeBytes", dispatcher_max_read_size_bytes),
-    part!("dispatcherReadAheadBytes", dispatcher_read_ahead_bytes),
-    part!("nonDurableSeekGraceMs", non_durable_seek_grace_ms),
-    part!("subscriptionRedeliveryTrackerEnabled", subscription_redelivery_tracker_enabled),
-    part!("acknowledgmentAtBatchIndexLevelEnabled", acknowledgment_at_batch_index_level_enabled),
-    part!("redeliveryBackoff", redelivery_backoff),
-    part!("delayedDeliveryMaxEntriesPerSubscription", delayed_delivery_max_entries_per_subscription),
-    part!("deduplicationEnabled", deduplication_enabled),
-    part!("messageTTL", message_ttl_seconds),
-    part!("maxDeliveryLagMillis", max_delivery_lag_millis),
-    part!("deadlineAction", deadline_action),
-    part!("retention", retention),
-    part!("backlogQuota", backlog_quota),
-    part!("deadLetter", dead_letter),
-    part!("subscriptionKeySharedUseConsistentHashing", subscription_key_shared_use_consistent_hashing),
-    part!("subscriptionKeySharedConsistentHashingReplicaPoints", subscription_key_shared_consistent_hashing_replica_points),
-    part!("keySharedLookAheadMsgInReplayThresholdPerConsumer", key_shared_look_ahead_msg_in_replay_threshold_per_consumer),
-    part!("keySharedLookAheadMsgInReplayThresholdPerSubscription", key_shared_look_ahead_msg_in_replay_threshold_per_subscription),
-    part!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
-    part!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
-    Part { name: "delayedDelivery", get: delayed_delivery, set: set_delayed_delivery },
+pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
+    field!("maxUnackedMessagesOnConsumer", max_unacked_messages_per_consumer, "maxUnackedMessagesPerConsumer"),
+    field!("maxUnackedMessagesOnSubscription", max_unacked_messages_per_subscription, "maxUnackedMessagesPerSubscription"),
+    field!("maxUnackedMessagesUnblockRatio", max_unacked_messages_unblock_ratio),
+    field!("maxConsumersPerSubscription", max_consumers_per_subscription),
+    field!("managedLedgerMaxUnackedRangesToPersist", managed_ledger_max_unacked_ranges_to_persist),
+    field!("autoSkipNonRecoverableData", auto_skip_non_recoverable_data),
+    field!("unblockStuckSubscriptionEnabled", unblock_stuck_subscription_enabled),
+    field!("dispatchPaused", dispatch_paused),
+    field!("dispatchRate", dispatch_rate),
+    field!("subscriptionDispatchRate", subscription_dispatch_rate),
+    field!("dispatchThrottlingOnNonBacklogConsumerEnabled", dispatch_throttling_on_non_backlog_consumer_enabled),
+    field!("managedLedgerCursorBackloggedThreshold", managed_ledger_cursor_backlogged_threshold),
+    field!("dispatchThrottlingOnBatchMessageEnabled", dispatch_throttling_on_batch_message_enabled),
+    field!("dispatcherMaxRoundRobinBatchSize", dispatcher_max_round_robin_batch_size),
+    field!("dispatcherMaxReadBatchSize", dispatcher_max_read_batch_size),
+    field!("dispatcherMaxReadSizeBytes", dispatcher_max_read_size_bytes),
+    field!("dispatcherReadAheadBytes", dispatcher_read_ahead_bytes),
+    field!("nonDurableSeekGraceMs", non_durable_seek_grace_ms),
+    field!("subscriptionRedeliveryTrackerEnabled", subscription_redelivery_tracker_enabled),
+    field!("acknowledgmentAtBatchIndexLevelEnabled", acknowledgment_at_batch_index_level_enabled),
+    field!("redeliveryBackoff", redelivery_backoff),
+    field!("delayedDeliveryMaxEntriesPerSubscription", delayed_delivery_max_entries_per_subscription),
+    field!("deduplicationEnabled", deduplication_enabled, "deduplication", "brokerDeduplicationEnabled"),
+    field!("messageTTL", message_ttl_seconds),
+    field!("maxDeliveryLagMillis", max_delivery_lag_millis),
+    field!("deadlineAction", deadline_action),
+    field!("retention", retention),
+    field!(QUOTA_POLICY, backlog_quota, QUOTA_MAP),
+    field!(DEAD_LETTER_POLICY, dead_letter),
+    field!("subscriptionKeySharedUseConsistentHashing", subscription_key_shared_use_consistent_hashing),
+    field!("subscriptionKeySharedConsistentHashingReplicaPoints", subscription_key_shared_consistent_hashing_replica_points),
+    field!("keySharedLookAheadMsgInReplayThresholdPerConsumer", key_shared_look_ahead_msg_in_replay_threshold_per_consumer),
+    field!("keySharedLookAheadMsgInReplayThresholdPerSubscription", key_shared_look_ahead_msg_in_replay_threshold_per_subscription),
+    field!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
+    field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
+    PolicyField { name: "delayedDelivery", aliases: &[], get: delayed_delivery, set: set_delayed_delivery },
 ];
 
 fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
@@ -86,7 +95,7 @@ fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_j
     struct DelayedDelivery {
         active: Option<bool>,
         max_delivery_delay_in_millis: Option<u64>,
-        /// Pulsar's tools send it; there are no ticks here.
+        /// Sent by Pulsar's tools. Ignored, because delivery does not run on ticks.
         #[serde(rename = "tickTime")]
         _tick_time: Option<f64>,
     }
@@ -96,44 +105,59 @@ fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_j
     Ok(())
 }
 
-impl Part {
-    pub(crate) fn named(name: &str) -> Option<&'static Part> {
-        PARTS.iter().find(|part| part.name == name)
+impl PolicyField {
+    /// Looks a field up by its name or an alias.
+    pub(crate) fn find(name: &str) -> Option<&'static PolicyField> {
+        POLICY_FIELDS
+            .iter()
+            .find(|field| field.name == name || field.aliases.contains(&name))
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) fn get(&self, policy: &Policy) -> Value {
+        (self.get)(policy)
     }
 
     pub(super) fn put(&self, policy: &mut Policy, value: Value) -> Result<(), Refusal> {
         (self.set)(policy, value).map_err(|error| self.invalid(&error.to_string()))?;
-        policy.check().map_err(|why| self.invalid(why))
+        policy.check().map_err(|reason| self.invalid(reason))
     }
 
-    /// A value for a namespace or one of its topics, as it is kept: with what it leaves out.
-    pub(super) fn whole(&self, value: Value, namespace: &str) -> Result<Value, Refusal> {
+    /// Validates a value for a namespace or one of its topics, and fills in its defaults.
+    pub(super) fn normalize(&self, value: Value, namespace: &str) -> Result<Value, Refusal> {
         if value.is_null() {
-            return Err(self.invalid("null is none; DELETE unsets it"));
+            return Err(self.invalid("null is not allowed; use DELETE to unset it"));
         }
-        let mut tried = Policy::default();
-        self.put(&mut tried, value)?;
-        if let Some(letters) = &mut tried.dead_letter {
-            place_letters(letters, namespace).map_err(|why| self.invalid(&why))?;
+        let mut policy = Policy::default();
+        self.put(&mut policy, value)?;
+        if let Some(dead_letter) = &mut policy.dead_letter {
+            qualify_dead_letter_topic(dead_letter, namespace)
+                .map_err(|error| self.invalid(&error.text))?;
         }
-        Ok((self.get)(&tried))
+        Ok((self.get)(&policy))
     }
 
-    fn invalid(&self, why: &str) -> Refusal {
-        Refusal::not_allowed(format!("the value of {} is not valid: {why}", self.name))
+    fn invalid(&self, reason: &str) -> Refusal {
+        Refusal::not_allowed(format!("the value of {} is not valid: {reason}", self.name))
     }
 }
 
-/// Names their topic in full, as clients reach it. Who rules one namespace has no right to write to another.
-fn place_letters(letters: &mut DeadLetter, namespace: &str) -> Result<(), String> {
-    check_name("subscription", &letters.initial_subscription).map_err(|error| error.to_string())?;
-    if let Some(topic) = &mut letters.topic {
-        let named = TopicPath::parse(topic).map_err(|refusal| refusal.text)?;
-        if !named.persistent || named.namespace() != namespace {
-            return Err(format!("its topic is to be persistent://{namespace}/NAME"));
+/// Expands the dead-letter topic to its full name. It must be in `namespace`, whose administrator may
+/// have no right to write to any other.
+fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> Result<(), Refusal> {
+    check_name("subscription", &dead_letter.initial_subscription)?;
+    if let Some(topic) = &mut dead_letter.topic {
+        let path = TopicPath::parse(topic)?;
+        if !path.persistent || path.namespace() != namespace {
+            return Err(Refusal::not_allowed(format!(
+                "the topic must be persistent://{namespace}/NAME"
+            )));
         }
-        check_name("topic", &named.name).map_err(|error| error.to_string())?;
-        *topic = named.name;
+        check_name("topic", &path.name)?;
+        *topic = path.name;
     }
     Ok(())
 }
@@ -143,16 +167,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_of_a_policy_is_a_part() {
+    fn every_policy_field_can_be_set() {
         let policy = Policy {
             dead_letter: Some(DeadLetter::default()),
             ..Policy::default()
         };
-        let together = ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
-        for (field, value) in json!(policy).as_object().expect("it has fields") {
-            match Part::named(&field.replace("UnackedMessagesPer", "UnackedMessagesOn")) {
-                Some(part) => assert_eq!((part.get)(&policy), *value, "{field}"),
-                None => assert!(together.contains(&field.as_str()), "{field}"),
+        let combined = ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
+        for (name, value) in json!(policy).as_object().unwrap() {
+            match PolicyField::find(name) {
+                Some(field) => assert_eq!(field.get(&policy), *value, "{name}"),
+                None => assert!(combined.contains(&name.as_str()), "{name}"),
             }
         }
     }

@@ -9,6 +9,9 @@ use crate::error::Refusal;
 /// The name under which quotas are stored among the other policies.
 pub(crate) const QUOTA_POLICY: &str = "backlogQuota";
 
+/// The name under which the admin API lists quotas by type.
+pub(crate) const QUOTA_MAP: &str = "backlogQuotaMap";
+
 const UNLIMITED: i64 = -1;
 
 /// Pulsar's `backlogQuotaType`.
@@ -167,6 +170,8 @@ impl Quotas {
     }
 }
 
-fn invalid(why: impl std::fmt::Display) -> Refusal {
-    Refusal::not_allowed(format!("the value of {QUOTA_POLICY} is not valid: {why}"))
+fn invalid(reason: impl std::fmt::Display) -> Refusal {
+    Refusal::not_allowed(format!(
+        "the value of {QUOTA_POLICY} is not valid: {reason}"
+    ))
 }

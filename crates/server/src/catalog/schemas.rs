@@ -1,22 +1,19 @@
-//! Schemas of topics: one version after the other.
+//! Schema versions of topics.
 //!
-//! The first schema of a topic is version 0; the same bytes are the same version; another type is
-//! refused. A new version of a type is taken: whether readers of the old one understand it is not
-//! compared. Source: wire spec 6.1.
+//! Versions count from 0. An identical definition keeps its version, and a different type is
+//! rejected. A new definition of the same type is accepted without an evolution check.
 
 use std::collections::BTreeMap;
 use std::io;
 
-use pelton_shard::{Kv, KvWrite};
 use pelton_wire::{Schema, SchemaType, ServerError};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::not_kept;
+use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-/// Of keys in the server's store; behind it topic and version.
-const KEY_PREFIX: &str = "schema/";
+const TABLE: &str = "schema";
 
 /// A schema and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,11 +22,11 @@ pub(crate) struct Found {
     pub(crate) schema: StoredSchema,
 }
 
-/// As it came.
+/// A schema as the client sent it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredSchema {
     pub(crate) name: String,
-    /// Its number in the protocol.
+    /// The protocol's number for the schema type.
     pub(crate) type_number: i32,
     pub(crate) data: Vec<u8>,
     pub(crate) properties: Vec<(Vec<u8>, Vec<u8>)>,
@@ -56,37 +53,34 @@ impl StoredSchema {
 /// All versions of all topics, in order. `None` marks a deletion: earlier versions no longer constrain
 /// new ones, but keep their numbers, because stored messages refer to them.
 #[derive(Debug, Default)]
-pub(crate) struct Schemas(BTreeMap<String, Vec<Option<StoredSchema>>>);
+pub(super) struct Schemas(BTreeMap<String, Vec<Option<StoredSchema>>>);
 
 impl Schemas {
-    /// Keys rise by topic, then version.
-    pub(crate) fn load(kept: &[(String, Vec<u8>)]) -> io::Result<Schemas> {
-        let mut topics: BTreeMap<String, Vec<Option<StoredSchema>>> = BTreeMap::new();
-        for (key, value) in kept {
-            let key = key.strip_prefix(KEY_PREFIX);
-            if let Some((topic, _version)) = key.and_then(|key| key.rsplit_once('\n')) {
-                let schema = serde_json::from_slice(value)?;
+    pub(super) fn load(snapshot: &Snapshot) -> io::Result<Schemas> {
+        let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, schema) in snapshot.table(TABLE)? {
+            if let Some((topic, _version)) = key.rsplit_once('\n') {
                 topics.entry(topic.to_owned()).or_default().push(schema);
             }
         }
         Ok(Schemas(topics))
     }
 
-    pub(crate) fn has(&self, topic: &str) -> bool {
+    pub(super) fn has(&self, topic: &str) -> bool {
         self.0.contains_key(topic)
     }
 
     /// Checks that a schema is compatible, and returns its version if it is already registered.
-    pub(crate) fn check(
+    pub(super) fn check(
         &self,
-        named: &TopicPath,
+        path: &TopicPath,
         schema: &StoredSchema,
     ) -> Result<Option<u64>, Refusal> {
-        let versions = self.versions(&named.parent).iter().enumerate().rev();
+        let versions = self.versions(&path.parent).iter().enumerate().rev();
         for (version, old) in versions.map_while(|(version, old)| Some((version, old.as_ref()?))) {
             if old.type_number != schema.type_number {
-                let (has, asked) = (old.schema_type(), schema.schema_type());
-                let text = format!("the topic has a schema of type {has:?}, not {asked:?}");
+                let (current, requested) = (old.schema_type(), schema.schema_type());
+                let text = format!("the topic has a schema of type {current:?}, not {requested:?}");
                 return Err(Refusal::new(ServerError::IncompatibleSchema, text));
             }
             if old.data == schema.data {
@@ -97,24 +91,20 @@ impl Schemas {
     }
 
     /// Returns the version of a schema, registering it if it is new.
-    pub(crate) fn register(
+    pub(super) fn register(
         &mut self,
-        store: Option<&Kv>,
-        named: &TopicPath,
+        store: &Store,
+        path: &TopicPath,
         schema: StoredSchema,
     ) -> Result<u64, Refusal> {
-        match self.check(named, &schema)? {
+        match self.check(path, &schema)? {
             Some(version) => Ok(version),
-            None => self.append(store, &named.parent, Some(schema)),
+            None => self.append(store, &path.parent, Some(schema)),
         }
     }
 
     /// Deletes the current schema, and returns its version if there was one.
-    pub(crate) fn delete(
-        &mut self,
-        store: Option<&Kv>,
-        topic: &str,
-    ) -> Result<Option<u64>, Refusal> {
+    pub(super) fn delete(&mut self, store: &Store, topic: &str) -> Result<Option<u64>, Refusal> {
         let current = self.find(topic, None).map(|found| found.version);
         if current.is_some() {
             self.append(store, topic, None)?;
@@ -123,24 +113,19 @@ impl Schemas {
     }
 
     /// Erases every version in one transaction, and returns the last one if there was any.
-    pub(crate) fn purge(
-        &mut self,
-        store: Option<&Kv>,
-        topic: &str,
-    ) -> Result<Option<u64>, Refusal> {
+    pub(super) fn purge(&mut self, store: &Store, topic: &str) -> Result<Option<u64>, Refusal> {
         let versions = self.versions(topic);
         let last = versions.iter().rposition(Option::is_some);
-        write(
-            store,
-            topic,
-            (0..versions.len()).map(|version| (version, None)),
+        store.remove(
+            TABLE,
+            (0..versions.len()).map(|version| key(topic, version)),
         )?;
         self.0.remove(topic);
         Ok(last.map(|version| version as u64))
     }
 
     /// The current schema of a topic, or one version.
-    pub(crate) fn find(&self, topic: &str, version: Option<u64>) -> Option<Found> {
+    pub(super) fn find(&self, topic: &str, version: Option<u64>) -> Option<Found> {
         let known = self.versions(topic);
         let index = match version {
             Some(version) => usize::try_from(version).ok()?,
@@ -158,32 +143,20 @@ impl Schemas {
 
     fn append(
         &mut self,
-        store: Option<&Kv>,
+        store: &Store,
         topic: &str,
         schema: Option<StoredSchema>,
     ) -> Result<u64, Refusal> {
         let version = self.versions(topic).len();
-        let value = serde_json::to_vec(&schema).expect("a schema has no map keys");
-        write(store, topic, [(version, Some(value))])?;
+        store.put(TABLE, &key(topic, version), &schema)?;
         self.0.entry(topic.to_owned()).or_default().push(schema);
         Ok(version as u64)
     }
 }
 
-fn write(
-    store: Option<&Kv>,
-    topic: &str,
-    versions: impl IntoIterator<Item = (usize, Option<Vec<u8>>)>,
-) -> Result<(), Refusal> {
-    let writes: Vec<_> = versions
-        .into_iter()
-        .map(|(version, value)| KvWrite {
-            key: format!("{KEY_PREFIX}{topic}\n{version:08}"),
-            value,
-        })
-        .collect();
-    let written = store.map_or(Ok(()), |store| store.apply(&writes));
-    written.map_err(|error| not_kept("schema", &error))
+/// Keys sort by topic, then by version.
+fn key(topic: &str, version: usize) -> String {
+    format!("{topic}\n{version:08}")
 }
 
 #[cfg(test)]
@@ -200,26 +173,26 @@ mod tests {
     }
 
     #[test]
-    fn versions_rise_and_the_same_bytes_are_the_same_version_after_a_restart_too() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = Kv::open(&dir.path().join("server.redb")).expect("a store");
-        let topic = TopicPath::parse("t-partition-1").expect("a name");
+    fn identical_definitions_keep_their_version_across_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(Some(dir.path())).unwrap();
+        let topic = TopicPath::parse("t-partition-1").unwrap();
         let register = |schemas: &mut Schemas, data| {
             let schema = schema(SchemaType::String, data);
-            schemas.register(Some(&store), &topic, schema)
+            schemas.register(&store, &topic, schema)
         };
         let mut schemas = Schemas::default();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
         assert_eq!(register(&mut schemas, "b"), Ok(1));
-        let mut schemas = Schemas::load(&store.load().expect("readable")).expect("readable");
+        let mut schemas = Schemas::load(&store.snapshot().unwrap()).unwrap();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
         assert_eq!(register(&mut schemas, "c"), Ok(2));
-        let refused = schemas.register(None, &topic, schema(SchemaType::Bool, "a"));
+        let refused = schemas.register(&store, &topic, schema(SchemaType::Bool, "a"));
         let code = refused.map_err(|refusal| refusal.code);
         assert_eq!(code, Err(ServerError::IncompatibleSchema));
         // All partitions have the schemas of their topic.
         let last = schemas.find("persistent://public/default/t", None);
-        let last = last.expect("there are three");
+        let last = last.unwrap();
         assert_eq!((last.version, &last.schema.data[..]), (2, &b"c"[..]));
         assert_eq!(schemas.find("persistent://public/default/t", Some(3)), None);
         assert_eq!(schemas.find("u", None), None);

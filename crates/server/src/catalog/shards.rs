@@ -1,50 +1,77 @@
-//! Blocking requests from the records thread to the shards that own topics.
+//! Blocking requests from the catalog thread to the shards that own topics.
+
+use std::collections::BTreeSet;
 
 use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError};
-use pelton_shard::{Answer, Ports, ReplyFrom, Router, Runtime, ShardHandle};
+use pelton_shard::{Answer, Clock, Ports, ReplyFrom, Router, Runtime, ShardHandle};
 
 use crate::error::Refusal;
-use crate::topic::send_request;
+use crate::topic::LISTING_TIMEOUT_NS;
 use crate::topic::{TopicPath, create_subscription};
 
 /// Requests are sent in batches, so that the shards can group their metadata writes.
-pub(crate) struct Shards {
+pub(super) struct Shards {
     handles: Vec<ShardHandle>,
     router: Router,
+    clock: Clock,
 }
 
 impl Shards {
-    pub(crate) fn new(runtime: &Runtime) -> Shards {
+    pub(super) fn new(runtime: &Runtime) -> Shards {
         Shards {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
+            clock: runtime.clock(),
         }
     }
 
     /// Sends a request to every shard in turn.
-    pub(crate) fn broadcast(&self, request: impl Fn() -> Request) -> Result<Vec<Reply>, Refusal> {
+    pub(super) fn broadcast(&self, request: impl Fn() -> Request) -> Result<Vec<Reply>, Refusal> {
         let replies = self
             .handles
             .iter()
-            .map(|shard| wait(send_request(shard, request(), Ports::None)));
+            .map(|shard| wait(shard.send_request(request(), Ports::None)));
         replies.filter_map(Result::transpose).collect()
     }
 
     /// Waits for all requests, even if one fails. A reply is `None` if its subject does not exist.
-    pub(crate) fn run<'a>(
+    pub(super) fn run<'a>(
         &self,
         requests: impl IntoIterator<Item = (&'a TopicPath, Request)>,
     ) -> Result<Vec<Option<Reply>>, Refusal> {
         let sent: Vec<_> = requests
             .into_iter()
-            .map(|(topic, request)| send_request(self.owner(topic), request, Ports::None))
+            .map(|(topic, request)| self.owner(topic).send_request(request, Ports::None))
             .collect();
         let replies: Vec<_> = sent.into_iter().map(wait).collect();
         replies.into_iter().collect()
     }
 
-    /// Those of `topics` that exist.
-    pub(crate) fn find<'a>(
+    /// Lists the topics that clients can reach. Repeats the scan if a topic moved during it.
+    pub(super) fn topics(&self) -> Result<Vec<TopicPath>, Refusal> {
+        let mut names = BTreeSet::new();
+        let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
+        while self.clock.now_ns() < deadline_ns {
+            let moves = self.router.moves();
+            for reply in self.broadcast(|| Request::Stats)? {
+                if let Reply::Stats(stats) = reply {
+                    names.extend(stats.topics.into_iter().map(|topic| topic.name));
+                }
+            }
+            if self.router.is_still_since(moves) {
+                return Ok(names
+                    .iter()
+                    .flat_map(|name| TopicPath::parse(name))
+                    .collect());
+            }
+        }
+        Err(Refusal::not_ready(
+            "topics cannot be listed while they are moving",
+        ))
+    }
+
+    /// Returns those of `topics` that exist.
+    pub(super) fn find<'a>(
         &self,
         topics: &'a [TopicPath],
     ) -> Result<Vec<(&'a TopicPath, Box<FoundTopic>)>, Refusal> {
@@ -79,7 +106,7 @@ impl Shards {
         for (topic, found) in self.find(topics)? {
             if !found.subscriptions.iter().any(|it| it == name) {
                 let (request, ports) = create_subscription(found.id, name.to_owned(), initial);
-                sent.push((topic, send_request(self.owner(topic), request, ports)));
+                sent.push((topic, self.owner(topic).send_request(request, ports)));
             }
         }
         let (mut closes, mut result) = (Vec::new(), Ok(()));
@@ -101,11 +128,11 @@ impl Shards {
         selects: impl Fn(&str) -> bool,
     ) -> Result<(), Refusal> {
         let mut requests = Vec::new();
-        for (named, found) in self.find(topics)? {
+        for (path, found) in self.find(topics)? {
             let topic = found.id;
             for subscription in found.subscriptions.into_iter().filter(|name| selects(name)) {
                 requests.push((
-                    named,
+                    path,
                     Request::Unsubscribe {
                         topic,
                         subscription,

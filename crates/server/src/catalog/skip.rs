@@ -23,12 +23,12 @@ impl Shards {
     /// Resolves `to` for each subscription that has something to skip. Changes nothing.
     pub(super) fn plan_skip(
         &self,
-        named: &TopicPath,
+        path: &TopicPath,
         subscriptions: Vec<String>,
         to: SkipTo,
     ) -> Result<Vec<Target>, Refusal> {
         let mut targets = Vec::new();
-        let Some(topic) = self.id_of(named)? else {
+        let Some(topic) = self.id_of(path)? else {
             return Ok(targets);
         };
         for subscription in subscriptions {
@@ -40,7 +40,7 @@ impl Shards {
                     to,
                     after,
                 };
-                if let [Some(Reply::SkipPlan { last, rest })] = self.run([(named, request)])?[..] {
+                if let [Some(Reply::SkipPlan { last, rest })] = self.run([(path, request)])?[..] {
                     (next, after) = (rest, last.or(after));
                 }
             }
@@ -54,8 +54,8 @@ impl Shards {
     }
 
     /// Acks through each target, and waits until that is durable.
-    pub(super) fn skip(&self, named: &TopicPath, targets: &[Target]) -> Result<(), Refusal> {
-        let Some(topic) = self.id_of(named)? else {
+    pub(super) fn skip(&self, path: &TopicPath, targets: &[Target]) -> Result<(), Refusal> {
+        let Some(topic) = self.id_of(path)? else {
             return Ok(());
         };
         for &Target {
@@ -70,14 +70,13 @@ impl Shards {
                 subscription: subscription.clone(),
                 to,
             };
-            while let [Some(Reply::Skipped { more: true, .. })] = self.run([(named, skip())])?[..] {
-            }
+            while let [Some(Reply::Skipped { more: true, .. })] = self.run([(path, skip())])?[..] {}
         }
         let flush = |target: &Target| Request::FlushSubscription {
             topic,
             subscription: target.subscription.clone(),
         };
-        self.run(targets.iter().map(|target| (named, flush(target))))
+        self.run(targets.iter().map(|target| (path, flush(target))))
             .map(drop)
     }
 

@@ -3,26 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::{Kv, KvWrite};
-use serde::{Deserialize, Serialize};
+use super::store::{Snapshot, Store};
+use crate::auth::Right;
+use crate::error::Refusal;
 
-/// Keys in the server's store are this prefix followed by the namespace.
-const KEY_PREFIX: &str = "permissions/";
-
-/// An access right that applies to every topic in a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Right {
-    Produce,
-    Consume,
-    /// Create, configure and delete topics, and grant rights.
-    Admin,
-}
-
-impl Right {
-    /// Any right is enough to list and look up topics.
-    pub(crate) const ANY: &[Right] = &[Right::Produce, Right::Consume, Right::Admin];
-}
+const TABLE: &str = "permissions";
 
 /// Rights by role.
 pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
@@ -32,14 +17,8 @@ pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 pub(crate) struct Rights(BTreeMap<String, Grants>);
 
 impl Rights {
-    pub(crate) fn load(stored: &[(String, Vec<u8>)]) -> io::Result<Rights> {
-        let mut namespaces = BTreeMap::new();
-        for (key, value) in stored {
-            if let Some(namespace) = key.strip_prefix(KEY_PREFIX) {
-                namespaces.insert(namespace.to_owned(), serde_json::from_slice(value)?);
-            }
-        }
-        Ok(Rights(namespaces))
+    pub(super) fn load(snapshot: &Snapshot) -> io::Result<Rights> {
+        snapshot.table(TABLE).map(Rights)
     }
 
     /// Whether a role has at least one of the rights.
@@ -53,24 +32,21 @@ impl Rights {
     }
 
     /// Replaces a role's rights in a namespace. An empty set revokes them all.
-    pub(crate) fn grant(
+    pub(super) fn grant(
         &mut self,
-        store: Option<&Kv>,
+        store: &Store,
         namespace: &str,
         role: String,
         rights: BTreeSet<Right>,
-    ) -> io::Result<()> {
+    ) -> Result<(), Refusal> {
         let mut granted = self.grants(namespace);
         match rights.is_empty() {
             true => granted.remove(&role),
             false => granted.insert(role, rights),
         };
-        let value = (!granted.is_empty())
-            .then(|| serde_json::to_vec(&granted))
-            .transpose()?;
-        if let Some(store) = store {
-            let key = format!("{KEY_PREFIX}{namespace}");
-            store.apply(&[KvWrite { key, value }])?;
+        match granted.is_empty() {
+            true => store.remove(TABLE, [namespace])?,
+            false => store.put(TABLE, namespace, &granted)?,
         }
         self.0.insert(namespace.to_owned(), granted);
         Ok(())
@@ -83,19 +59,19 @@ mod tests {
 
     #[test]
     fn rights_are_per_role_and_namespace_and_persist() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = Kv::open(&dir.path().join("server.redb")).expect("a store");
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(Some(dir.path())).unwrap();
         let mut rights = Rights::default();
         let mut grant = |role: &str, given: &[Right]| {
             let given = given.iter().copied().collect();
             rights
-                .grant(Some(&store), "a/b", role.into(), given)
+                .grant(&store, "a/b", role.into(), given)
                 .expect("store the grant");
         };
         grant("writer", &[Right::Produce, Right::Consume]);
         grant("writer", &[Right::Produce]);
         grant("reader", &[Right::Consume]);
-        let stored = Rights::load(&store.load().expect("readable")).expect("readable");
+        let stored = Rights::load(&store.snapshot().unwrap()).unwrap();
         assert!(stored.has("writer", &[Right::Consume, Right::Produce], "a/b"));
         assert!(!stored.has("writer", &[Right::Consume, Right::Admin], "a/b"));
         assert!(!stored.has("writer", Right::ANY, "a/c"));
@@ -103,6 +79,6 @@ mod tests {
         grant("writer", &[]);
         grant("reader", &[]);
         assert!(!rights.has("reader", Right::ANY, "a/b"));
-        assert_eq!(store.load().expect("readable"), []);
+        assert!(store.snapshot().unwrap().is_empty());
     }
 }

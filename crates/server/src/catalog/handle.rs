@@ -1,0 +1,215 @@
+//! Requests to the catalog thread.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arc_swap::Guard;
+use crossbeam_channel::{Sender, unbounded};
+use pelton_shard::broker::check_name;
+use pelton_shard::broker::storage::Durability;
+use pelton_shard::{ReplyFrom, Runtime, reply, spawn_named};
+use serde_json::Value;
+
+use super::lifecycle::{Operation, Outcome};
+use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
+use super::quotas::{QuotaType, Quotas};
+use super::rights::Rights;
+use super::schemas::{Found, StoredSchema};
+use super::{Job, Published, Worker};
+use crate::auth::Right;
+use crate::error::Refusal;
+use crate::topic::TopicPath;
+
+/// The result of a queued request. Dropping it does not cancel the request.
+type Pending<T> = ReplyFrom<Result<T, Refusal>>;
+
+/// A handle to the catalog thread. Requests never block and run in the order they were made.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    jobs: Sender<Job>,
+    published: Arc<Published>,
+}
+
+impl Catalog {
+    /// Recovers the catalog and starts its thread, which exits when the handle is dropped.
+    pub(crate) fn start(runtime: &Runtime, durability: Durability) -> io::Result<Catalog> {
+        let worker = Worker::recover(runtime, durability)?;
+        let published = Arc::clone(&worker.published);
+        let (jobs, receiver) = unbounded();
+        spawn_named("pelton-catalog", move || worker.run(&receiver))?;
+        Ok(Catalog { jobs, published })
+    }
+
+    pub(crate) fn rights(&self) -> Guard<Arc<Rights>> {
+        self.published.rights.load()
+    }
+
+    /// Returns whether a policy was ever set. If not, [`Self::apply_policies`] can be skipped.
+    pub(crate) fn any_policies(&self) -> bool {
+        self.published.any_policies.load(Ordering::Acquire)
+    }
+
+    /// Returns whether any topic has partitions or an unfinished operation. If not, clients without a
+    /// schema can skip [`Self::admit`].
+    pub(crate) fn any_partitioned(&self) -> bool {
+        self.published.any_partitioned.load(Ordering::Acquire)
+    }
+
+    /// Checks that a client may attach, registers its schema and returns the schema's version.
+    /// `exists` is true if the topic exists or the client may create it.
+    pub(crate) fn admit(
+        &self,
+        topic: TopicPath,
+        exists: bool,
+        schema: Option<StoredSchema>,
+    ) -> Pending<Option<u64>> {
+        self.call(move |worker| {
+            worker.admit(&topic, exists)?;
+            schema
+                .map(|schema| worker.schemas.register(&worker.store, &topic, schema))
+                .transpose()
+        })
+    }
+
+    /// Like [`Self::admit`], but only checks the schema.
+    pub(crate) fn admit_read_only(
+        &self,
+        topic: TopicPath,
+        exists: bool,
+        schema: Option<StoredSchema>,
+    ) -> Pending<Option<u64>> {
+        self.call(move |worker| {
+            worker.admit(&topic, exists)?;
+            schema.map_or(Ok(None), |schema| worker.schemas.check(&topic, &schema))
+        })
+    }
+
+    /// Returns the version of a schema, registering it if it is new.
+    pub(crate) fn register_schema(&self, topic: TopicPath, schema: StoredSchema) -> Pending<u64> {
+        self.call(move |worker| {
+            if worker.partitions.count(&topic.name) == 0 {
+                check_name("topic", &topic.name)?;
+            }
+            worker.schemas.register(&worker.store, &topic, schema)
+        })
+    }
+
+    /// Returns one version of a topic's schema, or with `None` the current one.
+    pub(crate) fn schema(&self, topic: TopicPath, version: Option<u64>) -> Pending<Option<Found>> {
+        self.call(move |worker| Ok(worker.schemas.find(&topic.parent, version)))
+    }
+
+    /// Deletes the current schema and returns its version. `purge` also erases earlier versions.
+    pub(crate) fn delete_schema(&self, topic: TopicPath, purge: bool) -> Pending<Option<u64>> {
+        self.call(move |worker| match purge {
+            true => worker.schemas.purge(&worker.store, &topic.parent),
+            false => worker.schemas.delete(&worker.store, &topic.parent),
+        })
+    }
+
+    /// Returns the partition count, which is 0 if the topic is not partitioned.
+    pub(crate) fn partition_count(&self, topic: TopicPath) -> Pending<u32> {
+        self.call(move |worker| Ok(worker.partitions.count(&topic.name)))
+    }
+
+    /// Creates a missing topic with `count` partitions, and returns the count that the topic has.
+    pub(crate) fn auto_partition(&self, topic: TopicPath, count: u32) -> Pending<u32> {
+        self.call(move |worker| worker.auto_partition(&topic, count))
+    }
+
+    pub(crate) fn partitioned_topics(&self) -> Pending<Vec<String>> {
+        self.call(|worker| Ok(worker.partitions.topics().cloned().collect()))
+    }
+
+    /// Returns the name of every partition of every topic.
+    pub(crate) fn partition_names(&self) -> Pending<Vec<String>> {
+        self.call(|worker| Ok(worker.partitions.names().collect()))
+    }
+
+    pub(crate) fn operate(&self, topic: TopicPath, operation: Operation) -> Pending<Outcome> {
+        self.call(move |worker| worker.operate(&topic, operation))
+    }
+
+    /// Returns the value set on a namespace or topic itself, without inheritance.
+    pub(crate) fn policy(
+        &self,
+        scope: String,
+        field: &'static PolicyField,
+    ) -> Pending<Option<Value>> {
+        self.call(move |worker| Ok(worker.policies.get(&scope, field)))
+    }
+
+    /// Sets or unsets a field on a namespace or topic.
+    pub(crate) fn set_policy(
+        &self,
+        scope: String,
+        field: &'static PolicyField,
+        value: Option<Value>,
+    ) -> Pending<()> {
+        self.call(move |worker| {
+            if let Some(policy) = &value
+                && field.name() == DEAD_LETTER_POLICY
+            {
+                worker.check_dead_letter(&scope, policy)?;
+            }
+            worker.announce_policies();
+            worker.policies.set(&worker.store, &scope, field, value)
+        })
+    }
+
+    /// Replaces one type of backlog quota, or both.
+    pub(crate) fn set_quotas(
+        &self,
+        scope: String,
+        only: Option<QuotaType>,
+        quotas: Quotas,
+    ) -> Pending<()> {
+        self.call(move |worker| {
+            worker.announce_policies();
+            worker
+                .policies
+                .set_quotas(&worker.store, &scope, only, quotas)
+        })
+    }
+
+    /// Applies the stored policies to a topic that may have just been created.
+    pub(crate) fn apply_policies(&self, topic: TopicPath) -> Pending<()> {
+        self.call(move |worker| worker.policies.apply(&[topic]))
+    }
+
+    /// Returns the server-wide limit on unacked messages.
+    pub(crate) fn unacked_limit(&self) -> Pending<Option<u64>> {
+        self.call(|worker| Ok(worker.policies.unacked_limit()))
+    }
+
+    pub(crate) fn set_unacked_limit(&self, limit: Option<u64>) -> Pending<()> {
+        self.call(move |worker| worker.policies.set_unacked_limit(&worker.store, limit))
+    }
+
+    /// Replaces a role's rights in a namespace.
+    pub(crate) fn grant(
+        &self,
+        namespace: String,
+        role: String,
+        rights: BTreeSet<Right>,
+    ) -> Pending<()> {
+        self.call(move |worker| {
+            let mut updated = Rights::clone(&worker.published.rights.load());
+            updated.grant(&worker.store, &namespace, role, rights)?;
+            worker.published.rights.store(Arc::new(updated));
+            Ok(())
+        })
+    }
+
+    pub(super) fn call<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Worker) -> Result<T, Refusal> + Send + 'static,
+    ) -> Pending<T> {
+        let (to, from) = reply();
+        // If the thread has exited, `to` is dropped and the caller sees a closed channel.
+        let _ = self.jobs.send(Box::new(|worker| to.send(job(worker))));
+        from
+    }
+}

@@ -1,0 +1,90 @@
+//! JSON records in `server.redb`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use pelton_shard::{Kv, KvWrite, SERVER_FILE};
+use pelton_wire::ServerError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::Refusal;
+
+/// The catalog's database. Without a data directory, writes succeed and store nothing.
+#[derive(Default)]
+pub(super) struct Store(Option<Kv>);
+
+/// A copy of every record in the store.
+pub(super) struct Snapshot(Vec<(String, Vec<u8>)>);
+
+impl Store {
+    pub(super) fn open(dir: Option<&Path>) -> io::Result<Store> {
+        dir.map(|dir| Kv::open(&dir.join(SERVER_FILE)))
+            .transpose()
+            .map(Store)
+    }
+
+    pub(super) fn snapshot(&self) -> io::Result<Snapshot> {
+        self.0
+            .as_ref()
+            .map_or(Ok(Vec::new()), Kv::load)
+            .map(Snapshot)
+    }
+
+    pub(super) fn put(
+        &self,
+        table: &str,
+        key: &str,
+        value: &impl Serialize,
+    ) -> Result<(), Refusal> {
+        let value = Some(serde_json::to_vec(value).expect("map keys are strings"));
+        let key = format!("{table}/{key}");
+        self.apply(table, &[KvWrite { key, value }])
+    }
+
+    /// Removes the keys in one transaction.
+    pub(super) fn remove(
+        &self,
+        table: &str,
+        keys: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Result<(), Refusal> {
+        let writes = keys.into_iter().map(|key| KvWrite {
+            key: format!("{table}/{}", key.as_ref()),
+            value: None,
+        });
+        self.apply(table, &Vec::from_iter(writes))
+    }
+
+    fn apply(&self, table: &str, writes: &[KvWrite]) -> Result<(), Refusal> {
+        let Some(kv) = &self.0 else { return Ok(()) };
+        kv.apply(writes).map_err(|error| {
+            let text = format!(
+                "cannot store the {table} record: {error}; make the data directory writable"
+            );
+            Refusal::new(ServerError::Metadata, text)
+        })
+    }
+}
+
+impl Snapshot {
+    /// Decodes the records stored as `<table>/<key>`.
+    pub(super) fn table<T: DeserializeOwned>(
+        &self,
+        table: &str,
+    ) -> io::Result<BTreeMap<String, T>> {
+        let prefix = format!("{table}/");
+        let mut records = BTreeMap::new();
+        for (key, value) in &self.0 {
+            if let Some(key) = key.strip_prefix(&prefix) {
+                records.insert(key.to_owned(), serde_json::from_slice(value)?);
+            }
+        }
+        Ok(records)
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}

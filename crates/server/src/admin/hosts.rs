@@ -11,7 +11,7 @@ use hyper::header::{HOST, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 
-use super::answer::Failure;
+use super::response::{HttpError, Result};
 use crate::state::Shared;
 
 /// The hosts and origins that the admin interface accepts.
@@ -40,7 +40,7 @@ impl HostPolicy {
 
     /// Fails with 403 for an unknown host or a foreign origin. Browsers always send `Host`, so a
     /// request without one, such as an HTTP/1.0 health probe, passes.
-    pub(super) fn check(&self, head: &Parts, is_tls: bool) -> Result<(), Failure> {
+    pub(super) fn check(&self, head: &Parts, is_tls: bool) -> Result<()> {
         let header = |name| Some(String::from_utf8_lossy(head.headers.get(name)?.as_bytes()));
         let host = header(HOST);
         let (kind, value) = if let Some(host) = &host
@@ -54,7 +54,7 @@ impl HostPolicy {
         } else {
             return Ok(());
         };
-        Err(Failure::forbidden(format!(
+        Err(HttpError::forbidden(format!(
             "{kind} {value:?} is not allowed; if it names this server or its proxy, add it to --allowed-hosts"
         )))
     }

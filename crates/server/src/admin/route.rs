@@ -1,294 +1,144 @@
-//! Which path and method asks for what: one line each. Source: wire spec 10.
+//! A matched path, with its required access and a handler for each method.
 
-use std::borrow::Cow;
+use std::pin::Pin;
 
 use hyper::Method;
-use hyper::http::request::Parts;
-use pelton_wire::{Domain, Namespace, TopicName};
-use percent_encoding::percent_decode_str;
-use serde_json::json;
 
-use super::answer::{Answer, Answered, Failure};
-use super::ask::record;
-use super::topics::On;
-use super::{State, access, contract, explain, metrics, overview, policies, rates, schemas};
-use crate::topic::TopicPath;
+use super::access::Access;
+use super::context::Context;
+use super::response::{HttpError, Response, Result};
 
-/// The one cluster there is.
-pub(super) const CLUSTER: &str = "pelton";
+/// The methods that routes can have, in the order of the `Allow` header.
+const METHODS: [&str; 5] = ["GET", "HEAD", "POST", "PUT", "DELETE"];
 
-/// The path that a page in a browser shows.
-const PAGE: &str = include_str!("page.html");
+/// hyper omits the body of a response to HEAD.
+const READS: &[&str] = &["GET", "HEAD"];
 
-pub(super) async fn answer(state: &State, head: &Parts, body: &[u8]) -> Answered {
-    let path = segments(head.uri.path())?;
-    let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    let asked = Asked {
-        // hyper leaves out the body of a response to HEAD.
-        method: if head.method == Method::HEAD {
-            &Method::GET
-        } else {
-            &head.method
-        },
-        path: head.uri.path(),
-        query: head.uri.query().unwrap_or_default(),
-        body,
-    };
-    contract::check(&path, &asked)?;
-    match *path {
-        [] => Ok(Answer::text("text/html; charset=utf-8", PAGE)),
-        ["metrics"] => metrics::page(state, &asked).await,
-        ["pelton", "overview"] => overview::answer(state).await,
-        ["pelton", "explain"] => explain::answer(state, &asked).await,
-        ["admin", "v2", "brokers", "health" | "ready"] => super::health::check(state),
-        ["admin", "v2", "brokers", "dispatchRate"] => rates::of_server(state, &asked).await,
-        ["admin", "v2", "brokers", "configuration", ref row @ ..] => {
-            policies::of_server(state, &asked, row).await
-        }
-        ["admin", "v2", "brokers", CLUSTER] => Ok(Answer::json(&[host(state)])),
-        ["admin", "v2", "clusters"] => Ok(Answer::json(&[CLUSTER])),
-        ["admin", "v2", "clusters", CLUSTER] => {
-            let url = &state.shared.urls[0];
-            Ok(Answer::json(&json!({ "brokerServiceUrl": url })))
-        }
-        ["admin", "v2", "tenants"] => tenants(state).await,
-        ["admin", "v2", "tenants", tenant] => {
-            let _known = namespaces(state, tenant).await?;
-            let known = json!({ "adminRoles": [], "allowedClusters": [CLUSTER] });
-            Ok(Answer::json(&known))
-        }
-        ["admin", "v2", "namespaces", tenant] => {
-            let known = namespaces(state, tenant).await?;
-            Ok(Answer::json(&known))
-        }
-        [
-            "admin",
-            "v2",
-            "namespaces",
-            tenant,
-            name,
-            "permissions",
-            ref role @ ..,
-        ] => {
-            let namespace = format!("{tenant}/{name}");
-            access::permissions(state, &asked, &namespace, role).await
-        }
-        ["admin", "v2", "namespaces", tenant, name, "topics"] => {
-            let domain = match asked.of_query("mode").as_deref() {
-                None | Some("PERSISTENT") => Some(Domain::Persistent),
-                Some("NON_PERSISTENT") => Some(Domain::NonPersistent),
-                Some("ALL") => None,
-                Some(mode) => {
-                    return Err(Failure::bad(format!(
-                        "mode {mode:?} is not PERSISTENT, NON_PERSISTENT or ALL"
-                    )));
-                }
-            };
-            Ok(topics_of(&names(state).await?, tenant, name, domain))
-        }
-        ["admin", "v2", "namespaces", tenant, name, policy] => {
-            policies::of_namespace(state, format!("{tenant}/{name}"), policy, &asked).await
-        }
-        ["admin", "v2", domain, tenant, name] => Ok(topics_of(
-            &names(state).await?,
-            tenant,
-            name,
-            Some(domain_of(domain)?),
-        )),
-        ["admin", "v2", domain, tenant, name, "partitioned"] if asked.method == Method::GET => {
-            let names = record(state.shared.catalog.partitioned_topics()).await?;
-            Ok(topics_of(&names, tenant, name, Some(domain_of(domain)?)))
-        }
-        [
-            "admin",
-            "v2",
-            "schemas",
-            tenant,
-            namespace,
-            local,
-            "schema",
-            ref version @ ..,
-        ] => {
-            let named = resolve(state, &asked, ["persistent", tenant, namespace, local]).await?;
-            schemas::answer(state, named, version, &asked).await
-        }
-        [
-            "admin",
-            "v2",
-            domain @ ("persistent" | "non-persistent"),
-            tenant,
-            namespace,
-            local,
-            ref row @ ..,
-        ] => {
-            let named = resolve(state, &asked, [domain, tenant, namespace, local]).await?;
-            let on = On { state, named };
-            on.answer(&asked, row).await
-        }
-        ["lookup", "v2", "topic", domain, tenant, namespace, local] => {
-            let named = resolve(state, &asked, [domain, tenant, namespace, local]).await?;
-            let shard = state.owner(&named.name).index();
-            let url = &state.shared.urls[shard as usize];
-            let (empty, tls) = ("", state.shared.tls_url_of(&named.name).unwrap_or_default());
-            Ok(Answer::json(&json!({
-                "brokerUrl": url, "nativeUrl": url, "brokerUrlTls": tls,
-                "httpUrl": empty, "httpUrlTls": empty,
-            })))
-        }
-        _ => Err(Failure::not_found(format!(
-            "there is nothing at {}",
-            head.uri.path()
-        ))),
-    }
+/// An async function from `T` to `Result<U>`.
+pub(super) trait Handler<'a, T = &'a Context, U = Response>:
+    FnOnce(T) -> Self::Future + 'a
+{
+    type Future: Future<Output = Result<U>> + 'a;
 }
 
-/// The parts of a request that handlers read.
-#[derive(Debug)]
-pub(super) struct Asked<'a> {
-    pub(super) method: &'a Method,
-    path: &'a str,
-    query: &'a str,
-    pub(super) body: &'a [u8],
+impl<'a, T, U, H, F> Handler<'a, T, U> for H
+where
+    H: FnOnce(T) -> F + 'a,
+    F: Future<Output = Result<U>> + 'a,
+{
+    type Future = F;
 }
 
-impl Asked<'_> {
-    /// The query parameters, with decoded values.
-    pub(super) fn parameters(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
-        self.query
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| {
-                let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                (name, percent_decode_str(value).decode_utf8_lossy())
-            })
+type BoxFuture<'a> = Pin<Box<dyn Future<Output = Result> + 'a>>;
+type BoxHandler<'a> = Box<dyn FnOnce(&'a Context) -> BoxFuture<'a> + 'a>;
+
+/// Returns a handler that resolves the target of a request and passes it to `handler`.
+pub(super) fn on<'a, T: 'a>(
+    target: impl Handler<'a, &'a Context, T>,
+    handler: impl Handler<'a, T>,
+) -> BoxHandler<'a> {
+    Box::new(move |cx| Box::pin(async move { handler(target(cx).await?).await }))
+}
+
+/// A query parameter that changes the meaning of a request in Pulsar, unless it is empty or `false`.
+pub(super) struct Unsupported {
+    pub(super) parameter: &'static str,
+    pub(super) reason: &'static str,
+}
+
+/// A path's access rules and handlers. Unknown paths also have a route, so that they are authorized
+/// before they fail.
+pub(super) struct Route<'a> {
+    read: Access<'a>,
+    write: Access<'a>,
+    handlers: Vec<(&'static [&'static str], BoxHandler<'a>)>,
+    unsupported: Option<Unsupported>,
+    error: Option<HttpError>,
+}
+
+impl<'a> Route<'a> {
+    pub(super) fn new(access: Access<'a>) -> Self {
+        Route {
+            read: access,
+            write: access,
+            handlers: Vec::new(),
+            unsupported: None,
+            error: None,
+        }
     }
 
-    /// The decoded value of a query parameter.
-    pub(super) fn of_query(&self, key: &str) -> Option<Cow<'_, str>> {
-        self.parameters().find(|it| it.0 == key).map(|it| it.1)
+    /// Overrides the access that GET and HEAD require.
+    pub(super) fn readable_by(self, read: Access<'a>) -> Self {
+        Route { read, ..self }
     }
 
-    /// A boolean query parameter, in any letter case.
-    pub(super) fn flag(&self, key: &str, default: bool) -> Result<bool, Failure> {
-        self.of_query(key).map_or(Ok(default), |value| {
-            let parsed = value.to_ascii_lowercase().parse();
-            parsed.map_err(|_| {
-                Failure::bad(format!(
-                    "parameter {key} must be true or false, not {value:?}"
-                ))
-            })
-        })
+    /// Fails with 412 if the parameter is set.
+    pub(super) fn refuse(mut self, unsupported: Unsupported) -> Self {
+        self.unsupported = Some(unsupported);
+        self
     }
 
-    /// The other reading of a path segment with an unescaped `+`, which Java's client sends for a space.
-    pub(super) fn form_decoded(&self, segment: &str) -> Option<String> {
-        let decode = |raw: &str| percent_decode_str(raw).decode_utf8_lossy().into_owned();
-        let raw = self
-            .path
-            .split('/')
-            .find(|raw| raw.contains('+') && decode(raw) == segment)?;
-        Some(decode(&raw.replace('+', " ")))
+    /// Fails every authorized request with `error`.
+    pub(super) fn fail(mut self, error: HttpError) -> Self {
+        self.error = Some(error);
+        self
     }
-}
 
-/// The parts of a path, decoded; empty ones at the end do not count.
-pub(super) fn segments(path: &str) -> Result<Vec<String>, Failure> {
-    let path = path.trim_matches('/');
-    if path.is_empty() {
-        return Ok(Vec::new());
+    pub(super) fn get(self, handler: impl Handler<'a>) -> Self {
+        self.add(READS, handler)
     }
-    let parts = path.split('/').map(|part| {
-        let decoded = percent_decode_str(part).decode_utf8();
-        decoded
-            .map(String::from)
-            .map_err(|_| Failure::bad(format!("{part:?} is not text once it is decoded")))
-    });
-    parts.collect()
-}
 
-fn domain_of(text: &str) -> Result<Domain, Failure> {
-    match text {
-        "persistent" => Ok(Domain::Persistent),
-        "non-persistent" => Ok(Domain::NonPersistent),
-        _ => Err(Failure::not_found(format!(
-            "{text:?} is no domain: persistent and non-persistent are"
-        ))),
+    pub(super) fn post(self, handler: impl Handler<'a>) -> Self {
+        self.add(&["POST"], handler)
     }
-}
 
-/// The topic that a path names. A `+` is read as a space if only that topic exists.
-async fn resolve(
-    state: &State,
-    asked: &Asked<'_>,
-    [domain, tenant, namespace, local]: [&str; 4],
-) -> Result<TopicPath, Failure> {
-    let domain = domain_of(domain)?.as_str();
-    let on = |local: &str| {
-        TopicPath::parse(&format!("{domain}://{tenant}/{namespace}/{local}"))
-            .map(|named| On { state, named })
-    };
-    let literal = on(local)?;
-    if let Some(spaced) = asked.form_decoded(local) {
-        let spaced = on(&spaced)?;
-        if !literal.exists().await? && spaced.exists().await? {
-            return Ok(spaced.named);
+    pub(super) fn put(self, handler: impl Handler<'a>) -> Self {
+        self.add(&["PUT"], handler)
+    }
+
+    pub(super) fn post_or_put(self, handler: impl Handler<'a>) -> Self {
+        self.add(&["POST", "PUT"], handler)
+    }
+
+    pub(super) fn delete(self, handler: impl Handler<'a>) -> Self {
+        self.add(&["DELETE"], handler)
+    }
+
+    fn add(mut self, methods: &'static [&'static str], handler: impl Handler<'a>) -> Self {
+        self.handlers
+            .push((methods, Box::new(move |cx| Box::pin(handler(cx)))));
+        self
+    }
+
+    pub(super) fn access(&self, method: &Method) -> Access<'a> {
+        match READS.contains(&method.as_str()) {
+            true => self.read,
+            false => self.write,
         }
     }
-    Ok(literal.named)
-}
 
-/// As a broker is called: without the scheme of its URL.
-fn host(state: &State) -> &str {
-    let url = &*state.shared.urls[0];
-    url.trim_start_matches("pulsar://")
-}
-
-/// Names of all topics that clients can reach, of all shards, in order.
-async fn names(state: &State) -> Result<Vec<String>, Failure> {
-    let all = state.stats().await?;
-    let topics = all.into_iter().flat_map(|shard| shard.broker.topics);
-    let mut names: Vec<String> = topics.map(|topic| topic.name).collect();
-    names.sort_unstable();
-    Ok(names)
-}
-
-/// Those that have topics, and the one there always is.
-async fn tenants(state: &State) -> Answered {
-    let names = names(state).await?;
-    let parsed = names.iter().filter_map(|name| TopicName::parse(name).ok());
-    let mut tenants: Vec<&str> = parsed.map(|name| name.namespace.tenant).collect();
-    tenants.push(Namespace::DEFAULT.tenant);
-    tenants.sort_unstable();
-    tenants.dedup();
-    Ok(Answer::json(&tenants))
-}
-
-/// Namespaces of a tenant that have topics, and the one there always is.
-async fn namespaces(state: &State, tenant: &str) -> Result<Vec<String>, Failure> {
-    let names = names(state).await?;
-    let parsed = names.iter().filter_map(|name| TopicName::parse(name).ok());
-    let mut known: Vec<Namespace<'_>> = parsed.map(|name| name.namespace).collect();
-    known.push(Namespace::DEFAULT);
-    let of_tenant = known.iter().filter(|known| known.tenant == tenant);
-    let mut known: Vec<String> = of_tenant
-        .map(|known| format!("{}/{}", known.tenant, known.name))
-        .collect();
-    known.sort_unstable();
-    known.dedup();
-    match known.is_empty() {
-        true => Err(Failure::not_found(format!(
-            "tenant {tenant:?} has no topics"
-        ))),
-        false => Ok(known),
+    /// Runs the handler for `method`. The caller must have checked [`Self::access`].
+    pub(super) async fn call(mut self, method: &Method, cx: &'a Context) -> Result {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        let find = |method| self.handlers.iter().position(|it| it.0.contains(&method));
+        let Some(index) = find(method.as_str()) else {
+            let allowed = METHODS.into_iter().filter(|&it| find(it).is_some());
+            let allow = Vec::from_iter(allowed).join(", ");
+            let reason = format!("method {method} is not allowed here; use {allow}");
+            return Err(HttpError::not_allowed(reason, &allow));
+        };
+        if let Some(Unsupported { parameter, reason }) = self.unsupported
+            && let Some(value) = cx.request().query(parameter)?
+            && !value.is_empty()
+            && !value.eq_ignore_ascii_case("false")
+        {
+            return Err(HttpError::invalid(format!(
+                "parameter {parameter} is not supported: {reason}"
+            )));
+        }
+        let (_, handler) = self.handlers.swap_remove(index);
+        handler(cx).await
     }
-}
-
-fn topics_of(names: &[String], tenant: &str, name: &str, domain: Option<Domain>) -> Answer {
-    let wanted = names.iter().filter(|full| {
-        TopicName::parse(full).is_ok_and(|parsed| {
-            let of = parsed.namespace;
-            (of.tenant, of.name) == (tenant, name) && domain.is_none_or(|one| one == parsed.domain)
-        })
-    });
-    Answer::json(&wanted.collect::<Vec<_>>())
 }

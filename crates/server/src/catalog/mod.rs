@@ -32,7 +32,7 @@ pub(crate) use legacy::{Answer, CatalogReply, CatalogRequest};
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
-pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, Quotas};
+pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
 pub(crate) use schemas::{Found, StoredSchema};
 
 use crate::error::Refusal;

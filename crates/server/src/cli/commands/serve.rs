@@ -52,7 +52,9 @@ fn serve_until_signal(serve: &Serve) -> Result<(), Failure> {
     // Before the engine: to open a directory with more shards cannot be undone.
     let serving = serving(serve);
     let entrances = Entrances::take(&serving, Clock::new()).map_err(Failure::Error)?;
-    let (admin, admin_port) = admin::bind(serve.admin).map_err(Failure::Error)?;
+    let (admin, admin_port) = std::net::TcpListener::bind(serve.admin)
+        .and_then(|it| Ok((it.local_addr()?, it)))
+        .map_err(|error| Failure::Error(format!("cannot listen on {}: {error}", serve.admin)))?;
     let runtime = pelton_shard::open(EngineOptions {
         dir: Some(serve.data.clone()),
         shards: serve.shards,
@@ -67,7 +69,9 @@ fn serve_until_signal(serve: &Serve) -> Result<(), Failure> {
     .map_err(|error| Failure::Error(not_opened(&error, &serve.data)))?;
     let started = Server::start_at(entrances, &runtime, &serving);
     let server = started.map_err(Failure::Error)?;
-    admin::start(admin_port, server.shared(), runtime.clock()).map_err(Failure::Error)?;
+    let _admin: admin::AdminHandle =
+        admin::start(admin_port, Arc::clone(server.shared()), runtime.clock())
+            .map_err(Failure::error)?;
     if runtime.shards() > 1 {
         let rounds = match serve.balance {
             true => Rounds::Act,

@@ -122,7 +122,8 @@ fn parameters_that_keep_the_meaning_are_ignored() {
         it.get("t/stats?getEarliestTimeInBacklog=true")["msgInCounter"],
         0
     );
-    it.run("DELETE t?trace=1");
+    // In Pulsar these parameters belong to other routes.
+    it.run("DELETE t?trace=1&replicated=true&bundle=b");
     it.expect(404, "GET t/stats");
 }
 

@@ -6,11 +6,10 @@ use pelton_wire::SchemaType;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::State;
-use super::answer::{Answer, Answered, Failure};
-use super::ask::record;
-use super::route::Asked;
-use super::topics::number;
+use crate::admin::context::receive;
+use crate::admin::request::number;
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::Topic;
 use crate::catalog::StoredSchema;
 use crate::topic::TopicPath;
 
@@ -23,29 +22,29 @@ struct Upload {
     name: Option<String>,
 }
 
-pub(super) async fn answer(
-    state: &State,
-    named: TopicPath,
-    version: &[&str],
-    asked: &Asked<'_>,
-) -> Answered {
-    let catalog = &state.shared.catalog;
-    let body = match asked.method.as_str() {
-        "POST" => {
-            let schema = parse(asked.body, &named)?;
-            let version = record(catalog.register_schema(named, schema)).await?;
-            Some(json!({ "version": { "version": version } }))
-        }
-        "DELETE" => record(catalog.delete_schema(named, asked.flag("force", false)?))
-            .await?
-            .map(|version| json!({ "version": version })),
-        _ => record(catalog.schema(named, version.first().copied().map(number).transpose()?))
-            .await?
-            .map(|it| describe(it.version, &it.schema)),
-    };
-    Ok(Answer::json(&body.ok_or_else(|| {
-        Failure::not_found("the topic has no such schema")
-    })?))
+pub(in crate::admin) async fn get(Topic { cx, path }: Topic<'_>, version: Option<&str>) -> Result {
+    let version = version.map(number).transpose()?;
+    let found = receive(cx.catalog().schema(path, version)).await??;
+    let found = found.ok_or_else(no_schema)?;
+    Ok(response::json(describe(found.version, &found.schema)))
+}
+
+pub(in crate::admin) async fn upload(Topic { cx, path }: Topic<'_>) -> Result {
+    let schema = parse(cx.request().body(), &path)?;
+    let version = receive(cx.catalog().register_schema(path, schema)).await??;
+    // Pulsar nests the version in this response only.
+    Ok(response::json(json!({ "version": { "version": version } })))
+}
+
+pub(in crate::admin) async fn delete(Topic { cx, path }: Topic<'_>) -> Result {
+    let purge = cx.request().flag("force", false)?;
+    let version = receive(cx.catalog().delete_schema(path, purge)).await??;
+    let version = version.ok_or_else(no_schema)?;
+    Ok(response::json(json!({ "version": version })))
+}
+
+fn no_schema() -> HttpError {
+    HttpError::not_found("the topic has no such schema")
 }
 
 fn describe(version: u64, schema: &StoredSchema) -> Value {
@@ -66,9 +65,9 @@ fn describe(version: u64, schema: &StoredSchema) -> Value {
     })
 }
 
-fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema, Failure> {
+fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema> {
     let upload: Upload = serde_json::from_slice(body)
-        .map_err(|error| Failure::bad(format!("invalid schema upload: {error}")))?;
+        .map_err(|error| HttpError::invalid(format!("invalid schema upload: {error}")))?;
     let wanted = upload
         .r#type
         .to_ascii_uppercase()
@@ -77,15 +76,16 @@ fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema, Failure> {
         .map_while(SchemaType::from_number)
         .find(|&it| it != SchemaType::AutoConsume && type_name(it) == wanted)
         .ok_or_else(|| {
-            Failure::bad(format!(
+            HttpError::invalid(format!(
                 "schema type {:?} cannot be registered; use one such as STRING, JSON or AVRO",
                 upload.r#type
             ))
         })?;
     let definition = upload.schema.unwrap_or_default();
     let as_json = || {
-        serde_json::from_str::<Value>(&definition)
-            .map_err(|error| Failure::bad(format!("the schema definition is not JSON: {error}")))
+        serde_json::from_str::<Value>(&definition).map_err(|error| {
+            HttpError::invalid(format!("the schema definition is not JSON: {error}"))
+        })
     };
     let data = match schema_type {
         SchemaType::KeyValue => encode_key_value(&as_json()?)?,
@@ -108,13 +108,17 @@ fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema, Failure> {
 }
 
 /// Over HTTP a key/value schema is a JSON object. On the wire it is two length-prefixed definitions.
-fn encode_key_value(pair: &Value) -> Result<Vec<u8>, Failure> {
+fn encode_key_value(pair: &Value) -> Result<Vec<u8>> {
     let mut data = Vec::new();
     for side in ["key", "value"] {
         let definition = match pair.get(side) {
             Some(Value::String(text)) => text.clone(),
             Some(other) => other.to_string(),
-            None => return Err(Failure::bad(format!("the KEY_VALUE schema lacks {side:?}"))),
+            None => {
+                return Err(HttpError::invalid(format!(
+                    "the KEY_VALUE schema lacks {side:?}"
+                )));
+            }
         };
         data.extend((definition.len() as u32).to_be_bytes());
         data.extend(definition.bytes());

@@ -5,8 +5,8 @@ use pelton_shard::broker::{InitialPosition, SeekTo};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::answer::Failure;
-use super::topics::refuse_properties;
+use crate::admin::request::refuse_properties;
+use crate::admin::response::{HttpError, Result};
 use crate::topic::TopicPath;
 
 /// Unknown fields are accepted, because clients serialize their message id classes whole.
@@ -25,7 +25,7 @@ struct MessageId {
 }
 
 /// Parses `"earliest"`, `"latest"` or a message id of `topic`. An empty body means latest.
-pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
+pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo> {
     if body.is_empty() {
         return Ok(InitialPosition::Latest.into());
     }
@@ -35,7 +35,7 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
         _ => {}
     }
     let id: MessageId = serde_json::from_slice(body).map_err(|error| {
-        Failure::bad(format!(
+        HttpError::invalid(format!(
             r#"expected "earliest", "latest" or {{"ledgerId":..,"entryId":..}}: {error}"#
         ))
     })?;
@@ -48,7 +48,7 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
             entry: entry.cast_unsigned(),
         },
         _ => {
-            return Err(Failure::bad(
+            return Err(HttpError::invalid(
                 "a message id has a ledgerId and an entryId of 0 or more",
             ));
         }
@@ -57,7 +57,7 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo, Failure> {
     if let (Some(given @ 1..), Some(own)) = (id.partition_index, topic.partition)
         && given != own
     {
-        return Err(Failure::bad(format!(
+        return Err(HttpError::invalid(format!(
             "the message id belongs to partition {given}, not to partition {own}"
         )));
     }

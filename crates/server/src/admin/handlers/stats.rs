@@ -1,24 +1,24 @@
-//! Counts as JSON, with Pulsar's names; ours are under `pelton`. Source: rules D146 to D151, wire spec 11.
+//! Topic statistics with Pulsar's field names. Additional fields are under `pelton`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pelton_shard::ShardStats;
 use pelton_shard::broker::keys::Draining;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
     ConsumerStats, Explanation, Reason, SubscriptionStats, Timestamps, TopicStats,
 };
-use pelton_wire::{Domain, TopicName};
 use serde_json::{Map, Value, json};
 
-use super::State;
-use super::answer::{Answer, Answered, Failure};
-use super::collector::Collector;
-use super::route::Asked;
+use crate::admin::collector::Collector;
+use crate::admin::context::Context;
+use crate::admin::request::Request;
+use crate::admin::response::{self, Result};
+use crate::admin::target::{Topic, find_stats};
 use crate::registry::Registration;
 
-/// A count that is shown as a rate: its name in JSON, its name and help on `/metrics` if it is there.
+/// A counter reported as a rate: its JSON key, its metric name and help if it has a metric, and its
+/// getter.
 type Rate<T> = (
     &'static str,
     Option<(&'static str, &'static str)>,
@@ -27,52 +27,40 @@ type Rate<T> = (
 
 #[rustfmt::skip]
 pub(super) const SUBSCRIPTION_RATES: [Rate<SubscriptionStats>; 7] = [
-    ("msgRateOut", Some(("pulsar_subscription_msg_rate_out", "Messages handed over")), |it| it.delivered_messages),
-    ("msgThroughputOut", Some(("pulsar_subscription_msg_throughput_out", "Bytes handed over")), |it| it.delivered_bytes),
-    ("msgRateRedeliver", Some(("pulsar_subscription_msg_rate_redeliver", "Messages given back")), |it| it.returned_messages),
+    ("msgRateOut", Some(("pulsar_subscription_msg_rate_out", "Messages delivered")), |it| it.delivered_messages),
+    ("msgThroughputOut", Some(("pulsar_subscription_msg_throughput_out", "Bytes delivered")), |it| it.delivered_bytes),
+    ("msgRateRedeliver", Some(("pulsar_subscription_msg_rate_redeliver", "Messages returned for redelivery")), |it| it.returned_messages),
     ("messageAckRate", Some(("pulsar_subscription_msg_ack_rate", "Messages acked")), |it| it.acked_messages),
-    ("msgDropRate", Some(("pulsar_subscription_msg_drop_rate", "Messages that nobody could take")), |it| it.dropped_messages),
+    ("msgDropRate", Some(("pulsar_subscription_msg_drop_rate", "Messages dropped")), |it| it.dropped_messages),
     ("msgRateExpired", Some(("pulsar_subscription_msg_rate_expired", "Messages expired")), |it| it.expired_messages),
     ("chunkedMessageRate", None, |it| it.chunked_messages),
 ];
 
 #[rustfmt::skip]
 pub(super) const CONSUMER_RATES: [Rate<ConsumerStats>; 5] = [
-    ("msgRateOut", Some(("pulsar_consumer_msg_rate_out", "Messages handed over")), |it| it.delivered_messages),
-    ("msgThroughputOut", Some(("pulsar_consumer_msg_throughput_out", "Bytes handed over")), |it| it.delivered_bytes),
-    ("msgRateRedeliver", Some(("pulsar_consumer_msg_rate_redeliver", "Messages given back")), |it| it.returned_messages),
+    ("msgRateOut", Some(("pulsar_consumer_msg_rate_out", "Messages delivered")), |it| it.delivered_messages),
+    ("msgThroughputOut", Some(("pulsar_consumer_msg_throughput_out", "Bytes delivered")), |it| it.delivered_bytes),
+    ("msgRateRedeliver", Some(("pulsar_consumer_msg_rate_redeliver", "Messages returned for redelivery")), |it| it.returned_messages),
     ("messageAckRate", Some(("pulsar_consumer_msg_ack_rate", "Messages acked")), |it| it.acked_messages),
     ("chunkedMessageRate", None, |it| it.chunked_messages),
 ];
 
-/// A topic among the statistics of all shards, and its shard.
-pub(super) fn find<'a>(
-    all: &'a [ShardStats],
-    name: &str,
-) -> Result<(u32, &'a TopicStats), Failure> {
-    let topics = all.iter().flat_map(|shard| {
-        let number = shard.shard;
-        shard.broker.topics.iter().map(move |topic| (number, topic))
-    });
-    let found = topics.into_iter().find(|(_, topic)| topic.name == name);
-    found.ok_or_else(|| Failure::not_found(format!("no topic {name:?}")))
-}
-
-/// `{T}/stats`.
-pub(super) async fn of_topic(state: &State, name: &str, asked: &Asked<'_>) -> Answered {
-    let _exists = state.topic(name).await?;
-    let all = state.stats_with_rates().await?;
-    let explanations = state.explanations().await?;
-    let stats = topic(state, find(&all, name)?, &explanations).await?;
-    Ok(Answer::json(&without_excluded(stats, asked)?))
+pub(in crate::admin) async fn get(Topic { cx, path }: Topic<'_>) -> Result {
+    let name = &path.name;
+    // Fails for a missing topic without waiting for a rate sample.
+    cx.find(name).await?;
+    let all = cx.stats_with_rates().await?;
+    let explanations = cx.explanations().await?;
+    let stats = topic(cx, find_stats(&all, name)?, &explanations).await?;
+    Ok(response::json(without_excluded(stats, cx.request())?))
 }
 
 /// Empties the lists of clients that the request excludes.
-fn without_excluded(mut stats: Value, asked: &Asked<'_>) -> Result<Value, Failure> {
-    if asked.flag("excludePublishers", false)? {
+fn without_excluded(mut stats: Value, request: &Request) -> Result<Value> {
+    if request.flag("excludePublishers", false)? {
         stats["publishers"] = json!([]);
     }
-    if asked.flag("excludeConsumers", false)?
+    if request.flag("excludeConsumers", false)?
         && let Some(subscriptions) = stats["subscriptions"].as_object_mut()
     {
         for subscription in subscriptions.values_mut() {
@@ -82,74 +70,71 @@ fn without_excluded(mut stats: Value, asked: &Asked<'_>) -> Result<Value, Failur
     Ok(stats)
 }
 
-/// `{T}/partitioned-stats`: field-wise sums, and each partition.
-pub(super) async fn of_partitions(
-    state: &State,
-    names: &BTreeSet<String>,
-    asked: &Asked<'_>,
-) -> Answered {
-    let all = state.stats_with_rates().await?;
-    let explanations = state.explanations().await?;
-    let (mut whole, mut partitions) =
+/// Reports the sum over all partitions, and each partition.
+pub(in crate::admin) async fn partitioned(target: Topic<'_>) -> Result {
+    let cx = target.cx;
+    let names = target.partition_names(target.require_partitions().await?);
+    let all = cx.stats_with_rates().await?;
+    let explanations = cx.explanations().await?;
+    let (mut total, mut partitions) =
         (json!({ "publishers": [], "subscriptions": {} }), Map::new());
-    for found in names.iter().filter_map(|name| find(&all, name).ok()) {
-        let one = without_excluded(topic(state, found, &explanations).await?, asked)?;
-        add("", &mut whole, &one);
-        partitions.insert(found.1.name.clone(), one);
+    for found in names.iter().filter_map(|name| find_stats(&all, name).ok()) {
+        let part = without_excluded(topic(cx, found, &explanations).await?, cx.request())?;
+        add("", &mut total, &part);
+        partitions.insert(found.1.name.clone(), part);
     }
-    if !asked.flag("perPartition", true)? {
+    if !cx.request().flag("perPartition", true)? {
         partitions.clear();
     }
-    whole["metadata"] = json!({ "partitions": names.len() });
-    whole["partitions"] = partitions.into();
-    Ok(Answer::json(&whole))
+    total["metadata"] = json!({ "partitions": names.len() });
+    total["partitions"] = partitions.into();
+    Ok(response::json(total))
 }
 
-/// Adds a field of a partition to that of the whole. Of times the latest counts; positions and shards
-/// mean nothing there.
-fn add(name: &str, whole: &mut Value, one: &Value) {
-    match (whole, one) {
-        (whole, Value::Object(fields)) => {
+/// Adds a partition's field to the total. Timestamps keep the latest; positions and shards are
+/// omitted.
+fn add(name: &str, total: &mut Value, part: &Value) {
+    match (total, part) {
+        (total, Value::Object(fields)) => {
             for (name, field) in fields {
                 if field.is_object() || !(name.ends_with("Position") || name == "shard") {
-                    add(name, &mut whole[name], field);
+                    add(name, &mut total[name], field);
                 }
             }
-            if whole.is_null() {
-                *whole = json!({});
+            if total.is_null() {
+                *total = json!({});
             }
         }
-        (whole @ Value::Null, one) => *whole = one.clone(),
-        (Value::Array(whole), Value::Array(one)) => whole.extend_from_slice(one),
-        (Value::Bool(whole), Value::Bool(one)) => *whole |= one,
-        (whole, Value::Number(one)) => {
-            *whole = match whole.as_i64().zip(one.as_i64()) {
+        (total @ Value::Null, part) => *total = part.clone(),
+        (Value::Array(total), Value::Array(part)) => total.extend_from_slice(part),
+        (Value::Bool(total), Value::Bool(part)) => *total |= part,
+        (total, Value::Number(part)) => {
+            *total = match total.as_i64().zip(part.as_i64()) {
                 Some((a, b)) if name.ends_with("Timestamp") => a.max(b).into(),
                 Some((a, b)) => a.saturating_add(b).into(),
-                None => json!(whole.as_f64().zip(one.as_f64()).map(|(a, b)| a + b)),
+                None => json!(total.as_f64().zip(part.as_f64()).map(|(a, b)| a + b)),
             };
         }
         _ => {}
     }
 }
 
-/// `{T}/internalStats` (rule D151).
-pub(super) async fn internal(state: &State, name: &str) -> Answered {
-    let all = state.stats().await?;
-    let (_, topic) = find(&all, name)?;
+pub(in crate::admin) async fn internal(Topic { cx, path }: Topic<'_>) -> Result {
+    let all = cx.stats().await?;
+    let (_, topic) = find_stats(&all, &path.name)?;
     let cursors = topic.subscriptions.iter().map(|sub| {
         let cursor = json!({
-            "markDeletePosition": text(sub.mark_delete),
-            "readPosition": text(sub.read_position),
+            "markDeletePosition": format_position(sub.mark_delete),
+            "readPosition": format_position(sub.read_position),
             "subscriptionHavePendingRead": sub.awaits_read && sub.replay_entries == 0,
             "subscriptionHavePendingReplayRead": sub.awaits_read && sub.replay_entries > 0,
             "pendingReadOps": if sub.awaits_read { topic.reads } else { 0 },
             "totalNonContiguousDeletedMessagesRange": sub.ack_ranges,
-            "waitingReadOp": false, // nothing waits in a read at the tail (rule D61)
+            "waitingReadOp": false, // Reads never wait at the tail.
         });
         (sub.name.clone(), cursor)
     });
-    Ok(Answer::json(&json!({
+    Ok(response::json(json!({
         "numberOfEntries": topic.entries,
         "totalSize": topic.bytes,
         "state": if topic.terminated { "Terminated" } else { "LedgerOpened" },
@@ -158,29 +143,31 @@ pub(super) async fn internal(state: &State, name: &str) -> Answered {
 }
 
 async fn topic(
-    state: &State,
+    cx: &Context,
     (shard, topic): (u32, &TopicStats),
     explanations: &[Explanation],
-) -> Result<Value, Failure> {
+) -> Result<Value> {
     let name = &topic.name;
-    let policy = state.topic(name).await?.found.policy;
-    let collector = state.collector.borrow();
-    let producers = state.shared.registry.producers().of_topic(name);
-    let consumers = state.shared.registry.consumers().of_topic(name);
+    let policy = cx.find(name).await?.1.policy;
+    let collector = cx.collector();
+    let producers = cx.shared().registry.producers().of_topic(name);
+    let consumers = cx.shared().registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(explanations, name, &sub.name);
         let mut value = subscription(&collector, name, sub, reasons);
-        let own = by_consumer(sub, reasons, &consumers);
-        let shown =
-            |it: &ConsumerStats| consumer(&collector, (name, &sub.name), it, &own[&it.id.slot]);
-        value["consumers"] = sub.consumers.iter().map(shown).collect();
+        let details = by_consumer(sub, reasons, &consumers);
+        let to_json =
+            |it: &ConsumerStats| consumer(&collector, (name, &sub.name), it, &details[&it.id.slot]);
+        value["consumers"] = sub.consumers.iter().map(to_json).collect();
         (sub.name.clone(), value)
     });
     let clients = producers.iter().chain(&consumers);
-    let through_mesh = clients.filter(|held| held.shard() != Some(shard)).count();
+    let through_mesh = clients
+        .filter(|client| client.shard() != Some(shard))
+        .count();
     let publishers = producers
         .iter()
-        .map(|held| with_client(json!({ "producerName": held.name() }), Some(held)));
+        .map(|client| with_client(json!({ "producerName": client.name() }), Some(client)));
     Ok(json!({
         "msgRateIn": collector.rate_in(topic),
         "msgRateOut": rate_out(&collector, topic),
@@ -230,7 +217,7 @@ fn subscription(
         "keySharedMode": keys.map(|keys| if keys.sticky { "STICKY" } else { "AUTO_SPLIT" }),
         "allowOutOfOrderDelivery": keys.is_some_and(|keys| keys.out_of_order),
         "totalNonContiguousDeletedMessagesRange": sub.ack_ranges,
-        "markDeletePosition": text(sub.mark_delete),
+        "markDeletePosition": format_position(sub.mark_delete),
         "lastMarkDeleteAdvancedTimestamp": sub.mark_delete_unix_ms,
     });
     value["pelton"] = json!({
@@ -263,22 +250,26 @@ fn subscription(
     with_drains_and_times(value, drains, sub.last)
 }
 
-/// What is known of a consumer beside its own counts.
+/// Facts about a consumer that its own statistics lack.
 #[derive(Default)]
-struct Own<'a> {
+struct ConsumerDetails<'a> {
     ranges: Vec<[u16; 2]>,
     draining: Vec<Draining>,
     reasons: Vec<&'a Reason>,
     client: Option<&'a Registration>,
 }
 
-/// By slot, with one look at each list: there may be thousands of consumers.
+/// Groups the details by consumer slot, in one pass per list because there may be thousands of
+/// consumers.
 fn by_consumer<'a>(
     sub: &SubscriptionStats,
     reasons: &'a [Reason],
     clients: &'a [Arc<Registration>],
-) -> BTreeMap<u32, Own<'a>> {
-    let all = sub.consumers.iter().map(|it| (it.id.slot, Own::default()));
+) -> BTreeMap<u32, ConsumerDetails<'a>> {
+    let all = sub
+        .consumers
+        .iter()
+        .map(|it| (it.id.slot, ConsumerDetails::default()));
     let mut all: BTreeMap<_, _> = all.collect();
     if let Some(keys) = &sub.keys {
         for &(range, owner) in &keys.ranges {
@@ -296,9 +287,9 @@ fn by_consumer<'a>(
             all.entry(id.slot).or_default().reasons.push(reason);
         }
     }
-    for held in clients.iter().filter(|held| held.name() == sub.name) {
-        if let Some(client) = held.client() {
-            all.entry(client.slot).or_default().client = Some(held);
+    for client in clients.iter().filter(|client| client.name() == sub.name) {
+        if let Some(attached) = client.client() {
+            all.entry(attached.slot).or_default().client = Some(client);
         }
     }
     all
@@ -306,11 +297,11 @@ fn by_consumer<'a>(
 
 fn consumer(
     collector: &Collector,
-    of: (&str, &str),
+    owner: (&str, &str),
     consumer: &ConsumerStats,
-    own: &Own<'_>,
+    details: &ConsumerDetails<'_>,
 ) -> Value {
-    let draining = own
+    let draining = details
         .draining
         .iter()
         .map(|it| json!({ "hash": it.hash, "unackMsgs": it.left, "blockedAttempts": it.refused }));
@@ -322,7 +313,7 @@ fn consumer(
         "bytesOutCounter": consumer.delivered_bytes,
         "avgMessagesPerEntry": (consumer.avg_messages_per_entry + 0.5).floor() as u64,
         "blockedConsumerOnUnackedMsgs": consumer.blocked,
-        "keyHashRangeArrays": own.ranges,
+        "keyHashRangeArrays": details.ranges,
         "drainingHashes": draining.collect::<Vec<_>>(),
         "firstConsumedFlowTimestamp": consumer.first_flow_unix_ms,
         "firstMessagesSentTimestamp": consumer.first_sent_unix_ms,
@@ -331,14 +322,18 @@ fn consumer(
             "permitsDelivered": consumer.delivered_messages,
             "permitsRevoked": consumer.revoked_permits,
             "writable": consumer.writable,
-            "reasons": own.reasons,
+            "reasons": details.reasons,
         },
     });
     for (name, _, count) in CONSUMER_RATES {
-        value[name] = collector.rate_of_consumer(of, consumer, count).into();
+        value[name] = collector.rate_of_consumer(owner, consumer, count).into();
     }
-    let value = with_client(value, own.client);
-    with_drains_and_times(value, (&own.draining, consumer.drained_keys), consumer.last)
+    let value = with_client(value, details.client);
+    with_drains_and_times(
+        value,
+        (&details.draining, consumer.drained_keys),
+        consumer.last,
+    )
 }
 
 fn with_drains_and_times(
@@ -355,15 +350,15 @@ fn with_drains_and_times(
     value
 }
 
-fn with_client(mut value: Value, held: Option<&Registration>) -> Value {
-    if let Some(client) = held.and_then(|held| held.client()) {
+fn with_client(mut value: Value, client: Option<&Registration>) -> Value {
+    if let Some(client) = client.and_then(|client| client.client()) {
         value["address"] = format!("/{}", client.peer).into();
         value["clientVersion"] = client.version.as_str().into();
     }
     value
 }
 
-fn text(position: Option<Position>) -> Option<String> {
+fn format_position(position: Option<Position>) -> Option<String> {
     position.map(|at| format!("{}:{}", at.ledger, at.entry))
 }
 
@@ -374,28 +369,21 @@ pub(super) fn reasons_of<'a>(
 ) -> &'a [Reason] {
     let found = all
         .iter()
-        .find(|one| one.topic == topic && one.subscription == subscription);
-    found.map_or(&[], |one| &one.reasons)
+        .find(|part| part.topic == topic && part.subscription == subscription);
+    found.map_or(&[], |part| &part.reasons)
 }
 
-/// For fields that Pulsar's tools read into 32 bits (rule D5).
+/// Clamps a field that Pulsar's tools parse as a 32-bit integer.
 fn as_i32(number: impl Into<i128>) -> i32 {
     number.into().clamp(i32::MIN.into(), i32::MAX.into()) as i32
 }
 
-/// Of all subscriptions; not the -0 that a sum of nothing is.
+/// Sums the rates of all subscriptions. `Iterator::sum` would return -0 for none.
 pub(super) fn rate_out(collector: &Collector, topic: &TopicStats) -> f64 {
     let subs = topic.subscriptions.iter();
     subs.fold(0.0, |sum, sub| sum + collector.rate_out(&topic.name, sub))
 }
 
-pub(super) fn sum(topic: &TopicStats, of: impl Fn(&SubscriptionStats) -> u64) -> u64 {
-    topic.subscriptions.iter().map(of).sum()
-}
-
-/// The namespace of a topic as a label; topics that no client can reach have none.
-pub(super) fn namespace_of(topic: &str) -> Option<String> {
-    let name = TopicName::parse(topic).ok()?;
-    matches!(name.domain, Domain::Persistent | Domain::NonPersistent)
-        .then(|| format!("{}/{}", name.namespace.tenant, name.namespace.name))
+pub(super) fn sum(topic: &TopicStats, count: impl Fn(&SubscriptionStats) -> u64) -> u64 {
+    topic.subscriptions.iter().map(count).sum()
 }

@@ -1,27 +1,31 @@
-//! `/pelton/overview`: what the page in a browser shows.
+//! The status page and its data.
 
 use pelton_metrics::{Histogram, ShardMetrics};
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{Explanation, TopicStats};
 use serde_json::{Value, json};
 
-use super::State;
-use super::answer::{Answer, Answered};
-use super::collector::Collector;
 use super::stats::{reasons_of, sum};
+use crate::admin::collector::Collector;
+use crate::admin::context::Context;
+use crate::admin::response::{self, Result};
 use crate::state::Counters;
 
-/// Topics that the overview lists: those with the largest backlog.
+/// The overview lists this many topics, largest backlog first.
 const TOPICS_SHOWN: usize = 100;
 
-/// Everything the page shows, taken at one time.
-pub(super) async fn answer(state: &State) -> Answered {
-    let all = state.stats().await?;
-    let explanations = state.explanations().await?;
-    let collector = state.collector.borrow();
+pub(in crate::admin) async fn page(_: &Context) -> Result {
+    let html = include_str!("page.html");
+    Ok(response::text("text/html; charset=utf-8", html))
+}
+
+pub(in crate::admin) async fn get(cx: &Context) -> Result {
+    let all = cx.stats().await?;
+    let explanations = cx.explanations().await?;
+    let collector = cx.collector();
     let shards: Vec<Value> = all
         .iter()
-        .map(|shard| of_shard(shard, collector.recent(shard.shard)))
+        .map(|shard| shard_json(shard, collector.recent(shard.shard)))
         .collect();
     let mut topics: Vec<(u32, &TopicStats)> = all
         .iter()
@@ -35,19 +39,19 @@ pub(super) async fn answer(state: &State) -> Answered {
     topics.truncate(TOPICS_SHOWN);
     let topics: Vec<Value> = topics
         .into_iter()
-        .map(|(shard, topic)| shown(&collector, &explanations, shard, topic))
+        .map(|(shard, topic)| topic_json(&collector, &explanations, shard, topic))
         .collect();
-    Ok(Answer::json(&json!({
+    Ok(response::json(json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "startedUnixMs": state.shared.started_ms,
-        "connections": of_connections(&state.shared.counters),
+        "startedUnixMs": cx.shared().started_ms,
+        "connections": connections_json(&cx.shared().counters),
         "shards": shards,
         "topicsTotal": topics_total,
         "topics": topics,
     })))
 }
 
-fn of_shard(shard: &ShardStats, recent: &ShardMetrics) -> Value {
+fn shard_json(shard: &ShardStats, recent: &ShardMetrics) -> Value {
     let latencies = |histogram: &Histogram| {
         let summary = histogram.summary();
         json!({
@@ -70,7 +74,7 @@ fn of_shard(shard: &ShardStats, recent: &ShardMetrics) -> Value {
     })
 }
 
-fn shown(
+fn topic_json(
     collector: &Collector,
     explanations: &[Explanation],
     shard: u32,
@@ -102,7 +106,7 @@ fn shown(
     })
 }
 
-fn of_connections(counters: &Counters) -> Value {
+fn connections_json(counters: &Counters) -> Value {
     let counts = counters
         .all()
         .map(|(name, value)| (name.to_owned(), value.into()));

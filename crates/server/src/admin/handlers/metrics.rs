@@ -1,6 +1,6 @@
-//! `/metrics`: the Prometheus page of shards, connections, topics, subscriptions and consumers.
+//! Prometheus metrics of shards, connections, topics, subscriptions and consumers.
 //!
-//! Gauges of topics have Pulsar's names, so that dashboards made for it work. Source: wire spec 11.
+//! Topic metrics have Pulsar's names, so that its dashboards work.
 
 use std::sync::atomic::Ordering;
 
@@ -8,67 +8,67 @@ use pelton_metrics::{Kind, Page, shard_page, throttled_page};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, Tokens, TopicStats};
 use pelton_shard::{LaneLevels, ShardStats};
 
-use super::State;
-use super::answer::{Answer, Answered};
-use super::collector::Collector;
-use super::route::Asked;
-use super::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, namespace_of, rate_out, sum};
+use super::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, rate_out, sum};
+use crate::admin::collector::Collector;
+use crate::admin::context::Context;
+use crate::admin::response::{self, Result};
+use crate::topic::TopicPath;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-const CLUSTER: (&str, &str) = ("cluster", "pelton");
+const CLUSTER: (&str, &str) = ("cluster", super::cluster::CLUSTER);
 
-pub(super) async fn page(state: &State, asked: &Asked<'_>) -> Answered {
+pub(in crate::admin) async fn page(cx: &Context) -> Result {
     // A shard that is stuck or dead gives no statistics, and the page must still show that.
-    let all = match state.shared.handles.iter().all(|shard| shard.is_alive()) {
-        true => state.stats().await.ok(),
+    let all = match cx.shared().handles.iter().all(|shard| shard.is_alive()) {
+        true => cx.stats().await.ok(),
         false => None,
     };
     let mut page = Page::new();
-    super::health::metrics(&mut page, state);
-    connections(&mut page, state);
+    super::health::metrics(&mut page, cx);
+    connections(&mut page, cx);
     let Some(all) = all else {
-        return Ok(Answer::text(CONTENT_TYPE, page.finish()));
+        return Ok(response::text(CONTENT_TYPE, page.finish()));
     };
-    let collector = state.collector.borrow();
+    let collector = cx.collector();
     let shards: Vec<_> = collector.totals().collect();
     lanes(&mut page, &all);
-    let topics = Topics::of(&all);
+    let topics = Topics::new(&all);
     topics.count(&mut page);
-    shard_levels(&mut page, &all);
+    shard_gauges(&mut page, &all);
     tokens(&mut page, &all);
-    let is_wanted = |level| asked.of_query(level).as_deref() != Some("false");
-    if is_wanted("exposeTopicLevelMetricsInPrometheus") {
-        topics.levels(&mut page, &collector);
+    let is_enabled = |level| {
+        cx.request()
+            .query(level)
+            .map(|it| it.as_deref() != Some("false"))
+    };
+    if is_enabled("exposeTopicLevelMetricsInPrometheus")? {
+        topics.per_topic(&mut page, &collector);
         topics.subscriptions(&mut page, &collector);
         topics.waits(&mut page);
-        if is_wanted("exposeConsumerLevelMetricsInPrometheus") {
+        if is_enabled("exposeConsumerLevelMetricsInPrometheus")? {
             topics.consumers(&mut page, &collector);
         }
     }
-    Ok(Answer::text(
+    Ok(response::text(
         CONTENT_TYPE,
         shard_page(&shards) + &page.finish(),
     ))
 }
 
-fn connections(page: &mut Page, state: &State) {
+fn connections(page: &mut Page, cx: &Context) {
     page.family(
         "pulsar_version_info",
         Kind::Gauge,
-        "1; the version is a label.",
+        "Always 1; the version is a label.",
     );
     page.number(&[CLUSTER, ("version", env!("CARGO_PKG_VERSION"))], 1);
-    let [(_, open), events @ ..] = state.shared.counters.all();
-    page.family(
-        "pelton_connections",
-        Kind::Gauge,
-        "Connections that are open.",
-    );
+    let [(_, open), events @ ..] = cx.shared().counters.all();
+    page.family("pelton_connections", Kind::Gauge, "Open connections.");
     page.number(&[], open);
     page.family(
         "pelton_connection_events_total",
         Kind::Counter,
-        "What happened to connections since the start, by kind.",
+        "Connection events, by kind.",
     );
     for (kind, value) in events {
         page.number(&[("kind", kind)], value);
@@ -78,30 +78,30 @@ fn connections(page: &mut Page, state: &State) {
         Kind::Counter,
         "FLOW commands that granted nothing, by reason.",
     );
-    let counters = &state.shared.counters;
+    let counters = &cx.shared().counters;
     for (reason, counter) in [
         ("out_of_range", &counters.flow_out_of_range),
         ("no_consumer", &counters.flow_without_consumer),
     ] {
         page.number(&[("reason", reason)], counter.load(Ordering::Relaxed));
     }
-    let help = "Bytes that sockets have not taken yet.";
+    let help = "Bytes queued for writing to sockets.";
     page.family("pulsar_broker_pending_bytes_to_dispatch", Kind::Gauge, help);
     page.number(&[CLUSTER], counters.queued_bytes.load(Ordering::Relaxed));
 }
 
-/// What waits in the lanes of each shard now; what went through them is among the shards' counters.
+/// Writes the gauges of each shard's lanes.
 fn lanes(page: &mut Page, all: &[ShardStats]) {
     type Get = fn(&LaneLevels) -> u64;
     const BY_LANE: [(&str, &str, [Get; 2]); 2] = [
         (
             "pelton_lane_depth",
-            "Items that wait in a lane, entries in the rings of producers included.",
+            "Items queued in a lane, including entries in producer rings.",
             [|l| l.control as u64, |l| l.data as u64 + l.entries],
         ),
         (
             "pelton_lane_capacity",
-            "Places of a lane, the rings of producers not counted.",
+            "Capacity of a lane, excluding producer rings.",
             [|l| l.capacity.0 as u64, |l| l.capacity.1 as u64],
         ),
     ];
@@ -115,19 +115,19 @@ fn lanes(page: &mut Page, all: &[ShardStats]) {
             }
         }
     }
-    const LEVELS: [(&str, &str, Get); 2] = [
+    const FAMILIES: [(&str, &str, Get); 2] = [
         (
             "pelton_lane_credit",
-            "Control items that may go before a data item has to.",
+            "Control items that may run before the next data item.",
             |l| l.credit.into(),
         ),
         (
             "pelton_lane_fenced_waiting",
-            "Requests that wait for the data their source sent before them.",
+            "Requests waiting for earlier data from the same source.",
             |l| l.fenced as u64,
         ),
     ];
-    for (name, help, get) in LEVELS {
+    for (name, help, get) in FAMILIES {
         page.family(name, Kind::Gauge, help);
         for (shard, levels) in &shards {
             page.number(&[("shard", shard)], get(levels));
@@ -136,12 +136,12 @@ fn lanes(page: &mut Page, all: &[ShardStats]) {
     const AGES: [(&str, &str, Get); 2] = [
         (
             "pelton_lane_oldest_age_seconds",
-            "How long the oldest entry has waited in the ring of its producer.",
+            "Age of the oldest entry in a producer ring.",
             |l| l.oldest_entry_ns,
         ),
         (
             "pelton_lane_claimed_unpublished_seconds",
-            "How long a lane has stood behind a pusher that was interrupted in its push.",
+            "Time a lane has been blocked by a preempted sender.",
             |l| l.stalled_ns,
         ),
     ];
@@ -153,21 +153,21 @@ fn lanes(page: &mut Page, all: &[ShardStats]) {
     }
 }
 
-/// What the cores have now, of all their topics.
-fn shard_levels(page: &mut Page, all: &[ShardStats]) {
-    let cores = || all.iter().map(|shard| &shard.broker);
+/// Writes the gauges for read buffers and damaged entries.
+fn shard_gauges(page: &mut Page, all: &[ShardStats]) {
+    let brokers = || all.iter().map(|shard| &shard.broker);
     let help = "Bytes of the read buffers in use.";
     page.family("pulsar_ml_reads_inflight_bytes", Kind::Gauge, help);
-    page.number(&[CLUSTER], cores().map(|core| core.read_bytes).sum());
+    page.number(&[CLUSTER], brokers().map(|broker| broker.read_bytes).sum());
     let help = "Bytes of read buffers that are free.";
     page.family(
         "pulsar_ml_reads_available_inflight_bytes",
         Kind::Gauge,
         help,
     );
-    let free = cores().map(|core| core.read_bytes_max.saturating_sub(core.read_bytes));
+    let free = brokers().map(|broker| broker.read_bytes_max.saturating_sub(broker.read_bytes));
     page.number(&[CLUSTER], free.sum());
-    let help = "Entries that subscriptions passed over as damaged and nobody has acked.";
+    let help = "Unacked entries that subscriptions skipped as damaged.";
     page.family("pelton_damaged_entries", Kind::Gauge, help);
     for shard in all {
         let damaged = shard
@@ -181,19 +181,19 @@ fn shard_levels(page: &mut Page, all: &[ShardStats]) {
 
 fn tokens(page: &mut Page, all: &[ShardStats]) {
     type Get = fn(&Tokens) -> u64;
-    const LEVELS: [(&str, &str, Get); 2] = [
+    const FAMILIES: [(&str, &str, Get); 2] = [
         (
             "pelton_limiter_debt_tokens",
-            "Handed over ahead of a rate, because entries go whole.",
+            "Tokens spent ahead of the rate, because entries are not split.",
             |tokens| tokens.debt,
         ),
         (
             "pelton_limiter_leased_tokens",
-            "Tokens that shards have in hand of limits that span them.",
+            "Tokens that shards have leased from shared limits.",
             |tokens| tokens.leased,
         ),
     ];
-    for (name, help, get) in LEVELS {
+    for (name, help, get) in FAMILIES {
         page.family(name, Kind::Gauge, help);
         for (row, scope) in ["broker", "topic", "subscription"].into_iter().enumerate() {
             for (column, unit) in ["msg", "bytes"].into_iter().enumerate() {
@@ -213,13 +213,16 @@ fn tokens(page: &mut Page, all: &[ShardStats]) {
 struct Topics<'a>(Vec<(String, &'a TopicStats)>);
 
 impl<'a> Topics<'a> {
-    fn of(all: &'a [ShardStats]) -> Topics<'a> {
+    fn new(all: &'a [ShardStats]) -> Topics<'a> {
         let topics = all.iter().flat_map(|shard| &shard.broker.topics);
-        let named = topics.filter_map(|topic| Some((namespace_of(&topic.name)?, topic)));
+        let named = topics.filter_map(|topic| {
+            let path = TopicPath::parse(&topic.name).ok()?;
+            Some((path.namespace().to_owned(), topic))
+        });
         Topics(named.collect())
     }
 
-    /// Of all topics together: there before the first one is.
+    /// Writes server-wide counts, which exist even without topics.
     fn count(&self, page: &mut Page) {
         let total =
             |of: fn(&TopicStats) -> usize| self.0.iter().map(|(_, topic)| of(topic) as u64).sum();
@@ -240,9 +243,9 @@ impl<'a> Topics<'a> {
         page.number(&[CLUSTER], total(consumers));
     }
 
-    fn levels(&self, page: &mut Page, collector: &Collector) {
+    fn per_topic(&self, page: &mut Page, collector: &Collector) {
         type Get = fn(&TopicStats) -> u64;
-        const LEVELS: [(&str, Kind, &str, Get); 7] = [
+        const FAMILIES: [(&str, Kind, &str, Get); 7] = [
             (
                 "pulsar_in_bytes_total",
                 Kind::Counter,
@@ -252,7 +255,7 @@ impl<'a> Topics<'a> {
             (
                 "pulsar_out_bytes_total",
                 Kind::Counter,
-                "Bytes handed over.",
+                "Bytes delivered.",
                 |topic| sum(topic, |sub| sub.delivered_bytes),
             ),
             (
@@ -264,25 +267,25 @@ impl<'a> Topics<'a> {
             (
                 "pulsar_out_messages_total",
                 Kind::Counter,
-                "Messages handed over.",
+                "Messages delivered.",
                 |topic| sum(topic, |sub| sub.delivered_messages),
             ),
             (
                 "pulsar_msg_backlog",
                 Kind::Gauge,
-                "Messages not acked, of all subscriptions.",
+                "Backlog in messages, summed over subscriptions.",
                 |topic| sum(topic, |sub| sub.backlog_messages),
             ),
             (
                 "pulsar_storage_size",
                 Kind::Gauge,
-                "Bytes of entries that exist.",
+                "Bytes of retained entries.",
                 |topic| topic.bytes,
             ),
             (
                 "pulsar_storage_backlog_size",
                 Kind::Gauge,
-                "Bytes from the first entry that is not acked.",
+                "Bytes from the oldest unacked entry onward.",
                 |topic| {
                     topic
                         .subscriptions
@@ -293,7 +296,7 @@ impl<'a> Topics<'a> {
                 },
             ),
         ];
-        for (name, kind, help, get) in LEVELS {
+        for (name, kind, help, get) in FAMILIES {
             page.family(name, kind, help);
             for (namespace, topic) in &self.0 {
                 page.number(&labels(namespace, topic), get(topic));
@@ -303,27 +306,27 @@ impl<'a> Topics<'a> {
         const RATES: [(&str, &str, Rate); 5] = [
             (
                 "pulsar_storage_read_rate",
-                "Entries read from disk a second, lately.",
+                "Entries read from disk per second.",
                 |collector, topic| collector.rate_of_topic(topic, |topic| topic.entries_read),
             ),
             (
                 "pulsar_rate_in",
-                "Messages published a second, lately.",
+                "Messages published per second.",
                 Collector::rate_in,
             ),
             (
                 "pulsar_rate_out",
-                "Messages handed over a second, lately.",
+                "Messages delivered per second.",
                 rate_out,
             ),
             (
                 "pulsar_throughput_in",
-                "Bytes published a second, lately.",
+                "Bytes published per second.",
                 Collector::bytes_in,
             ),
             (
                 "pulsar_throughput_out",
-                "Bytes handed over a second, lately.",
+                "Bytes delivered per second.",
                 Collector::bytes_out,
             ),
         ];
@@ -337,55 +340,55 @@ impl<'a> Topics<'a> {
 
     fn subscriptions(&self, page: &mut Page, collector: &Collector) {
         type Get = fn(&SubscriptionStats) -> u64;
-        const LEVELS: [(&str, &str, Get); 11] = [
+        const FAMILIES: [(&str, &str, Get); 11] = [
             (
                 "pulsar_subscription_back_log",
-                "Messages not acked.",
+                "Backlog in messages.",
                 |sub| sub.backlog_messages,
             ),
             (
                 "pulsar_subscription_delayed",
-                "Messages that wait for their time.",
+                "Delayed messages that are not yet due.",
                 |sub| sub.delayed_messages,
             ),
             (
                 "pulsar_subscription_back_log_no_delayed",
-                "Messages not acked that do not wait for their time.",
+                "Backlog in messages, excluding delayed ones.",
                 |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
             ),
             (
                 "pulsar_subscription_last_acked_timestamp",
-                "The last ack, Unix milliseconds.",
+                "Time of the last ack, Unix milliseconds.",
                 |sub| sub.last.acked_unix_ms,
             ),
             (
                 "pulsar_subscription_last_consumed_timestamp",
-                "The last hand-over, Unix milliseconds.",
+                "Time of the last delivery, Unix milliseconds.",
                 |sub| sub.last.sent_unix_ms,
             ),
             (
                 "pulsar_subscription_last_consumed_flow_timestamp",
-                "The last grant, Unix milliseconds.",
+                "Time of the last permit grant, Unix milliseconds.",
                 |sub| sub.last.flow_unix_ms,
             ),
             (
                 "pulsar_subscription_last_mark_delete_advanced_timestamp",
-                "When mark-delete last moved, Unix milliseconds.",
+                "Time the mark-delete position last advanced, Unix milliseconds.",
                 |sub| sub.mark_delete_unix_ms,
             ),
             (
                 "pulsar_subscription_in_replay",
-                "Entries owed again.",
+                "Entries awaiting redelivery.",
                 |sub| sub.replay_entries,
             ),
             (
                 "pulsar_subscription_unacked_messages",
-                "Messages handed over and not acked.",
+                "Messages delivered and not acked.",
                 |sub| sub.unacked_messages,
             ),
             (
                 "pulsar_subscription_blocked_on_unacked_messages",
-                "1: at its cap.",
+                "1 if the unacked limit is reached.",
                 |sub| u64::from(sub.blocked),
             ),
             (
@@ -394,33 +397,33 @@ impl<'a> Topics<'a> {
                 |sub| sub.consumers.len() as u64,
             ),
         ];
-        for (name, help, get) in LEVELS {
+        for (name, help, get) in FAMILIES {
             page.family(name, Kind::Gauge, help);
-            self.each(|labels, _, sub| page.number(labels, get(sub)));
+            self.each_subscription(|labels, _, sub| page.number(labels, get(sub)));
         }
         for (_, family, count) in SUBSCRIPTION_RATES {
             let Some((name, what)) = family else { continue };
-            page.family(name, Kind::Gauge, &format!("{what}, a second, lately."));
-            self.each(|labels, topic, sub| {
+            page.family(name, Kind::Gauge, &format!("{what} per second."));
+            self.each_subscription(|labels, topic, sub| {
                 page.decimal(labels, collector.rate_of(&topic.name, sub, count));
             });
         }
     }
 
     fn waits(&self, page: &mut Page) {
-        let help = "Time between passes, by the reason at which they stopped.";
+        let help = "Time spent waiting between dispatch passes, by reason.";
         page.family(
             "pelton_subscription_wait_seconds_total",
             Kind::Counter,
             help,
         );
-        self.each(|labels, _, sub| {
+        self.each_subscription(|labels, _, sub| {
             for (kind, ns) in sub.waited.iter() {
                 page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
             }
         });
         let mut rows = Vec::new();
-        self.each(|labels, _, sub| rows.push((labels.to_vec(), sub.throttled)));
+        self.each_subscription(|labels, _, sub| rows.push((labels.to_vec(), sub.throttled)));
         let rows: Vec<_> = rows
             .iter()
             .map(|(labels, throttled)| (&labels[..], *throttled))
@@ -431,7 +434,7 @@ impl<'a> Topics<'a> {
     fn consumers(&self, page: &mut Page, collector: &Collector) {
         for (_, family, count) in CONSUMER_RATES {
             let Some((name, what)) = family else { continue };
-            page.family(name, Kind::Gauge, &format!("{what}, a second, lately."));
+            page.family(name, Kind::Gauge, &format!("{what} per second."));
             self.each_consumer(|labels, of, consumer| {
                 page.decimal(labels, collector.rate_of_consumer(of, consumer, count));
             });
@@ -439,13 +442,13 @@ impl<'a> Topics<'a> {
         page.family(
             "pulsar_consumer_blocked_on_unacked_messages",
             Kind::Gauge,
-            "1: at its cap.",
+            "1 if the unacked limit is reached.",
         );
         self.each_consumer(|labels, _, consumer| page.number(labels, consumer.blocked.into()));
         page.family(
             "pulsar_consumer_unacked_messages",
             Kind::Gauge,
-            "Messages it holds.",
+            "Messages delivered and not acked.",
         );
         self.each_consumer(|labels, _, consumer| page.number(labels, consumer.unacked_messages));
         page.family(
@@ -459,7 +462,7 @@ impl<'a> Topics<'a> {
         page.family(
             "pelton_consumer_avg_messages_per_entry",
             Kind::Gauge,
-            "Moving average.",
+            "Moving average of messages per entry.",
         );
         self.each_consumer(|labels, _, consumer| {
             page.number(
@@ -469,14 +472,14 @@ impl<'a> Topics<'a> {
         });
     }
 
-    fn each<'s>(
+    fn each_subscription<'s>(
         &'s self,
-        mut with: impl FnMut(&[(&'s str, &'s str)], &'s TopicStats, &'s SubscriptionStats),
+        mut visit: impl FnMut(&[(&'s str, &'s str)], &'s TopicStats, &'s SubscriptionStats),
     ) {
         for (namespace, topic) in &self.0 {
             let [cluster, namespace, name] = labels(namespace, topic);
             for sub in &topic.subscriptions {
-                with(
+                visit(
                     &[cluster, namespace, name, ("subscription", &sub.name)],
                     topic,
                     sub,
@@ -485,15 +488,15 @@ impl<'a> Topics<'a> {
         }
     }
 
-    fn each_consumer(&self, mut with: impl FnMut(&[(&str, &str)], (&str, &str), &ConsumerStats)) {
-        self.each(|labels, topic, sub| {
+    fn each_consumer(&self, mut visit: impl FnMut(&[(&str, &str)], (&str, &str), &ConsumerStats)) {
+        self.each_subscription(|labels, topic, sub| {
             for consumer in &sub.consumers {
                 let number = consumer.id.slot.to_string();
                 let own = [
                     ("consumer_name", &*consumer.name),
                     ("consumer_id", &*number),
                 ];
-                with(&[labels, &own].concat(), (&topic.name, &sub.name), consumer);
+                visit(&[labels, &own].concat(), (&topic.name, &sub.name), consumer);
             }
         });
     }

@@ -3,23 +3,23 @@
 use pelton_metrics::{Kind, Page};
 use pelton_shard::{FailureKind, Kv, logging};
 
-use super::State;
-use super::answer::{Answer, Answered, Failure};
+use crate::admin::context::Context;
+use crate::admin::response::{self, HttpError, Result};
 
-/// Answers 200 if every shard can store and serve, and otherwise 503 with each reason.
-pub(super) fn check(state: &State) -> Answered {
-    let problems = state.shared.handles.iter().filter_map(|shard| {
+/// Responds with 200 if every shard can store and serve, and otherwise 503 with each reason.
+pub(in crate::admin) async fn check(cx: &Context) -> Result {
+    let problems = cx.shared().handles.iter().filter_map(|shard| {
         let problem = shard.health().problem()?;
         Some(format!("shard {}: {problem}", shard.index()))
     });
     match &problems.collect::<Vec<_>>()[..] {
-        [] => Ok(Answer::text("text/plain", "ok")),
-        problems => Err(Failure::unavailable(problems.join("; "))),
+        [] => Ok(response::text("text/plain", "ok")),
+        problems => Err(HttpError::unavailable(problems.join("; "))),
     }
 }
 
-pub(super) fn metrics(page: &mut Page, state: &State) {
-    let shards = state.shared.handles.iter();
+pub(super) fn metrics(page: &mut Page, cx: &Context) {
+    let shards = cx.shared().handles.iter();
     let shards: Vec<_> = shards
         .map(|shard| (shard.index().to_string(), shard.health()))
         .collect();

@@ -1,0 +1,52 @@
+//! The cluster, its single broker and the broker's dynamic configuration.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use crate::admin::context::{Context, receive};
+use crate::admin::request::number;
+use crate::admin::response::{self, HttpError, Result};
+
+/// The name of the only cluster.
+pub(in crate::admin) const CLUSTER: &str = "pelton";
+
+/// The only dynamic setting.
+const UNACKED_LIMIT: &str = "maxUnackedMessagesPerBroker";
+
+pub(in crate::admin) async fn list(_: &Context) -> Result {
+    Ok(response::json([CLUSTER]))
+}
+
+pub(in crate::admin) async fn get(cx: &Context) -> Result {
+    let url = &cx.shared().urls[0];
+    Ok(response::json(json!({ "brokerServiceUrl": url })))
+}
+
+pub(in crate::admin) async fn brokers(cx: &Context) -> Result {
+    let address = cx.shared().urls[0].trim_start_matches("pulsar://");
+    Ok(response::json([address]))
+}
+
+pub(in crate::admin) async fn setting_names(_: &Context) -> Result {
+    Ok(response::json([UNACKED_LIMIT]))
+}
+
+/// Pulsar reports every value as a string.
+pub(in crate::admin) async fn settings(cx: &Context) -> Result {
+    let limit = receive(cx.catalog().unacked_limit()).await??;
+    let entry = limit.map(|limit| (UNACKED_LIMIT, limit.to_string()));
+    Ok(response::json(BTreeMap::from_iter(entry)))
+}
+
+/// Sets or unsets a dynamic setting.
+pub(in crate::admin) async fn configure(cx: &Context, name: &str, value: Option<&str>) -> Result {
+    if name != UNACKED_LIMIT {
+        return Err(HttpError::invalid(format!(
+            "only {UNACKED_LIMIT} can be set here; other settings are namespace and topic policies"
+        )));
+    }
+    let limit = value.map(number).transpose()?;
+    receive(cx.catalog().set_unacked_limit(limit)).await??;
+    Ok(response::no_content())
+}

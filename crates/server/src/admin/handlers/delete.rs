@@ -1,0 +1,118 @@
+//! Deletes topics and subscriptions. Nothing is deleted until every partition is known to be unused.
+
+use std::sync::Arc;
+
+use pelton_shard::broker::{Request, RequestError};
+
+use crate::admin::context::{Context, receive};
+use crate::admin::response::Result;
+use crate::admin::target::{Subscription, Topic};
+use crate::catalog::Operation;
+use crate::registry::{Claim, OwnerRequest, Registration};
+use crate::topic::TopicPath;
+
+pub(in crate::admin) async fn partitions(target: Topic<'_>) -> Result {
+    let count = target.require_partitions().await?;
+    topic(target, count).await
+}
+
+/// Deletes all `partitions` of a topic, or with 0 the topic itself.
+pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Result {
+    let cx = target.cx;
+    let force = cx.request().flag("force", false)?;
+    let keep_schema = !cx.request().flag("deleteSchema", true)?;
+    let registry = &cx.shared().registry;
+    let topics = target.path.or_partitions(partitions);
+    // Earlier work first, so that a 503 below can only mean that this deletion is committed.
+    target.operate(Operation::Resume).await?;
+    let clients = |topic: &str| {
+        let mut clients = registry.consumers().of_topic(topic);
+        if !force {
+            clients.extend(registry.producers().of_topic(topic));
+        }
+        clients
+    };
+    let fences = exclude_clients(cx, &topics, None, force, clients).await?;
+    // Producers are not awaited yet: one that waits for backlog space closes only once the deletion
+    // has removed the subscriptions.
+    let producers = topics
+        .iter()
+        .filter(|_| force)
+        .flat_map(|it| registry.producers().of_topic(&it.name));
+    let closing: Vec<_> = producers
+        .map(|client| registry.request(client, OwnerRequest::Close))
+        .collect();
+    match target
+        .operate(Operation::Delete {
+            partitions,
+            keep_schema,
+            force,
+            fences,
+        })
+        .await
+    {
+        Err(failure) if failure.is_unavailable() => {
+            for closed in closing {
+                receive(closed).await?;
+            }
+            target.operate(Operation::Resume).await
+        }
+        result => result,
+    }
+}
+
+/// Deletes a subscription from a topic, or from all of its partitions.
+pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
+    let cx = sub.topic.cx;
+    let force = cx.request().flag("force", false)?;
+    let partitions = sub.topic.partition_count().await?;
+    let topics = sub.topic.path.or_partitions(partitions);
+    let consumers = |topic: &str| cx.shared().registry.consumers().of(topic, &sub.name);
+    let fences = exclude_clients(cx, &topics, Some(&sub.name), force, consumers).await?;
+    if partitions > 0 {
+        let operation = Operation::Unsubscribe {
+            partitions,
+            name: sub.name,
+            fences,
+        };
+        return sub.topic.operate(operation).await;
+    }
+    sub.call(|topic, subscription| Request::Unsubscribe {
+        topic,
+        subscription,
+    })
+    .await
+}
+
+/// Fences out new clients, closes attached ones if `force` is set, and fails if any remain.
+async fn exclude_clients(
+    cx: &Context,
+    topics: &[TopicPath],
+    subscription: Option<&str>,
+    force: bool,
+    clients: impl Fn(&str) -> Vec<Arc<Registration>>,
+) -> Result<Vec<Claim>> {
+    // A client registers before it checks for a fence, so it either sees the fence or is seen below.
+    let fences = topics
+        .iter()
+        .map(|it| cx.shared().registry.fence(&it.name, subscription))
+        .collect();
+    if force {
+        let attached = topics.iter().flat_map(|it| clients(&it.name)).collect();
+        cx.close(attached, OwnerRequest::Close).await?;
+    }
+    for topic in topics {
+        let users = clients(&topic.name).len();
+        if users > 0 {
+            let (what, name) =
+                subscription.map_or(("topic", &*topic.name), |it| ("subscription", it));
+            return Err(RequestError::InUse {
+                what,
+                name: name.to_owned(),
+                users,
+            }
+            .into());
+        }
+    }
+    Ok(fences)
+}

@@ -1,0 +1,81 @@
+//! Reports why subscriptions are not receiving messages.
+
+use pelton_shard::broker::Explanation;
+use serde_json::{Value, json};
+
+use crate::admin::context::{Context, explain};
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::{Subscription, Topic};
+use crate::topic::TopicPath;
+
+/// Lists waiting subscriptions, optionally filtered by `topic` and `subscription`.
+pub(in crate::admin) async fn get(cx: &Context) -> Result {
+    let name = cx.request().query("topic")?;
+    let path = name.as_deref().map(TopicPath::parse).transpose()?;
+    let topic = path.map(|path| Topic { cx, path });
+    let mut waiting = match &topic {
+        Some(topic) => explain_topic(topic).await?,
+        None => cx.explanations().await?,
+    };
+    if let Some(name) = cx.request().query("subscription")? {
+        waiting.retain(|it| it.subscription == name);
+        if let Some(topic) = topic
+            && waiting.is_empty()
+            && !topic.subscription_names().await?.contains(&*name)
+        {
+            return Err(topic.no_subscription(&name));
+        }
+    }
+    Ok(response::json(json!({
+        "nowUnixMs": cx.now_unix_ms(),
+        "waiting": Vec::from_iter(waiting.iter().map(to_json)),
+    })))
+}
+
+/// Explains one subscription. It has no reasons if it is making progress.
+pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
+    let (shard, found) = sub.topic.find().await?;
+    let waiting = explain(shard, Some(found.id)).await?;
+    let explanation = match waiting.into_iter().find(|it| it.subscription == sub.name) {
+        Some(explanation) => explanation,
+        None => Explanation {
+            kind: sub.stats().await?.kind,
+            topic: sub.topic.path.name,
+            subscription: sub.name,
+            reasons: Vec::new(),
+        },
+    };
+    Ok(response::json(to_json(&explanation)))
+}
+
+async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
+    // Checked first, so that the status does not reveal whether a hidden topic exists.
+    if !topic.cx.is_visible(&topic.path.name) {
+        return Err(HttpError::forbidden(format!(
+            "this role has no permission on the namespace of {:?}",
+            topic.path.name
+        )));
+    }
+    let partitions = topic.partition_names(topic.partition_count().await?);
+    if partitions.is_empty() {
+        let (shard, found) = topic.find().await?;
+        return explain(shard, Some(found.id)).await;
+    }
+    let mut waiting = topic.cx.explanations().await?;
+    waiting.retain(|it| partitions.contains(&it.topic));
+    waiting.sort_by(|a, b| a.topic.cmp(&b.topic));
+    Ok(waiting)
+}
+
+/// Serializes an explanation, adding a readable `text` to each reason.
+fn to_json(explanation: &Explanation) -> Value {
+    let mut value = json!(explanation);
+    value["schema"] = json!(1);
+    value["sinceUnixMs"] = json!(explanation.first().map(|first| first.since_unix_ms));
+    if let Some(reasons) = value["reasons"].as_array_mut() {
+        for (value, reason) in reasons.iter_mut().zip(&explanation.reasons) {
+            value["text"] = reason.why.to_string().into();
+        }
+    }
+    value
+}

@@ -1,0 +1,176 @@
+//! Reads and changes the policies of namespaces and topics.
+
+use pelton_shard::broker::Policy;
+use serde_json::{Map, Value, json};
+
+use crate::admin::context::{Context, receive};
+use crate::admin::request::Request;
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::{Namespace, Topic};
+use crate::catalog::{POLICY_FIELDS, PolicyField, QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
+
+/// A namespace or topic on which policies can be set.
+pub(in crate::admin) struct Scope<'a> {
+    cx: &'a Context,
+    name: String,
+    /// The scopes that this one inherits from, nearest first.
+    outer: Vec<String>,
+    /// The policy on the shard, if this is a single topic.
+    effective: Option<Policy>,
+}
+
+impl<'a> Scope<'a> {
+    pub(in crate::admin) fn namespace(cx: &'a Context, ns: Namespace<'_>) -> Result<Scope<'a>> {
+        Ok(Scope {
+            cx,
+            name: ns.validated()?,
+            outer: Vec::new(),
+            effective: None,
+        })
+    }
+
+    /// Fails with 404 if the topic does not exist.
+    pub(in crate::admin) async fn topic(topic: Topic<'a>) -> Result<Scope<'a>> {
+        let effective = match topic.partition_count().await? {
+            0 => Some(topic.find().await?.1.policy),
+            _ => None,
+        };
+        let Topic { cx, path } = topic;
+        Ok(Scope {
+            cx,
+            outer: vec![path.parent.clone(), path.namespace().to_owned()],
+            name: path.name,
+            effective,
+        })
+    }
+
+    /// Returns the value set on this scope, or with `?applied=true` the effective value.
+    async fn value(&self, field: &'static PolicyField) -> Result<Option<Value>> {
+        if field.name() == QUOTA_POLICY {
+            return Ok(self.quotas(field).await?.get(None).map(|it| json!(it)));
+        }
+        if !self.cx.request().flag("applied", false)? {
+            return self.stored(&self.name, field).await;
+        }
+        if let Some(policy) = &self.effective {
+            return Ok(Some(field.get(policy)));
+        }
+        for scope in [&self.name].into_iter().chain(&self.outer) {
+            if let Some(value) = self.stored(scope, field).await? {
+                return Ok(Some(value));
+            }
+        }
+        Ok(Some(field.get(&Policy::default())))
+    }
+
+    async fn quotas(&self, field: &'static PolicyField) -> Result<Quotas> {
+        let mut quotas = Quotas::stored(self.stored(&self.name, field).await?)?;
+        if self.cx.request().flag("applied", false)? {
+            for scope in &self.outer {
+                quotas = quotas.or(Quotas::stored(self.stored(scope, field).await?)?);
+            }
+            if quotas.is_empty() {
+                let effective = self.effective.as_ref().map(|policy| policy.backlog_quota);
+                quotas = Quotas::untyped(effective.unwrap_or_default());
+            }
+        }
+        Ok(quotas)
+    }
+
+    async fn stored(&self, scope: &str, field: &'static PolicyField) -> Result<Option<Value>> {
+        Ok(receive(self.cx.catalog().policy(scope.to_owned(), field)).await??)
+    }
+}
+
+pub(in crate::admin) async fn list(scope: Scope<'_>) -> Result {
+    let mut values = Map::new();
+    for field in POLICY_FIELDS {
+        if let Some(value) = scope.value(field).await? {
+            values.insert(field.name().to_owned(), value);
+        }
+    }
+    Ok(response::json(values))
+}
+
+pub(in crate::admin) async fn get(scope: Scope<'_>, field: &'static PolicyField) -> Result {
+    let value = scope.value(field).await?;
+    Ok(value.map_or_else(response::no_content, response::json))
+}
+
+/// `name` is the field's name or alias as it appears in the path.
+pub(in crate::admin) async fn set(
+    scope: Scope<'_>,
+    field: &'static PolicyField,
+    name: &str,
+) -> Result {
+    let value = Some(parse_value(scope.cx.request(), name)?);
+    receive(scope.cx.catalog().set_policy(scope.name, field, value)).await??;
+    Ok(response::no_content())
+}
+
+pub(in crate::admin) async fn unset(scope: Scope<'_>, field: &'static PolicyField) -> Result {
+    receive(scope.cx.catalog().set_policy(scope.name, field, None)).await??;
+    Ok(response::no_content())
+}
+
+pub(in crate::admin) async fn get_quota(
+    scope: Scope<'_>,
+    field: &'static PolicyField,
+    name: &str,
+) -> Result {
+    let quotas = scope.quotas(field).await?;
+    Ok(match quotas.get(quota_type(scope.cx.request())?) {
+        Some(_) if name == QUOTA_MAP => response::json(quotas.for_display()),
+        Some(quota) => response::json(quota),
+        None => response::no_content(),
+    })
+}
+
+pub(in crate::admin) async fn set_quota(scope: Scope<'_>, name: &str) -> Result {
+    let only = quota_type(scope.cx.request())?;
+    let value = parse_value(scope.cx.request(), name)?;
+    let quotas = match name {
+        QUOTA_MAP => Quotas::parse_map(value)?,
+        _ => Quotas::parse(value, only)?,
+    };
+    receive(scope.cx.catalog().set_quotas(scope.name, only, quotas)).await??;
+    Ok(response::no_content())
+}
+
+pub(in crate::admin) async fn unset_quota(Scope { cx, name, .. }: Scope<'_>) -> Result {
+    let only = quota_type(cx.request())?;
+    receive(cx.catalog().set_quotas(name, only, Quotas::default())).await??;
+    Ok(response::no_content())
+}
+
+/// Returns a 404 that suggests the closest policy name.
+pub(in crate::admin) fn unknown(name: &str) -> HttpError {
+    let similarity = |known: &&str| (strsim::jaro_winkler(known, name) * 1e6) as u64;
+    let names = POLICY_FIELDS.iter().map(PolicyField::name);
+    let closest = names.max_by_key(similarity).unwrap_or_default();
+    HttpError::not_found(format!(
+        "unknown route or policy {name:?}; the closest policy is {closest}, and policies?applied=true lists all"
+    ))
+}
+
+fn quota_type(request: &Request) -> Result<Option<QuotaType>> {
+    let name = request.query("backlogQuotaType")?;
+    serde_json::from_value(json!(name.filter(|it| !it.is_empty())))
+        .map_err(|error| HttpError::invalid(format!("invalid backlogQuotaType: {error}")))
+}
+
+/// Reads a value from the body, or from the query, where tools send plain numbers (`?messageTTL=60`).
+fn parse_value(request: &Request, name: &str) -> Result<Value> {
+    let (query, body) = (request.query(name)?, request.body());
+    let text = match &query {
+        Some(value) if body.is_empty() => value.as_bytes(),
+        Some(value) if value.as_bytes() != body.trim_ascii() => {
+            return Err(HttpError::invalid(format!(
+                "the query and the body give different values for {name}"
+            )));
+        }
+        _ => body,
+    };
+    serde_json::from_slice(text)
+        .map_err(|error| HttpError::invalid(format!("the value of {name} is not valid: {error}")))
+}

@@ -1,0 +1,65 @@
+//! Dispatch rate limits of one subscription and of the whole server. A topic's limits are policies.
+
+use pelton_shard::Ports;
+use pelton_shard::broker::Request;
+use pelton_shard::broker::flow::DispatchRate;
+
+use crate::admin::context::{Context, call};
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::Subscription;
+
+pub(in crate::admin) async fn get_subscription(sub: Subscription<'_>) -> Result {
+    let mut rate = sub.stats().await?.dispatch_rate;
+    if sub.topic.cx.request().flag("applied", false)? {
+        let (_, found) = sub.topic.find().await?;
+        rate.get_or_insert(found.policy.subscription_dispatch_rate);
+    }
+    Ok(rate.map_or_else(response::no_content, response::json))
+}
+
+/// Overrides the topic's `subscriptionDispatchRate` for one subscription.
+pub(in crate::admin) async fn set_subscription(sub: Subscription<'_>) -> Result {
+    let rate = parse(sub.topic.cx)?;
+    limit_subscription(sub, Some(rate)).await
+}
+
+pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Result {
+    limit_subscription(sub, None).await
+}
+
+pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
+    let rate = cx.stats().await?[0].broker.dispatch_rate;
+    match cx.request().flag("applied", false)? || rate != DispatchRate::default() {
+        true => Ok(response::json(rate)),
+        false => Ok(response::no_content()),
+    }
+}
+
+pub(in crate::admin) async fn set_server(cx: &Context) -> Result {
+    limit_server(cx, parse(cx)?).await
+}
+
+pub(in crate::admin) async fn unset_server(cx: &Context) -> Result {
+    limit_server(cx, DispatchRate::default()).await
+}
+
+async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -> Result {
+    sub.call(|topic, subscription| Request::SetSubscriptionRate {
+        topic,
+        subscription,
+        rate,
+    })
+    .await
+}
+
+async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {
+    // The first shard propagates the rate to the others.
+    let first = &cx.shared().handles[0];
+    call(first, Request::SetDispatchRate { rate }, Ports::None).await?;
+    Ok(response::no_content())
+}
+
+fn parse(cx: &Context) -> Result<DispatchRate> {
+    serde_json::from_slice(cx.request().body())
+        .map_err(|error| HttpError::invalid(format!("invalid dispatch rate: {error}")))
+}

@@ -1,0 +1,114 @@
+//! Creates and pauses subscriptions, and moves their cursors.
+
+use pelton_shard::Ports;
+use pelton_shard::broker::{InitialPosition, Reply, Request, SeekTo, SkipTo};
+
+use super::position;
+use crate::admin::context::{Context, call, unexpected};
+use crate::admin::request::number;
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::{Subscription, Topic};
+use crate::catalog::Operation;
+use crate::topic::create_subscription;
+
+pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
+    topic.subscription_names().await.map(response::json)
+}
+
+/// Creates a durable subscription by attaching a consumer and closing it at once.
+pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<'_>) -> Result {
+    let SeekTo::Start(initial) = position::parse(topic.cx.request().body(), &topic.path)? else {
+        return Err(HttpError::invalid(
+            "a subscription cannot start at a batchIndex: create it, then use resetcursor",
+        ));
+    };
+    if topic.partition_count().await? > 0 {
+        return create_on_partitions(topic, name, initial).await;
+    }
+    let (shard, found) = topic.find().await?;
+    if topic.subscription_names().await?.contains(&name) {
+        return Err(HttpError::conflict(format!("subscription {name:?} exists")));
+    }
+    let (request, ports) = create_subscription(found.id, name, initial);
+    match call(shard, request, ports).await? {
+        Reply::Consumer(consumer) => {
+            // The topic may have moved meanwhile.
+            let owner = topic.cx.owner(&topic.path.name);
+            call(owner, Request::CloseConsumer { consumer }, Ports::None).await?;
+            Ok(response::no_content())
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPosition) -> Result {
+    let earliest = initial == InitialPosition::Earliest;
+    if !earliest && initial != InitialPosition::Latest {
+        return Err(HttpError::invalid(
+            "a message id belongs to one partition: subscribe to that partition",
+        ));
+    }
+    let existing = topic.subscriptions().await?;
+    if existing.iter().any(|it| it.name == name && !it.durable) {
+        return Err(HttpError::conflict(format!(
+            "a non-durable subscription {name:?} exists"
+        )));
+    }
+    topic.operate(Operation::Subscribe { name, earliest }).await
+}
+
+pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
+    sub.call(|topic, subscription| Request::SetPaused {
+        topic,
+        subscription,
+        paused,
+    })
+    .await
+}
+
+/// Seeks to a publish time, or without one to the position in the body.
+pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>) -> Result {
+    let to = match unix_ms {
+        Some(unix_ms) => InitialPosition::Since(number(unix_ms)?).into(),
+        None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
+    };
+    sub.call(|topic, subscription| Request::Seek {
+        topic,
+        subscription,
+        to,
+    })
+    .await
+}
+
+pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {
+    skip_to(sub, SkipTo::End).await
+}
+
+pub(in crate::admin) async fn skip(sub: Subscription<'_>, messages: &str) -> Result {
+    skip_to(sub, SkipTo::Messages(number(messages)?)).await
+}
+
+pub(in crate::admin) async fn expire(sub: Subscription<'_>, seconds: &str) -> Result {
+    let to = older_than(sub.topic.cx, seconds)?;
+    skip_to(sub, to).await
+}
+
+pub(in crate::admin) async fn expire_all(topic: Topic<'_>, seconds: &str) -> Result {
+    let to = older_than(topic.cx, seconds)?;
+    let subscriptions = Vec::from_iter(topic.subscription_names().await?);
+    topic.operate(Operation::Skip { subscriptions, to }).await
+}
+
+async fn skip_to(Subscription { topic, name }: Subscription<'_>, to: SkipTo) -> Result {
+    if !topic.subscription_names().await?.contains(&name) {
+        return Err(topic.no_subscription(&name));
+    }
+    let subscriptions = vec![name];
+    topic.operate(Operation::Skip { subscriptions, to }).await
+}
+
+fn older_than(cx: &Context, seconds: &str) -> Result<SkipTo> {
+    let age_ms = number(seconds)?.saturating_mul(1_000);
+    let unix_ms = cx.now_unix_ms().saturating_sub(age_ms);
+    Ok(SkipTo::PublishedAt { unix_ms })
+}

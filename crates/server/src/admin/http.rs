@@ -1,0 +1,205 @@
+//! The HTTP server: connections, TLS, timeouts and rate limiting.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use pelton_shard::broker::flow::{Admission, CONTROL_BURST};
+use pelton_shard::{Clock, DescriptorBudget, spawn_named};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::{self, LocalSet};
+use tokio::time;
+use tokio_rustls::TlsAcceptor;
+
+use super::access::{self, Peer};
+use super::collector::Collector;
+use super::context::Context;
+use super::hosts::HostPolicy;
+use super::request::{Request, segments};
+use super::response::{HttpError, Result};
+use super::routes;
+use crate::auth::common_name;
+use crate::state::Shared;
+
+/// The time from accept to the last byte of the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time for each of the TLS handshake, the head and the body.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first byte of a TLS connection (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: u8 = 22;
+
+const BODY_BYTES_MAX: usize = 64 << 10;
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// The delay after a failed accept, which usually means that file descriptors ran out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Once this many addresses are tracked, those with a full quota are dropped.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// Stops the admin thread when dropped.
+#[derive(Debug)]
+pub(crate) struct AdminHandle {
+    _stop: oneshot::Sender<Infallible>,
+}
+
+/// Starts the admin thread.
+pub(crate) fn start(
+    listener: std::net::TcpListener,
+    shared: Arc<Shared>,
+    clock: Clock,
+) -> io::Result<AdminHandle> {
+    let hosts = HostPolicy::new(&listener, &shared);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    listener.set_nonblocking(true)?;
+    let (stop, stopped) = oneshot::channel();
+    spawn_named("pelton-admin", move || {
+        let service = Rc::new(Service {
+            collector: Rc::new(RefCell::new(Collector::new(shared.handles.len()))),
+            quotas: RefCell::default(),
+            shared,
+            clock,
+            hosts,
+        });
+        let tasks = LocalSet::new();
+        tasks.spawn_local(async {
+            let Err(error) = service.accept(listener).await;
+            pelton_shard::log!(ERROR, "admin_failed", "the admin API stopped: {error}");
+        });
+        let _ = tasks.block_on(&runtime, stopped);
+    })?;
+    Ok(AdminHandle { _stop: stop })
+}
+
+/// State shared by all requests.
+struct Service {
+    shared: Arc<Shared>,
+    clock: Clock,
+    hosts: HostPolicy,
+    collector: Rc<RefCell<Collector>>,
+    /// Request quotas by client address, because each request takes time on the shards.
+    quotas: RefCell<BTreeMap<IpAddr, Admission>>,
+}
+
+impl Service {
+    async fn accept(self: Rc<Self>, listener: std::net::TcpListener) -> io::Result<Infallible> {
+        let listener = TcpListener::from_std(listener)?;
+        // Further connections wait in the listen backlog.
+        let budget = DescriptorBudget::new(self.shared.handles.len());
+        let permits = Arc::new(Semaphore::new(budget.admin_connections()));
+        loop {
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            let permit = permit.map_err(io::Error::other)?;
+            let Ok((socket, address)) = listener.accept().await else {
+                time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            let service = Rc::clone(&self);
+            task::spawn_local(async move {
+                // A connection that fails or times out is simply closed.
+                let _ = time::timeout(REQUEST_TIMEOUT, service.negotiate(socket, address)).await;
+                drop(permit);
+            });
+        }
+    }
+
+    /// Serves a connection, over TLS if that is configured and the client starts a handshake.
+    async fn negotiate(&self, socket: TcpStream, address: SocketAddr) -> io::Result<()> {
+        let mut peer = Peer {
+            address,
+            is_tls: false,
+            common_name: None,
+        };
+        if let Some(config) = self.shared.security.tls() {
+            let deadline = time::Instant::now() + READ_TIMEOUT;
+            let mut first = [0];
+            time::timeout_at(deadline, socket.peek(&mut first)).await??;
+            if first == [TLS_HANDSHAKE] {
+                let handshake = TlsAcceptor::from(config).accept(socket);
+                let socket = time::timeout_at(deadline, handshake).await??;
+                peer.is_tls = true;
+                peer.common_name = common_name(socket.get_ref().1.peer_certificates());
+                return self.serve(socket, &peer).await;
+            }
+        }
+        self.serve(socket, &peer).await
+    }
+
+    async fn serve(
+        &self,
+        socket: impl AsyncRead + AsyncWrite + Unpin,
+        peer: &Peer,
+    ) -> io::Result<()> {
+        let service = service_fn(|request| async {
+            let result = self.handle(request, peer).await;
+            Ok::<_, Infallible>(result.unwrap_or_else(HttpError::into_response))
+        });
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(READ_TIMEOUT)
+            .max_buf_size(HEAD_BYTES_MAX)
+            // Some clients send an unannounced body after a DELETE.
+            .keep_alive(false)
+            // Otherwise a client that disconnects cancels its request between two steps.
+            .half_close(true)
+            .serve_connection(TokioIo::new(socket), service)
+            .await
+            .map_err(io::Error::other)
+    }
+
+    async fn handle(&self, request: hyper::Request<Incoming>, peer: &Peer) -> Result {
+        let (head, body) = request.into_parts();
+        self.hosts.check(&head, peer.is_tls)?;
+        self.admit(peer.address.ip())?;
+        access::check_transport(&self.shared.security, peer)?;
+        let path = segments(head.uri.path())?;
+        let route = routes::find(&Vec::from_iter(path.iter().map(|it| &**it)));
+        let required = route.access(&head.method);
+        let restricted_to = access::authorize(&self.shared, required, &head, peer).await?;
+        let request = Request::new(head.uri.clone(), read_body(body).await?);
+        let (shared, collector) = (Arc::clone(&self.shared), Rc::clone(&self.collector));
+        let cx = Context::new(
+            shared,
+            self.clock.clone(),
+            collector,
+            request,
+            restricted_to,
+        );
+        route.call(&head.method, &cx).await
+    }
+
+    fn admit(&self, address: IpAddr) -> Result<()> {
+        let mut quotas = self.quotas.borrow_mut();
+        if quotas.len() >= ADDRESSES_MAX {
+            let now_ns = self.clock.now_ns();
+            quotas.retain(|_, quota| quota.tokens(now_ns) < CONTROL_BURST.cast_signed());
+        }
+        Ok(self.shared.handles[0].admit(quotas.entry(address).or_default(), 1)?)
+    }
+}
+
+async fn read_body(body: Incoming) -> Result<Bytes> {
+    match time::timeout(READ_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) => Err(HttpError::invalid(format!(
+            "the body is incomplete or larger than {BODY_BYTES_MAX} bytes: {error}"
+        ))),
+        Err(_) => Err(HttpError::invalid("timed out reading the body")),
+    }
+}

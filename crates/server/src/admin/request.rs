@@ -1,0 +1,93 @@
+//! Path segments, query parameters and the body of a request.
+
+use std::borrow::Cow;
+
+use hyper::Uri;
+use hyper::body::Bytes;
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+
+use super::response::{HttpError, Result};
+
+/// The parts of a request that handlers read. As in Pulsar, unknown parameters are ignored.
+pub(super) struct Request {
+    uri: Uri,
+    body: Bytes,
+}
+
+impl Request {
+    pub(super) fn new(uri: Uri, body: Bytes) -> Request {
+        Request { uri, body }
+    }
+
+    pub(super) fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Returns the decoded value of a query parameter. Fails if it is repeated with another value.
+    pub(super) fn query(&self, key: &str) -> Result<Option<Cow<'_, str>>> {
+        let pairs = self.uri.query().unwrap_or_default().split('&');
+        let mut values = pairs
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+            .filter(|&(name, _)| name == key)
+            .map(|(_, value)| decode(value));
+        let first = values.next();
+        if values.any(|value| Some(value) != first) {
+            return Err(HttpError::invalid(format!(
+                "parameter {key} has conflicting values"
+            )));
+        }
+        Ok(first)
+    }
+
+    /// Returns a boolean query parameter, which may be in any letter case.
+    pub(super) fn flag(&self, key: &str, default: bool) -> Result<bool> {
+        let Some(value) = self.query(key)? else {
+            return Ok(default);
+        };
+        value.to_ascii_lowercase().parse().map_err(|_| {
+            HttpError::invalid(format!(
+                "parameter {key} must be true or false, not {value:?}"
+            ))
+        })
+    }
+
+    /// Returns the other reading of a segment with an unescaped `+`, which Java sends for a space.
+    pub(super) fn form_decoded(&self, segment: &str) -> Option<String> {
+        let raw = self
+            .uri
+            .path()
+            .split('/')
+            .find(|raw| raw.contains('+') && decode(raw) == segment)?;
+        Some(decode(&raw.replace('+', " ")).into_owned())
+    }
+}
+
+fn decode(text: &str) -> Cow<'_, str> {
+    percent_decode_str(text).decode_utf8_lossy()
+}
+
+/// Splits a path into decoded segments, ignoring leading and trailing slashes.
+pub(super) fn segments(path: &str) -> Result<Vec<Cow<'_, str>>> {
+    let segments = path.trim_matches('/').split_terminator('/').map(|segment| {
+        percent_decode_str(segment)
+            .decode_utf8()
+            .map_err(|_| HttpError::invalid(format!("path segment {segment:?} is not valid UTF-8")))
+    });
+    segments.collect()
+}
+
+pub(super) fn number(text: &str) -> Result<u64> {
+    text.parse()
+        .map_err(|_| HttpError::invalid(format!("{text:?} is not a non-negative integer")))
+}
+
+/// Refuses a non-empty map of topic or subscription properties, which would otherwise be dropped.
+pub(super) fn refuse_properties(properties: &Value) -> Result<()> {
+    match properties.as_object() {
+        Some(map) if !map.is_empty() => Err(HttpError::invalid(
+            "properties of topics and subscriptions are not supported",
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,158 @@
+//! Responses and errors, with the status codes that Pulsar's tools expect.
+
+use http_body_util::Full;
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use pelton_shard::broker::RequestError;
+use pelton_shard::broker::flow::ControlQuota;
+use pelton_shard::{MoveError, NoReply};
+use pelton_wire::ServerError;
+use serde::Serialize;
+
+use crate::auth::AuthError;
+use crate::error::Refusal;
+
+pub(super) type Response = hyper::Response<Full<Bytes>>;
+
+pub(super) type Result<T = Response> = std::result::Result<T, HttpError>;
+
+pub(super) fn no_content() -> Response {
+    let mut response = Response::default();
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+pub(super) fn text(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+pub(super) fn json(value: impl Serialize) -> Response {
+    text(
+        "application/json",
+        serde_json::to_vec(&value).expect("map keys are strings"),
+    )
+}
+
+/// A failed request, sent as `{"reason": ...}`.
+#[derive(Debug)]
+pub(super) struct HttpError {
+    status: StatusCode,
+    reason: String,
+    header: Option<(HeaderName, HeaderValue)>,
+}
+
+impl HttpError {
+    pub(super) fn unauthorized(error: AuthError, challenge: &'static str) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, error.to_string())
+            .with_header(WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
+    }
+
+    pub(super) fn forbidden(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, reason)
+    }
+
+    pub(super) fn not_found(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, reason)
+    }
+
+    /// `allow` lists the methods of the route.
+    pub(super) fn not_allowed(reason: impl Into<String>, allow: &str) -> Self {
+        let allow = HeaderValue::from_str(allow).expect("method names are ASCII");
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, reason).with_header(ALLOW, allow)
+    }
+
+    pub(super) fn conflict(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, reason)
+    }
+
+    /// An invalid argument or a resource in use. Pulsar reports both as 412.
+    pub(super) fn invalid(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, reason)
+    }
+
+    pub(super) fn internal(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, reason)
+    }
+
+    pub(super) fn unavailable(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+    }
+
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    pub(super) fn into_response(self) -> Response {
+        let mut response = json(serde_json::json!({ "reason": self.reason }));
+        *response.status_mut() = self.status;
+        response.headers_mut().extend(self.header);
+        response
+    }
+
+    fn new(status: StatusCode, reason: impl Into<String>) -> Self {
+        Self {
+            status,
+            reason: reason.into(),
+            header: None,
+        }
+    }
+
+    fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.header = Some((name, value));
+        self
+    }
+}
+
+impl From<ControlQuota> for HttpError {
+    fn from(quota: ControlQuota) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, quota.to_string())
+            .with_header(RETRY_AFTER, (quota.retry_after.as_secs() + 1).into())
+    }
+}
+
+impl From<RequestError> for HttpError {
+    fn from(error: RequestError) -> Self {
+        let reason = error.to_string();
+        match error {
+            RequestError::NotFound { .. } => Self::not_found(reason),
+            RequestError::Metadata { .. }
+            | RequestError::Poisoned { .. }
+            | RequestError::ReadFailed { .. }
+            | RequestError::ShuttingDown => Self::internal(reason),
+            _ => Self::invalid(reason),
+        }
+    }
+}
+
+impl From<MoveError> for HttpError {
+    fn from(error: MoveError) -> Self {
+        match error {
+            MoveError::NotFound { .. } => Self::not_found(error.to_string()),
+            _ => Self::invalid(error.to_string()),
+        }
+    }
+}
+
+impl From<Refusal> for HttpError {
+    fn from(Refusal { code, text }: Refusal) -> Self {
+        match code {
+            ServerError::IncompatibleSchema => Self::conflict(text),
+            ServerError::ServiceNotReady => Self::unavailable(text),
+            ServerError::TopicNotFound | ServerError::SubscriptionNotFound => Self::not_found(text),
+            ServerError::Authorization => Self::forbidden(text),
+            ServerError::Metadata | ServerError::Persistence => Self::internal(text),
+            _ => Self::invalid(text),
+        }
+    }
+}
+
+impl From<NoReply> for HttpError {
+    fn from(error: NoReply) -> Self {
+        Self::internal(error.to_string())
+    }
+}

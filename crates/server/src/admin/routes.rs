@@ -1,0 +1,310 @@
+//! The table of routes.
+//!
+//! To add a route, add a match arm here. Policies need none: their routes come from
+//! [`POLICY_FIELDS`](crate::catalog::POLICY_FIELDS).
+
+use pelton_wire::Domain;
+
+use super::access::Access;
+use super::context::Context;
+use super::handlers::cluster::CLUSTER;
+use super::handlers::policies::Scope;
+use super::handlers::{
+    cluster, delete, explain, health, metrics, namespaces, overview, partitions, policies, rates,
+    schemas, stats, subscriptions, topics,
+};
+use super::response::HttpError;
+use super::route::{Handler, Route, Unsupported, on};
+use super::target::{Namespace, Subscription, Topic};
+use crate::auth::Right;
+use crate::catalog::{PolicyField, QUOTA_POLICY};
+
+const REPLICATED: Unsupported = Unsupported {
+    parameter: "replicated",
+    reason: "there is no geo-replication",
+};
+const IS_GLOBAL: Unsupported = Unsupported {
+    parameter: "isGlobal",
+    ..REPLICATED
+};
+const LISTENER_NAME: Unsupported = Unsupported {
+    parameter: "listenerName",
+    reason: "there are no named listeners",
+};
+const BUNDLE: Unsupported = Unsupported {
+    parameter: "bundle",
+    reason: "there are no namespace bundles",
+};
+
+/// Returns the route of a decoded path.
+pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
+    match *path {
+        [] => server_wide().get(overview::page),
+        ["metrics"] => server_wide().get(metrics::page),
+        ["pelton", "overview"] => server_wide().get(overview::get),
+        ["pelton", "explain"] => server_wide().get(explain::get),
+        ["pelton", ..] => server_wide().fail(unknown(path)),
+        ["lookup", "v2", "topic", domain, tenant, name, local] => {
+            lookup(domain, Namespace { tenant, name }, local)
+        }
+        ["admin", "v2" | "v3", feature, ..]
+            if ["functions", "packages", "transactions", "worker"].contains(&feature) =>
+        {
+            let reason = "this server has no functions, packages or transactions";
+            Route::new(Access::Superuser).fail(HttpError::not_allowed(reason, ""))
+        }
+        ["admin", "v2", ref rest @ ..] => admin(rest),
+        _ => Route::new(Access::Superuser).fail(unknown(path)),
+    }
+}
+
+fn lookup<'a>(domain: &str, ns: Namespace<'a>, local: &'a str) -> Route<'a> {
+    let route = Route::new(Access::Superuser).readable_by(any_right(ns));
+    let domain = match domain {
+        "persistent" => Domain::Persistent,
+        "non-persistent" => Domain::NonPersistent,
+        _ => return route.fail(unknown(&[domain])),
+    };
+    let topic = move |cx| Topic::resolve(cx, domain, ns, local);
+    route.get(on(topic, topics::lookup)).refuse(LISTENER_NAME)
+}
+
+/// Routes below `/admin/v2`.
+fn admin<'a>(path: &[&'a str]) -> Route<'a> {
+    let route = server_wide();
+    match *path {
+        // Health probes carry no credentials.
+        ["brokers", "health" | "ready"] => Route::new(Access::Public).get(health::check),
+        ["brokers", "dispatchRate"] => route
+            .get(rates::get_server)
+            .post_or_put(rates::set_server)
+            .delete(rates::unset_server),
+        ["brokers", "configuration"] => route.get(cluster::setting_names),
+        ["brokers", "configuration", "values"] => route.get(cluster::settings),
+        ["brokers", "configuration", name] => {
+            route.delete(move |cx| cluster::configure(cx, name, None))
+        }
+        ["brokers", "configuration", name, value] => {
+            route.post(move |cx| cluster::configure(cx, name, Some(value)))
+        }
+        ["brokers", CLUSTER] => route.get(cluster::brokers),
+        ["clusters"] => route.get(cluster::list),
+        ["clusters", CLUSTER] => route.get(cluster::get),
+        ["tenants"] => route.get(namespaces::tenants),
+        ["tenants", tenant] => route.get(move |cx| namespaces::tenant(cx, tenant)),
+        ["brokers" | "clusters" | "tenants", ..] => route.fail(unknown(path)),
+        ["namespaces", tenant] => route.get(move |cx| namespaces::list(cx, tenant)),
+        ["namespaces", tenant, name, ref rest @ ..] => namespace(Namespace { tenant, name }, rest),
+        ["schemas", tenant, name, ref rest @ ..] => schema(Namespace { tenant, name }, rest),
+        ["persistent", tenant, name, ref rest @ ..] => {
+            domain(Domain::Persistent, Namespace { tenant, name }, rest)
+        }
+        ["non-persistent", tenant, name, ref rest @ ..] => {
+            domain(Domain::NonPersistent, Namespace { tenant, name }, rest)
+        }
+        _ => Route::new(Access::Superuser).fail(unknown(path)),
+    }
+}
+
+/// Routes below `namespaces/{tenant}/{namespace}`.
+fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
+    let route = administered(ns);
+    match *path {
+        ["topics"] => route
+            .readable_by(any_right(ns))
+            .get(move |cx| namespaces::topics_by_mode(cx, ns)),
+        ["permissions"] => route.get(move |cx| namespaces::permissions(cx, ns)),
+        ["permissions", role] => route
+            .post_or_put(move |cx| namespaces::grant(cx, ns, role))
+            .delete(move |cx| namespaces::revoke(cx, ns, role)),
+        [name] => policy(
+            route,
+            move |cx| async move { Scope::namespace(cx, ns) },
+            name,
+        ),
+        _ => route.fail(unknown(path)),
+    }
+}
+
+/// Routes below `schemas/{tenant}/{namespace}`.
+fn schema<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
+    let route = administered(ns).readable_by(any_right(ns));
+    let topic = |local| move |cx| Topic::resolve(cx, Domain::Persistent, ns, local);
+    match *path {
+        [local, "schema"] => route
+            .get(on(topic(local), |it| schemas::get(it, None)))
+            .post(on(topic(local), schemas::upload))
+            .delete(on(topic(local), schemas::delete)),
+        [local, "schema", version] => {
+            route.get(on(topic(local), move |it| schemas::get(it, Some(version))))
+        }
+        _ => route.fail(unknown(path)),
+    }
+}
+
+/// Routes below `{domain}/{tenant}/{namespace}`.
+fn domain<'a>(domain: Domain, ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
+    match *path {
+        [] => Route::new(Access::Superuser)
+            .readable_by(any_right(ns))
+            .get(move |cx| namespaces::topics(cx, ns, Some(domain)))
+            .refuse(BUNDLE),
+        // This is also a valid topic name.
+        ["partitioned"] => topic(domain, ns, "partitioned", &[])
+            .readable_by(any_right(ns))
+            .get(move |cx| namespaces::partitioned_topics(cx, ns, domain)),
+        [local, ref rest @ ..] => topic(domain, ns, local, rest),
+    }
+}
+
+/// Routes below a topic. Those `on(single, ..)` must be called for each partition separately.
+fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> {
+    let route = administered(ns);
+    let any = move |cx| Topic::resolve(cx, domain, ns, local);
+    let single = move |cx| async move { any(cx).await?.unpartitioned().await };
+    match *path {
+        [] => route
+            .put(on(any, topics::create))
+            .delete(on(single, |it| delete::topic(it, 0))),
+        ["partitions"] => route
+            .readable_by(any_right(ns))
+            .get(on(any, partitions::get))
+            .post(on(any, partitions::grow))
+            .put(on(any, partitions::create))
+            .delete(on(any, delete::partitions)),
+        ["partitioned-stats"] => route.get(on(any, stats::partitioned)),
+        ["stats"] => route.get(on(single, stats::get)),
+        ["internalStats"] => route.get(on(single, stats::internal)),
+        ["terminate"] => route.post(on(single, topics::terminate)),
+        ["unload"] => route.put(on(single, topics::unload)),
+        ["subscriptions"] => route.get(on(any, subscriptions::list)),
+        ["all_subscription", "expireMessages", age] => {
+            route.post(on(single, move |it| subscriptions::expire_all(it, age)))
+        }
+        ["subscription", name] => {
+            let sub = move |cx| async move { Subscription::resolve(any(cx).await?, name).await };
+            route
+                .put(on(sub, subscriptions::create))
+                .delete(on(sub, delete::subscription))
+                .refuse(REPLICATED)
+        }
+        ["subscription", name, ref rest @ ..] => subscription(route, single, name, rest),
+        // Pulsar's form of this path, which cannot name a subscription called "subscription".
+        [name, "dispatchRate"] => subscription(route, single, name, &path[1..]),
+        [name] => {
+            let scope = move |cx| async move { Scope::topic(any(cx).await?).await };
+            policy(route, scope, name).refuse(IS_GLOBAL)
+        }
+        _ => route.fail(unknown(path)),
+    }
+}
+
+/// Routes below `{topic}/subscription/{name}`.
+fn subscription<'a>(
+    route: Route<'a>,
+    topic: impl Handler<'a, &'a Context, Topic<'a>> + Copy,
+    name: &'a str,
+    path: &[&'a str],
+) -> Route<'a> {
+    let sub = move |cx| async move { Subscription::resolve(topic(cx).await?, name).await };
+    match *path {
+        ["explain"] => route.get(on(sub, explain::subscription)),
+        ["dispatchRate"] => route
+            .get(on(sub, rates::get_subscription))
+            .post_or_put(on(sub, rates::set_subscription))
+            .delete(on(sub, rates::unset_subscription))
+            .refuse(IS_GLOBAL),
+        ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
+        ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
+        ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
+        ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
+        ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),
+        ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None))),
+        ["resetcursor", time] => route.post(on(sub, move |it| subscriptions::seek(it, Some(time)))),
+        _ => route.fail(unknown(path)),
+    }
+}
+
+/// The route of a policy field on a namespace or topic.
+fn policy<'a>(
+    route: Route<'a>,
+    scope: impl Handler<'a, &'a Context, Scope<'a>> + Copy,
+    name: &'a str,
+) -> Route<'a> {
+    match PolicyField::find(name) {
+        Some(field) if field.name() == QUOTA_POLICY => route
+            .get(on(scope, move |it| policies::get_quota(it, field, name)))
+            .post_or_put(on(scope, move |it| policies::set_quota(it, name)))
+            .delete(on(scope, policies::unset_quota)),
+        Some(field) => route
+            .get(on(scope, move |it| policies::get(it, field)))
+            .post_or_put(on(scope, move |it| policies::set(it, field, name)))
+            .delete(on(scope, move |it| policies::unset(it, field))),
+        None if name == "policies" => route.get(on(scope, policies::list)),
+        None => route.fail(policies::unknown(name)),
+    }
+}
+
+/// A route that any authenticated role may read and only a superuser may change.
+fn server_wide<'a>() -> Route<'a> {
+    Route::new(Access::Superuser).readable_by(Access::Authenticated)
+}
+
+/// A route that requires the namespace's admin right.
+fn administered(ns: Namespace<'_>) -> Route<'_> {
+    Route::new(Access::Right(&[Right::Admin], ns))
+}
+
+/// The access to routes that producers and consumers need for HTTP lookups.
+fn any_right(ns: Namespace<'_>) -> Access<'_> {
+    Access::Right(Right::ANY, ns)
+}
+
+fn unknown(path: &[&str]) -> HttpError {
+    HttpError::not_found(format!("no route matches {:?}", path.join("/")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_require_more_access_than_reads() {
+        let ns = Namespace {
+            tenant: "a",
+            name: "b",
+        };
+        let (any, admin) = (
+            Access::Right(Right::ANY, ns),
+            Access::Right(&[Right::Admin], ns),
+        );
+        for (request, expected) in [
+            ("GET /admin/v2/brokers/health", Access::Public),
+            ("GET /metrics", Access::Authenticated),
+            ("HEAD /metrics", Access::Authenticated),
+            ("GET /", Access::Authenticated),
+            ("POST /", Access::Superuser),
+            ("POST /admin/v2/brokers/dispatchRate", Access::Superuser),
+            ("GET /admin/v2/persistent/a/b/partitioned", any),
+            ("DELETE /admin/v2/persistent/a/b/partitioned", admin),
+            ("GET /admin/v2/persistent/a/b/t/partitions", any),
+            ("POST /admin/v2/persistent/a/b/t/partitions", admin),
+            ("GET /admin/v2/persistent/a/b/t/stats", admin),
+            ("DELETE /admin/v2/persistent/a/b/t", admin),
+            ("GET /lookup/v2/topic/persistent/a/b/t", any),
+            ("POST /admin/v2/namespaces/a/b/permissions/r", admin),
+            ("GET /admin/v2/schemas/a/b/t/schema", any),
+            ("POST /admin/v2/schemas/a/b/t/schema", admin),
+            ("DELETE /admin/v2/tenants/a", Access::Superuser),
+            ("GET /something/new", Access::Superuser),
+        ] {
+            let (method, path) = request.split_once(" /").unwrap();
+            let route = find(&Vec::from_iter(path.split_terminator('/')));
+            assert_eq!(
+                route.access(&method.parse().unwrap()),
+                expected,
+                "{request}"
+            );
+        }
+    }
+}

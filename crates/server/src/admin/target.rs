@@ -1,0 +1,201 @@
+//! The namespace, topic or subscription that a path names. None of them needs to exist.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use pelton_shard::broker::{FoundTopic, Request, SubscriptionStats, TopicId, TopicStats};
+use pelton_shard::{Ports, ShardHandle, ShardStats, partition};
+use pelton_wire::Domain;
+
+use super::context::{Context, call, receive};
+use super::response::{self, HttpError, Result};
+use crate::catalog::{Operation, Outcome};
+use crate::topic::TopicPath;
+
+/// The unvalidated segments of a namespace. Displays as `tenant/name`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Namespace<'a> {
+    pub(super) tenant: &'a str,
+    pub(super) name: &'a str,
+}
+
+impl Namespace<'_> {
+    pub(super) fn validated(self) -> Result<String> {
+        let name = self.to_string();
+        pelton_wire::Namespace::parse(&name)
+            .map_err(|error| HttpError::invalid(error.to_string()))?;
+        Ok(name)
+    }
+}
+
+impl fmt::Display for Namespace<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.tenant, self.name)
+    }
+}
+
+/// A request that addresses a topic.
+pub(super) struct Topic<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) path: TopicPath,
+}
+
+impl<'a> Topic<'a> {
+    /// A `+` in the name is read as a space if only that topic exists.
+    pub(super) async fn resolve(
+        cx: &'a Context,
+        domain: Domain,
+        namespace: Namespace<'a>,
+        local: &'a str,
+    ) -> Result<Topic<'a>> {
+        let parse = |local: &str| {
+            TopicPath::parse(&format!("{}://{namespace}/{local}", domain.as_str()))
+                .map(|path| Topic { cx, path })
+        };
+        let literal = parse(local)?;
+        if let Some(spaced) = cx.request().form_decoded(local) {
+            let spaced = parse(&spaced)?;
+            if !literal.exists().await? && spaced.exists().await? {
+                return Ok(spaced);
+            }
+        }
+        Ok(literal)
+    }
+
+    /// Fails with 404 if the name is only that of a partitioned topic.
+    pub(super) async fn unpartitioned(self) -> Result<Topic<'a>> {
+        match self.partition_hint().await? {
+            Some(hint) => Err(HttpError::not_found(hint)),
+            None => Ok(self),
+        }
+    }
+
+    /// Returns a message that names the partitions, if the name is only that of a partitioned topic.
+    pub(super) async fn partition_hint(&self) -> Result<Option<String>> {
+        let (name, count) = (&self.path.name, self.partition_count().await?);
+        if count == 0 || self.find().await.is_ok() {
+            return Ok(None);
+        }
+        let [first, last] = [0, count - 1].map(|index| partition::name(name, index));
+        Ok(Some(format!(
+            "topic {name:?} has partitions; send this request to each of {first} to {last}"
+        )))
+    }
+
+    pub(super) async fn find(&self) -> Result<(&'a ShardHandle, FoundTopic)> {
+        self.cx.find(&self.path.name).await
+    }
+
+    async fn exists(&self) -> Result<bool> {
+        Ok(self.partition_count().await? > 0 || self.find().await.is_ok())
+    }
+
+    /// Returns 0 if the topic is not partitioned.
+    pub(super) async fn partition_count(&self) -> Result<u32> {
+        Ok(receive(self.cx.catalog().partition_count(self.path.clone())).await??)
+    }
+
+    /// Returns the partition count, or fails with 404 if the topic is not partitioned.
+    pub(super) async fn require_partitions(&self) -> Result<u32> {
+        match self.partition_count().await? {
+            0 => Err(HttpError::not_found(format!(
+                "topic {:?} has no partitions",
+                self.path.name
+            ))),
+            count => Ok(count),
+        }
+    }
+
+    pub(super) fn partition_names(&self, count: u32) -> BTreeSet<String> {
+        (0..count)
+            .map(|index| partition::name(&self.path.name, index))
+            .collect()
+    }
+
+    /// Returns the subscriptions of the topic, or those of each of its partitions.
+    pub(super) async fn subscriptions(&self) -> Result<Vec<SubscriptionStats>> {
+        let partitions = self.partition_names(self.partition_count().await?);
+        let stats = self.cx.stats().await?;
+        if partitions.is_empty() {
+            return Ok(find_stats(&stats, &self.path.name)?.1.subscriptions.clone());
+        }
+        Ok(stats
+            .into_iter()
+            .flat_map(|shard| shard.broker.topics)
+            .filter(|topic| partitions.contains(&topic.name))
+            .flat_map(|topic| topic.subscriptions)
+            .collect())
+    }
+
+    pub(super) async fn subscription_names(&self) -> Result<BTreeSet<String>> {
+        let subscriptions = self.subscriptions().await?;
+        Ok(subscriptions.into_iter().map(|it| it.name).collect())
+    }
+
+    pub(super) fn no_subscription(&self, name: &str) -> HttpError {
+        let topic = &self.path.name;
+        HttpError::not_found(format!("topic {topic:?} has no subscription {name:?}"))
+    }
+
+    /// Sends a request to the topic's shard and responds with 204.
+    pub(super) async fn call(&self, request: impl FnOnce(TopicId) -> Request) -> Result {
+        let (shard, found) = self.find().await?;
+        call(shard, request(found.id), Ports::None).await?;
+        Ok(response::no_content())
+    }
+
+    /// Runs a catalog operation and responds with 204.
+    pub(super) async fn operate(&self, operation: Operation) -> Result {
+        let subject = match &operation {
+            Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
+            _ => format!("topic {:?}", self.path.name),
+        };
+        match receive(self.cx.catalog().operate(self.path.clone(), operation)).await?? {
+            Outcome::Exists => Err(HttpError::conflict(format!("{subject} exists"))),
+            Outcome::Done => Ok(response::no_content()),
+        }
+    }
+}
+
+/// A request that addresses a subscription.
+pub(super) struct Subscription<'a> {
+    pub(super) topic: Topic<'a>,
+    pub(super) name: String,
+}
+
+impl<'a> Subscription<'a> {
+    /// A `+` in the name is read as a space if only that subscription exists.
+    pub(super) async fn resolve(topic: Topic<'a>, name: &str) -> Result<Subscription<'a>> {
+        let mut name = name.to_owned();
+        if let Some(spaced) = topic.cx.request().form_decoded(&name) {
+            let existing = topic.subscription_names().await?;
+            if !existing.contains(&name) && existing.contains(&spaced) {
+                name = spaced;
+            }
+        }
+        Ok(Subscription { topic, name })
+    }
+
+    pub(super) async fn stats(&self) -> Result<SubscriptionStats> {
+        let stats = self.topic.cx.stats().await?;
+        let (_, topic) = find_stats(&stats, &self.topic.path.name)?;
+        let found = topic.subscriptions.iter().find(|it| it.name == self.name);
+        found
+            .cloned()
+            .ok_or_else(|| self.topic.no_subscription(&self.name))
+    }
+
+    /// Sends a request about this subscription to its shard and responds with 204.
+    pub(super) async fn call(self, request: impl FnOnce(TopicId, String) -> Request) -> Result {
+        self.topic.call(|topic| request(topic, self.name)).await
+    }
+}
+
+/// Returns a topic's shard and statistics.
+pub(super) fn find_stats<'a>(stats: &'a [ShardStats], name: &str) -> Result<(u32, &'a TopicStats)> {
+    stats
+        .iter()
+        .flat_map(|shard| shard.broker.topics.iter().map(|topic| (shard.shard, topic)))
+        .find(|(_, topic)| topic.name == name)
+        .ok_or_else(|| HttpError::not_found(format!("no topic {name:?}")))
+}

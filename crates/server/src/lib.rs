@@ -1,5 +1,8 @@
 //! The Pulsar-compatible server and the `pelton` command line.
 //!
+//! [`run`] is the whole binary. To embed a server, open an engine with [`engine_options`] and pass it to
+//! [`Server::start`], or use [`BoundServer`] to add the admin API.
+//!
 //! Each module imports only from those below it.
 //!
 //! | module | contents |
@@ -26,8 +29,10 @@ mod server;
 mod state;
 mod topic;
 
-pub use crate::auth::SecurityOptions;
+pub use crate::auth::{ConfigError, FileError, SecurityOptions};
 pub use crate::catalog::PARTITIONS_MAX;
 pub use crate::cli::run;
-pub use crate::server::{Server, Serving};
+pub use crate::server::{
+    BoundServer, SegmentTooSmall, Server, Serving, StartError, engine_options,
+};
 pub use crate::state::Limits;

@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-/// Small blocks that one thread allocates and another frees are what an engine makes.
+/// The engine frees many small blocks on a thread other than the one that allocated them.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

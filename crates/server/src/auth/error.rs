@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 /// The security configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each variant is described by its message")]
+pub enum ConfigError {
     #[error("cannot load {}: {source}", path.display())]
     File { path: PathBuf, source: FileError },
     #[error("TLS requires both --tls-cert and --tls-key")]
@@ -26,7 +28,9 @@ pub(crate) enum ConfigError {
 
 /// A key, certificate or password file is unusable. Messages never quote the file's contents.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each variant is described by its message")]
+pub enum FileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]

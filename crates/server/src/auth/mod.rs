@@ -22,12 +22,12 @@ use rustls::ServerConfig;
 
 pub(crate) use credentials::{AuthResult, Credentials, Principal};
 pub(crate) use error::AuthError;
+pub use error::{ConfigError, FileError};
 pub(crate) use right::Right;
 pub(crate) use token::{NewToken, read_secret};
 pub(crate) use x509::common_name;
 
 use authenticator::{Authenticator, Methods};
-use error::ConfigError;
 
 /// Matches every authenticated role in the list of superusers.
 const ANY_ROLE: &str = "*";

@@ -1,7 +1,7 @@
-//! The configuration file of `pelton serve`: what it sets goes where the flags of that name go.
+//! The configuration file of `pelton serve`.
 //!
-//! A key is checked by the very parser its flag has, so there is one list of keys, one set of limits
-//! and one set of defaults: those of `args/serve.rs`.
+//! Each key is converted to its flag and parsed as one, so names, limits and defaults are defined
+//! only in `args/serve.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,39 +11,34 @@ use pelton_load::text;
 use toml::{Spanned, Table, Value};
 
 use crate::cli::args::Serve;
-use crate::cli::outcome::Failure;
+use crate::cli::outcome::CliError;
 
-/// Flags that say how to start, not with what values.
+/// Flags that have no configuration key.
 const NOT_KEYS: [&str; 2] = ["config", "print_config"];
 
-/// Names less alike than that are not offered as what was meant. Source: clap, for its flags.
-const ALIKE_MIN: f64 = 0.7;
+/// The least similarity for a suggestion. clap uses the same threshold.
+const SIMILARITY_MIN: f64 = 0.7;
 
-/// The values in force: the flags, then the file they name, then the defaults.
-///
-/// # Errors
-/// One line: which file, which key, and what would be right.
-pub(crate) fn in_force(serve: &Serve) -> Result<Serve, Failure> {
+/// Returns the effective configuration. Flags override the file, which overrides the defaults.
+pub(crate) fn load(serve: &Serve) -> Result<Serve, CliError> {
     let Some(file) = &serve.config else {
         return Ok(serve.clone());
     };
     let text = text::read(file).map_err(|error| {
         let file = file.display();
-        Failure::Usage(format!(
-            "reading the configuration {file} failed: {error}; name a file that can be read"
-        ))
+        CliError::Usage(format!("reading the configuration {file} failed: {error}"))
     })?;
-    let mut line = std::env::args_os().skip_while(|word| word != "serve");
+    let mut line = std::env::args_os().skip_while(|arg| arg != "serve");
     line.next();
-    merged(&text, line.collect()).map_err(|why| {
+    merge(&text, line.collect()).map_err(|reason| {
         let file = file.display();
-        Failure::Usage(format!("the configuration {file} cannot be used: {why}"))
+        CliError::Usage(format!("the configuration {file} cannot be used: {reason}"))
     })
 }
 
-/// The same values as a file, each with what it means.
-pub(crate) fn printed(serve: &Serve) -> Result<String, Failure> {
-    let values = Table::try_from(serve).map_err(Failure::error)?;
+/// Renders a configuration as TOML, with each key's help as a comment.
+pub(crate) fn to_toml(serve: &Serve) -> Result<String, CliError> {
+    let values = Table::try_from(serve).map_err(CliError::failed)?;
     let mut text = String::new();
     for argument in command().get_arguments() {
         let key = argument.get_id().as_str();
@@ -61,37 +56,36 @@ pub(crate) fn printed(serve: &Serve) -> Result<String, Failure> {
     Ok(text)
 }
 
-fn merged(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
+fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
     let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
         .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     for (key, value) in &table {
         let line = text::line_number(text, key.span().start);
         let at_line = |error: String| format!("line {line}: {error}");
         let key = key.get_ref();
         if !is_key(key) {
-            return Err(at_line(unknown(key)));
+            return Err(at_line(unknown_key(key)));
         }
         if value.as_array().is_some_and(Vec::is_empty) {
-            continue; // as if it were not there
+            continue;
         }
-        let word = format!(
+        let arg = format!(
             "--{}={}",
             key.replace('_', "-"),
-            plain(key, value).map_err(at_line)?
+            to_argument(key, value).map_err(at_line)?
         );
-        parsed(vec![word.clone().into()])
-            .map_err(|error| at_line(format!("key {key}: {error}")))?;
-        words.push(word.into());
+        parse(vec![arg.clone().into()]).map_err(|error| at_line(format!("key {key}: {error}")))?;
+        args.push(arg.into());
     }
-    // Whatever is given twice, the later one counts.
-    words.extend(flags);
-    let matches = parsed(words)?;
+    // The last occurrence of a flag wins.
+    args.extend(flags);
+    let matches = parse(args)?;
     Serve::from_arg_matches(&matches).map_err(|error| first_line(&error))
 }
 
-fn parsed(words: Vec<OsString>) -> Result<ArgMatches, String> {
-    let matches = command().try_get_matches_from(words);
+fn parse(args: Vec<OsString>) -> Result<ArgMatches, String> {
+    let matches = command().try_get_matches_from(args);
     matches.map_err(|error| first_line(&error))
 }
 
@@ -112,7 +106,7 @@ fn is_key(name: &str) -> bool {
             .any(|known| known.get_id() == name)
 }
 
-fn unknown(key: &str) -> String {
+fn unknown_key(key: &str) -> String {
     let command = command();
     let keys = command.get_arguments().map(|known| known.get_id().as_str());
     let nearest = keys
@@ -120,15 +114,15 @@ fn unknown(key: &str) -> String {
         .map(|known| (strsim::jaro_winkler(known, key), known))
         .max_by(|a, b| a.0.total_cmp(&b.0));
     match nearest {
-        Some((alike, name)) if alike >= ALIKE_MIN => {
-            format!("there is no key {key:?}; is {name} meant?")
+        Some((similarity, name)) if similarity >= SIMILARITY_MIN => {
+            format!("unknown key {key:?}; did you mean {name}?")
         }
-        _ => format!("there is no key {key:?}; pelton serve --print-config lists them"),
+        _ => format!("unknown key {key:?}; pelton serve --print-config lists them"),
     }
 }
 
-/// A value as its flag would be given it; a list with commas.
-fn plain(key: &str, value: &Value) -> Result<String, String> {
+/// Formats a value as a flag's argument. Lists are comma-separated.
+fn to_argument(key: &str, value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Integer(_) | Value::Boolean(_) => Ok(value.to_string()),
@@ -137,7 +131,7 @@ fn plain(key: &str, value: &Value) -> Result<String, String> {
             Ok(items.join(","))
         }
         other => Err(format!(
-            "key {key}: a value of type {} is not taken; give a string, a whole number, true or false, or a list of strings",
+            "key {key}: a value of type {} is not supported; expected a string, an integer, a boolean or a list of strings",
             other.type_str()
         )),
     }
@@ -147,14 +141,14 @@ fn plain(key: &str, value: &Value) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn flags(words: &[&str]) -> Vec<OsString> {
-        words.iter().map(Into::into).collect()
+    fn flags(args: &[&str]) -> Vec<OsString> {
+        args.iter().map(Into::into).collect()
     }
 
     #[test]
-    fn a_flag_goes_before_the_file_and_the_file_before_the_default() {
+    fn flags_override_the_file_and_the_file_overrides_defaults() {
         let file = "shards = 2\npin = true\nlisten = \"127.0.0.1:7000\"";
-        let serve = merged(file, flags(&["--shards", "3"])).unwrap();
+        let serve = merge(file, flags(&["--shards", "3"])).unwrap();
         assert_eq!((serve.shards, serve.pin), (3, true));
         assert_eq!(serve.listen, "127.0.0.1:7000".parse().unwrap());
         assert_eq!(serve.shard_port_base, 6_700);
@@ -163,33 +157,33 @@ mod tests {
     #[test]
     fn every_flag_is_a_documented_key() {
         // JSON keeps unset options as null, whereas TOML omits them.
-        let values = serde_json::json!(merged("", Vec::new()).unwrap());
+        let values = serde_json::json!(merge("", Vec::new()).unwrap());
         for argument in command().get_arguments() {
             let key = argument.get_id().as_str();
             assert_eq!(argument.get_long(), Some(&*key.replace('_', "-")));
             assert!(argument.get_help().is_some(), "{key} has no help");
             assert_eq!(values.get(key).is_some(), is_key(key), "{key}");
         }
-        for not in NOT_KEYS {
-            let error = merged(&format!("{not} = true"), Vec::new()).unwrap_err();
-            assert!(error.contains("there is no key"), "{error}");
+        for flag in NOT_KEYS {
+            let error = merge(&format!("{flag} = true"), Vec::new()).unwrap_err();
+            assert!(error.contains("unknown key"), "{error}");
         }
     }
 
     #[test]
     fn an_unknown_key_is_refused_with_the_nearest_name() {
-        let error = merged("shard = 2", Vec::new()).unwrap_err();
-        assert_eq!(error, "line 1: there is no key \"shard\"; is shards meant?");
-        let error = merged("zzz = 2", Vec::new()).unwrap_err();
+        let error = merge("shard = 2", Vec::new()).unwrap_err();
+        assert_eq!(error, "line 1: unknown key \"shard\"; did you mean shards?");
+        let error = merge("zzz = 2", Vec::new()).unwrap_err();
         assert!(error.ends_with("--print-config lists them"), "{error}");
     }
 
     #[test]
-    fn a_value_is_held_to_what_its_flag_is_held_to() {
-        for (bad, says) in [
+    fn values_are_validated_like_flags() {
+        for (bad, expected) in [
             (
                 "shards = 0",
-                "key shards: invalid value '0' for '--shards <N>': give a whole number",
+                "key shards: invalid value '0' for '--shards <N>': expected an integer",
             ),
             (
                 "durability = \"often\"",
@@ -197,25 +191,25 @@ mod tests {
             ),
             (
                 "shards = 1.5",
-                "key shards: a value of type float is not taken",
+                "key shards: a value of type float is not supported",
             ),
             ("pin = \"perhaps\"", "key pin: invalid value"),
             ("shards = ", "TOML parse error"),
         ] {
-            let error = merged(bad, Vec::new()).unwrap_err();
+            let error = merge(bad, Vec::new()).unwrap_err();
             assert!(
-                error.contains(says) && !error.contains('\n'),
+                error.contains(expected) && !error.contains('\n'),
                 "{bad}: {error}"
             );
         }
     }
 
     #[test]
-    fn what_is_printed_is_read_back_as_the_same() {
-        let serve = merged("shards = 4\nadvertised_host = \"here\"", Vec::new()).unwrap();
-        let text = printed(&serve).unwrap();
-        let again = merged(&text, Vec::new()).unwrap();
+    fn printed_configuration_round_trips() {
+        let serve = merge("shards = 4\nadvertised_host = \"here\"", Vec::new()).unwrap();
+        let text = to_toml(&serve).unwrap();
+        let again = merge(&text, Vec::new()).unwrap();
         assert_eq!(format!("{again:?}"), format!("{serve:?}"));
-        assert_eq!(printed(&again).unwrap(), text);
+        assert_eq!(to_toml(&again).unwrap(), text);
     }
 }

@@ -1,4 +1,4 @@
-//! The files a command writes.
+//! Output files of commands.
 
 use std::{
     fs::{self, OpenOptions},
@@ -6,26 +6,26 @@ use std::{
     path::Path,
 };
 
-use crate::cli::outcome::Failure;
+use crate::cli::outcome::CliError;
 
-/// Opens the file as it will be opened to write it, but changes nothing. Before the work: nobody
-/// wants to learn of a typing error after it. `input` is what the command reads.
-pub(crate) fn check_output(path: &Path, input: Option<&Path>) -> Result<(), Failure> {
-    let refuse = |why: &str| {
-        Err(Failure::Usage(format!(
-            "writing {} would fail: {why}; name a file that you may write, in a directory that exists",
+/// Checks that `path` is writable and is not `input`, without changing it, so that a typo is reported
+/// before a long run.
+pub(crate) fn check_output(path: &Path, input: Option<&Path>) -> Result<(), CliError> {
+    let refuse = |reason: &str| {
+        Err(CliError::Usage(format!(
+            "cannot write {}: {reason}; specify a writable file in a directory that exists",
             path.display()
         )))
     };
     let same = |input: &Path| fs::canonicalize(input).ok() == fs::canonicalize(path).ok();
     if path.exists() && input.is_some_and(same) {
-        return refuse("it is the file to read");
+        return refuse("it is the input file");
     }
     match OpenOptions::new().append(true).open(path) {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let made = OpenOptions::new().write(true).create_new(true).open(path);
-            match made.and_then(|_| fs::remove_file(path)) {
+            let created = OpenOptions::new().write(true).create_new(true).open(path);
+            match created.and_then(|_| fs::remove_file(path)) {
                 Ok(()) => Ok(()),
                 Err(error) => refuse(&error.to_string()),
             }
@@ -35,10 +35,10 @@ pub(crate) fn check_output(path: &Path, input: Option<&Path>) -> Result<(), Fail
 }
 
 /// Writes the whole file.
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), CliError> {
     fs::write(path, text).map_err(|error| {
-        Failure::Error(format!(
-            "writing {} failed: {error}; name a file that you may write",
+        CliError::Failed(format!(
+            "writing {} failed: {error}; specify a writable file",
             path.display()
         ))
     })
@@ -49,8 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_cannot_be_written_is_refused_before_the_run_and_the_others_are_left_as_they_are()
-    {
+    fn unwritable_outputs_are_refused_and_others_are_untouched() {
         let dir = std::env::temp_dir().join(format!("pelton-output-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (new, old) = (dir.join("new.json"), dir.join("old.json"));
@@ -64,7 +63,7 @@ mod tests {
             (dir.clone(), None),
             (old.clone(), Some(old.as_path())),
         ] {
-            let Err(Failure::Usage(line)) = check_output(&path, input) else {
+            let Err(CliError::Usage(line)) = check_output(&path, input) else {
                 panic!("{} is refused", path.display());
             };
             assert!(line.contains(path.to_str().unwrap()), "{line}");

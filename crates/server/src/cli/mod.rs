@@ -6,6 +6,7 @@ mod config;
 mod files;
 mod logging;
 mod outcome;
+mod signals;
 
 use std::process::ExitCode;
 
@@ -13,14 +14,15 @@ use clap::Parser;
 
 use crate::cli::{
     args::{Args, Command, LogCommand},
-    outcome::Failure,
+    outcome::CliError,
 };
 
-/// Does what the command line says. Exit codes: 0 fine, 1 the checked thing is not so, 2 usage.
+/// Runs the command line. Exits with 0 on success, 1 on a failure or failed check, and 2 on a usage
+/// error.
 #[must_use]
 pub fn run() -> ExitCode {
     let args = Args::parse();
-    let done = match &args.command {
+    let result = match &args.command {
         Command::Bench(bench) => commands::bench::run(bench),
         Command::Check(check) => commands::check::run(check),
         Command::Serve(serve) => commands::serve::run(serve),
@@ -32,10 +34,10 @@ pub fn run() -> ExitCode {
             LogCommand::Dump { dir, limit } => commands::log::dump(dir, *limit),
         },
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Told) => ExitCode::from(1),
-        Err(Failure::Error(line)) => outcome::fail(&line, 1),
-        Err(Failure::Usage(line)) => outcome::fail(&line, 2),
+        Err(CliError::Reported) => ExitCode::from(1),
+        Err(CliError::Failed(line)) => outcome::fail(&line, 1),
+        Err(CliError::Usage(line)) => outcome::fail(&line, 2),
     }
 }

@@ -1,4 +1,4 @@
-//! How a command ends, and how it prints.
+//! Output and errors of commands.
 
 use std::{
     fmt,
@@ -6,46 +6,40 @@ use std::{
     process::ExitCode,
 };
 
-/// Why a command does not end with 0.
+/// The reason for a non-zero exit code.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// It did what it was asked, and what it checked is not so. All has been said.
-    Told,
-    /// It could not do it. One line: what was tried, on what, why it failed, what to do.
-    Error(String),
-    /// It was asked for something that does not go together.
+pub(crate) enum CliError {
+    /// The failure is already described in the output.
+    Reported,
+    /// The command failed. One line gives the operation, the cause and a remedy.
+    Failed(String),
+    /// The arguments are invalid.
     Usage(String),
 }
 
-impl Failure {
-    pub(crate) fn error(error: impl fmt::Display) -> Failure {
-        Failure::Error(error.to_string())
+impl CliError {
+    pub(crate) fn failed(error: impl fmt::Display) -> CliError {
+        CliError::Failed(error.to_string())
     }
 }
 
-/// Prints to standard output, without colours where that is no terminal.
-///
-/// # Errors
-/// As [`printed`].
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
+/// Prints to standard output, stripping colours unless it is a terminal.
+pub(crate) fn print(text: &str) -> Result<(), CliError> {
     let mut out = anstream::stdout().lock();
-    printed(out.write_all(text.as_bytes()).and_then(|()| out.flush()))
+    check_stdout(out.write_all(text.as_bytes()).and_then(|()| out.flush()))
 }
 
-/// What became of a write to standard output. A reader that has gone away (`| head`) is no failure.
-///
-/// # Errors
-/// What was to be shown was not.
-pub(crate) fn printed(result: io::Result<()>) -> Result<(), Failure> {
+/// Checks a write to standard output. A closed pipe, as with `| head`, is not an error.
+pub(crate) fn check_stdout(result: io::Result<()>) -> Result<(), CliError> {
     match result {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::Error(format!(
-            "writing to standard output failed: {error}; send it somewhere with room"
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::Failed(format!(
+            "writing to standard output failed: {error}"
         ))),
         _ => Ok(()),
     }
 }
 
-/// Prints the one line of a failure.
+/// Prints an error to standard error and returns the exit code.
 pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
     let mut out = anstream::stderr().lock();
     let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {line}");

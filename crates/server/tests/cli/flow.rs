@@ -1,4 +1,4 @@
-//! `pelton bench flow`: what holds, and that the docs show what it prints.
+//! `pelton bench flow`: its checks pass, and the docs match its output.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const DOCS: &str = include_str!("../../../../docs/FLOW.md");
 
-/// The cells of a table's line without those that stand only in the first line of a scene.
+/// Returns the cells of a table row, except those that only a scene's first row has.
 fn cells(line: &str) -> Option<Vec<&str>> {
     let line = line.strip_prefix('|')?.strip_suffix('|')?;
     Some(line.split('|').map(str::trim).skip(2).collect())
@@ -24,9 +24,9 @@ fn flow(args: &[&str]) -> (Option<i32>, String) {
     (out.status.code(), String::from_utf8(text).unwrap())
 }
 
-/// Scenes that turn their clock themselves give the same at every run and on every machine.
+/// Scenes with a simulated clock give the same output on every run and machine.
 #[test]
-fn every_scene_on_a_clock_of_its_own_holds_and_is_in_the_docs_as_it_is_printed() {
+fn deterministic_scenes_pass_and_match_the_docs() {
     let docs: Vec<_> = DOCS.lines().filter_map(cells).collect();
     let scenes = [
         "permits", "debt", "mixed", "instants", "bursts", "idle", "wake", "backlog",
@@ -42,7 +42,7 @@ fn every_scene_on_a_clock_of_its_own_holds_and_is_in_the_docs_as_it_is_printed()
 }
 
 #[test]
-fn the_json_says_what_was_measured_and_whether_it_holds() {
+fn json_reports_measurements_and_verdicts() {
     let (code, text) = flow(&["--scene", "debt", "--json"]);
     assert_eq!(code, Some(0), "{text}");
     let json: Value = serde_json::from_str(&text).unwrap();

@@ -62,11 +62,11 @@ fn a_bench_prints_a_table_without_colours_and_writes_its_files() {
     assert_eq!(value["messages"]["lost"], 0);
     assert!(read(&hgrm).contains("Percentile"));
     assert!(read(&html).contains("<svg"));
-    std::fs::remove_dir_all(&dir).expect("ours");
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn usage_errors_end_with_2_and_say_what_to_do_in_one_line() {
+fn usage_errors_exit_with_2_and_a_one_line_remedy() {
     for (args, remedy) in [
         (&["bench", "replay"][..], "--input FILE"),
         (&["bench", "rtt", "--rate", "5"], "leave it out"),
@@ -94,7 +94,7 @@ fn usage_errors_end_with_2_and_say_what_to_do_in_one_line() {
 }
 
 #[test]
-fn an_interrupt_while_replay_waits_for_its_next_line_is_not_heard() {
+fn replay_stops_when_interrupted_between_events() {
     let dir = scratch("gap");
     let events = dir.join("gap.ndjson");
     let lines = "{\"time_ms\":0}\n{\"time_ms\":864000000}\n";
@@ -108,34 +108,34 @@ fn an_interrupt_while_replay_waits_for_its_next_line_is_not_heard() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .expect("the binary is built with its tests");
-    // It hears signals by the time it has made its directory.
-    while std::fs::read_dir(&dir).expect("ours").count() < 2 {
-        assert_eq!(run.try_wait().expect("it is our child"), None);
+    // Signal handlers are installed before the directory is created.
+    while std::fs::read_dir(&dir).unwrap().count() < 2 {
+        assert_eq!(run.try_wait().unwrap(), None);
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     std::thread::sleep(std::time::Duration::from_secs(3));
     let pid = run.id().to_string();
-    let told = Command::new("kill").args(["-INT", &pid]).status();
-    assert!(told.expect("kill is there").success());
+    let signalled = Command::new("kill").args(["-INT", &pid]).status();
+    assert!(signalled.unwrap().success());
     let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
     let code = loop {
-        if let Some(status) = run.try_wait().expect("it is our child") {
+        if let Some(status) = run.try_wait().unwrap() {
             break status.code();
         }
         if std::time::Instant::now() > until {
-            run.kill().expect("it is our child");
-            panic!("it still runs");
+            run.kill().unwrap();
+            panic!("the process did not exit");
         }
         std::thread::sleep(std::time::Duration::from_millis(50));
     };
-    assert_eq!(code, Some(1), "an interrupted run has not checked all");
-    let left = std::fs::read_dir(&dir).expect("ours").count();
+    assert_eq!(code, Some(1), "an interrupted run is incomplete");
+    let left = std::fs::read_dir(&dir).unwrap().count();
     assert_eq!(left, 1, "its directory is removed");
-    std::fs::remove_dir_all(&dir).expect("ours");
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn json_to_standard_output_makes_a_file_of_a_strange_name() {
+fn json_to_standard_output_creates_no_file() {
     let dir = scratch("stdout");
     let args = ["bench", "rtt", "--duration", "0.1", "--json", "-"];
     let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
@@ -144,20 +144,20 @@ fn json_to_standard_output_makes_a_file_of_a_strange_name() {
     let error = text(&out.stderr);
     let value: serde_json::Value = serde_json::from_slice(&out.stdout).expect(&error);
     assert_eq!(value["schema"], 1);
-    let left = std::fs::read_dir(&dir).expect("ours").count();
-    assert_eq!(left, 0, "no file is made");
-    std::fs::remove_dir_all(&dir).expect("ours");
+    let left = std::fs::read_dir(&dir).unwrap().count();
+    assert_eq!(left, 0, "no file is created");
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn output_that_could_not_be_written_ends_with_0() {
+fn a_failed_write_to_standard_output_is_an_error() {
     for args in [&["check", "--no-probe"][..], &["log", "verify"]] {
         let dir = scratch("full");
         let data = dir.join("data");
         drop(pelton::Engine::builder(&data).open().expect("an engine"));
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full");
         let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
-        command.args(args).stdout(full.expect("Linux has it"));
+        command.args(args).stdout(full.unwrap());
         if args[0] == "log" {
             command.arg(&data);
         }
@@ -167,12 +167,12 @@ fn output_that_could_not_be_written_ends_with_0() {
         assert_eq!(out.status.code(), Some(1), "{args:?}");
         let error = text(&out.stderr);
         assert!(error.contains("standard output"), "{args:?}: {error}");
-        std::fs::remove_dir_all(&dir).expect("ours");
+        std::fs::remove_dir_all(&dir).unwrap();
     }
 }
 
 #[test]
-fn what_cannot_be_done_ends_with_1_and_one_line() {
+fn failures_exit_with_1_and_one_line() {
     let dir = scratch("empty");
     let empty = dir.display().to_string();
     for args in [
@@ -188,9 +188,9 @@ fn what_cannot_be_done_ends_with_1_and_one_line() {
         assert_eq!(out.status.code(), Some(1), "{args:?}: {error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
-    let left = std::fs::read_dir(&dir).expect("still there").count();
+    let left = std::fs::read_dir(&dir).unwrap().count();
     assert_eq!(left, 0, "looking changes nothing");
-    std::fs::remove_dir(&dir).expect("ours and empty");
+    std::fs::remove_dir(&dir).unwrap();
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_log_is_verified_and_dumped_and_damage_is_named() {
         report.contains("NOT SOUND") && report.contains("seg-"),
         "{report}"
     );
-    std::fs::remove_dir_all(&dir).expect("ours");
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// Changes one byte of the only place in the segments of `dir` that holds `what`.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{pelton, scratch, text};
 
-/// What a run that ends with 0 prints.
+/// Returns the output of a run that must succeed.
 #[track_caller]
 fn printed(args: &[&str]) -> String {
     let out = pelton(&[&["simulate"], args].concat());
@@ -29,7 +29,7 @@ fn words<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn issue_18173_is_shown_step_by_step_and_its_remedy_ends_it_in_one_act() {
+fn issue_18173_is_shown_step_by_step_and_fixed_in_one_round() {
     let table = printed(&["issue-18173"]);
     // Round, scores, real load at that time, what moved, load after.
     for (round, line) in [
@@ -50,14 +50,16 @@ fn issue_18173_is_shown_step_by_step_and_its_remedy_ends_it_in_one_act() {
         "round 27 is the last that does anything"
     );
     assert!(
-        table.contains("181.85 points moved for a problem of 40"),
+        table.contains("181.85 points moved for an excess of 40"),
         "{table}"
     );
-    assert!(table.contains("multi-hit: 1 act, in round 5: 40 units, 40 points, then 50 and 50"));
+    assert!(
+        table.contains("multi-hit: 1 rebalance, in round 5: 40 units, 40 points, then 50 and 50")
+    );
 }
 
 #[test]
-fn all_strategies_stand_side_by_side_and_without_a_scenario_it_is_90_against_10() {
+fn compare_lists_all_strategies_and_defaults_to_s0() {
     let table = printed(&["--compare"]);
     assert!(
         table.contains("S0: worked example 90/10, units of 5"),
@@ -72,9 +74,8 @@ fn all_strategies_stand_side_by_side_and_without_a_scenario_it_is_90_against_10(
     assert_eq!(words(&never, "overload")[..3], ["overload", "never", "586"]);
 }
 
-/// P1: the command takes the names of the vectors and gives their numbers.
 #[test]
-fn every_scenario_and_strategy_of_the_vectors_comes_out_as_there() {
+fn results_match_the_test_vectors() {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors = vectors.join("../balance/tests/balance_vectors.json");
     let vectors = fs::read_to_string(vectors).expect("a file of the workspace");
@@ -95,7 +96,7 @@ fn every_scenario_and_strategy_of_the_vectors_comes_out_as_there() {
         for run in runs {
             let strategy = run["strategy"].as_str().expect("a name");
             let [_, last, moves, back, points, _, gap, _] = words(&table, strategy)[..] else {
-                panic!("{scenario} {strategy} has not 8 columns\n{table}");
+                panic!("{scenario} {strategy} does not have 8 columns\n{table}");
             };
             let expected = &run["expected"];
             let what = format!("{scenario} {strategy}");
@@ -116,13 +117,13 @@ fn every_scenario_and_strategy_of_the_vectors_comes_out_as_there() {
 }
 
 #[test]
-fn a_users_own_loads_are_played_and_drawn_for_light_and_dark() {
+fn custom_loads_are_simulated_and_charted() {
     let dir = scratch("own");
     let path = |name: &str| dir.join(name).display().to_string();
     let (loads, svg, json) = (path("loads.toml"), path("a.svg"), path("a.json"));
     let file = "title = \"a <hot> topic\"\n[[shard]]\nunits = [70, 5, 5]\n\
         [[shard]]\nunits = [5]\nforeign = 20\n[[shard]]\n";
-    fs::write(&loads, file).expect("ours");
+    fs::write(&loads, file).unwrap();
     let table = printed(&["--input", &loads, "--svg", &svg, "--json", &json]);
     assert!(table.contains("loads: a <hot> topic"), "{table}");
     assert!(table.contains("3 shards, 4 units, 240 rounds"), "{table}");
@@ -144,40 +145,37 @@ fn a_users_own_loads_are_played_and_drawn_for_light_and_dark() {
     printed(&["--input", &loads, "--compare", "--svg", &svg]);
     let picture = fs::read_to_string(&svg).expect("written");
     assert_eq!(picture.matches("<g transform").count(), 11);
-    // And one of the issue has the worked example besides.
+    // The chart of issue-18173 also has the worked example.
     printed(&["issue-18173", "--svg", &svg]);
     let picture = fs::read_to_string(&svg).expect("written");
     assert_eq!(picture.matches("<g transform").count(), 3);
-    assert!(picture.contains("score 1"), "what it was judged by");
-    fs::remove_dir_all(&dir).expect("ours");
+    assert!(picture.contains("score 1"), "scores are plotted");
+    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn the_file_that_help_shows_can_be_played_as_it_is() {
+fn the_example_in_the_help_is_valid() {
     let help = printed(&["--help"]);
     let example = help
         .split("--input loads.toml:\n")
         .nth(1)
         .expect("an example");
-    let example = example
-        .split("\nExamples:")
-        .next()
-        .expect("and more after it");
+    let example = example.split("\nExamples:").next().unwrap();
     let dir = scratch("example");
     let loads = dir.join("loads.toml");
-    fs::write(&loads, example).expect("ours");
+    fs::write(&loads, example).unwrap();
     let table = printed(&["--input", &loads.display().to_string()]);
     assert!(
         table.contains("orders is hot") && table.contains("2 shards, 3 units"),
         "{table}"
     );
-    // What is commented out is right too.
+    // The commented-out section is valid too.
     let start = example.find("  [spike]").expect("a spike");
-    let noise = example.find("  # [noise]").expect("and noise");
+    let noise = example.find("  # [noise]").unwrap();
     let uncommented = |line: &str| line.replacen("# ", "", 1) + "\n";
     let noise: String = example[noise..].lines().map(uncommented).collect();
     let noisy = example[..start].to_owned() + &noise;
-    fs::write(&loads, noisy).expect("ours");
+    fs::write(&loads, noisy).unwrap();
     printed(&["--input", &loads.display().to_string()]);
     for scenario in ["issue-18173", "S2b", "S1+40/8", "S4b"] {
         assert!(
@@ -185,11 +183,11 @@ fn the_file_that_help_shows_can_be_played_as_it_is() {
             "{scenario} is in the list"
         );
     }
-    fs::remove_dir_all(&dir).expect("ours");
+    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn bad_loads_end_with_2_and_one_line_that_names_file_and_line() {
+fn invalid_loads_exit_with_2_and_name_the_file_and_line() {
     let dir = scratch("bad");
     let loads = dir.join("loads.toml");
     let path = loads.display().to_string();
@@ -197,22 +195,22 @@ fn bad_loads_end_with_2_and_one_line_that_names_file_and_line() {
         (
             "[[shard]]\nunits = [1, -5]",
             2,
-            "-5 is no load",
-            "give points",
+            "-5 is not a valid load",
+            "expected points",
         ),
         (
             "[[shard]]\n\nunits = [\"orders\"]",
             3,
             "invalid type",
-            "--help shows a file",
+            "--help shows an example",
         ),
         (
             "[[shard]]\nload = 5",
             2,
             "unknown field `load`",
-            "--help shows a file",
+            "--help shows an example",
         ),
-        ("[[shard]]\nunits = [5", 2, "", "--help shows a file"),
+        ("[[shard]]\nunits = [5", 2, "", "--help shows an example"),
         (
             "# nothing",
             1,
@@ -220,7 +218,7 @@ fn bad_loads_end_with_2_and_one_line_that_names_file_and_line() {
             "give each shard a [[shard]]",
         ),
     ] {
-        fs::write(&loads, file).expect("ours");
+        fs::write(&loads, file).unwrap();
         let out = pelton(&["simulate", "--input", &path]);
         let error = text(&out.stderr);
         assert_eq!(
@@ -233,24 +231,21 @@ fn bad_loads_end_with_2_and_one_line_that_names_file_and_line() {
         assert!(error.contains(what) && error.contains(remedy), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
-    // A file that is not there is no bad file.
+    // A missing file is not a usage error.
     let out = pelton(&["simulate", "--input", "/nonexistent.toml"]);
     assert_eq!(
         (out.status.code(), text(&out.stderr).lines().count()),
         (Some(1), 1)
     );
-    // Nor may the picture take its place.
+    // The chart must not overwrite the input.
     let out = pelton(&["simulate", "--input", &path, "--svg", &path]);
     assert_eq!(out.status.code(), Some(2), "{}", text(&out.stderr));
-    assert_eq!(
-        fs::read_to_string(&loads).expect("still there"),
-        "# nothing"
-    );
-    fs::remove_dir_all(&dir).expect("ours");
+    assert_eq!(fs::read_to_string(&loads).unwrap(), "# nothing");
+    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn what_does_not_go_together_is_a_usage_error() {
+fn conflicting_arguments_are_usage_errors() {
     for args in [
         &["S99"][..],
         &["--strategy", "pairfill"],
@@ -270,7 +265,7 @@ fn what_does_not_go_together_is_a_usage_error() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_output_and_another_seed_another() {
+fn the_seed_determines_the_output() {
     let noisy = |seed| printed(&["S4b", "--compare", "--seed", seed]);
     assert_eq!(noisy("5"), noisy("5"));
     assert_ne!(noisy("5"), noisy("6"));

@@ -1,4 +1,4 @@
-//! The admin interface of a server, asked over HTTP as tools do.
+//! The admin API over HTTP.
 
 mod contract;
 mod fixture;
@@ -26,7 +26,7 @@ const TOPIC: &str = "/admin/v2/persistent/public/default/orders";
 /// `pelton serve` on free ports.
 struct Server {
     process: Child,
-    /// Of the admin interface: host and port.
+    /// The admin API's host and port.
     admin: String,
     runtime: Runtime,
 }
@@ -103,7 +103,7 @@ impl Server {
         (out.status.code(), String::from_utf8(text).unwrap())
     }
 
-    /// Ends it in order.
+    /// Stops the server gracefully.
     fn stop(mut self) {
         let pid = nix::unistd::Pid::from_raw(self.process.id().cast_signed());
         nix::sys::signal::kill(pid, nix::sys::signal::SIGTERM).unwrap();
@@ -118,7 +118,7 @@ impl Drop for Server {
 }
 
 #[test]
-fn topics_and_subscriptions_are_made_shown_and_removed() {
+fn topics_and_subscriptions_are_created_listed_and_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     assert_eq!(
@@ -204,7 +204,7 @@ fn topics_and_subscriptions_are_made_shown_and_removed() {
 }
 
 #[test]
-fn topics_go_by_their_namespace_unless_they_have_their_own_after_a_restart_too() {
+fn topic_policies_override_namespace_policies_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     let of_all = |name: &str| format!("/admin/v2/namespaces/public/default/{name}");
@@ -237,7 +237,7 @@ fn topics_go_by_their_namespace_unless_they_have_their_own_after_a_restart_too()
         &of_all("retention"),
         r#"{"retentionSizeInMB":1}"#,
     );
-    // Its own, although it is the default.
+    // A topic's value overrides the namespace's even if it equals the default.
     let own = format!("{TOPIC}/messageTTL");
     server.expect(204, "POST", &own, "0");
     server.stop();
@@ -254,7 +254,7 @@ fn topics_go_by_their_namespace_unless_they_have_their_own_after_a_restart_too()
     assert_eq!(applied(&server, TOPIC, "messageTTL"), 90);
     server.expect(204, "DELETE", &of_all("messageTTL"), "");
     assert_eq!(applied(&server, &later, "messageTTL"), 0);
-    // What a topic had goes with it; what one with partitions has is theirs.
+    // Deleting a topic deletes its policies. Partitions inherit those of their parent.
     server.expect(204, "POST", &own, "5");
     server.expect(204, "DELETE", TOPIC, "");
     server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
@@ -361,7 +361,7 @@ fn rate(messages: i64) -> Value {
 }
 
 #[test]
-fn a_rate_of_the_whole_topic_reaches_partitions_made_before_and_after_a_restart() {
+fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
@@ -440,7 +440,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
 }
 
 #[test]
-fn explain_names_what_waits_and_says_what_it_cannot_reach() {
+fn explain_lists_waiting_subscriptions_and_reports_errors() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     assert_eq!(server.explain(&[]), (Some(0), "nothing waits\n".to_owned()));
@@ -472,7 +472,7 @@ fn explain_names_what_waits_and_says_what_it_cannot_reach() {
 }
 
 #[test]
-fn what_is_asked_of_a_topic_with_partitions_covers_them_or_names_them() {
+fn requests_to_a_partitioned_topic_cover_or_name_its_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     let ask = |status, method, row: &str, body| {
@@ -514,9 +514,8 @@ fn what_is_asked_of_a_topic_with_partitions_covers_them_or_names_them() {
     server.stop();
 }
 
-/// What is not HTTP, does not come, or comes from elsewhere holds up nobody.
 #[test]
-fn hostile_requests_end_and_others_go_on() {
+fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     let (code, text) = server.ask_as(
@@ -554,7 +553,7 @@ fn hostile_requests_end_and_others_go_on() {
         let mut flood = vec![b'x'; 1 << 20];
         flood[..16].copy_from_slice(b"GET / HTTP/1.1\r\n");
         let mut socket = TcpStream::connect(&server.admin).await.unwrap();
-        // It may be closed before it has taken all of a head without an end.
+        // The server may close the connection before reading all of an oversized head.
         let _ = socket.write_all(&flood).await;
         sockets.push(socket);
         for mut socket in sockets {

@@ -1,4 +1,4 @@
-//! What an operator sets is what clients see.
+//! The effect of policies on clients.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ fn nack_next(client: &mut Client) {
     });
 }
 
-fn until_it_waits_for(server: &Server, kind: &str) {
+fn wait_for_reason(server: &Server, kind: &str) {
     let began = Instant::now();
     while !server.get("/pelton/explain").to_string().contains(kind) {
         assert!(began.elapsed() < PATIENCE, "never {kind}");
@@ -33,7 +33,7 @@ fn until_it_waits_for(server: &Server, kind: &str) {
 }
 
 #[test]
-fn d68_a_subscription_has_no_more_consumers_than_it_may() {
+fn the_consumer_limit_is_enforced() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 0);
     set(&server, "maxConsumersPerSubscription", "1");
@@ -47,7 +47,7 @@ fn d68_a_subscription_has_no_more_consumers_than_it_may() {
 }
 
 #[test]
-fn d106_the_limit_of_the_server_holds_after_a_restart_and_ends_at_once() {
+fn the_server_unacked_limit_survives_a_restart_and_lifts_immediately() {
     let path = "/admin/v2/brokers/configuration/maxUnackedMessagesPerBroker";
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--shards=2", "--data", dir.path().to_str().expect("text")];
@@ -59,7 +59,7 @@ fn d106_the_limit_of_the_server_holds_after_a_restart_and_ends_at_once() {
     let mut client = server.backlog(SubType::Shared, 3);
     client.flow(2, 2);
     assert_eq!([client.receive(), client.receive()], [[0], [1]]);
-    until_it_waits_for(&server, "unacked_cap");
+    wait_for_reason(&server, "unacked_cap");
     for (number, method, end) in [(2, "DELETE", ""), (3, "POST", "/100")] {
         client.flow(2, 1);
         client.publish(1, number + 1, b"more");
@@ -72,7 +72,7 @@ fn d106_the_limit_of_the_server_holds_after_a_restart_and_ends_at_once() {
 }
 
 #[test]
-fn d112_a_nack_of_a_client_waits_for_the_backoff() {
+fn a_nack_waits_for_the_backoff() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 1);
     set(
@@ -82,11 +82,11 @@ fn d112_a_nack_of_a_client_waits_for_the_backoff() {
     );
     client.flow(2, 9);
     nack_next(&mut client);
-    until_it_waits_for(&server, "redelivery_delay");
+    wait_for_reason(&server, "redelivery_delay");
 }
 
 #[test]
-fn d121_d130_dead_letters_reach_a_client_with_their_reasons() {
+fn dead_letters_reach_a_client_with_their_reasons() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 1);
     set(
@@ -101,7 +101,7 @@ fn d121_d130_dead_letters_reach_a_client_with_their_reasons() {
     let mut expect = |payload: &[u8], properties: [(&str, &str); 2]| {
         reader.expect_entry("a dead letter", |command, content| {
             matches!(command, Command::Message(_)).then_some(())?;
-            let entry = Entry::received(content).expect("its checksum fits");
+            let entry = Entry::received(content).expect("a valid checksum");
             assert_eq!(entry.payload, payload);
             for (key, value) in properties {
                 let mut all = entry.metadata.properties.into_iter();
@@ -137,7 +137,7 @@ fn d121_d130_dead_letters_reach_a_client_with_their_reasons() {
 }
 
 #[test]
-fn d128_at_the_quota_a_producer_is_closed_and_its_return_refused_until_there_is_room() {
+fn the_backlog_quota_closes_and_refuses_producers_until_there_is_room() {
     for (policy, code) in [
         ("producer_request_hold", "QuotaExceededError"),
         ("producer_exception", "QuotaExceededException"),

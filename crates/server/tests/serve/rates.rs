@@ -1,4 +1,4 @@
-//! Rate limits as their operator sees them: which backlog they cause, by the queries of docs/SERVER.md.
+//! Rate limits and the metrics that attribute a backlog to them.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,14 +10,14 @@ use crate::client::Client;
 use crate::server::Server;
 
 fn http(server: &Server, method: &str, path: &str, body: &str) -> String {
-    let mut socket = TcpStream::connect(server.address_of("http")).expect("it listens");
+    let mut socket = TcpStream::connect(server.address_of("http")).unwrap();
     let length = body.len();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
     );
-    socket.write_all(request.as_bytes()).expect("it listens");
+    socket.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
-    socket.read_to_string(&mut answer).expect("an answer");
+    socket.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
     answer
 }
@@ -40,7 +40,7 @@ fn sum(page: &str, family: &str, topic: &str) -> f64 {
 }
 
 #[test]
-fn t18_permits_are_clamped_when_shown_ignored_flow_is_counted_and_a_pause_holds() {
+fn permits_are_clamped_ignored_flow_is_counted_and_pause_stops_dispatch() {
     let server = Server::start(&[]);
     let (topic, path) = (
         "persistent://public/default/t",
@@ -79,12 +79,12 @@ fn t18_permits_are_clamped_when_shown_ignored_flow_is_counted_and_a_pause_holds(
 }
 
 #[test]
-fn backlog_by_a_limit_and_backlog_by_a_slow_consumer_are_told_apart_by_the_counters_alone() {
+fn counters_distinguish_throttling_from_a_slow_consumer() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     for (id, topic, permits) in [(1, "limited", 100), (2, "slow", 2)] {
         assert_eq!(client.produce(topic, id, topic), Ok(()));
-        // No test waits for the next token.
+        // The rate is so low that no token is added during the test.
         let rate = r#"{"dispatchThrottlingRateInMsg": 2, "ratePeriodInSecond": 3600}"#;
         if topic == "limited" {
             let path = format!("/admin/v2/persistent/public/default/{topic}/dispatchRate");
@@ -124,7 +124,7 @@ fn backlog_by_a_limit_and_backlog_by_a_slow_consumer_are_told_apart_by_the_count
 }
 
 #[test]
-fn a_rate_of_the_namespace_holds_for_a_topic_that_a_client_makes_and_ends_at_once() {
+fn a_namespace_rate_applies_to_new_topics_and_lifts_immediately() {
     let server = Server::start(&[]);
     let path = "/admin/v2/namespaces/public/default/subscriptionDispatchRate";
     server.post(

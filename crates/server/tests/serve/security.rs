@@ -316,7 +316,7 @@ fn tls_carries_large_messages_and_reloads_certificates() {
     server.says(&["nothing was changed", "belong together"]);
     std::fs::copy(&other_key, &key).expect("replace the file");
     server.reload();
-    server.says(&["read again"]);
+    server.says(&["were reloaded"]);
     let mut late = Client::at(address, Some(new.session(None)));
     late.connect();
     client.ping();

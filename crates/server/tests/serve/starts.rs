@@ -1,4 +1,4 @@
-//! Starts that fail: what they say, and what they leave behind.
+//! Startup failures: their messages and side effects.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -10,11 +10,11 @@ fn serve_once(data: &Path, shards: &str) {
     let data = data.to_str().expect("UTF-8");
     let mut server = Server::start(&["--data", data, "--shards", shards]);
     server.terminate();
-    assert!(server.child.wait().expect("it ends").success());
+    assert!(server.child.wait().unwrap().success());
 }
 
 fn check_refused(data: &Path, flags: &[&str], expected: &str) {
-    // One that starts after all is not waited for without end.
+    // The timeout stops a server that starts unexpectedly.
     let out = Command::new("timeout")
         .args(["60", crate::binary()])
         .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
@@ -22,7 +22,7 @@ fn check_refused(data: &Path, flags: &[&str], expected: &str) {
         .arg(data)
         .args(flags)
         .output()
-        .expect("it runs");
+        .unwrap();
     let said = String::from_utf8_lossy(&out.stderr);
     assert!(!out.status.success() && said.contains(expected), "{said}");
 }
@@ -45,15 +45,15 @@ fn a_start_without_its_ports_or_keys_adds_no_shards() {
 }
 
 #[test]
-fn too_few_shards_and_cut_records_have_remedies_that_work() {
+fn remedies_for_too_few_shards_and_a_truncated_catalog_work() {
     let data = tempfile::tempdir().expect("a directory");
     serve_once(data.path(), "2");
     check_refused(data.path(), &[], "--shards 2 or more");
     let path = data.path().join("server.redb");
-    let whole = std::fs::read(&path).expect("it was made");
+    let whole = std::fs::read(&path).unwrap();
     std::fs::write(&path, &whole[..1_000]).expect("writable");
     check_refused(data.path(), &["--shards", "2"], "a copy, or move it away");
-    std::fs::remove_file(&path).expect("it is there");
+    std::fs::remove_file(&path).unwrap();
     serve_once(data.path(), "2");
 }
 

@@ -1,4 +1,4 @@
-//! Statistics, explanations and metrics as an operator's tools read them (rules D144 to D152).
+//! Statistics, explanations and metrics.
 
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ const OF_SUBSCRIPTION: &str = "type activeConsumerName msgBacklog msgBacklogNoDe
     pelton/totalAvailablePermits pelton/deadLettered pelton/deadlineDropped pelton/damagedEntries
     pelton/readEpoch pelton/waitSeconds/key_blocked";
 
-/// Section 21 of the dispatch specification: a prefix, and what follows it.
+/// Required metric families, as a prefix and its suffixes.
 const FAMILIES: [(&str, &str); 4] = [
     (
         "pulsar_subscription_",
@@ -58,7 +58,7 @@ const FAMILIES: [(&str, &str); 4] = [
     ),
 ];
 
-/// Three messages, of which the consumer has asked for two and holds them.
+/// Publishes three messages and delivers two, which stay unacked.
 fn scene(server: &Server, topic: &str, kind: SubType) -> Client {
     let mut client = Client::connected(server);
     assert_eq!(client.subscribe(topic, "s", kind, 1), Ok(()));
@@ -83,7 +83,7 @@ fn has(value: &Value, fields: &str) {
 }
 
 #[test]
-fn every_field_and_family_of_the_specification_is_there() {
+fn all_required_fields_and_metrics_are_present() {
     let server = Server::start(&["--shards", "1"]);
     let client = scene(&server, TOPIC, SubType::KeyShared);
     let sub = &server.get(&format!("{PATH}/stats"))["subscriptions"]["s"];
@@ -161,14 +161,14 @@ fn the_statistics_of_a_partitioned_topic_are_sums() {
 }
 
 #[test]
-fn t34_who_does_not_read_is_unwritable_and_gets_nothing_more_until_he_does() {
+fn a_consumer_that_stops_reading_is_unwritable_until_it_resumes() {
     let server = Server::start(&[]);
     let [mut producer, mut slow] = [(); 2].map(|()| Client::connected(&server));
     assert_eq!(slow.subscribe(TOPIC, "s", SubType::Shared, 1), Ok(()));
     slow.flow(1, 1_000);
     slow.ping();
     assert_eq!(producer.produce(TOPIC, 2, "p"), Ok(()));
-    // Fewer than its ring takes, and more than the kernel does.
+    // Enough to fill the socket buffers, but not the consumer's ring.
     for sequence in 0..60 {
         producer.publish(2, sequence, &vec![sequence as u8; 1 << 19]);
         producer.receipt(sequence);

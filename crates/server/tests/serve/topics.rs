@@ -1,4 +1,4 @@
-//! Which topics there are: partitions, and topics that are not to be made (wire spec 5.2).
+//! Automatic creation of topics and partitions.
 
 use pelton_wire::commands::{
     Command, GetTopicsOfNamespace, MetadataOutcome, PartitionedMetadata, SubType, Subscribe,
@@ -7,12 +7,12 @@ use pelton_wire::commands::{
 use crate::client::Client;
 use crate::server::Server;
 
-/// How many partitions the server says a topic has.
-fn partitions(client: &mut Client, topic: &str, may_make: bool) -> u32 {
+/// Requests a topic's partition count.
+fn partitions(client: &mut Client, topic: &str, may_create: bool) -> u32 {
     client.send(PartitionedMetadata {
         topic,
         request_id: 1,
-        metadata_auto_creation_enabled: Some(may_make),
+        metadata_auto_creation_enabled: Some(may_create),
     });
     client.expect("partitions", |command| match command {
         Command::PartitionedMetadataResponse(answer) => {
@@ -37,8 +37,8 @@ fn topics(client: &mut Client) -> Vec<String> {
     })
 }
 
-/// Subscribes where the topic is not to be made; the code it is refused with.
-fn subscribe_if_there(client: &mut Client, topic: &str, id: u64) -> Result<(), String> {
+/// Subscribes without creating the topic. Returns the error code if refused.
+fn subscribe_existing(client: &mut Client, topic: &str, id: u64) -> Result<(), String> {
     client.send(Subscribe {
         topic,
         subscription: "s",
@@ -53,7 +53,7 @@ fn subscribe_if_there(client: &mut Client, topic: &str, id: u64) -> Result<(), S
 }
 
 #[test]
-fn who_asks_for_a_topic_makes_it_with_partitions_and_uses_each_of_them() {
+fn a_metadata_request_creates_a_topic_with_usable_partitions() {
     let server = Server::start(&["--default-partitions", "3"]);
     let mut client = Client::connected(&server);
     assert_eq!(client.produce("plain", 1, "p"), Ok(()));
@@ -70,15 +70,15 @@ fn who_asks_for_a_topic_makes_it_with_partitions_and_uses_each_of_them() {
 
     let refused = client
         .produce("parted", 2, "p")
-        .expect_err("it is no topic");
+        .expect_err("the parent of partitions is not a topic");
     assert!(refused.contains("NotAllowed"), "{refused}");
     let refused = client.subscribe("parted", "s", SubType::Shared, 3);
     assert!(refused.is_err_and(|text| text.contains("NotAllowed")));
     let refused = client.produce("parted-partition-3", 4, "p");
     assert!(refused.is_err_and(|text| text.contains("TopicNotFound")));
-    // Nobody has used it yet, and it is there.
+    // A partition exists before its first use.
     assert_eq!(
-        subscribe_if_there(&mut client, "parted-partition-2", 5),
+        subscribe_existing(&mut client, "parted-partition-2", 5),
         Ok(())
     );
     assert_eq!(client.produce("parted-partition-2", 6, "p"), Ok(()));
@@ -92,18 +92,18 @@ fn who_asks_for_a_topic_makes_it_with_partitions_and_uses_each_of_them() {
 }
 
 #[test]
-fn a_topic_that_is_not_to_be_made_is_found_or_refused() {
+fn without_auto_creation_a_missing_topic_is_refused() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     let missing = Err("TopicNotFound".to_owned());
-    assert_eq!(subscribe_if_there(&mut client, "found", 1), missing);
+    assert_eq!(subscribe_existing(&mut client, "found", 1), missing);
     assert_eq!(
-        subscribe_if_there(&mut client, "found-partition-0", 2),
+        subscribe_existing(&mut client, "found-partition-0", 2),
         missing
     );
-    assert!(topics(&mut client).is_empty(), "nothing was made");
+    assert!(topics(&mut client).is_empty(), "nothing was created");
     assert_eq!(client.produce("found", 3, "p"), Ok(()));
-    assert_eq!(subscribe_if_there(&mut client, "found", 1), Ok(()));
+    assert_eq!(subscribe_existing(&mut client, "found", 1), Ok(()));
     client.flow(1, 1);
     client.publish(3, 1, b"there");
     assert_eq!(client.receive(), b"there");

@@ -5,22 +5,22 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use pelton_load::Scene;
 
-/// Permits, batches, debt and rate limits, scene by scene on an engine inside this process, and the
-/// same input played by the old rule, which takes messages for entries. Scenes on the clock "set" turn
-/// it themselves and give the same at every run; those on "real" take some seconds.
+/// Runs scenes about permits, batches, debt and rate limits on an in-process engine, and compares
+/// each with accounting that counts an entry as one message. Scenes with the clock "set" are
+/// deterministic; those with "real" take a few seconds.
 ///
-/// The exit code is 1 if a figure is not what it must be.
+/// The exit code is 1 if a result differs from the expected value.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Flow {
     /// Shows one scene (default: all)
     #[arg(long, value_name = "NAME", value_parser = scene_parser())]
     pub(crate) scene: Option<Scene>,
 
-    /// Prints all figures as one JSON object in place of the table
+    /// Prints the results as JSON in place of the table
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Existing directory in which the run makes one of its own, which it removes (default: the current)
+    /// Existing directory for the run's temporary data (default: the current one)
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -30,6 +30,6 @@ fn scene_parser() -> impl TypedValueParser<Value = Scene> {
     PossibleValuesParser::new(values).map(|name| {
         let mut all = Scene::ALL.into_iter();
         let found = all.find(|scene| scene.name() == name);
-        found.expect("only names of scenes pass")
+        found.expect("the parser accepts only known scenes")
     })
 }

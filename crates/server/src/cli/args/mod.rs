@@ -19,7 +19,7 @@ pub(crate) use serve::Serve;
 pub(crate) use simulate::Simulate;
 pub(crate) use token::{Token, TokenCommand};
 
-/// A message dispatch engine: topics on disk, consumers sent exactly what they asked for.
+/// A message dispatch engine with durable topics and exact flow control.
 #[derive(Debug, Parser)]
 #[command(name = "pelton", version, after_help = AFTER_HELP)]
 pub(crate) struct Args {
@@ -29,57 +29,56 @@ pub(crate) struct Args {
 
 const AFTER_HELP: &str = "\
 Start here:
-  pelton bench                 what this machine can do with it: a tour of 10 s
-  pelton check                 what this machine lacks, and the remedy
-  pelton bench flow            exact flow control, beside the rule it replaces
-  pelton bench synced          durable receipts beside the disk's own speed
-  pelton serve                 a server for clients of Apache Pulsar
-  pelton explain               why its subscriptions wait
-  pelton simulate --compare    what each balancing strategy would move
+  pelton bench                 measure this machine in 10 s
+  pelton check                 check the host and suggest fixes
+  pelton bench flow            compare exact and entry-based flow control
+  pelton bench synced          compare durable sends with raw disk speed
+  pelton serve                 serve Apache Pulsar clients
+  pelton explain               show why subscriptions are waiting
+  pelton simulate --compare    compare load-balancing strategies
   pelton bench replay --input events.ndjson --speed 1000
 
-Exit codes: 0 fine, 1 the checked thing is not so or could not be checked, 2 usage.";
+Exit codes: 0 success, 1 failure or failed check, 2 usage error.";
 
-/// Longer runs than a week are typing errors.
+/// One week. A longer duration is probably a typo.
 const SECONDS_MAX: f64 = 604_800.0;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Puts load on an engine, checks every message, and shows the figures beside the machine's own
+    /// Benchmarks an engine against the hardware baseline and verifies every message
     Bench(Bench),
-    /// Reports what the machine offers an engine; exit code 1 if something that matters is missing
+    /// Checks the host; exits with 1 if a requirement is not met
     Check(Check),
-    /// Asks a server why subscriptions and consumers get nothing now
+    /// Shows why a server's subscriptions and consumers are not receiving messages
     Explain(Explain),
     /// Reads a data directory without changing it
     Log(Log),
-    /// Serves clients of Apache Pulsar, unmodified, until SIGTERM or Ctrl-C
+    /// Serves Apache Pulsar clients until SIGTERM or Ctrl-C
     Serve(Serve),
-    /// Plays load on shards through under a balancing strategy: what moves when, and why
+    /// Simulates a load-balancing strategy and shows its moves
     ///
-    /// Load is counted in points, one percent of one shard; a unit is what moves whole: a topic.
-    /// Nothing is measured and nothing is really moved; the same arguments give the same output.
+    /// Load is measured in points; one point is one percent of a shard. A unit is the smallest thing
+    /// that can move: a topic. No engine runs, and the same arguments give the same output.
     Simulate(Simulate),
-    /// Makes secrets, and tokens that clients of a server prove their role with
+    /// Creates signing secrets and authentication tokens
     Token(Token),
 }
 
-/// Without a scenario: short parts of several, 10 s in all, with a line on what each means.
+/// Without a scenario, runs a 10 s mix of several and explains each result.
 ///
-/// The engine runs inside this process, on a directory of its own that is removed afterwards. Every
-/// message is checked: published = delivered = acked for each subscription, none lost, doubled or out
-/// of order, no permits overrun. The exit code is 1 if that is not so.
+/// The engine runs in this process on a temporary directory. The exit code is 1 if any message is
+/// lost, duplicated, reordered, left unacked or delivered without a permit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BENCH_HELP, args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Bench {
     #[command(subcommand)]
-    pub(crate) shown: Option<BenchCommand>,
+    pub(crate) command: Option<BenchCommand>,
 
-    /// What to run
+    /// Scenario to run
     #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser())]
     pub(crate) scenario: Scenario,
 
-    /// replay: file with one JSON object a line; time_ms gives the arrival times
+    /// replay: file with one JSON object per line; time_ms gives the arrival times
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
 
@@ -87,19 +86,20 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "FIELD")]
     pub(crate) key: Option<String>,
 
-    /// replay: how many times as fast as recorded (default: so that it takes --duration)
+    /// replay: speed relative to the recording (default: fit into --duration)
     #[arg(long, value_name = "X", value_parser = positive, allow_negative_numbers = true)]
     pub(crate) speed: Option<f64>,
 
-    /// Measured time in seconds; without a scenario the time of all of it (default: 10)
+    /// Measured time in seconds; for the mix, the total time (default: 10)
     #[arg(long, value_name = "S", value_parser = seconds, allow_negative_numbers = true)]
     pub(crate) duration: Option<f64>,
 
-    /// Messages per second; latency then counts from the intended send times (default: as many as go)
+    /// Messages per second; latency is then measured from the scheduled send time (default:
+    /// unlimited)
     #[arg(long, value_name = "R", value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) rate: Option<u64>,
 
-    /// Shards of the engine, one thread each
+    /// Number of shards, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
     pub(crate) shards: usize,
 
@@ -107,28 +107,28 @@ pub(crate) struct Bench {
     #[arg(long, value_enum)]
     pub(crate) durability: Option<Durability>,
 
-    /// Bytes of a message, at least 24 (default: by scenario)
+    /// Message size in bytes, at least 24 (default: by scenario)
     #[arg(long, value_name = "BYTES", value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) size: Option<u64>,
 
-    /// Messages in an entry (default: 1, for batch 100)
+    /// Messages per entry (default: 1, for batch 100)
     #[arg(long, value_name = "N", value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) batch: Option<u64>,
 
-    /// What to drive: an engine in this process, or a server that speaks Pulsar's protocol. Of a server,
-    /// --durability says what it gives topics, and latencies are held to the like
+    /// An engine in this process, or a Pulsar-protocol server. For a server, set --durability to the
+    /// server's own, which selects the baseline
     #[arg(long, value_name = "embedded|pulsar://HOST:PORT", default_value = "embedded", value_parser = target)]
     pub(crate) target: Target,
 
-    /// Existing directory in which the run makes one of its own, which it removes (default: the current)
+    /// Existing directory for the run's temporary data (default: the current one)
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 
-    /// Disk driver (default: what the environment's PELTON_DISK says, else auto)
+    /// Disk driver (default: $PELTON_DISK, or auto)
     #[arg(long, value_enum)]
     pub(crate) disk: Option<Disk>,
 
-    /// Writes all figures as one JSON object; -, or no file, is standard output, in place of the table
+    /// Writes the results as JSON; with - or no file, prints them in place of the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
 
@@ -136,15 +136,15 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "FILE")]
     pub(crate) hgrm: Option<PathBuf>,
 
-    /// Writes a page with a percentile plot and all figures
+    /// Writes an HTML report with a percentile plot
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
 
-/// What `pelton bench` does beside putting load on an engine.
+/// Subcommands of `pelton bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Shows that flow control is exact, beside what the rule that it replaces would do
+    /// Compares exact flow control with entry-based accounting
     Flow(Flow),
 }
 
@@ -154,15 +154,14 @@ Examples:
   pelton bench throughput --rate 200000 --html page.html
   pelton bench --target pulsar://127.0.0.1:6650
   pelton bench synced --dir /var/lib/somewhere
-  pelton simulate --compare    what each balancing strategy would move
   pelton bench replay --input flights.ndjson --key origin --shards 2";
 
-/// What a run drives.
+/// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     /// An engine inside this process.
     Embedded,
-    /// Whoever listens there.
+    /// A server at this URL.
     Server(String),
 }
 
@@ -180,7 +179,7 @@ fn target(text: &str) -> Result<Target, String> {
     match text.strip_prefix("pulsar://") {
         None if text == "embedded" => Ok(Target::Embedded),
         Some(address) if address.contains(':') => Ok(Target::Server(text.to_owned())),
-        _ => Err("give embedded, or pulsar://HOST:PORT".into()),
+        _ => Err("expected embedded, or pulsar://HOST:PORT".into()),
     }
 }
 
@@ -188,7 +187,7 @@ fn target(text: &str) -> Result<Target, String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Durability {
-    /// At once; it is never written
+    /// Immediately; it is never written to disk
     Memory,
     /// When it is written to the kernel
     Written,
@@ -196,15 +195,15 @@ pub(crate) enum Durability {
     Synced,
 }
 
-/// How the disk is driven.
+/// The disk driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Disk {
-    /// io_uring where it can be had, else a pool of threads
+    /// io_uring if available, otherwise a thread pool
     Auto,
     /// io_uring, or an error
     Uring,
-    /// A pool of threads
+    /// A thread pool
     Pread,
 }
 
@@ -240,38 +239,37 @@ impl From<Durability> for pelton::Durability {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Check {
-    /// Directory an engine would keep its data in
+    /// Data directory to check
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
-    /// Shards an engine would have
+    /// Planned number of shards
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
     pub(crate) shards: usize,
 
-    /// Leaves out the disk measurement, which takes 2 s
+    /// Skips the disk measurement, which takes 2 s
     #[arg(long)]
     pub(crate) no_probe: bool,
 }
 
-/// Lists each subscription that is not moving, or of which a consumer is not, with every reason that
-/// holds and for how long it has.
+/// Lists each waiting subscription or consumer, with every reason and how long it has applied.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Explain {
-    /// One topic; without it all of them
+    /// Topic to explain (default: all)
     pub(crate) topic: Option<String>,
 
-    /// One subscription of it
+    /// Subscription to explain (default: all)
     pub(crate) subscription: Option<String>,
 
     /// Address of the admin interface
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) url: String,
 
-    /// File of a token, for a server that asks who one is
+    /// Token file, for a server that requires authentication
     #[arg(long, value_name = "FILE")]
     pub(crate) token: Option<PathBuf>,
 
-    /// Prints the answer as JSON
+    /// Prints the response as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -284,16 +282,16 @@ pub(crate) struct Log {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// Reads every block and says what is there, missing or damaged; exit code 1 if damaged
+    /// Reads every block and reports missing or damaged data; exits with 1 if there is any
     Verify {
         /// Data directory of an engine
         dir: PathBuf,
     },
-    /// Prints the stored entries in the order of the log
+    /// Prints the stored entries in log order
     Dump {
         /// Data directory of an engine
         dir: PathBuf,
-        /// Ends after so many entries
+        /// Stops after N entries
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
     },
@@ -305,35 +303,35 @@ fn scenario_parser() -> impl clap::builder::TypedValueParser<Value = Scenario> {
         let found = Scenario::ALL
             .into_iter()
             .find(|scenario| scenario.name() == name);
-        found.expect("only names of scenarios pass")
+        found.expect("the parser accepts only known scenarios")
     })
 }
 
 fn positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if value.is_finite() && value > 0.0 => Ok(value),
-        _ => Err("give a number above 0".into()),
+        _ => Err("expected a number above 0".into()),
     }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     match positive(text)? {
         value if value <= SECONDS_MAX => Ok(value),
-        _ => Err("give a number above 0, at most 604800 (a week)".into()),
+        _ => Err("expected a number above 0, at most 604800 (a week)".into()),
     }
 }
 
 fn shards(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(shards) if (1..=SHARDS_MAX).contains(&shards) => Ok(shards),
-        _ => Err(format!("give a whole number, 1 to {SHARDS_MAX}")),
+        _ => Err(format!("expected an integer from 1 to {SHARDS_MAX}")),
     }
 }
 
 fn at_least_1(text: &str) -> Result<u64, String> {
     match text.parse::<u64>() {
         Ok(value) if value > 0 => Ok(value),
-        _ => Err("give a whole number, 1 or more".into()),
+        _ => Err("expected an integer of at least 1".into()),
     }
 }
 
@@ -344,21 +342,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn argument_definitions_are_consistent() {
         Args::command().debug_assert();
     }
 
     #[test]
-    fn without_a_scenario_it_is_the_tour() {
+    fn the_default_scenario_is_the_mix() {
         let args = Args::try_parse_from(["pelton", "bench"]).unwrap();
         let Command::Bench(bench) = args.command else {
-            panic!("bench is bench");
+            panic!("expected the bench command");
         };
         assert_eq!((bench.scenario, bench.shards), (Scenario::Mix, 1));
     }
 
     #[test]
-    fn every_scenario_is_known_and_no_other() {
+    fn only_known_scenarios_are_accepted() {
         for scenario in Scenario::ALL {
             let args = ["pelton", "bench", scenario.name()];
             assert!(Args::try_parse_from(args).is_ok(), "{}", scenario.name());
@@ -367,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_make_no_sense_are_usage_errors() {
+    fn invalid_numbers_are_usage_errors() {
         for bad in ["0", "-1", "nan", "inf", "fast"] {
             for option in [
                 "--duration",
@@ -380,13 +378,16 @@ mod tests {
                 let error = Args::try_parse_from(["pelton", "bench", option, bad]).unwrap_err();
                 assert_eq!(error.exit_code(), 2, "{option} {bad}");
                 let text = error.to_string();
-                assert!(text.contains(option) && text.contains("give a "), "{text}");
+                assert!(
+                    text.contains(option) && text.contains(": expected a"),
+                    "{text}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_scenario_typed_wrong_is_answered_with_the_nearest() {
+    fn a_misspelled_scenario_gets_a_suggestion() {
         let error = Args::try_parse_from(["pelton", "bench", "spynced"]).unwrap_err();
         assert!(error.to_string().contains("'synced'"), "{error}");
     }

@@ -1,4 +1,4 @@
-//! `pelton serve`: every key of its configuration file, which is a flag as well.
+//! The flags of `pelton serve`, which are also the keys of its configuration file.
 
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -11,15 +11,15 @@ use serde::Serialize;
 use super::{Disk, Durability, at_least_1, shards};
 use crate::cli::logging::{LogFormat, LogLevel};
 
-/// Each shard listens on a port of its own, and clients find the one of their topic: they are given
-/// the address of --listen alone.
+/// Each shard listens on its own port. Clients need only the --listen address and find the others by
+/// lookup.
 ///
-/// Who can connect may do everything, unless tokens, passwords or certificates of clients are asked for
-/// (--token-secret, --token-public-key, --password-file, --tls-client-ca). Then a role may do what it was
-/// granted for a namespace, and --superuser-roles everything. SIGHUP has those files read again.
+/// Every client has full access unless authentication is enabled with --token-secret,
+/// --token-public-key, --password-file or --tls-client-ca. A role then has the rights granted to it
+/// per namespace, and --superuser-roles have all rights. SIGHUP reloads these files.
 ///
-/// Every flag but --config and --print-config is a key of the configuration file too, with _ for -. A
-/// flag goes before the file, the file before the default.
+/// Every flag except --config and --print-config is also a key of the configuration file, with _ in
+/// place of -. Flags override the file.
 #[derive(Clone, Debug, clap::Args, Serialize)]
 #[command(args_override_self = true)]
 pub(crate) struct Serve {
@@ -28,33 +28,33 @@ pub(crate) struct Serve {
     #[serde(skip)]
     pub(crate) config: Option<PathBuf>,
 
-    /// Prints the values in force as such a file, and ends
+    /// Prints the effective configuration as TOML and exits
     #[arg(long)]
     #[serde(skip)]
     pub(crate) print_config: bool,
 
-    /// Directory of the data, made if missing
+    /// Data directory, created if missing
     #[arg(long, value_name = "DIR", default_value = "pelton.data")]
     pub(crate) data: PathBuf,
 
-    /// Address of the first shard's port
+    /// Listen address of shard 0
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6650")]
     pub(crate) listen: SocketAddr,
 
-    /// Shard N listens on this port plus N; 0 takes any free port
+    /// Shard N listens on this port plus N; 0 selects free ports
     #[arg(long, value_name = "PORT", default_value_t = 6_700)]
     pub(crate) shard_port_base: u16,
 
-    /// Address of the first shard's port with TLS, if there is a certificate; shard N has --shard-port-base
-    /// plus 100 plus N
+    /// TLS listen address of shard 0, if there is a certificate; shard N uses --shard-port-base plus
+    /// 100 plus N
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6651")]
     pub(crate) listen_tls: SocketAddr,
 
-    /// Host that clients are told, if it is not the one of --listen
+    /// Host returned to clients by lookups, if it differs from that of --listen
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub(crate) advertised_host: Option<String>,
 
-    /// Address of the admin interface over HTTP: page, metrics, statistics, policies
+    /// Listen address of the HTTP admin API, status page and metrics
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     pub(crate) admin: SocketAddr,
 
@@ -75,7 +75,7 @@ pub(crate) struct Serve {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
 
-    /// Shards, one thread each
+    /// Number of shards, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
     pub(crate) shards: usize,
 
@@ -83,23 +83,23 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) pin: bool,
 
-    /// Moves topics from shards that are busy to those that are not
+    /// Moves topics from busy shards to less loaded ones
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) balance: bool,
 
-    /// When a message of a new topic counts as stored
+    /// Durability of new topics
     #[arg(long, value_enum, default_value_t = Durability::Synced)]
     pub(crate) durability: Durability,
 
-    /// Partitions of topics that clients make by asking how many they have; 0 makes such topics without
+    /// Partition count of automatically created topics; 0 leaves them unpartitioned
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = partitions, allow_negative_numbers = true)]
     pub(crate) default_partitions: u32,
 
-    /// How the disk is driven
+    /// Disk driver
     #[arg(long, value_enum, default_value_t = Disk::Auto)]
     pub(crate) disk: Disk,
 
-    /// Memory of each shard for the backlog of topics that are not on disk, bytes
+    /// Memory limit per shard for the backlog of in-memory topics, bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 
@@ -117,43 +117,43 @@ pub(crate) struct Serve {
     )]
     pub(crate) acked_tail_entries: u32,
 
-    /// Largest message, bytes
+    /// Maximum message size, bytes
     #[arg(long, value_name = "BYTES", default_value_t = pelton_wire::MESSAGE_BYTES_MAX, value_parser = message_bytes, allow_negative_numbers = true)]
     pub(crate) max_message_bytes: u32,
 
-    /// Connections of each shard; one more is closed at once
+    /// Maximum connections per shard; further ones are closed immediately
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) max_connections: u64,
 
-    /// Of them, connections from one address; 0 is any number
+    /// Maximum connections per shard from one IP address; 0 is unlimited
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) max_connections_per_address: u64,
 
-    /// A connection that has not said who it is after so long is closed, seconds
+    /// Time for a connection to complete its handshake, seconds
     #[arg(long, value_name = "S", default_value_t = 30, value_parser = short_seconds, allow_negative_numbers = true)]
     pub(crate) handshake_timeout_s: u64,
 
-    /// A silent connection is asked for a sign of life after so long, and closed after twice that, seconds
+    /// Idle time before a connection is pinged, seconds; it is closed after twice that
     #[arg(long, value_name = "S", default_value_t = 30, value_parser = short_seconds, allow_negative_numbers = true)]
     pub(crate) keep_alive_s: u64,
 
-    /// Certificate for TLS, with those up to its authority, PEM
+    /// TLS certificate chain, PEM
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
 
-    /// Its private key, PEM
+    /// TLS private key, PEM
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
 
-    /// Authorities of clients' certificates, PEM: TLS then asks for one, and its common name is a role
+    /// CA certificates, PEM; TLS then requires a client certificate, whose common name is the role
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_client_ca: Option<PathBuf>,
 
-    /// Secret that tokens are signed with (HS256, HS384, HS512), as `pelton token secret` makes it
+    /// Secret that verifies HS256, HS384 and HS512 tokens; create one with `pelton token secret`
     #[arg(long, value_name = "FILE")]
     pub(crate) token_secret: Option<PathBuf>,
 
-    /// Public key of tokens signed with RS256 or ES256, PEM or DER
+    /// Public key that verifies RS256 or ES256 tokens, PEM or DER
     #[arg(long, value_name = "FILE")]
     pub(crate) token_public_key: Option<PathBuf>,
 
@@ -165,23 +165,25 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "ISSUER", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) token_issuer: Option<String>,
 
-    /// Passwords, a line `user:hash` each, as `htpasswd -B` makes them; a user is a role
+    /// File of `user:hash` lines, as written by `htpasswd -B`; the user name is the role
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Roles that may do everything, with commas between them; * is every role
+    /// Comma-separated roles that have every right; * matches any role
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) superuser_roles: Vec<String>,
 }
 
-/// As it stands in a URL, before the port.
+/// Parses a host into its URL form, with brackets around an IPv6 address.
 fn host(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     match bare.unwrap_or(text).parse::<Ipv6Addr>() {
         Ok(address) => Ok(format!("[{address}]")),
-        Err(_) if !text.is_empty() && text.bytes().all(is_of_name) => Ok(text.to_owned()),
-        Err(_) => Err("give a name or an IP address without a port: each shard has its own".into()),
+        Err(_) if !text.is_empty() && text.bytes().all(is_name_byte) => Ok(text.to_owned()),
+        Err(_) => {
+            Err("expected a name or an IP address without a port: each shard has its own".into())
+        }
     }
 }
 
@@ -208,7 +210,7 @@ fn partitions(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(partitions) if partitions <= crate::catalog::PARTITIONS_MAX => Ok(partitions),
         _ => Err(format!(
-            "give a whole number, 0 to {}",
+            "expected an integer from 0 to {}",
             crate::catalog::PARTITIONS_MAX
         )),
     }
@@ -217,22 +219,22 @@ fn partitions(text: &str) -> Result<u32, String> {
 fn short_seconds(text: &str) -> Result<u64, String> {
     match text.parse() {
         Ok(seconds) if (1..=86_400).contains(&seconds) => Ok(seconds),
-        _ => Err("give a whole number, 1 to 86400 (a day)".into()),
+        _ => Err("expected an integer from 1 to 86400 (a day)".into()),
     }
 }
 
-/// What a segment and the protocol have room for, whatever is asked.
 fn segment_bytes(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
-        _ => Err("give a multiple of 4096 below 4294967296 (4 GiB)".into()),
+        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB)".into()),
     }
 }
 
+/// The upper bound fits both a default segment and a protocol frame.
 fn message_bytes(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),
-        _ => Err("give a whole number, 1024 to 50331648 (48 MiB)".into()),
+        _ => Err("expected an integer from 1024 to 50331648 (48 MiB)".into()),
     }
 }
 

@@ -5,25 +5,25 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use pelton_balance::simulate::scenarios;
 
-/// The worked example with divisible load, which is no scenario of the tables.
+/// The worked example with divisible load, which is not among the library's scenarios.
 pub(crate) const ISSUE: &str = "issue-18173";
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = HELP, after_help = "Your own loads and examples: pelton simulate --help")]
 pub(crate) struct Simulate {
-    /// What to play (default: S0)
+    /// Scenario to simulate (default: S0)
     #[arg(value_name = "SCENARIO", value_parser = scenario_parser(), conflicts_with = "input")]
     pub(crate) scenario: Option<String>,
 
-    /// Plays your own loads, from a TOML file
+    /// Simulates your own loads from a TOML file
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
 
-    /// Who decides what moves (default: pair-fill)
+    /// Balancing strategy (default: pair-fill)
     #[arg(long, value_name = "S", value_parser = strategy_parser())]
     pub(crate) strategy: Option<String>,
 
-    /// All strategies side by side
+    /// Compares all strategies
     #[arg(long, conflicts_with = "strategy")]
     pub(crate) compare: bool,
 
@@ -35,49 +35,55 @@ pub(crate) struct Simulate {
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Writes a picture of the load of each shard over the rounds
+    /// Writes a chart of each shard's load per round
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
 }
 
-/// In the order of the tables.
+/// Names and help texts, in the order of `Strategy::NAMES`.
 const STRATEGIES: [[&str; 2]; 11] = [
     [
         "threshold",
-        "a score with history against the mean; a random shard receives",
+        "sheds when a smoothed score exceeds the mean; a random shard receives",
     ],
-    ["threshold-fresh", "the same without history"],
+    ["threshold-fresh", "threshold without smoothing"],
     [
         "threshold-lower",
         "threshold, and the highest sheds when one is far under the mean",
     ],
-    ["uniform", "the highest message rate against the lowest"],
-    ["overload", "whoever is over 85 points sheds"],
+    [
+        "uniform",
+        "compares the highest message rate with the lowest",
+    ],
+    ["overload", "any shard above 85 points sheds"],
     [
         "multi-hit",
-        "distance from the mean in one round of 40 or five of 10, levels all",
+        "levels all shards after one round 40 from the mean, or five rounds 10 from it",
     ],
     [
         "multi-hit-3",
-        "three rounds of 10 over the mean, half the gap to the lowest",
+        "after three rounds 10 above the mean, moves half the gap to the lowest",
     ],
-    ["avg", "highest and lowest in pairs, half their gap"],
-    ["avg-0.2", "the same with a fifth of the gap"],
+    [
+        "avg",
+        "pairs the highest with the lowest and moves half their gap",
+    ],
+    ["avg-0.2", "avg with a fifth of the gap"],
     [
         "transfer",
         "deviation of averaged scores, small units first, with swaps",
     ],
     [
         "pair-fill",
-        "pairs decide when, all under the mean are filled; reports hot units",
+        "triggers on pair gaps and fills all shards below the mean; reports hot units",
     ],
 ];
 
 const HELP: &str = "\
 Your own loads, --input loads.toml:
   title = \"orders is hot\"    # optional, as are the next two
-  rounds = 240               # how long to play
-  report_lag = 0             # rounds that a report is old when it is used
+  rounds = 240               # length of the simulation
+  report_lag = 0             # age of load reports, in rounds
 
   [[shard]]                  # one for each shard
   units = [40, 20.5, 2]      # load of each of its topics, in points
@@ -91,8 +97,8 @@ Your own loads, --input loads.toml:
   first_round = 10
   rounds = 3
 
-  # [noise]                  # instead of a spike: all that a shard carries, times
-  # amplitude = 0.2          # 0.8 to 1.2, by chance and anew in each round
+  # [noise]                  # instead of a spike: scales each shard's load by
+  # amplitude = 0.2          # a random factor from 0.8 to 1.2 in each round
 
 Examples:
   pelton simulate issue-18173
@@ -100,9 +106,9 @@ Examples:
   pelton simulate S2b --strategy multi-hit --svg s2b.svg
   pelton simulate --input loads.toml --compare --json all.json";
 
-/// Every scenario, with its title as help: what `--help` lists.
+/// Returns the name and title of every scenario.
 pub(crate) fn names() -> Vec<[String; 2]> {
-    let issue = "pulsar#18173 step by step: history moves 182 points for a problem of 40";
+    let issue = "pulsar#18173 step by step: history moves 182 points for an excess of 40";
     let issue = [ISSUE.into(), issue.into()];
     let named = scenarios().into_iter().map(|s| [s.name, s.title]);
     [issue].into_iter().chain(named).collect()
@@ -114,9 +120,9 @@ fn scenario_parser() -> PossibleValuesParser {
 }
 
 fn strategy_parser() -> PossibleValuesParser {
-    let wrong = PossibleValue::new("avg-pair-keyed").hide(true);
+    let hidden = PossibleValue::new("avg-pair-keyed").hide(true);
     let named = STRATEGIES.map(|[name, help]| PossibleValue::new(name).help(help));
-    PossibleValuesParser::new(named.into_iter().chain([wrong]))
+    PossibleValuesParser::new(named.into_iter().chain([hidden]))
 }
 
 #[cfg(test)]

@@ -15,20 +15,20 @@ pub(crate) struct Token {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Writes a new secret to a file that is not there yet, for its owner alone
+    /// Writes a random secret to a new file that only its owner can read
     Secret {
-        /// The file
+        /// File to create
         file: PathBuf,
     },
     /// Prints a token
     Create {
-        /// File of the secret
+        /// Secret file
         #[arg(long, value_name = "FILE")]
         secret: PathBuf,
-        /// Who has the token
+        /// Role that the token authenticates
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         role: String,
-        /// It holds for so long; without it for ever
+        /// Lifetime in seconds (default: no expiry)
         #[arg(long, value_name = "S", value_parser = at_least_1, allow_negative_numbers = true)]
         seconds: Option<u64>,
         /// The token's audience (aud), for a server with --token-audience

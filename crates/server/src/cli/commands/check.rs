@@ -1,4 +1,4 @@
-//! `pelton check`: what the machine offers an engine.
+//! `pelton check`: reports whether the host is suitable for an engine.
 
 use std::{
     fmt::Write as _,
@@ -12,21 +12,21 @@ use pelton_load::units;
 
 use crate::cli::{
     args::Check,
-    outcome::{Failure, print},
+    outcome::{CliError, print},
 };
 
-/// Long enough for a steady median of the disk's sync.
+/// Long enough for a stable median of the sync latency.
 const PROBE: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(check: &Check) -> Result<(), Failure> {
+pub(crate) fn run(check: &Check) -> Result<(), CliError> {
     if !check.dir.is_dir() {
-        return Err(Failure::Error(format!(
-            "checking {} failed: it is no directory; name one with --dir DIR",
+        return Err(CliError::Failed(format!(
+            "checking {} failed: not a directory; specify one with --dir DIR",
             check.dir.display()
         )));
     }
     if !check.no_probe {
-        may_write(&check.dir)?;
+        check_writable(&check.dir)?;
     }
     let probe = (!check.no_probe).then_some(PROBE);
     let report = pelton::host_report(Some(&check.dir), check.shards, probe);
@@ -40,7 +40,7 @@ pub(crate) fn run(check: &Check) -> Result<(), Failure> {
     report
         .facts
         .iter()
-        .for_each(|fact| line(&mut out, fact, width));
+        .for_each(|fact| write_fact(&mut out, fact, width));
     let count = |verdict| {
         report
             .facts
@@ -49,41 +49,36 @@ pub(crate) fn run(check: &Check) -> Result<(), Failure> {
             .count()
     };
     let (failed, warned) = (count(FactVerdict::Fail), count(FactVerdict::Warn));
-    let _ = match (failed, warned) {
-        (0, 0) => writeln!(out, "\nThis machine has all an engine wants."),
+    let _ = match (failed as u64, warned as u64) {
+        (0, 0) => writeln!(out, "\nAll checks passed."),
         (0, n) => writeln!(
             out,
-            "\nAn engine runs here; {} above could be better.",
-            units::many(n as u64, "line")
+            "\nPelton can run here, with {}.",
+            units::many(n, "warning")
         ),
-        (n, _) => writeln!(
-            out,
-            "\nMissing: {} above {} to an engine.",
-            units::many(n as u64, "line"),
-            if n == 1 { "matters" } else { "matter" }
-        ),
+        (n, _) => writeln!(out, "\n{} failed.", units::many(n, "check")),
     };
     print(&out)?;
     match failed {
         0 => Ok(()),
-        _ => Err(Failure::Told),
+        _ => Err(CliError::Reported),
     }
 }
 
-/// One line for what would fail each measurement in its own words.
-fn may_write(dir: &Path) -> Result<(), Failure> {
+/// Fails once for a read-only directory, which would otherwise fail every measurement separately.
+fn check_writable(dir: &Path) -> Result<(), CliError> {
     let path = dir.join(format!(".pelton-check-{}", std::process::id()));
-    let made = OpenOptions::new().write(true).create_new(true).open(&path);
-    made.and_then(|_| fs::remove_file(&path)).map_err(|error| {
-        Failure::Error(format!(
-            "checking {} failed: no file can be made in it ({error}); name a directory that you may \
-             write to with --dir DIR, or leave the measurement out with --no-probe",
+    let created = OpenOptions::new().write(true).create_new(true).open(&path);
+    created.and_then(|_| fs::remove_file(&path)).map_err(|error| {
+        CliError::Failed(format!(
+            "checking {} failed: cannot create a file ({error}); choose a writable directory with \
+             --dir DIR, or skip the measurement with --no-probe",
             dir.display()
         ))
     })
 }
 
-fn line(out: &mut String, fact: &Fact, width: usize) {
+fn write_fact(out: &mut String, fact: &Fact, width: usize) {
     let (word, colour) = match fact.verdict {
         FactVerdict::Ok => ("ok  ", "\x1b[32m"),
         FactVerdict::Warn => ("warn", "\x1b[33m"),

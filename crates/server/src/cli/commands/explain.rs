@@ -1,4 +1,4 @@
-//! `pelton explain`: asks a server why subscriptions get nothing now.
+//! `pelton explain`: shows why a server's subscriptions are not receiving messages.
 
 use std::io;
 use std::path::Path;
@@ -15,14 +15,13 @@ use serde::Deserialize;
 use tokio::{net::TcpStream, time};
 
 use crate::cli::args::Explain;
-use crate::cli::outcome::{Failure, print};
+use crate::cli::outcome::{CliError, print};
 
-/// For the whole answer.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// The time limit for the whole request.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A subscription that waits.
 #[derive(Debug, Deserialize)]
-struct Explained {
+struct WaitingSubscription {
     topic: String,
     subscription: String,
     #[serde(rename = "type")]
@@ -38,57 +37,57 @@ struct Reason {
     text: String,
 }
 
-/// What the server says of the time and of everything that waits.
+/// The body of `/pelton/explain`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct Report {
     now_unix_ms: u64,
-    waiting: Vec<Explained>,
+    waiting: Vec<WaitingSubscription>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Refused {
+struct ErrorBody {
     reason: String,
 }
 
-pub(crate) fn run(asked: &Explain) -> Result<(), Failure> {
+pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
     let mut path = "/pelton/explain".to_owned();
-    if let Some(topic) = &asked.topic {
+    if let Some(topic) = &args.topic {
         path += &format!("?topic={}", utf8_percent_encode(topic, NON_ALPHANUMERIC));
     }
-    if let Some(name) = &asked.subscription {
+    if let Some(name) = &args.subscription {
         path += &format!(
             "&subscription={}",
             utf8_percent_encode(name, NON_ALPHANUMERIC)
         );
     }
-    let token = asked.token.as_deref().map(read_token).transpose()?;
-    let (status, text) = fetch(&asked.url, &path, token.as_deref()).map_err(|error| {
-        Failure::Error(format!(
-            "asking {} failed: {error}; name the http:// address that `pelton serve` prints with --url",
-            asked.url
+    let token = args.token.as_deref().map(read_token).transpose()?;
+    let (status, text) = fetch(&args.url, &path, token.as_deref()).map_err(|error| {
+        CliError::Failed(format!(
+            "request to {} failed: {error}; set --url to the http:// address that `pelton serve` prints",
+            args.url
         ))
     })?;
     if !status.is_success() {
-        return Err(refused(&asked.url, status, &text));
+        return Err(http_error(&args.url, status, &text));
     }
-    if asked.json {
+    if args.json {
         return print(&(text + "\n"));
     }
-    let answer: Answer = serde_json::from_str(&text).map_err(|error| {
-        let url = &asked.url;
-        Failure::Error(format!(
-            "{url} answers what no pelton does: {error}; name another with --url"
+    let report: Report = serde_json::from_str(&text).map_err(|error| {
+        let url = &args.url;
+        CliError::Failed(format!(
+            "{url} sent an unexpected response: {error}; check --url"
         ))
     })?;
-    print(&told(&answer))
+    print(&render(&report))
 }
 
 /// Reads a file that contains one token.
-fn read_token(path: &Path) -> Result<String, Failure> {
+fn read_token(path: &Path) -> Result<String, CliError> {
     let fail = |reason: String| {
         let path = path.display();
-        Failure::Error(format!(
+        CliError::Failed(format!(
             "reading the token from {path} failed: {reason}; give --token a file with one token"
         ))
     };
@@ -112,33 +111,33 @@ fn read_token(path: &Path) -> Result<String, Failure> {
     Ok(token.to_owned())
 }
 
-fn refused(url: &str, status: StatusCode, body: &str) -> Failure {
-    let Ok(Refused { reason }) = serde_json::from_str(body) else {
-        return Failure::Error(format!(
-            "{url} answers what no pelton does: {status}; name another with --url"
+fn http_error(url: &str, status: StatusCode, body: &str) -> CliError {
+    let Ok(ErrorBody { reason }) = serde_json::from_str(body) else {
+        return CliError::Failed(format!(
+            "{url} sent an unexpected response: {status}; check --url"
         ));
     };
     let remedy = match status {
         StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => {
-            "check the name, or leave it out to see all that waits"
+            "check the name, or omit it to list all waiting subscriptions"
         }
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "name the file of a token with --token",
-        _ => "ask again later",
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "pass a token file with --token",
+        _ => "try again later",
     };
-    Failure::Error(format!("asking {url} failed: {reason}; {remedy}"))
+    CliError::Failed(format!("request to {url} failed: {reason}; {remedy}"))
 }
 
-fn told(answer: &Answer) -> String {
+fn render(report: &Report) -> String {
     let mut text = String::new();
-    for one in &answer.waiting {
-        text += &format!("{}  {}  {}\n", one.topic, one.subscription, one.kind);
+    for sub in &report.waiting {
+        text += &format!("{}  {}  {}\n", sub.topic, sub.subscription, sub.kind);
         for Reason {
             kind,
             since_unix_ms,
             text: why,
-        } in &one.reasons
+        } in &sub.reasons
         {
-            let seconds = answer.now_unix_ms.saturating_sub(*since_unix_ms) as f64 / 1e3;
+            let seconds = report.now_unix_ms.saturating_sub(*since_unix_ms) as f64 / 1e3;
             text += &format!("    {kind:<20} for {seconds:.1} s: {why}\n");
         }
     }
@@ -151,14 +150,14 @@ fn told(answer: &Answer) -> String {
 fn fetch(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCode, String)> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_io().enable_time().build()?;
-    let answer = runtime.block_on(async { time::timeout(ANSWER_MAX, get(url, path, token)).await });
-    answer.map_err(|_| io::Error::other(format!("no answer in {} s", ANSWER_MAX.as_secs())))?
+    let report = runtime.block_on(async { time::timeout(TIMEOUT, get(url, path, token)).await });
+    report.map_err(|_| io::Error::other(format!("no response within {} s", TIMEOUT.as_secs())))?
 }
 
 async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCode, String)> {
     let uri: Uri = url.parse().map_err(io::Error::other)?;
     let Some(authority) = uri.authority().filter(|_| uri.scheme_str() == Some("http")) else {
-        return Err(io::Error::other("it is not of the form http://HOST:PORT"));
+        return Err(io::Error::other("expected http://HOST:PORT"));
     };
     let port = authority.port_u16().unwrap_or(80);
     let socket = TcpStream::connect((authority.host().trim_matches(['[', ']']), port)).await?;
@@ -172,7 +171,7 @@ async fn get(url: &str, path: &str, token: Option<&str>) -> io::Result<(StatusCo
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(io::Error::other)?;
-    // It ends with the answer, or with the time for it.
+    // The task is dropped with the runtime.
     let _connection = tokio::spawn(connection);
     let response = sender.send_request(request).await;
     let response = response.map_err(io::Error::other)?;
@@ -187,13 +186,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_is_a_line_with_how_long_it_has_held() {
-        let answer = r#"{"nowUnixMs":10500,"waiting":[
+    fn each_reason_is_printed_with_its_duration() {
+        let report = r#"{"nowUnixMs":10500,"waiting":[
             {"topic":"t","subscription":"a","type":"Shared","reasons":[
                 {"kind":"no_permits","sinceUnixMs":8000,"text":"ask for more","owed":1}]},
             {"topic":"t","subscription":"b","type":"Exclusive","reasons":[]}]}"#;
-        let answer: Answer = serde_json::from_str(answer).unwrap();
+        let report: Report = serde_json::from_str(report).unwrap();
         let line = "t  a  Shared\n    no_permits           for 2.5 s: ask for more\n";
-        assert_eq!(told(&answer), format!("{line}t  b  Exclusive\n"));
+        assert_eq!(render(&report), format!("{line}t  b  Exclusive\n"));
     }
 }

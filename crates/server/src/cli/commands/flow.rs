@@ -1,25 +1,25 @@
-//! `pelton bench flow`: shows the scenes of exact flow control.
+//! `pelton bench flow`: demonstrates exact flow control.
 
 use pelton_load::FlowOptions;
 
-use super::bench::watched;
+use super::bench::with_progress;
 use crate::cli::{
     args::Flow,
-    outcome::{Failure, print},
+    outcome::{CliError, print},
 };
 
-pub(crate) fn run(flow: &Flow) -> Result<(), Failure> {
+pub(crate) fn run(flow: &Flow) -> Result<(), CliError> {
     let options = FlowOptions {
         scene: flow.scene,
         dir: flow.dir.clone(),
     };
-    let report = watched(|watch| pelton_load::flow(&options, watch))?;
+    let report = with_progress(|watch| pelton_load::flow(&options, watch))?;
     match flow.json {
         true => print(&report.json())?,
         false => print(&report.table())?,
     }
     match report.holds() {
         true => Ok(()),
-        false => Err(Failure::Told),
+        false => Err(CliError::Reported),
     }
 }

@@ -14,9 +14,9 @@ use pelton::{
 use pelton_load::units;
 use pelton_wire::{Batch, Compression, Entry};
 
-use crate::cli::outcome::{Failure, print, printed};
+use crate::cli::outcome::{CliError, check_stdout, print};
 
-/// Ranges of entries shown per topic; a scattered backlog has thousands.
+/// The most entry ranges shown per topic. A scattered backlog has thousands.
 const RUNS_SHOWN: usize = 20;
 
 /// Bytes shown of a key or payload.
@@ -28,39 +28,39 @@ const GREEN: &str = "\x1b[32m";
 const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
 
-pub(crate) fn verify(dir: &Path) -> Result<(), Failure> {
+pub(crate) fn verify(dir: &Path) -> Result<(), CliError> {
     let report = inspect::verify(dir).map_err(|error| unreadable(dir, error))?;
-    print(&text(&report))?;
+    print(&render(&report))?;
     match report.is_sound() {
         true => Ok(()),
-        false => Err(Failure::Told),
+        false => Err(CliError::Reported),
     }
 }
 
-pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), Failure> {
-    let mut left = limit.unwrap_or(u64::MAX);
+pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), CliError> {
+    let mut remaining = limit.unwrap_or(u64::MAX);
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut wrote = Ok(());
+    let mut written = Ok(());
     let mut each = |entry: DumpedEntry<'_>| {
-        if left == 0 {
+        if remaining == 0 {
             return ControlFlow::Break(());
         }
-        left -= 1;
-        wrote = entry_lines(&mut out, &entry);
-        match &wrote {
+        remaining -= 1;
+        written = entry_lines(&mut out, &entry);
+        match &written {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
     };
     let report = inspect::dump(dir, &mut each).map_err(|error| unreadable(dir, error))?;
-    printed(wrote.and_then(|()| out.flush()))?;
+    check_stdout(written.and_then(|()| out.flush()))?;
     drop(out);
     let damaged = report
         .shards
         .iter()
         .find_map(|shard| shard.error.as_ref().map(|e| (shard, e)));
     if let Some((shard, error)) = damaged {
-        return Err(Failure::Error(format!(
+        return Err(CliError::Failed(format!(
             "reading {} stopped: {error}; see pelton log verify {}",
             shard.dir.display(),
             dir.display()
@@ -69,14 +69,14 @@ pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn unreadable(dir: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::Error(format!(
+fn unreadable(dir: &Path, error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(format!(
         "reading the data directory {} failed: {error}; nothing was changed",
         dir.display()
     ))
 }
 
-fn text(report: &DirReport) -> String {
+fn render(report: &DirReport) -> String {
     let mut out = String::new();
     for shard in &report.shards {
         shard_lines(&mut out, shard);
@@ -84,17 +84,17 @@ fn text(report: &DirReport) -> String {
     if report.metadata_missing {
         let _ = writeln!(
             out,
-            "{RED}MISSING{PLAIN}: meta.redb, which names the topics: without it an open is refused"
+            "{RED}MISSING{PLAIN}: meta.redb, which names the topics: the directory cannot be opened without it"
         );
     }
     let _ = match report.is_sound() {
         true => writeln!(
             out,
-            "{GREEN}sound{PLAIN}: all that was promised is there and readable"
+            "{GREEN}sound{PLAIN}: all confirmed data is present and readable"
         ),
         false => writeln!(
             out,
-            "{RED}NOT SOUND{PLAIN}: keep a copy of the directory before anything is done to it"
+            "{RED}NOT SOUND{PLAIN}: back up the directory before changing it"
         ),
     };
     out
@@ -117,8 +117,8 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
         return;
     }
     let stop = match found.clean {
-        true => "stopped in an orderly way",
-        false => "not stopped in an orderly way, or still running",
+        true => "shut down cleanly",
+        false => "not shut down cleanly, or still running",
     };
     let _ = writeln!(
         out,
@@ -129,20 +129,20 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
         let _ = writeln!(
             out,
             "  {YELLOW}torn end{PLAIN} in {segment} at byte {offset}: a commit that was never \
-             receipted; the next open cuts it"
+             confirmed; the next open truncates it"
         );
     }
     if !shard.repairs.is_empty() {
         let _ = writeln!(
             out,
-            "  the next open has {} to do: it syncs, cuts or zeroes what a commit left",
+            "  the next open will apply {} (sync, truncate or zero) for an unfinished commit",
             units::many(shard.repairs.len() as u64, "repair")
         );
     }
     if let Some(reached) = found.reached {
         let _ = writeln!(
             out,
-            "  {RED}MISSING{PLAIN}: its end, or all of it: the log ends at block {} and had reached \
+            "  {RED}MISSING{PLAIN}: the log ends at block {} but had reached \
              block {reached}",
             found.end
         );
@@ -180,7 +180,7 @@ fn topic_lines(out: &mut String, topic: &TopicLog) {
     }
     let mut previous = None;
     for run in topic.runs.iter().take(RUNS_SHOWN) {
-        // Within a ledger a gap is what was acked before its neighbours, or is bad (named below).
+        // A gap within a ledger holds entries that were acked out of order or are damaged.
         let gap = if previous == Some(run.first.ledger) {
             ", after a gap"
         } else {
@@ -195,7 +195,7 @@ fn topic_lines(out: &mut String, topic: &TopicLog) {
         );
     }
     if topic.runs.len() > RUNS_SHOWN {
-        let _ = writeln!(out, "    and {} ranges more", topic.runs.len() - RUNS_SHOWN);
+        let _ = writeln!(out, "    and {} more ranges", topic.runs.len() - RUNS_SHOWN);
     }
     for bad in topic.bad.iter().take(RUNS_SHOWN) {
         let _ = writeln!(
@@ -207,7 +207,7 @@ fn topic_lines(out: &mut String, topic: &TopicLog) {
     if topic.bad.len() > RUNS_SHOWN {
         let _ = writeln!(
             out,
-            "    {RED}BAD{PLAIN}: and {} entries more",
+            "    {RED}BAD{PLAIN}: and {} more entries",
             topic.bad.len() - RUNS_SHOWN
         );
     }
@@ -217,18 +217,18 @@ fn topic_lines(out: &mut String, topic: &TopicLog) {
             |name| format!("{name:?}"),
         );
         let acked = cursor.mark_delete.map_or_else(
-            || "nothing acked in a row".to_owned(),
+            || "no mark-delete position".to_owned(),
             |at| format!("acked through ledger {} entry {}", at.ledger, at.entry),
         );
         let _ = writeln!(
             out,
-            "    subscription {name}: {acked}, {} beyond, {} in part",
+            "    subscription {name}: {acked}, {} beyond, {} partly acked",
             cursor.acked_beyond, cursor.partly_acked
         );
     }
 }
 
-/// One line per entry, one more per message.
+/// Writes one line for the entry and one for each of its messages.
 fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> {
     let meta = entry.meta;
     write!(
@@ -255,18 +255,18 @@ fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> 
         }
     }
     if !entry.properties.is_empty() {
-        write!(out, " properties {}", shown(entry.properties))?;
+        write!(out, " properties {}", preview(entry.properties))?;
     }
     writeln!(out)?;
     body_lines(out, entry.body)
 }
 
 fn body_lines(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
-    // The server stores no entry without its checksum: that tells the two framings apart.
+    // The server always stores a checksum, which distinguishes its entries from the library's.
     if let Ok(entry) = Entry::received(body)
         && entry.checksum.is_some()
     {
-        return served_lines(out, &entry);
+        return pulsar_entry_lines(out, &entry);
     }
     let mut messages = Messages::of(body);
     for message in messages.by_ref() {
@@ -275,20 +275,19 @@ fn body_lines(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
     if !messages.intact() {
         writeln!(
             out,
-            "  the rest of the body is no message of this engine's framing"
+            "  the rest of the body is not in a known message format"
         )?;
     }
     Ok(())
 }
 
-/// Of an entry as a client of the server sent it.
-fn served_lines(out: &mut impl Write, entry: &Entry<'_>) -> io::Result<()> {
+fn pulsar_entry_lines(out: &mut impl Write, entry: &Entry<'_>) -> io::Result<()> {
     let (metadata, payload) = (&entry.metadata, entry.payload);
     if metadata.encryption_keys.into_iter().next().is_some() {
-        return writeln!(out, "  encrypted: {}", shown(payload));
+        return writeln!(out, "  encrypted: {}", preview(payload));
     }
     if metadata.payload_compression() != Some(Compression::None) {
-        return writeln!(out, "  compressed: {}", shown(payload));
+        return writeln!(out, "  compressed: {}", preview(payload));
     }
     if !metadata.is_batch() {
         return message_line(out, metadata.partition_key, payload);
@@ -304,12 +303,12 @@ fn served_lines(out: &mut impl Write, entry: &Entry<'_>) -> io::Result<()> {
 
 fn message_line(out: &mut impl Write, key: Option<&[u8]>, payload: &[u8]) -> io::Result<()> {
     match key {
-        Some(key) => writeln!(out, "  {} -> {}", shown(key), shown(payload)),
-        None => writeln!(out, "  {}", shown(payload)),
+        Some(key) => writeln!(out, "  {} -> {}", preview(key), preview(payload)),
+        None => writeln!(out, "  {}", preview(payload)),
     }
 }
 
-fn shown(bytes: &[u8]) -> String {
+fn preview(bytes: &[u8]) -> String {
     let (start, rest) = bytes.split_at(bytes.len().min(TEXT_SHOWN));
     match rest.len() {
         0 => format!("\"{}\"", start.escape_ascii()),
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_of_the_server_sent_is_shown_message_by_message() {
+    fn pulsar_entries_are_dumped_message_by_message() {
         let mut metadata = MessageMetadata {
             partition_key: Some(b"k"),
             ..MessageMetadata::default()
@@ -350,7 +349,7 @@ mod tests {
 
     #[test]
     fn long_and_binary_payloads_are_shown_in_one_short_line() {
-        assert_eq!(shown(b"a\n\xff"), "\"a\\n\\xff\"");
-        assert!(shown(&[b'x'; 1_000]).ends_with("x\" and 840 bytes"));
+        assert_eq!(preview(b"a\n\xff"), "\"a\\n\\xff\"");
+        assert!(preview(&[b'x'; 1_000]).ends_with("x\" and 840 bytes"));
     }
 }

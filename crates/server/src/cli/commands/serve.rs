@@ -1,86 +1,58 @@
-//! `pelton serve`: opens the engine, listens, and ends in order at a signal.
+//! `pelton serve`: runs a server until it receives a stop signal.
 
-use std::io::{self, Read as _};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
-use pelton_shard::broker::Retention;
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
 use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, log};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::{flag, low_level::pipe};
 
-use crate::admin;
 use crate::auth::SecurityOptions;
 use crate::cli::args::Serve;
 use crate::cli::config;
 use crate::cli::logging::{self, LogFormat};
-use crate::cli::outcome::{Failure, print};
-use crate::server::{Entrances, Server, Serving};
+use crate::cli::outcome::{CliError, print};
+use crate::cli::signals::{Signal, Signals};
+use crate::server::{BoundServer, Server, Serving, StartError, engine_options};
 use crate::state::Limits;
 
-/// How long connections have to take what they are owed, and how long the engine has to end.
-const DRAIN: Duration = Duration::from_secs(5);
+/// The time for connections to drain, and then for the engine to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn run(flags: &Serve) -> Result<(), Failure> {
-    let serve = &config::in_force(flags)?;
+pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
+    let serve = &config::load(flags)?;
     if serve.print_config {
-        return print(&config::printed(serve)?);
+        return print(&config::to_toml(serve)?);
     }
     let _flush = logging::init(serve.log_level, serve.log_format);
     match serve_until_signal(serve) {
         // A log collector expects nothing but JSON.
-        Err(Failure::Error(line)) if serve.log_format == LogFormat::Json => {
+        Err(CliError::Failed(line)) if serve.log_format == LogFormat::Json => {
             log!(ERROR, "fatal", "{line}");
-            Err(Failure::Told)
+            Err(CliError::Reported)
         }
         result => result,
     }
 }
 
-fn serve_until_signal(serve: &Serve) -> Result<(), Failure> {
-    let mut signals = Signals::watch().map_err(|error| {
-        let text =
-            format!("watching for SIGTERM failed: {error}; run it where signals are handled");
-        Failure::Error(text)
-    })?;
-    // Before the engine: to open a directory with more shards cannot be undone.
-    let serving = serving(serve);
-    let entrances = Entrances::take(&serving, Clock::new()).map_err(Failure::Error)?;
-    let (admin, admin_port) = std::net::TcpListener::bind(serve.admin)
-        .and_then(|it| Ok((it.local_addr()?, it)))
-        .map_err(|error| Failure::Error(format!("cannot listen on {}: {error}", serve.admin)))?;
-    let runtime = pelton_shard::open(EngineOptions {
-        dir: Some(serve.data.clone()),
-        shards: serve.shards,
-        disk: serve.disk.into(),
-        pin: serve.pin,
-        log: log_options(serve)?,
-        unclaimed: UNCLAIMED,
-        acked_tail_entries: serve.acked_tail_entries.into(),
-        format: crate::pulsar::entry_format::PULSAR,
-        ..EngineOptions::default()
-    })
-    .map_err(|error| Failure::Error(not_opened(&error, &serve.data)))?;
-    let started = Server::start_at(entrances, &runtime, &serving);
-    let server = started.map_err(Failure::Error)?;
-    let _admin: admin::AdminHandle =
-        admin::start(admin_port, Arc::clone(server.shared()), runtime.clock())
-            .map_err(Failure::error)?;
+fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
+    let mut signals = Signals::register()?;
+    let options = server_options(serve);
+    let limits = options.limits;
+    let mut bound = BoundServer::bind(options, Clock::new())?;
+    let admin = bound.bind_admin(serve.admin)?;
+    let runtime = open_engine(serve, &limits)?;
+    let server = bound.start(&runtime)?;
     if runtime.shards() > 1 {
         let rounds = match serve.balance {
             true => Rounds::Act,
-            // A topic too hot for its shard is explained and counted all the same.
+            // Hot topics are still reported and counted.
             false => Rounds::Watch,
         };
-        runtime.balancer().map_err(Failure::error)?.run(rounds);
+        runtime.balancer().map_err(CliError::failed)?.run(rounds);
     }
-    warn_of_others(serve, &server);
+    warn_of_insecure_ports(serve, &server);
     let urls = [server.urls(), server.tls_urls()].concat().join(" ");
     let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
     log!(
@@ -92,94 +64,124 @@ fn serve_until_signal(serve: &Serve) -> Result<(), Failure> {
         log!(DEBUG, "engine_note", "{note}");
     }
     print(&format!("ready: {urls} http://{admin}\n"))?;
-    while signals.wait().map_err(Failure::error)? == Signal::Reload {
+    while signals.wait()? == Signal::Reload {
         match server.reload() {
             Ok(()) => log!(
                 INFO,
                 "reloaded",
-                "certificates, keys and passwords were read again"
+                "certificates, keys and passwords were reloaded"
             ),
-            Err(why) => log!(ERROR, "reload_failed", "nothing was changed: {why}"),
+            Err(error) => log!(ERROR, "reload_failed", "nothing was changed: {error}"),
         }
     }
-    end(&server, &runtime)
+    log!(INFO, "stopping", "shutting down");
+    let report = server.shutdown(&runtime, SHUTDOWN_TIMEOUT);
+    print(&format!("{report}\n"))?;
+    match report.clean {
+        true => Ok(()),
+        false => Err(CliError::Reported),
+    }
 }
 
-/// With remedies of the command line, where the engine names those of its API.
-fn not_opened(error: &OpenError, dir: &Path) -> String {
-    let (text, dir) = (error.to_string(), dir.display());
+fn open_engine(serve: &Serve, limits: &Limits) -> Result<Runtime, CliError> {
+    let options = EngineOptions {
+        dir: Some(serve.data.clone()),
+        shards: serve.shards,
+        disk: serve.disk.into(),
+        pin: serve.pin,
+        acked_tail_entries: serve.acked_tail_entries.into(),
+        log: LogOptions {
+            segment_bytes: serve.segment_bytes.into(),
+            memory_backlog_bytes: serve.memory_backlog_bytes,
+            ..LogOptions::default()
+        },
+        ..EngineOptions::default()
+    };
+    let options = engine_options(options, limits).map_err(|error| {
+        CliError::Usage(format!(
+            "--segment-bytes must be at least {} for --max-message-bytes {}",
+            error.min_bytes, serve.max_message_bytes
+        ))
+    })?;
+    pelton_shard::open(options)
+        .map_err(|error| CliError::Failed(describe_open_error(&error, &serve.data)))
+}
+
+impl From<StartError> for CliError {
+    fn from(error: StartError) -> CliError {
+        let remedy = match &error {
+            StartError::Listen { .. } => {
+                "free the port, or change --listen, --listen-tls or --shard-port-base"
+            }
+            StartError::ListenAdmin { .. } => "free the port, or change --admin",
+            StartError::Catalog(cause) => match cause.kind() {
+                ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+                    "restore it from a copy, or move it away and set those again: it holds no messages"
+                }
+                _ => "check that the disk has space and that the file is readable and writable",
+            },
+            _ => return CliError::failed(error),
+        };
+        CliError::Failed(format!("{error}; {remedy}"))
+    }
+}
+
+/// Describes an error with command-line remedies in place of the library's.
+fn describe_open_error(error: &OpenError, data: &Path) -> String {
+    let data = data.display();
     match error {
         OpenError::TooFewShards { found, asked } => format!(
-            "{dir} holds {found} shards: serve it with --shards {found} or more, not {asked}"
+            "{data} holds {found} shards: serve it with --shards {found} or more, not {asked}"
         ),
-        OpenError::Recover {
-            source: RecoverError::Missing { .. } | RecoverError::Short { .. },
-            ..
-        } => {
-            let why = text.rsplit_once("; ").map_or(text.as_str(), |(why, _)| why);
+        OpenError::Recover { dir, source } => {
+            let cause = match source {
+                RecoverError::Missing { segments } => {
+                    let files = Vec::from_iter(segments.iter().map(ToString::to_string)).join(", ");
+                    format!("segments with live entries are missing: {files}")
+                }
+                RecoverError::Short { found, reached } => format!(
+                    "the log ends at block {found} but had reached block {reached}, so files were truncated or removed"
+                ),
+                _ => return error.to_string(),
+            };
             format!(
-                "{why}; put them back from a copy, or see what is left with `pelton log dump {dir}`"
+                "recover {}: {cause}; restore them from a copy, or see what is left with `pelton log dump {data}`",
+                dir.display()
             )
         }
-        OpenError::Driver(_) => text.replace("PELTON_DISK=auto", "--disk auto"),
-        _ => text,
+        OpenError::Driver(error) => format!(
+            "io_uring is unavailable: {}; {}, or use --disk auto",
+            error.why, error.remedy
+        ),
+        _ => error.to_string(),
     }
 }
 
-/// Lines about addresses that others can reach, and that ask for nothing or say it to everybody.
-fn warn_of_others(serve: &Serve, server: &Server) {
+/// Warns of remotely reachable ports that lack authentication or encryption.
+fn warn_of_insecure_ports(serve: &Serve, server: &Server) {
     let has_tls = serve.tls_cert.is_some();
     let tls = has_tls.then_some((serve.listen_tls, true));
-    // The admin interface takes TLS on its one port, and from others nothing else.
+    // With a certificate, the admin port requires TLS from remote clients.
     let ports = [(serve.listen, false), (serve.admin, has_tls)];
-    for (address, is_sealed) in ports.into_iter().chain(tls) {
-        let what = match (server.asks(), is_sealed) {
+    for (address, is_encrypted) in ports.into_iter().chain(tls) {
+        let risk = match (server.requires_auth(), is_encrypted) {
             _ if address.ip().is_loopback() => continue,
-            (false, _) => "asks nobody who they are",
-            (true, false) => "takes tokens and passwords in the clear",
+            (false, _) => "does not authenticate clients",
+            (true, false) => "accepts tokens and passwords without TLS",
             (true, true) => continue,
         };
         log!(
             WARN,
             "insecure_listener",
-            "{address} is open to others, and {what}"
+            "{address} is reachable from other hosts and {risk}"
         );
     }
 }
 
-/// Clients often send first and subscribe then, from the earliest message on: Apache Pulsar lets go of
-/// nothing for the first ten minutes.
-const UNCLAIMED: Retention = Retention {
-    retention_time_in_minutes: 10,
-    retention_size_in_mb: 1_024,
-};
-
-/// What a stored message needs beside its own bytes: its metadata, and the framing of the log.
-const FRAMING_BYTES: u32 = 16 << 10;
-
-fn log_options(serve: &Serve) -> Result<LogOptions, Failure> {
-    // An entry cannot span segments, and publishing leaves a quarter of one, up to 1 MiB, to acks.
-    let needed = (serve.max_message_bytes / 3 * 4 + 4 * FRAMING_BYTES)
-        .min(serve.max_message_bytes + (2 << 20))
-        .next_multiple_of(4_096);
-    if serve.segment_bytes < needed {
-        return Err(Failure::Usage(format!(
-            "--segment-bytes must be at least {needed} for --max-message-bytes {}",
-            serve.max_message_bytes
-        )));
-    }
-    Ok(LogOptions {
-        segment_bytes: serve.segment_bytes.into(),
-        memory_backlog_bytes: serve.memory_backlog_bytes,
-        entry_bytes_max: serve.max_message_bytes + FRAMING_BYTES,
-        ..LogOptions::default()
-    })
-}
-
-fn serving(serve: &Serve) -> Serving {
+fn server_options(serve: &Serve) -> Serving {
     Serving {
         addresses: addresses(serve, serve.listen, 0),
-        tls_addresses: addresses(serve, serve.listen_tls, TLS_PORTS_ABOVE),
+        tls_addresses: addresses(serve, serve.listen_tls, TLS_PORT_OFFSET),
         security: SecurityOptions {
             tls_cert: serve.tls_cert.clone(),
             tls_key: serve.tls_key.clone(),
@@ -210,82 +212,20 @@ fn serving(serve: &Serve) -> Serving {
     }
 }
 
-/// Ports with TLS are so far above those without. Source: wire spec 1.
-const TLS_PORTS_ABOVE: u16 = 100;
+/// The offset of a shard's TLS port from its plain port.
+const TLS_PORT_OFFSET: u16 = 100;
 
-/// One for each shard, after that of the first.
-fn addresses(serve: &Serve, first: SocketAddr, above: u16) -> Vec<SocketAddr> {
+/// Returns each shard's address: `first`, then ports counted from `--shard-port-base` plus `offset`.
+fn addresses(serve: &Serve, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
     let port = |shard: usize| match serve.shard_port_base {
         0 => 0,
-        base => base.saturating_add(above).saturating_add(shard as u16),
+        base => base.saturating_add(offset).saturating_add(shard as u16),
     };
-    let of_shard = |shard: usize| match shard {
+    let address = |shard: usize| match shard {
         0 => first,
         _ => SocketAddr::new(first.ip(), port(shard)),
     };
-    (0..serve.shards).map(of_shard).collect()
-}
-
-/// Stops in order: nobody new, receipts that are owed, then the engine.
-fn end(server: &Server, runtime: &Runtime) -> Result<(), Failure> {
-    log!(INFO, "stopping", "shutting down");
-    server.drain();
-    let clock = runtime.clock();
-    let until_ns = clock.now_ns() + pelton_shard::nanos(DRAIN);
-    let (_nobody, never) = bounded::<()>(0);
-    while server.open() > 0 && clock.now_ns() < until_ns {
-        // A drained connection is told by nobody: there is no hurry, and no hot path.
-        let _ = never.recv_timeout(Duration::from_millis(5));
-    }
-    let report = runtime.shutdown(DRAIN, false);
-    print(&format!("{report}\n"))?;
-    match report.clean {
-        true => Ok(()),
-        false => Err(Failure::Told),
-    }
-}
-
-/// What the process is told from outside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Signal {
-    /// SIGTERM and Ctrl-C; a second one ends the process.
-    End,
-    /// SIGHUP.
-    Reload,
-}
-
-#[derive(Debug)]
-struct Signals {
-    /// A byte for each that came.
-    came: UnixStream,
-    /// One of them was to end it.
-    ends: Arc<AtomicBool>,
-}
-
-impl Signals {
-    fn watch() -> io::Result<Signals> {
-        let (came, write) = UnixStream::pair()?;
-        let ends = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM] {
-            // In this order: the first signal finds the flag not yet set.
-            flag::register_conditional_shutdown(signal, 1, Arc::clone(&ends))?;
-            flag::register(signal, Arc::clone(&ends))?;
-            pipe::register(signal, write.try_clone()?)?;
-        }
-        pipe::register(SIGHUP, write)?;
-        Ok(Signals { came, ends })
-    }
-
-    fn wait(&mut self) -> io::Result<Signal> {
-        loop {
-            match self.came.read(&mut [0]) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-                Ok(_) if self.ends.load(Ordering::Acquire) => return Ok(Signal::End),
-                Ok(_) => return Ok(Signal::Reload),
-            }
-        }
-    }
+    (0..serve.shards).map(address).collect()
 }
 
 #[cfg(test)]
@@ -293,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_segments_have_a_remedy_of_the_command_line() {
+    fn missing_segments_get_a_command_line_remedy() {
         let missing = RecoverError::Missing { segments: vec![] };
         let short = RecoverError::Short {
             found: 1,
@@ -301,7 +241,7 @@ mod tests {
         };
         for source in [missing, short] {
             let dir = "d/shard-0".into();
-            let line = not_opened(&OpenError::Recover { dir, source }, Path::new("d"));
+            let line = describe_open_error(&OpenError::Recover { dir, source }, Path::new("d"));
             assert!(line.starts_with("recover d/shard-0: "), "{line}");
             assert!(line.ends_with("`pelton log dump d`"), "{line}");
             assert!(!line.contains("accept_loss"), "{line}");

@@ -1,4 +1,4 @@
-//! `pelton token`: makes what clients prove their role with.
+//! `pelton token`: creates signing secrets and tokens.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -10,17 +10,17 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::auth::{NewToken, read_secret};
 use crate::cli::args::TokenCommand;
-use crate::cli::outcome::{Failure, print};
+use crate::cli::outcome::{CliError, print};
 
-/// As many as the digest of HS256 has.
+/// The digest size of HS256.
 const SECRET_BYTES: usize = 32;
 
-pub(crate) fn run(asked: &TokenCommand) -> Result<(), Failure> {
-    match asked {
-        TokenCommand::Secret { file } => make_secret(file).map_err(|error| {
+pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
+    match command {
+        TokenCommand::Secret { file } => create_secret(file).map_err(|error| {
             let file = file.display();
-            Failure::Error(format!(
-                "writing a secret to {file} failed: {error}; name a file that is not there yet"
+            CliError::Failed(format!(
+                "writing a secret to {file} failed: {error}; specify a file that does not exist yet"
             ))
         }),
         TokenCommand::Create {
@@ -30,8 +30,8 @@ pub(crate) fn run(asked: &TokenCommand) -> Result<(), Failure> {
             audience,
             issuer,
         } => {
-            let secret = read_secret(secret).map_err(Failure::error)?;
-            // Rounded up: it holds for no less than was asked for.
+            let secret = read_secret(secret).map_err(CliError::failed)?;
+            // Rounded up, so that the token is valid for at least the requested time.
             let now_s = Clock::new().wall_ms().div_ceil(1_000);
             let exp = seconds.map(|seconds| now_s.saturating_add(seconds));
             let token = NewToken {
@@ -40,16 +40,16 @@ pub(crate) fn run(asked: &TokenCommand) -> Result<(), Failure> {
                 aud: audience.as_deref(),
                 iss: issuer.as_deref(),
             };
-            print(&(token.sign(&secret).map_err(Failure::error)? + "\n"))
+            print(&(token.sign(&secret).map_err(CliError::failed)? + "\n"))
         }
     }
 }
 
-/// Never over an old one: its tokens would be worth nothing.
-fn make_secret(path: &Path) -> io::Result<()> {
+/// Never overwrites a secret, which would invalidate its tokens.
+fn create_secret(path: &Path) -> io::Result<()> {
     let mut secret = [0; SECRET_BYTES];
     let random = SystemRandom::new().fill(&mut secret);
-    random.map_err(|_| io::Error::other("the kernel gives no random bytes"))?;
+    random.map_err(|_| io::Error::other("the system random number generator failed"))?;
     let mut options = OpenOptions::new();
     let mut file = options
         .write(true)

@@ -1,4 +1,4 @@
-//! A user's own loads: a TOML file, checked before anything is played.
+//! Reads and validates a user's scenario from TOML.
 
 use std::{ops::Range, path::Path};
 
@@ -7,13 +7,13 @@ use pelton_load::text;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::cli::outcome::Failure;
+use crate::cli::outcome::CliError;
 
-/// A run keeps every round of every shard; this many of both together take some 100 MB for all
-/// strategies.
+/// The limit on shards times rounds. Every round is kept, which at this limit takes about 100 MB for
+/// all strategies.
 const SHARD_ROUNDS_MAX: u64 = 500_000;
 const UNITS_MAX: usize = 100_000;
-/// Ten thousand shards' worth: far from where sums of doubles lose points.
+/// The load of 10,000 shards, far below where `f64` sums lose precision.
 const LOAD_MAX: f64 = 1e6;
 
 #[derive(Deserialize)]
@@ -51,44 +51,44 @@ struct Noise {
     amplitude: Spanned<f64>,
 }
 
-/// What is wrong, where, and what to do.
+/// An error in the file, with its byte range and a remedy.
 #[derive(Debug)]
-struct Wrong {
+struct InputError {
     at: Option<Range<usize>>,
-    what: String,
+    message: String,
     remedy: &'static str,
 }
 
 /// Reads and checks the file.
-pub(super) fn read(path: &Path) -> Result<Scenario, Failure> {
+pub(super) fn read(path: &Path) -> Result<Scenario, CliError> {
     let text = text::read(path).map_err(|error| {
-        Failure::Error(format!(
-            "reading {} failed: {error}; name a TOML file with loads, see pelton simulate --help",
+        CliError::Failed(format!(
+            "reading {} failed: {error}; specify a TOML file with loads, see pelton simulate --help",
             path.display()
         ))
     })?;
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
-    parse(&text, &name).map_err(|wrong| {
-        let line = wrong.at.map_or(1, |at| text::line_number(&text, at.start));
-        Failure::Usage(format!(
+    parse(&text, &name).map_err(|error| {
+        let line = error.at.map_or(1, |at| text::line_number(&text, at.start));
+        CliError::Usage(format!(
             "reading {} failed: line {line}: {}; {}",
             path.display(),
-            wrong.what,
-            wrong.remedy
+            error.message,
+            error.remedy
         ))
     })
 }
 
-fn parse(text: &str, name: &str) -> Result<Scenario, Wrong> {
-    let file: File = toml::from_str(text).map_err(|error| Wrong {
+fn parse(text: &str, name: &str) -> Result<Scenario, InputError> {
+    let file: File = toml::from_str(text).map_err(|error| InputError {
         at: error.span(),
-        what: error.message().replace('\n', ", "),
-        remedy: "pelton simulate --help shows a file",
+        message: error.message().replace('\n', ", "),
+        remedy: "pelton simulate --help shows an example",
     })?;
     if file.shard.is_empty() {
-        return Err(Wrong {
+        return Err(InputError {
             at: None,
-            what: "there is no shard".into(),
+            message: "there is no shard".into(),
             remedy: "give each shard a [[shard]] with units = [LOAD, ...]",
         });
     }
@@ -99,15 +99,15 @@ fn parse(text: &str, name: &str) -> Result<Scenario, Wrong> {
             units,
             foreign: own,
         } = shard.get_ref();
-        let loads: Result<Vec<f64>, Wrong> = units.iter().map(load).collect();
+        let loads: Result<Vec<f64>, InputError> = units.iter().map(load).collect();
         shards.push(loads?);
         foreign.push(own.as_ref().map_or(Ok(0.0), load)?);
     }
     if shards.iter().map(Vec::len).sum::<usize>() > UNITS_MAX {
-        return Err(Wrong {
+        return Err(InputError {
             at: None,
-            what: format!("there are more than {UNITS_MAX} units"),
-            remedy: "put small ones together",
+            message: format!("there are more than {UNITS_MAX} units"),
+            remedy: "merge small units",
         });
     }
     Ok(Scenario {
@@ -124,46 +124,46 @@ fn parse(text: &str, name: &str) -> Result<Scenario, Wrong> {
     })
 }
 
-fn load(load: &Spanned<f64>) -> Result<f64, Wrong> {
+fn load(load: &Spanned<f64>) -> Result<f64, InputError> {
     match *load.get_ref() {
         value if (0.0..=LOAD_MAX).contains(&value) => Ok(value),
-        value => Err(Wrong {
+        value => Err(InputError {
             at: Some(load.span()),
-            what: format!("{value} is no load"),
-            remedy: "give points, one percent of one shard: 0 to 1000000",
+            message: format!("{value} is not a valid load"),
+            remedy: "expected points, one percent of one shard: 0 to 1000000",
         }),
     }
 }
 
-fn rounds(file: &File) -> Result<u64, Wrong> {
+fn rounds(file: &File) -> Result<u64, InputError> {
     let Some(rounds) = &file.rounds else {
         return Ok(240);
     };
     match *rounds.get_ref() {
-        0 => Err(Wrong {
+        0 => Err(InputError {
             at: Some(rounds.span()),
-            what: "0 rounds show nothing".into(),
-            remedy: "give 1 or more, or leave it out for 240",
+            message: "cannot simulate 0 rounds".into(),
+            remedy: "use 1 or more, or omit it for 240",
         }),
-        n if n.saturating_mul(file.shard.len() as u64) > SHARD_ROUNDS_MAX => Err(Wrong {
+        n if n.saturating_mul(file.shard.len() as u64) > SHARD_ROUNDS_MAX => Err(InputError {
             at: Some(rounds.span()),
-            what: format!(
+            message: format!(
                 "{n} rounds of {} shards are too many to keep",
                 file.shard.len()
             ),
-            remedy: "give fewer: rounds times shards may be 500000",
+            remedy: "rounds times shards may be at most 500000",
         }),
         n => Ok(n),
     }
 }
 
-fn changes(file: &File) -> Result<LoadChanges, Wrong> {
+fn changes(file: &File) -> Result<LoadChanges, InputError> {
     match (&file.spike, &file.noise) {
         (None, None) => Ok(LoadChanges::None),
-        (Some(_), Some(noise)) => Err(Wrong {
+        (Some(_), Some(noise)) => Err(InputError {
             at: Some(noise.span()),
-            what: "there is a [spike] and a [noise]".into(),
-            remedy: "give one of them",
+            message: "there is a [spike] and a [noise]".into(),
+            remedy: "use only one of them",
         }),
         (Some(spike), None) => self::spike(spike.get_ref(), file.shard.len()),
         (None, Some(noise)) => {
@@ -172,37 +172,41 @@ fn changes(file: &File) -> Result<LoadChanges, Wrong> {
                 value if (0.0..=1.0).contains(&value) => {
                     Ok(LoadChanges::Noise { amplitude: value })
                 }
-                value => Err(Wrong {
+                value => Err(InputError {
                     at: Some(amplitude.span()),
-                    what: format!("{value} is no amplitude"),
-                    remedy: "give a number from 0 to 1; 0.2 is a fifth up or down",
+                    message: format!("{value} is not a valid amplitude"),
+                    remedy: "expected a number from 0 to 1; 0.2 is a fifth up or down",
                 }),
             }
         }
     }
 }
 
-fn spike(spike: &Spike, shards: usize) -> Result<LoadChanges, Wrong> {
-    let wrong = |at: Range<usize>, what: String, remedy| {
-        Err(Wrong {
+fn spike(spike: &Spike, shards: usize) -> Result<LoadChanges, InputError> {
+    let error = |at: Range<usize>, message: String, remedy| {
+        Err(InputError {
             at: Some(at),
-            what,
+            message,
             remedy,
         })
     };
     let (shard, factor) = (*spike.shard.get_ref(), *spike.factor.get_ref());
     if shard >= shards {
-        let what = format!("there is no shard {shard}");
-        return wrong(spike.shard.span(), what, "count the [[shard]] from 0");
+        let message = format!("there is no shard {shard}");
+        return error(spike.shard.span(), message, "shards are numbered from 0");
     }
     if !(0.0..=1000.0).contains(&factor) {
-        let what = format!("{factor} is no factor");
-        return wrong(spike.factor.span(), what, "give a number from 0 to 1000");
+        let message = format!("{factor} is not a valid factor");
+        return error(
+            spike.factor.span(),
+            message,
+            "expected a number from 0 to 1000",
+        );
     }
     let first_round = *spike.first_round.get_ref();
     if first_round.checked_add(spike.rounds).is_none() {
-        let what = format!("round {first_round} never comes");
-        return wrong(spike.first_round.span(), what, "give a smaller number");
+        let message = format!("round {first_round} is out of range");
+        return error(spike.first_round.span(), message, "use a smaller number");
     }
     Ok(LoadChanges::Spike {
         shard,
@@ -217,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_with_everything_is_read_as_written() {
+    fn parses_every_field() {
         let text = "title = \"hot\"\nrounds = 12\nreport_lag = 2\n\
             [[shard]]\nunits = [40, 20.5]\nforeign = 10\n[[shard]]\n\
             [spike]\nshard = 1\nfactor = 1.5\nfirst_round = 3\nrounds = 4\n";
@@ -237,18 +241,22 @@ mod tests {
             },
         };
         assert_eq!(scenario, expected);
-        let short = parse("[[shard]]\nunits = [1]", "x").unwrap();
-        assert_eq!((short.rounds, short.report_lag), (240, 0));
-        assert_eq!(short.changes, LoadChanges::None);
+        let format_number = parse("[[shard]]\nunits = [1]", "x").unwrap();
+        assert_eq!((format_number.rounds, format_number.report_lag), (240, 0));
+        assert_eq!(format_number.changes, LoadChanges::None);
     }
 
     #[test]
-    fn what_is_wrong_is_found_on_its_line() {
+    fn errors_name_their_line() {
         let table = [
-            ("[[shard]]\nunits = [1, -5]", 2, "-5 is no load"),
-            ("[[shard]]\nunits = [1,\n 2,\n nan]", 4, "NaN is no load"),
-            ("[[shard]]\nunits = [inf]", 2, "inf is no load"),
-            ("[[shard]]\n\nforeign = -0.1", 3, "-0.1 is no load"),
+            ("[[shard]]\nunits = [1, -5]", 2, "-5 is not a valid load"),
+            (
+                "[[shard]]\nunits = [1,\n 2,\n nan]",
+                4,
+                "NaN is not a valid load",
+            ),
+            ("[[shard]]\nunits = [inf]", 2, "inf is not a valid load"),
+            ("[[shard]]\n\nforeign = -0.1", 3, "-0.1 is not a valid load"),
             ("[[shard]]\nunits = [\"a\"]", 2, "invalid type: string"),
             ("[[shard]]\nunits = 5", 2, "invalid type: integer"),
             ("[[shard]]\nunit = [5]", 2, "unknown field `unit`"),
@@ -259,7 +267,11 @@ mod tests {
             ("rounds = -1\n[[shard]]", 1, ""),
             ("title = \"empty\"", 1, "there is no shard"),
             ("", 1, "there is no shard"),
-            ("[[shard]]\n[noise]\namplitude = 2", 3, "2 is no amplitude"),
+            (
+                "[[shard]]\n[noise]\namplitude = 2",
+                3,
+                "2 is not a valid amplitude",
+            ),
             ("[[shard]]\n[noise]", 2, "missing field `amplitude`"),
             (
                 "[[shard]]\n[spike]\nshard = 1\nfactor = 2\nfirst_round = 1\nrounds = 1",
@@ -269,7 +281,7 @@ mod tests {
             (
                 "[[shard]]\n[spike]\nshard = 0\nfactor = -2\nfirst_round = 1\nrounds = 1",
                 4,
-                "-2 is no factor",
+                "-2 is not a valid factor",
             ),
             (
                 "[noise]\namplitude = 0\n[[shard]]\n[spike]\nshard = 0\nfactor = 1\nfirst_round = 1\nrounds = 1",
@@ -277,15 +289,15 @@ mod tests {
                 "a [spike] and a [noise]",
             ),
         ];
-        for (text, line, what) in table {
-            let wrong = parse(text, "x").expect_err(text);
-            let found = wrong
+        for (text, line, message) in table {
+            let error = parse(text, "x").expect_err(text);
+            let found = error
                 .at
                 .clone()
                 .map_or(1, |at| text::line_number(text, at.start));
-            assert_eq!(found, line, "{text:?}: {wrong:?}");
-            assert!(wrong.what.contains(what), "{text:?}: {wrong:?}");
-            assert!(!wrong.what.contains('\n'), "{text:?}: {wrong:?}");
+            assert_eq!(found, line, "{text:?}: {error:?}");
+            assert!(error.message.contains(message), "{text:?}: {error:?}");
+            assert!(!error.message.contains('\n'), "{text:?}: {error:?}");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! The worked example of pulsar#18173, round by round, and what its own remedy makes of it.
+//! The worked example of pulsar#18173, round by round, and the effect of its proposed fix.
 
 use std::fmt::Write as _;
 
 use pelton_balance::simulate::{Amount, FluidRound, Run, history_delay, run_fluid};
 
-use super::table::{BOLD, DIM, PLAIN, short};
+use super::table::{BOLD, DIM, PLAIN, format_number};
 
 const START: [f64; 2] = [90.0, 10.0];
 const ROUNDS: u64 = 240;
 
-/// Two shards whose load can be divided at will, judged by a score with history.
-pub(super) struct Worked {
+/// Two shards with freely divisible load, balanced by a smoothed score.
+pub(super) struct WorkedExample {
     pub(super) half_gap: Vec<FluidRound>,
     share: Vec<FluidRound>,
 }
 
-impl Worked {
+impl WorkedExample {
     pub(super) fn new() -> Self {
         Self {
             half_gap: run_fluid(Amount::HalfGap, START, ROUNDS),
@@ -25,13 +25,13 @@ impl Worked {
 
     pub(super) fn table(&self, runs: &[(String, Run)]) -> String {
         let mut out = format!(
-            "{BOLD}pulsar#18173{PLAIN}: two shards at 90 and 10, load that can be divided at will\n\
-             Judged by score = 0.9 x old + 0.1 x load; who is 10 over the mean score gives half of \
-             what the scores are apart.\n\n\
+            "{BOLD}pulsar#18173{PLAIN}: two shards at 90 and 10, with freely divisible load\n\
+             Score = 0.9 x old + 0.1 x load; a shard 10 above the mean score sheds half of the \
+             score gap.\n\n\
              {DIM}round  scores         real load      moved            load after{PLAIN}\n"
         );
         let mut loads = START;
-        for round in &self.half_gap[..last_act(&self.half_gap)] {
+        for round in &self.half_gap[..last_move_round(&self.half_gap)] {
             let moved = match round.moved {
                 0.0 => "-".into(),
                 moved if moved > 0.0 => format!("{moved:>6.2}  0 to 1"),
@@ -49,7 +49,7 @@ impl Worked {
         }
         let _ = writeln!(
             out,
-            "\n{}\nWith what `threshold` gives instead: {}",
+            "\n{}\nWith the amount that `threshold` sheds: {}",
             outcome(&self.half_gap),
             outcome(&self.share)
         );
@@ -57,29 +57,29 @@ impl Worked {
         if let Some((rise, accused)) = history_delay(gap) {
             let _ = writeln!(
                 out,
-                "A history sees a new gap of {gap} after {rise} rounds, and holds it against a shard \
+                "A smoothed score detects a new gap of {gap} after {rise} rounds, and keeps reporting it \
                  for {accused} more after a perfect repair."
             );
         }
-        out.push_str("\nJudged by the load of now instead, in units of 1:\n");
+        out.push_str("\nUsing the current load instead, in units of 1:\n");
         for (strategy, run) in runs {
             let acts = run.acting_rounds().count();
             let _ = writeln!(
                 out,
-                "  {BOLD}{strategy}{PLAIN}: {acts} act, in round {}: {} units, {} points, then {} and {}",
+                "  {BOLD}{strategy}{PLAIN}: {acts} rebalance, in round {}: {} units, {} points, then {} and {}",
                 run.last_round(),
                 run.moves().count(),
-                short(run.points()),
-                short(run.final_loads[0]),
-                short(run.final_loads[1])
+                format_number(run.points()),
+                format_number(run.final_loads[0]),
+                format_number(run.final_loads[1])
             );
         }
         out
     }
 }
 
-/// Rounds until nothing moves any more.
-pub(super) fn last_act(rounds: &[FluidRound]) -> usize {
+/// Returns the last round with a move, counted from 1, or 0 if there is none.
+pub(super) fn last_move_round(rounds: &[FluidRound]) -> usize {
     let last = rounds.iter().rposition(|round| round.moved != 0.0);
     last.map_or(0, |last| last + 1)
 }
@@ -88,11 +88,14 @@ fn outcome(rounds: &[FluidRound]) -> String {
     let points: f64 = rounds.iter().map(|round| round.moved.abs()).sum();
     let [a, b] = rounds[rounds.len() - 1].loads;
     format!(
-        "{points:.2} points moved for a problem of 40, the last in round {}, ending at {a:.2} and {b:.2}.",
-        last_act(rounds)
+        "{points:.2} points moved for an excess of 40, the last in round {}, ending at {a:.2} and {b:.2}.",
+        last_move_round(rounds)
     )
 }
 
 fn pair([a, b]: [f64; 2]) -> String {
-    format!("{:<13}", format!("{} / {}", short(a), short(b)))
+    format!(
+        "{:<13}",
+        format!("{} / {}", format_number(a), format_number(b))
+    )
 }

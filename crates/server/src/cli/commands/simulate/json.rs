@@ -1,4 +1,4 @@
-//! What was played as one JSON object, schema 1. Loads, scores and points are percent of one shard.
+//! Simulation results as JSON, schema 1. Loads, scores and points are percent of one shard.
 
 use pelton_balance::{
     HotUnit, Move,
@@ -6,10 +6,10 @@ use pelton_balance::{
 };
 use serde_json::{Value, json};
 
-use super::Played;
+use super::Simulation;
 
-pub(super) fn json(played: &Played) -> String {
-    let scenario = &played.scenario;
+pub(super) fn json(simulation: &Simulation) -> String {
+    let scenario = &simulation.scenario;
     let mut object = json!({
         "schema": 1,
         "scenario": {
@@ -21,10 +21,10 @@ pub(super) fn json(played: &Played) -> String {
             "report_lag": scenario.report_lag,
             "excess_points": scenario.excess(),
         },
-        "runs": played.runs.iter().map(run).collect::<Value>(),
+        "runs": simulation.runs.iter().map(run).collect::<Value>(),
     });
-    if let Some(worked) = &played.worked {
-        object["worked_example"] = worked.half_gap.iter().map(fluid).collect();
+    if let Some(example) = &simulation.example {
+        object["worked_example"] = example.half_gap.iter().map(fluid).collect();
     }
     format!("{object}\n")
 }

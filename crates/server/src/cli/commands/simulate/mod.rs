@@ -1,4 +1,4 @@
-//! `pelton simulate`: plays load on shards through under one strategy or all.
+//! `pelton simulate`: runs a load scenario under one or all balancing strategies.
 
 mod input;
 mod issue;
@@ -8,44 +8,44 @@ mod table;
 
 use pelton_balance::{
     Policy, Strategy,
-    simulate::{Run, Scenario, run as play, scenarios},
+    simulate::{Run, Scenario, run as run_scenario, scenarios},
 };
 
 use crate::cli::{
     args::simulate::{ISSUE, Simulate},
     files::{check_output, write},
-    outcome::{Failure, print},
+    outcome::{CliError, print},
 };
 
-/// What was played, and what came of it under each strategy.
-struct Played {
+/// A scenario and its result under each strategy.
+struct Simulation {
     scenario: Scenario,
     runs: Vec<(String, Run)>,
-    /// The divisible load of the issue comes before the runs.
-    worked: Option<issue::Worked>,
+    /// Shown before the runs, if requested.
+    example: Option<issue::WorkedExample>,
 }
 
-pub(crate) fn run(simulate: &Simulate) -> Result<(), Failure> {
+pub(crate) fn run(simulate: &Simulate) -> Result<(), CliError> {
     let outputs = [&simulate.json, &simulate.svg].into_iter().flatten();
     for path in outputs {
         check_output(path, simulate.input.as_deref())?;
     }
-    let played = played(simulate)?;
-    print(&match (&played.worked, simulate.compare) {
-        (Some(worked), _) => worked.table(&played.runs),
-        (None, true) => table::compare(&played.scenario, &played.runs),
-        (None, false) => table::rounds(&played.scenario, &played.runs),
+    let simulation = run_strategies(simulate)?;
+    print(&match (&simulation.example, simulate.compare) {
+        (Some(example), _) => example.table(&simulation.runs),
+        (None, true) => table::compare(&simulation.scenario, &simulation.runs),
+        (None, false) => table::rounds(&simulation.scenario, &simulation.runs),
     })?;
     if let Some(path) = &simulate.json {
-        write(path, &json::json(&played))?;
+        write(path, &json::json(&simulation))?;
     }
     if let Some(path) = &simulate.svg {
-        write(path, &picture::svg(&played))?;
+        write(path, &picture::svg(&simulation))?;
     }
     Ok(())
 }
 
-fn played(simulate: &Simulate) -> Result<Played, Failure> {
+fn run_strategies(simulate: &Simulate) -> Result<Simulation, CliError> {
     let name = simulate.scenario.as_deref().unwrap_or("S0");
     let scenario = match &simulate.input {
         Some(path) => input::read(path)?,
@@ -59,23 +59,23 @@ fn played(simulate: &Simulate) -> Result<Played, Failure> {
         None => vec!["pair-fill"],
     };
     let runs = names.into_iter().map(|name| {
-        let strategy = Strategy::named(name).expect("only names of strategies pass");
-        let run = play(&scenario, &Policy::new(strategy), simulate.seed);
+        let strategy = Strategy::named(name).expect("the parser accepts only known strategies");
+        let run = run_scenario(&scenario, &Policy::new(strategy), simulate.seed);
         (name.to_owned(), run)
     });
-    Ok(Played {
+    Ok(Simulation {
         runs: runs.collect(),
-        worked: step_by_step.then(issue::Worked::new),
+        example: step_by_step.then(issue::WorkedExample::new),
         scenario,
     })
 }
 
-/// A scenario of the tables; the issue's cluster is S0f.
+/// Looks up a built-in scenario. The worked example uses the cluster of S0f.
 fn scenario(name: &str) -> Scenario {
-    let of_tables = if name == ISSUE { "S0f" } else { name };
-    let found = scenarios().into_iter().find(|s| s.name == of_tables);
+    let library_name = if name == ISSUE { "S0f" } else { name };
+    let found = scenarios().into_iter().find(|s| s.name == library_name);
     Scenario {
         name: name.into(),
-        ..found.expect("only names of scenarios pass")
+        ..found.expect("the parser accepts only known scenarios")
     }
 }

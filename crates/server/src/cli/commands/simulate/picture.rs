@@ -1,15 +1,15 @@
-//! Load of each shard over the rounds, as SVG: one panel per run. It stands alone, in light and in
-//! dark surroundings.
+//! A self-contained SVG chart of each shard's load per round, with one panel per run and both light
+//! and dark themes.
 
 use std::fmt::Write as _;
 
 use pelton_balance::simulate::{FluidRound, Run};
 use pelton_load::escape;
 
-use super::{Played, issue};
+use super::{Simulation, issue};
 
-/// Colours that also the colour-blind tell apart (Okabe and Ito), brighter on dark ground. Plain
-/// classes, because not every viewer knows variables.
+/// The colour-blind-safe Okabe-Ito palette, brightened for dark backgrounds. Uses classes because
+/// some viewers lack CSS variables.
 const STYLE: &str = "\
 text{font-family:system-ui,sans-serif;font-size:13px;fill:#5b6875}.title{font-size:15px;font-weight:600;fill:#1d2733}\
 .paper{fill:#fff}.grid{stroke:#d5dbe1}.line{fill:none;stroke-width:2;stroke-linejoin:round}.many{stroke-width:1}\
@@ -19,7 +19,7 @@ text{font-family:system-ui,sans-serif;font-size:13px;fill:#5b6875}.title{font-si
 .c0{stroke:#56b4e9}.c1{stroke:#f0904a}.c2{stroke:#2fc99a}.c3{stroke:#e3a5c7}.c4{stroke:#e5c04b}.c5{stroke:#8fd0f5}}";
 const COLOURS: usize = 6;
 
-/// Of all panels in a row, of one panel, and the margins around its plot.
+/// The width of a row of panels, the height of one, and the margins around its plot.
 const WIDTH: f64 = 1320.0;
 const HEIGHT: f64 = 270.0;
 const LEFT: f64 = 44.0;
@@ -30,10 +30,10 @@ const BOTTOM: f64 = 54.0;
 const HEAD: f64 = 56.0;
 const MARGIN: f64 = 12.0;
 
-/// After the last move nothing is to be seen; so many rounds of it are shown.
+/// Rounds shown after the last move.
 const TAIL_ROUNDS: usize = 10;
 const ROUNDS_MIN: usize = 20;
-/// On each scale, besides the one at 0.
+/// Ticks per axis, not counting 0.
 const TICKS: usize = 4;
 /// Longer titles do not fit.
 const TITLE_CHARS: usize = 78;
@@ -50,25 +50,31 @@ struct Curve {
     points: Vec<f64>,
 }
 
-pub(super) fn svg(played: &Played) -> String {
-    let last = played.runs.iter().map(|(_, run)| run.last_round() as usize);
-    let worked = played.worked.as_ref().map(|worked| &worked.half_gap);
-    let last = last.max().unwrap_or(0);
-    let last = last.max(worked.map_or(0, |rounds| issue::last_act(rounds)));
-    let shown = (last + TAIL_ROUNDS).max(ROUNDS_MIN).next_multiple_of(20);
-    let shown = shown.min(played.scenario.rounds as usize);
-    let worked = worked.map(|rounds| of_worked(&rounds[..shown]));
-    let of_runs = played
+pub(super) fn svg(simulation: &Simulation) -> String {
+    let last = simulation
         .runs
         .iter()
-        .map(|(name, run)| of_run(name, run, shown));
-    let panels: Vec<Panel> = worked.into_iter().chain(of_runs).collect();
-    let title = format!("{}: {}", played.scenario.name, played.scenario.title);
+        .map(|(_, run)| run.last_round() as usize);
+    let example = simulation.example.as_ref().map(|example| &example.half_gap);
+    let last = last.max().unwrap_or(0);
+    let last = last.max(example.map_or(0, |rounds| issue::last_move_round(rounds)));
+    let shown = (last + TAIL_ROUNDS).max(ROUNDS_MIN).next_multiple_of(20);
+    let shown = shown.min(simulation.scenario.rounds as usize);
+    let example = example.map(|rounds| example_panel(&rounds[..shown]));
+    let run_panels = simulation
+        .runs
+        .iter()
+        .map(|(name, run)| run_panel(name, run, shown));
+    let panels: Vec<Panel> = example.into_iter().chain(run_panels).collect();
+    let title = format!(
+        "{}: {}",
+        simulation.scenario.name, simulation.scenario.title
+    );
     let title: String = title.chars().take(TITLE_CHARS).collect();
     page(&title, &panels, shown)
 }
 
-fn of_run(strategy: &str, run: &Run, shown: usize) -> Panel {
+fn run_panel(strategy: &str, run: &Run, shown: usize) -> Panel {
     let shards = run.final_loads.len();
     let curve = |shard: usize| {
         let start = run.rounds[0].loads[shard];
@@ -83,13 +89,13 @@ fn of_run(strategy: &str, run: &Run, shown: usize) -> Panel {
         title: format!(
             "{strategy}: {} moves, gap {}",
             run.moves().count(),
-            super::table::short(run.final_gap())
+            super::table::format_number(run.final_gap())
         ),
         curves: (0..shards).map(curve).collect(),
     }
 }
 
-fn of_worked(rounds: &[FluidRound]) -> Panel {
+fn example_panel(rounds: &[FluidRound]) -> Panel {
     let curve = |label: &str, shard: usize, more: &str, of: &dyn Fn(&FluidRound) -> f64| Curve {
         label: format!("{label} {shard}"),
         classes: classes(shard, 2) + more,
@@ -116,7 +122,7 @@ fn classes(shard: usize, shards: usize) -> String {
     format!("line c{}{many}{twice}", shard % COLOURS)
 }
 
-/// What all panels share, so that they can be compared.
+/// The scale, which all panels share so that they can be compared.
 struct Frame {
     width: f64,
     rounds: usize,
@@ -143,7 +149,7 @@ fn page(title: &str, panels: &[Panel], rounds: usize) -> String {
         // One panel need not be as wide as three.
         width: WIDTH / columns.max(2) as f64,
         rounds,
-        top: nice(highest.fold(1.0, f64::max)),
+        top: axis_max(highest.fold(1.0, f64::max)),
     };
     let width = columns as f64 * frame.width + 2.0 * MARGIN;
     let height = panels.len().div_ceil(columns) as f64 * HEIGHT + HEAD + MARGIN;
@@ -160,7 +166,7 @@ fn page(title: &str, panels: &[Panel], rounds: usize) -> String {
         let x = MARGIN + (i % columns) as f64 * frame.width;
         let y = HEAD + (i / columns) as f64 * HEIGHT;
         let _ = write!(svg, "<g transform=\"translate({x} {y})\">");
-        scales(&mut svg, &frame);
+        axes(&mut svg, &frame);
         for curve in &panel.curves {
             draw(&mut svg, curve, &frame);
         }
@@ -176,7 +182,7 @@ fn page(title: &str, panels: &[Panel], rounds: usize) -> String {
     svg
 }
 
-fn scales(svg: &mut String, frame: &Frame) {
+fn axes(svg: &mut String, frame: &Frame) {
     for tick in 0..=TICKS {
         let load = frame.top * tick as f64 / TICKS as f64;
         let _ = write!(
@@ -234,8 +240,8 @@ fn legend(svg: &mut String, panel: &Panel, frame: &Frame) {
     }
 }
 
-/// The next load above that divides into four readable ticks.
-fn nice(highest: f64) -> f64 {
+/// Rounds a load up to one that divides into four readable ticks.
+fn axis_max(highest: f64) -> f64 {
     let mut decade = 1.0;
     loop {
         for step in [1.0, 2.0, 4.0, 8.0, 10.0] {
@@ -261,7 +267,7 @@ mod tests {
             (400.0, 400.0),
         ];
         for (highest, top) in table {
-            assert_eq!(nice(highest), top);
+            assert_eq!(axis_max(highest), top);
         }
     }
 

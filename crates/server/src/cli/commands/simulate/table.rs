@@ -1,4 +1,4 @@
-//! A run, or all of them, as text for a terminal.
+//! Simulation results as text tables.
 
 use std::fmt::Write as _;
 
@@ -14,9 +14,9 @@ pub(super) const PLAIN: &str = "\x1b[0m";
 /// More shards than this are shown as their highest, mean and lowest.
 const SHARDS_SHOWN: usize = 12;
 
-/// The rounds of one run in which something happened, and the sum of it.
+/// Renders each run's rounds with moves or reports, followed by a summary.
 pub(super) fn rounds(scenario: &Scenario, runs: &[(String, Run)]) -> String {
-    let mut out = head(scenario);
+    let mut out = heading(scenario);
     for (strategy, run) in runs {
         let _ = writeln!(out, "\n{BOLD}{strategy}{PLAIN}");
         let width = loads(&run.rounds[0].loads).len().max(10);
@@ -31,18 +31,18 @@ pub(super) fn rounds(scenario: &Scenario, runs: &[(String, Run)]) -> String {
             out,
             "    -  {before:<width$}  {gap:>9.1}  {DIM}the start{PLAIN}"
         );
-        let mut told: Vec<String> = Vec::new();
+        let mut reported: Vec<String> = Vec::new();
         for row in &run.rounds {
-            // What was reported before is only counted, below.
+            // Repeated reports are only counted, in the summary.
             let events: Vec<String> = row.hot_units.iter().map(ToString::to_string).collect();
-            let news = events.iter().filter(|event| !told.contains(event));
-            let news: Vec<String> = news.cloned().collect();
-            if !row.moves.is_empty() || !news.is_empty() {
-                round(&mut out, row, &news, width);
+            let new_events = events.iter().filter(|event| !reported.contains(event));
+            let new_events: Vec<String> = new_events.cloned().collect();
+            if !row.moves.is_empty() || !new_events.is_empty() {
+                round(&mut out, row, &new_events, width);
             }
-            told.extend(news);
+            reported.extend(new_events);
         }
-        out.push_str(&sum(scenario, run));
+        out.push_str(&summary(scenario, run));
     }
     out
 }
@@ -51,7 +51,7 @@ fn round(out: &mut String, row: &RoundRow, events: &[String], width: usize) {
     let (after, gap) = (loads(&row.loads_after), row.gap_after());
     let _ = write!(out, "{:>5}  {after:<width$}  {gap:>9.1}  ", row.round);
     let mut parts = moves(&row.moves);
-    // Judged by something else than the load: that is worth seeing.
+    // Show the scores where they differ from the load.
     if !row.moves.is_empty() && row.scores != row.loads {
         parts.push(format!(
             "{DIM}at scores {}{PLAIN}",
@@ -62,7 +62,7 @@ fn round(out: &mut String, row: &RoundRow, events: &[String], width: usize) {
     let _ = writeln!(out, "{}", parts.join("; "));
 }
 
-/// Moves between the same two shards in one.
+/// Describes the moves, grouped by source and destination.
 fn moves(moves: &[Move]) -> Vec<String> {
     let mut pairs: Vec<(ShardId, ShardId, usize, f64)> = Vec::new();
     for planned in moves {
@@ -80,7 +80,10 @@ fn moves(moves: &[Move]) -> Vec<String> {
     }
     let text = |(from, to, count, points): &(ShardId, ShardId, usize, f64)| {
         let units = if *count == 1 { "unit" } else { "units" };
-        format!("{count} {units} of {} from {from} to {to}", short(*points))
+        format!(
+            "{count} {units} of {} from {from} to {to}",
+            format_number(*points)
+        )
     };
     pairs.iter().map(text).collect()
 }
@@ -96,11 +99,10 @@ fn loads(loads: &[f64]) -> String {
     format!("highest {highest:>5.1}  mean {mean:>5.1}  lowest {lowest:>5.1}")
 }
 
-/// What it came to in a few sentences.
-fn sum(scenario: &Scenario, run: &Run) -> String {
+fn summary(scenario: &Scenario, run: &Run) -> String {
     let mut out = String::from("\n");
     let count = run.moves().count();
-    let excess = short(scenario.excess());
+    let excess = format_number(scenario.excess());
     let _ = match (count, run.settled()) {
         (0, _) => writeln!(out, "Nothing moved; {excess} points are over the mean."),
         (_, false) => writeln!(
@@ -109,19 +111,19 @@ fn sum(scenario: &Scenario, run: &Run) -> String {
              {excess} over the mean.",
             run.acting_rounds().count(),
             scenario.rounds,
-            short(run.points())
+            format_number(run.points())
         ),
         (_, true) => writeln!(
             out,
             "{count} moves, the last in round {}; {} points moved for {excess} over the mean.",
             run.last_round(),
-            short(run.points())
+            format_number(run.points())
         ),
     };
     if run.moves_back > 0 {
         let _ = writeln!(
             out,
-            "{} of them went back to where the unit had been.",
+            "{} of them returned a unit to a previous shard.",
             run.moves_back
         );
     }
@@ -129,7 +131,7 @@ fn sum(scenario: &Scenario, run: &Run) -> String {
     let _ = writeln!(
         out,
         "In the end the shards are {} points apart.",
-        short(gap)
+        format_number(gap)
     );
     if let Some(last) = run.hot_units().last() {
         let _ = writeln!(
@@ -144,7 +146,7 @@ fn sum(scenario: &Scenario, run: &Run) -> String {
 
 /// All strategies side by side.
 pub(super) fn compare(scenario: &Scenario, runs: &[(String, Run)]) -> String {
-    let mut out = head(scenario);
+    let mut out = heading(scenario);
     let _ = writeln!(
         out,
         "\n{DIM}{:<16} {:>10} {:>6} {:>6} {:>8} {:>6} {:>10} {:>9}{PLAIN}",
@@ -160,22 +162,22 @@ pub(super) fn compare(scenario: &Scenario, runs: &[(String, Run)]) -> String {
             "{strategy:<16} {last:>10} {:>6} {:>6} {:>8} {:>6} {:>10} {:>9}",
             run.moves().count(),
             run.moves_back,
-            short(run.points()),
-            short(run.peak),
-            short(run.final_gap()),
+            format_number(run.points()),
+            format_number(run.peak),
+            format_number(run.final_gap()),
             run.hot_units().count()
         );
     }
     let _ = writeln!(
         out,
-        "\nlast round: of a move; never: still moving in the last 60. back: moves to where the unit \
-         had been.\npoints: load moved. peak: of any shard after any round. hot units: reports of \
-         load that no move helps."
+        "\nlast round: of the last move, or never if still moving in the last 60. back: moves to a \
+         previous shard.\npoints: load moved. peak: highest load after any round. hot units: reports of \
+         load that no move can fix."
     );
     out
 }
 
-fn head(scenario: &Scenario) -> String {
+fn heading(scenario: &Scenario) -> String {
     let units: usize = scenario.shards.iter().map(Vec::len).sum();
     let lag = match scenario.report_lag {
         0 => String::new(),
@@ -188,11 +190,11 @@ fn head(scenario: &Scenario) -> String {
         scenario.title,
         scenario.shards.len(),
         scenario.rounds,
-        short(scenario.excess())
+        format_number(scenario.excess())
     )
 }
 
-/// At most two places, none that is 0.
-pub(super) fn short(number: f64) -> String {
+/// Rounds to two decimal places, without trailing zeros.
+pub(super) fn format_number(number: f64) -> String {
     ((number * 100.0).round() / 100.0).to_string()
 }

@@ -1,4 +1,4 @@
-//! What the connections of one shard have in common, and what those of all shards have.
+//! State shared by the admin API and all connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,49 +12,48 @@ use crate::error::Refusal;
 use crate::registry::Registry;
 use crate::topic::TopicPath;
 
-/// What all connections of a server share; nothing in it is written on the path of a message.
+/// The server's shared state. Nothing in it is written per message.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
-    /// The URL of each shard's port, as clients are told.
+    /// The advertised URL of each shard.
     pub(crate) urls: Vec<String>,
-    /// The same of those with TLS; empty without.
+    /// The advertised TLS URL of each shard; empty without TLS.
     pub(crate) tls_urls: Vec<String>,
     pub(crate) security: Security,
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
     pub(crate) catalog: Catalog,
     pub(crate) registry: Registry,
-    /// Of topics that clients make by asking how many they have; 0: such topics have none.
+    /// The partition count of auto-created topics; 0 for none.
     pub(crate) default_partitions: u32,
     pub(crate) counters: Counters,
-    /// The server stops: nobody new is let in, and everybody is told.
+    /// Set when shutdown begins.
     pub(crate) draining: AtomicBool,
-    /// Makes names of producers unique across restarts.
+    /// The start time, which keeps generated producer names unique across restarts.
     pub(crate) started_ms: u64,
 }
 
-/// What clients may take. Source: wire spec 9.
+/// Limits on client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Largest message, as clients are told; a frame may have 10 KiB more.
+    /// The advertised maximum message size. A frame may be 10 KiB larger.
     pub message_bytes_max: u32,
-    /// Largest frame before CONNECTED.
+    /// The maximum frame size before CONNECTED.
     pub prelogin_frame_bytes_max: u32,
-    /// From accept to CONNECTED.
+    /// The time allowed from accept to CONNECTED.
     pub handshake_ns: u64,
-    /// A connection is asked for a sign of life after so long, and closed after twice as long.
+    /// A silent connection is pinged after this time, and closed after twice this time.
     pub keep_alive_ns: u64,
-    /// Connections of each shard; one more is closed at once.
+    /// The maximum number of connections per shard.
     pub connections_max: usize,
-    /// Of them, those from one address; `None`: any number.
+    /// The maximum number of connections per shard from one address.
     pub connections_per_address_max: Option<usize>,
-    /// Of them, those that have not sent CONNECT: one more closes the oldest, so that a flood of
-    /// strangers holds up nobody who says who he is.
+    /// The maximum number of unfinished handshakes per shard. One more closes the oldest, so idle
+    /// sockets cannot lock clients out.
     pub handshakes_max: usize,
-    /// Whoever holds a name that another wants is asked for a sign of life, and has so long for it.
-    /// Source: wire spec 5.1.
+    /// How long the owner of a contested producer name or subscription has to answer a ping.
     pub probe_ns: u64,
 }
 
@@ -73,90 +72,85 @@ impl Default for Limits {
     }
 }
 
-/// What happened to connections since the start.
+/// Connection metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) accepted: AtomicU64,
     pub(crate) open: AtomicU64,
-    /// Closed at once: there were too many.
+    /// Closed on accept because of a limit.
     pub(crate) refused: AtomicU64,
-    /// Bytes that are not the protocol, or against its rules.
+    /// Closed for a malformed frame.
     pub(crate) malformed: AtomicU64,
     pub(crate) handshake_timeouts: AtomicU64,
-    /// Credentials that proved nothing.
-    pub(crate) unproven: AtomicU64,
+    pub(crate) auth_failures: AtomicU64,
     pub(crate) evicted: AtomicU64,
     pub(crate) accept_errors: AtomicU64,
     /// Closed to free file descriptors for the log.
     pub(crate) shed: AtomicU64,
     pub(crate) panics: AtomicU64,
-    /// FLOW of nothing or of too much (rule D18), and for a consumer that is not there (rule D19).
+    /// FLOW commands with zero or too many permits.
     pub(crate) flow_out_of_range: AtomicU64,
     pub(crate) flow_without_consumer: AtomicU64,
-    /// What sockets have not taken yet.
+    /// Output that sockets have not accepted yet.
     pub(crate) queued_bytes: AtomicU64,
 }
 
 impl Counters {
-    /// Those of connections, each with its name; all but the first only rise.
+    /// Returns the connection counts with their labels. The first is a gauge.
     pub(crate) fn all(&self) -> [(&'static str, u64); 10] {
-        let Counters {
-            accepted,
-            open,
-            refused,
-            malformed,
-            handshake_timeouts,
-            unproven,
-            evicted,
-            accept_errors,
-            shed,
-            panics,
-            ..
-        } = self;
         [
-            ("open", open),
-            ("accepted", accepted),
-            ("refused", refused),
-            ("malformed", malformed),
-            ("handshake_timeouts", handshake_timeouts),
-            ("unproven", unproven),
-            ("evicted", evicted),
-            ("accept_errors", accept_errors),
-            ("shed", shed),
-            ("panics", panics),
+            ("open", &self.open),
+            ("accepted", &self.accepted),
+            ("refused", &self.refused),
+            ("malformed", &self.malformed),
+            ("handshake_timeouts", &self.handshake_timeouts),
+            ("unproven", &self.auth_failures),
+            ("evicted", &self.evicted),
+            ("accept_errors", &self.accept_errors),
+            ("shed", &self.shed),
+            ("panics", &self.panics),
         ]
         .map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
     }
 }
 
-/// Adds one.
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
 impl Shared {
-    /// The URL of the port with TLS of the shard that owns a topic.
+    /// Returns the shard that owns a topic.
+    pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
+        &self.handles[self.router.shard_of(topic) as usize]
+    }
+
+    /// Returns the URL of the shard that owns a topic.
+    pub(crate) fn url_of(&self, topic: &str) -> &str {
+        &self.urls[self.router.shard_of(topic) as usize]
+    }
+
+    /// Returns the TLS URL of the shard that owns a topic.
     pub(crate) fn tls_url_of(&self, topic: &str) -> Option<&str> {
         let owner = self.router.shard_of(topic) as usize;
         self.tls_urls.get(owner).map(String::as_str)
     }
 
-    /// Whether somebody has one of the rights for a namespace, `tenant/name`.
+    /// Checks that a principal has one of the rights in a namespace (`tenant/name`).
     pub(crate) fn authorize(
         &self,
-        who: Option<&Principal>,
+        principal: Option<&Principal>,
         any_of: &[Right],
         namespace: &str,
     ) -> Result<(), Refusal> {
-        if self.security.is_superuser(who) {
+        if self.security.is_superuser(principal) {
             return Ok(());
         }
-        let role = who.map_or("", |who| &who.role);
+        let role = principal.map_or("", |it| &it.role);
         match self.catalog.rights().has(role, any_of, namespace) {
             true => Ok(()),
             false => Err(Refusal::new(
                 ServerError::Authorization,
-                format!("role {role:?} has no right to do that in {namespace}"),
+                format!("role {role:?} is not authorized for this operation in {namespace}"),
             )),
         }
     }
@@ -165,9 +159,9 @@ impl Shared {
         self.draining.load(Ordering::Acquire)
     }
 
-    /// What a topic is made with.
-    pub(crate) fn durability_of(&self, named: &TopicPath) -> Durability {
-        match named.persistent {
+    /// Returns the durability with which a topic is created.
+    pub(crate) fn durability_of(&self, topic: &TopicPath) -> Durability {
+        match topic.persistent {
             true => self.durability,
             false => Durability::NonPersistent,
         }

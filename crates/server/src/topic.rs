@@ -1,31 +1,27 @@
-//! A topic as a connection knows it.
+//! Topic names, and requests that the protocol and the admin API share.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use pelton_shard::broker::{
-    InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId, flow::Granter,
+    InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId,
 };
-use pelton_shard::rings::spsc;
-use pelton_shard::{
-    Answer, ConsumerSignal, Control, Ports, PushError, ReplyFrom, ShardHandle, reply,
-};
+use pelton_shard::{Ports, UnattachedConsumer};
 use pelton_wire::{Domain, TopicName};
 
 use crate::error::Refusal;
 
-/// A name that was parsed.
+/// A topic name in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicPath {
     pub(crate) name: String,
-    /// The same without `-partition-n`: what has the schemas.
+    /// The name without `-partition-n`, under which schemas are stored.
     pub(crate) parent: String,
     pub(crate) partition: Option<i32>,
     pub(crate) persistent: bool,
 }
 
 impl TopicPath {
-    /// In the one form that counts, whatever form the client sent.
+    /// Parses a short or full name.
     pub(crate) fn parse(text: &str) -> Result<TopicPath, Refusal> {
         let parsed = TopicName::parse(text).map_err(|error| {
             let code = pelton_wire::InvalidName::CODE;
@@ -39,7 +35,7 @@ impl TopicPath {
         })
     }
 
-    /// The partitions with these numbers. Their names are not validated.
+    /// Returns the partitions with these numbers. Their names are not validated.
     pub(crate) fn partitions(&self, numbers: Range<u32>) -> Vec<TopicPath> {
         let partition = |number: u32| TopicPath {
             name: format!("{}-partition-{number}", self.name),
@@ -50,7 +46,7 @@ impl TopicPath {
         numbers.map(partition).collect()
     }
 
-    /// The topic itself if `count` is 0, or else its partitions.
+    /// Returns the topic itself if `count` is 0, or else its partitions.
     pub(crate) fn or_partitions(&self, count: u32) -> Vec<TopicPath> {
         match count {
             0 => vec![self.clone()],
@@ -58,32 +54,31 @@ impl TopicPath {
         }
     }
 
-    /// Whether the name ends like the default name of a dead-letter topic.
+    /// Returns `true` if the name ends like the default name of a dead-letter topic.
     pub(crate) fn has_dead_letter_suffix(&self) -> bool {
         self.name.ends_with("-DLQ")
     }
 
-    /// Where it is: `tenant/name`.
+    /// Returns the namespace, as `tenant/name`.
     pub(crate) fn namespace(&self) -> &str {
         namespace_of(&self.name)
     }
 }
 
-/// Of a full name.
+/// Returns the namespace of a full topic name.
 pub(crate) fn namespace_of(topic: &str) -> &str {
     let path = topic.split_once("://").map_or("", |(_, path)| path);
     path.rsplit_once('/').map_or("", |(namespace, _)| namespace)
 }
 
-/// What makes a subscription that is kept, unless there is one: a consumer that is to be closed at
-/// once.
+/// Returns a request that creates a durable subscription unless it exists. It attaches a consumer,
+/// which the caller must close.
 pub(crate) fn create_subscription(
     topic: TopicId,
     subscription: String,
     initial: InitialPosition,
 ) -> (Request, Ports) {
-    let (_granter, account) = Granter::pair();
-    let (ring, _never_taken) = spsc(2);
+    let (_unused, account, ports) = UnattachedConsumer::new(2, 0);
     let request = Request::Subscribe(Box::new(Subscribe {
         topic,
         subscription,
@@ -96,27 +91,8 @@ pub(crate) fn create_subscription(
         account,
         slot: 0,
     }));
-    let signal = Arc::new(ConsumerSignal::that_follows());
-    (request, Ports::Consumer { ring, signal })
+    (request, ports)
 }
 
-/// Pushes a request; it waits on the heap if the lane is full, for this thread must not.
-pub(crate) fn send_request(
-    shard: &ShardHandle,
-    request: Request,
-    ports: Ports,
-) -> ReplyFrom<Answer> {
-    let (to, from) = reply();
-    let control = Control::Request {
-        request,
-        ports,
-        reply: to,
-    };
-    if let Err(PushError::Full(control)) = shard.control(control) {
-        let _stopped = shard.keep_control(control);
-    }
-    from
-}
-
-/// How long a list of topics waits for those between two shards.
+/// How long a topic listing waits for moves to finish.
 pub(crate) const LISTING_TIMEOUT_NS: u64 = 5_000_000_000;

@@ -1,58 +1,54 @@
 //! State shared by the connections of one shard.
 
 use std::sync::Arc;
+use std::task::Waker;
 
-use pelton_shard::ShardHandle;
 use pelton_shard::broker::Now;
 
-use super::waiting::Waiting;
-pub(crate) use crate::registry::ConnectionId;
-pub(crate) use crate::state::{Shared, count};
+use super::tasks::{Pass, Tasks};
+use crate::state::Shared;
 
-/// What the connections of one shard share.
-#[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u32,
+    /// The time of the current turn.
     pub(crate) now: Now,
-    /// What connections that are gone had asked for.
-    pub(crate) orphans: Vec<Waiting>,
-    pub(crate) names_made: u64,
+    cleanup: Tasks<()>,
+    generated_names: u64,
 }
 
 impl Context {
-    pub(crate) fn new(shared: Arc<Shared>, shard: u32) -> Context {
+    pub(crate) fn new(shared: Arc<Shared>, shard: u32, waker: &Waker) -> Context {
         Context {
             shared,
             shard,
             now: Now::default(),
-            orphans: Vec::new(),
-            names_made: 0,
+            cleanup: Tasks::new(waker),
+            generated_names: 0,
         }
     }
 
-    /// The handle of the shard on whose thread this is.
-    pub(crate) fn own_shard(&self) -> &ShardHandle {
-        &self.shared.handles[self.shard as usize]
+    /// Returns `true` if another shard owns the topic.
+    pub(crate) fn is_remote(&self, topic: &str) -> bool {
+        self.shared.router.shard_of(topic) != self.shard
     }
 
-    /// The shard that owns a topic, and the URL of its port.
-    pub(crate) fn owner_of(&self, topic: &str) -> (u32, &str) {
-        let owner = self.shared.router.shard_of(topic);
-        (owner, &self.shared.urls[owner as usize])
-    }
-
-    /// The handle of the shard that owns a topic.
-    pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
-        &self.shared.handles[self.shared.router.shard_of(topic) as usize]
-    }
-
-    /// A name for a producer that has none.
-    pub(crate) fn new_name(&mut self) -> String {
-        self.names_made += 1;
+    /// Returns a producer name that is unique across shards and restarts.
+    pub(crate) fn generate_name(&mut self) -> String {
+        self.generated_names += 1;
         format!(
             "pelton-{:x}-{}-{}",
-            self.shared.started_ms, self.shard, self.names_made
+            self.shared.started_ms, self.shard, self.generated_names
         )
+    }
+
+    /// Runs a task that outlives its connection, and drops the output.
+    pub(crate) fn spawn_cleanup(&mut self, task: impl Future + 'static) {
+        self.cleanup.push(async move { drop(task.await) });
+    }
+
+    pub(crate) fn poll_cleanup(&mut self) {
+        let mut pass = Pass::default();
+        while self.cleanup.next(&mut pass).is_some() {}
     }
 }

@@ -1,9 +1,10 @@
-//! Where topics are, which there are, and their schemas: answered by every shard for every topic.
+//! Metadata commands: lookups, partition counts, topic lists and schemas. Any shard serves any topic.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::Waker;
 
 use pelton_shard::broker::{Reply, Request};
-use pelton_shard::{Ports, ShardHandle};
 use pelton_wire::commands::{
     GetOrCreateSchema, GetOrCreateSchemaResponse, GetSchema, GetSchemaResponse,
     GetTopicsOfNamespace, GetTopicsOfNamespaceResponse, Lookup, LookupOutcome, LookupResponse,
@@ -11,327 +12,315 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{Domain, KeyValue, Namespace, Schema, ServerError, TopicName, Values};
 
-use super::connection::Connection;
-use super::waiting::Then;
+use super::context::Context;
+use super::session::Session;
+use super::tasks::{Pass, Tasks, call, recv};
+use super::topic;
 use crate::auth::Right;
-use crate::catalog::{CatalogReply, CatalogRequest};
 use crate::catalog::{Found, StoredSchema};
 use crate::error::Refusal;
-use crate::pulsar::context::Context;
-use crate::pulsar::topic::TopicPath;
-use crate::topic::LISTING_TIMEOUT_NS;
+use crate::state::Shared;
+use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
 
-/// Clients ask for topics in it to see whether there are transactions.
-const OWN_NAMESPACE: &str = "://pulsar/system/";
+/// Clients query topics in this namespace to detect transaction support.
+const SYSTEM_NAMESPACE: &str = "://pulsar/system/";
 
-/// Somebody asks how many partitions a topic has.
-#[derive(Debug)]
-pub(crate) struct AskedPartitions {
-    request_id: u64,
-    named: TopicPath,
-    /// It is made with some, if it is not there.
-    may_make: bool,
+/// A connection's unfinished metadata requests, each with its request id.
+pub(crate) struct Lookups {
+    tasks: Tasks<(u64, Event)>,
 }
 
-/// A walk over the shards for the topics of a namespace.
-#[derive(Debug)]
-pub(crate) struct Listing {
-    request_id: u64,
+enum Event {
+    Partitions(Result<u32, Refusal>),
+    /// `Ok(false)` if a topic moved during the scan.
+    Scanned(Listing, Result<bool, Refusal>),
+    Schema(Result<Option<Found>, Refusal>),
+    Registered(Result<u64, Refusal>),
+}
+
+impl Lookups {
+    pub(crate) fn new(waker: &Waker) -> Lookups {
+        Lookups {
+            tasks: Tasks::new(waker),
+        }
+    }
+
+    pub(crate) fn pending(&self) -> usize {
+        self.tasks.len()
+    }
+
+    pub(crate) fn abandon(&mut self) {
+        self.tasks.clear();
+    }
+
+    pub(crate) fn partitions(
+        &mut self,
+        command: &PartitionedMetadata<'_>,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        let request_id = command.request_id;
+        let path = match session.authorize_topic(command.topic, Right::ANY, cx) {
+            Ok(path) => path,
+            Err(refusal) => return send_partitions(request_id, Err(refusal), session),
+        };
+        let may_create = cx.shared.default_partitions > 0
+            && command.metadata_auto_creation_enabled()
+            && !path.name.contains(SYSTEM_NAMESPACE);
+        if path.partition.is_some() || !(may_create || cx.shared.catalog.any_partitioned()) {
+            return send_partitions(request_id, Ok(0), session);
+        }
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.start(async move {
+            let count = partition_count(&shared, path, may_create).await;
+            (request_id, Event::Partitions(count))
+        });
+    }
+
+    pub(crate) fn topics(
+        &mut self,
+        command: &GetTopicsOfNamespace<'_>,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        match session.authorize(command.namespace, Right::ANY, cx) {
+            Ok(()) => self.scan(
+                command.request_id,
+                Listing::new(command, cx.now.mono_ns),
+                cx,
+            ),
+            Err(refusal) => session.refuse(command.request_id, &refusal),
+        }
+    }
+
+    pub(crate) fn schema(&mut self, command: &GetSchema<'_>, session: &mut Session, cx: &Context) {
+        let request_id = command.request_id;
+        let path = match session.authorize_topic(command.topic, Right::ANY, cx) {
+            Ok(path) => path,
+            Err(refusal) => return refuse_schema(request_id, &refusal, session),
+        };
+        let version = command.schema_version.filter(|bytes| !bytes.is_empty());
+        let version = version.map(|bytes| bytes.try_into().map(u64::from_be_bytes));
+        let Ok(version) = version.transpose() else {
+            return send_schema(request_id, None, session);
+        };
+        let reply = cx.shared.catalog.schema(path, version);
+        self.tasks.push(async move {
+            let found = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
+            (request_id, Event::Schema(found))
+        });
+    }
+
+    pub(crate) fn register_schema(
+        &mut self,
+        command: &GetOrCreateSchema<'_>,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        let request_id = command.request_id;
+        let path = match session.authorize_topic(command.topic, &[Right::Produce], cx) {
+            Ok(path) => path,
+            Err(refusal) => return send_version(request_id, Err(refusal), session),
+        };
+        let schema = StoredSchema::of(&command.schema);
+        let reply = cx.shared.catalog.register_schema(path, schema);
+        self.tasks.push(async move {
+            let version = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
+            (request_id, Event::Registered(version))
+        });
+    }
+
+    /// Responds to finished requests, and returns their number.
+    pub(crate) fn poll_tasks(&mut self, session: &mut Session, cx: &Context) -> usize {
+        let (mut pass, mut count) = (Pass::default(), 0);
+        while let Some((request_id, event)) = self.tasks.next(&mut pass) {
+            count += 1;
+            match event {
+                Event::Partitions(result) => send_partitions(request_id, result, session),
+                Event::Schema(Ok(found)) => send_schema(request_id, found, session),
+                Event::Registered(result) => send_version(request_id, result, session),
+                Event::Scanned(listing, Ok(true)) => listing.send(request_id, session),
+                Event::Scanned(listing, Ok(false)) => match listing.check_retry(cx.now.mono_ns) {
+                    Ok(()) => self.scan(request_id, listing, cx),
+                    Err(refusal) => session.refuse(request_id, &refusal),
+                },
+                Event::Scanned(_, Err(refusal)) | Event::Schema(Err(refusal)) => {
+                    session.refuse(request_id, &refusal)
+                }
+            }
+        }
+        count
+    }
+
+    fn scan(&mut self, request_id: u64, mut listing: Listing, cx: &Context) {
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.start(async move {
+            let result = listing.scan(&shared).await;
+            (request_id, Event::Scanned(listing, result))
+        });
+    }
+}
+
+/// Responds with the URLs of the shard that owns a topic.
+pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) {
+    let request_id = command.request_id;
+    let path = session.authorize_topic(command.topic, Right::ANY, cx);
+    let path = path.and_then(|path| match command.listener() {
+        // Clients match on this text.
+        Some(name) => Err(Refusal::not_ready(format!(
+            "the broker do not have {name} listener"
+        ))),
+        None => Ok(path),
+    });
+    session.send(match &path {
+        Ok(path) => LookupResponse {
+            broker_service_url: Some(cx.shared.url_of(&path.name)),
+            // Omitted without TLS, because clients fail on an empty URL.
+            broker_service_url_tls: cx.shared.tls_url_of(&path.name),
+            response: Some(LookupOutcome::Connect),
+            request_id,
+            authoritative: Some(true),
+            proxy_through_service_url: Some(false),
+            ..LookupResponse::default()
+        },
+        Err(refusal) => LookupResponse {
+            response: Some(LookupOutcome::Failed),
+            request_id,
+            error: Some(refusal.code),
+            message: Some(&refusal.text),
+            ..LookupResponse::default()
+        },
+    });
+}
+
+/// Returns a topic's partition count. With `may_create`, a missing topic gets the default count.
+async fn partition_count(
+    shared: &Shared,
+    path: TopicPath,
+    may_create: bool,
+) -> Result<u32, Refusal> {
+    let count = recv(shared.catalog.partition_count(path.clone())).await??;
+    if count > 0 || !may_create || topic::find(shared, &path).await?.is_some() {
+        return Ok(count);
+    }
+    recv(
+        shared
+            .catalog
+            .auto_partition(path, shared.default_partitions),
+    )
+    .await?
+}
+
+fn send_partitions(request_id: u64, result: Result<u32, Refusal>, session: &mut Session) {
+    let refusal = result.as_ref().err();
+    session.send(PartitionedMetadataResponse {
+        partitions: result.as_ref().ok().copied(),
+        request_id,
+        // Clients treat an absent outcome as a failure.
+        response: Some(refusal.map_or(MetadataOutcome::Success, |_| MetadataOutcome::Failed)),
+        error: refusal.map(|refusal| refusal.code),
+        message: refusal.map(|refusal| refusal.text.as_str()),
+    });
+}
+
+fn send_schema(request_id: u64, found: Option<Found>, session: &mut Session) {
+    let Some(Found { version, schema }) = found else {
+        let refusal = Refusal::new(ServerError::TopicNotFound, "the topic has no such schema");
+        return refuse_schema(request_id, &refusal, session);
+    };
+    let properties: Vec<KeyValue<'_>> = (schema.properties.iter())
+        .map(|(key, value)| KeyValue { key, value })
+        .collect();
+    session.send(GetSchemaResponse {
+        request_id,
+        schema: Some(Schema {
+            name: &schema.name,
+            schema_data: &schema.data,
+            schema_type: schema.schema_type(),
+            properties: Values::new(&properties),
+        }),
+        schema_version: Some(&version.to_be_bytes()),
+        ..GetSchemaResponse::default()
+    });
+}
+
+fn refuse_schema(request_id: u64, refusal: &Refusal, session: &mut Session) {
+    session.send(GetSchemaResponse {
+        request_id,
+        error_code: Some(refusal.code),
+        error_message: Some(&refusal.text),
+        ..GetSchemaResponse::default()
+    });
+}
+
+fn send_version(request_id: u64, result: Result<u64, Refusal>, session: &mut Session) {
+    let version = result.as_ref().ok().map(|it| it.to_be_bytes());
+    let refusal = result.as_ref().err();
+    session.send(GetOrCreateSchemaResponse {
+        request_id,
+        error_code: refusal.map(|refusal| refusal.code),
+        error_message: refusal.map(|refusal| refusal.text.as_str()),
+        schema_version: version.as_ref().map(|version| &version[..]),
+    });
+}
+
+/// The topics of a namespace, collected from all shards.
+struct Listing {
     namespace: String,
     mode: TopicMode,
-    left: Vec<ShardHandle>,
-    /// Moves of topics when it began.
-    moves: u64,
-    asked_ns: u64,
+    deadline_ns: u64,
     found: BTreeSet<String>,
 }
 
-impl Connection {
-    pub(crate) fn partitioned_metadata(&mut self, asked: &PartitionedMetadata<'_>, cx: &Context) {
-        let request_id = asked.request_id;
-        let named = match self.named(asked.topic, Right::ANY, cx) {
-            Ok(named) => named,
-            Err(refusal) => return self.give_partitions_of(request_id, Err(refusal)),
-        };
-        let shared = &cx.shared;
-        let may_make = shared.default_partitions > 0
-            && asked.metadata_auto_creation_enabled()
-            && !named.name.contains(OWN_NAMESPACE);
-        if named.partition.is_some() || !(may_make || shared.catalog.any_partitioned()) {
-            return self.give_partitions_of(request_id, Ok(0));
-        }
-        let ask = CatalogRequest::Partitions {
-            named: named.clone(),
-        };
-        let asked = AskedPartitions {
-            request_id,
-            named,
-            may_make,
-        };
-        self.ask_record(ask, Then::Partitions(asked), cx);
-    }
-
-    pub(crate) fn on_partitions(
-        &mut self,
-        mut asked: AskedPartitions,
-        answer: Result<CatalogReply, Refusal>,
-        cx: &Context,
-    ) {
-        match answer {
-            Ok(CatalogReply::Partitions(0)) if std::mem::take(&mut asked.may_make) => {
-                let name = asked.named.name.clone();
-                let owner = cx.shared.handles[cx.owner_of(&name).0 as usize].clone();
-                let request = Request::FindTopic { name };
-                self.ask(&owner, request, Ports::None, Then::PlainTopic(asked));
-            }
-            Ok(CatalogReply::Partitions(partitions)) => {
-                self.give_partitions_of(asked.request_id, Ok(partitions));
-            }
-            Ok(_) => {}
-            Err(refusal) => self.give_partitions_of(asked.request_id, Err(refusal)),
-        }
-    }
-
-    /// A topic that was made without partitions stays so; one that is not there gets some.
-    pub(crate) fn on_plain_topic(
-        &mut self,
-        asked: AskedPartitions,
-        reply: Result<Reply, Refusal>,
-        cx: &Context,
-    ) {
-        match reply {
-            Ok(_) => self.give_partitions_of(asked.request_id, Ok(0)),
-            Err(refusal) if refusal.code == ServerError::TopicNotFound => {
-                let ask = CatalogRequest::Partition {
-                    named: asked.named.clone(),
-                    partitions: cx.shared.default_partitions,
-                };
-                self.ask_record(ask, Then::Partitions(asked), cx);
-            }
-            Err(refusal) => self.give_partitions_of(asked.request_id, Err(refusal)),
-        }
-    }
-
-    fn give_partitions_of(&mut self, request_id: u64, partitions: Result<u32, Refusal>) {
-        let refusal = partitions.as_ref().err();
-        self.out.push(PartitionedMetadataResponse {
-            partitions: partitions.as_ref().ok().copied(),
-            request_id,
-            // Absent is read as a failure.
-            response: Some(match refusal {
-                None => MetadataOutcome::Success,
-                Some(_) => MetadataOutcome::Failed,
-            }),
-            error: refusal.map(|refusal| refusal.code),
-            message: refusal.map(|refusal| refusal.text.as_str()),
-        });
-    }
-
-    pub(crate) fn lookup(&mut self, asked: &Lookup<'_>, cx: &Context) {
-        let request_id = asked.request_id;
-        let named = match (self.named(asked.topic, Right::ANY, cx), asked.listener()) {
-            (Ok(_), Some(listener)) => Err(Refusal::not_ready(format!(
-                "the broker do not have {listener} listener"
-            ))),
-            (named, _) => named,
-        };
-        match named {
-            Ok(named) => self.out.push(LookupResponse {
-                broker_service_url: Some(cx.owner_of(&named.name).1),
-                // Without TLS it is left out: an empty one fails lookups. Source: wire spec 1.
-                broker_service_url_tls: cx.shared.tls_url_of(&named.name),
-                response: Some(LookupOutcome::Connect),
-                request_id,
-                authoritative: Some(true),
-                proxy_through_service_url: Some(false),
-                ..LookupResponse::default()
-            }),
-            Err(refusal) => self.out.push(LookupResponse {
-                response: Some(LookupOutcome::Failed),
-                request_id,
-                error: Some(refusal.code),
-                message: Some(&refusal.text),
-                ..LookupResponse::default()
-            }),
-        }
-    }
-
-    pub(crate) fn topics_of_namespace(&mut self, asked: &GetTopicsOfNamespace<'_>, cx: &Context) {
-        if let Err(refusal) = self.check(Right::ANY, asked.namespace, cx) {
-            return self.refuse(asked.request_id, &refusal);
-        }
-        let listing = Listing {
-            request_id: asked.request_id,
-            namespace: asked.namespace.to_owned(),
-            mode: asked.mode.unwrap_or_default(),
-            left: cx.shared.handles.clone(),
-            moves: cx.shared.router.moves(),
-            asked_ns: cx.now.mono_ns,
-            found: BTreeSet::new(),
-        };
-        self.list_next(listing, cx);
-    }
-
-    fn list_next(&mut self, mut listing: Listing, cx: &Context) {
-        match listing.left.pop() {
-            Some(shard) => {
-                let then = Then::Topics(Box::new(listing));
-                self.ask(&shard, Request::Stats, Ports::None, then);
-            }
-            // A topic between two shards is in neither, and clients unsubscribe from what is not listed.
-            None if !cx.shared.router.is_still_since(listing.moves) => {
-                match listing.again(cx.shared.router.moves(), &cx.shared.handles, cx.now.mono_ns) {
-                    Ok(()) => self.list_next(listing, cx),
-                    Err(refusal) => self.refuse(listing.request_id, &refusal),
-                }
-            }
-            // Each of them is one, whether somebody has used it or not.
-            None if cx.shared.catalog.any_partitioned() => {
-                let then = Then::EachPartition(Box::new(listing));
-                self.ask_record(CatalogRequest::EachPartition, then, cx);
-            }
-            None => self.give_listed(&listing),
-        }
-    }
-
-    pub(crate) fn give_partitions(
-        &mut self,
-        mut listing: Listing,
-        answer: Result<CatalogReply, Refusal>,
-    ) {
-        match answer {
-            Ok(CatalogReply::Names(names)) => {
-                listing.take(names);
-                self.give_listed(&listing);
-            }
-            Ok(_) => {}
-            Err(refusal) => self.refuse(listing.request_id, &refusal),
-        }
-    }
-
-    fn give_listed(&mut self, listing: &Listing) {
-        let topics: Vec<&str> = listing.found.iter().map(String::as_str).collect();
-        self.out.push(GetTopicsOfNamespaceResponse {
-            request_id: listing.request_id,
-            topics: Values::new(&topics),
-            filtered: Some(false),
-            topics_hash: None,
-            changed: Some(true),
-        });
-    }
-
-    pub(crate) fn give_topics(
-        &mut self,
-        mut listing: Listing,
-        reply: Result<Reply, Refusal>,
-        cx: &Context,
-    ) {
-        match reply {
-            Ok(Reply::Stats(stats)) => {
-                listing.take(stats.topics.into_iter().map(|topic| topic.name));
-                self.list_next(listing, cx);
-            }
-            Ok(_) => {}
-            Err(refusal) => self.refuse(listing.request_id, &refusal),
-        }
-    }
-
-    pub(crate) fn get_schema(&mut self, asked: &GetSchema<'_>, cx: &Context) {
-        let request_id = asked.request_id;
-        let named = self.named(asked.topic, Right::ANY, cx);
-        let version = asked.schema_version.filter(|version| !version.is_empty());
-        let version = version.map(|version| version.try_into().map(u64::from_be_bytes));
-        match (named, version.transpose()) {
-            (Ok(named), Ok(version)) => {
-                let ask = CatalogRequest::Schema { named, version };
-                self.ask_record(ask, Then::Schema { request_id }, cx);
-            }
-            (Err(refusal), _) => self.give_no_schema(request_id, &refusal),
-            (_, Err(_)) => self.give_schema(request_id, None),
-        }
-    }
-
-    pub(crate) fn give_schema(&mut self, request_id: u64, found: Option<Found>) {
-        let Some(Found { version, schema }) = found else {
-            let text = "the topic has no such schema";
-            let refusal = Refusal::new(ServerError::TopicNotFound, text);
-            return self.give_no_schema(request_id, &refusal);
-        };
-        let properties: Vec<KeyValue<'_>> = (schema.properties.iter())
-            .map(|(key, value)| KeyValue { key, value })
-            .collect();
-        self.out.push(GetSchemaResponse {
-            request_id,
-            schema: Some(Schema {
-                name: &schema.name,
-                schema_data: &schema.data,
-                schema_type: schema.schema_type(),
-                properties: Values::new(&properties),
-            }),
-            schema_version: Some(&version.to_be_bytes()),
-            ..GetSchemaResponse::default()
-        });
-    }
-
-    fn give_no_schema(&mut self, request_id: u64, refusal: &Refusal) {
-        self.out.push(GetSchemaResponse {
-            request_id,
-            error_code: Some(refusal.code),
-            error_message: Some(&refusal.text),
-            ..GetSchemaResponse::default()
-        });
-    }
-
-    pub(crate) fn get_or_create_schema(&mut self, asked: &GetOrCreateSchema<'_>, cx: &Context) {
-        let request_id = asked.request_id;
-        match self.named(asked.topic, &[Right::Produce], cx) {
-            Ok(named) => {
-                let schema = StoredSchema::of(&asked.schema);
-                let ask = CatalogRequest::Register { named, schema };
-                self.ask_record(ask, Then::SchemaMade { request_id }, cx);
-            }
-            Err(refusal) => self.give_schema_version(request_id, Err(refusal)),
-        }
-    }
-
-    pub(crate) fn give_schema_version(
-        &mut self,
-        request_id: u64,
-        made: Result<CatalogReply, Refusal>,
-    ) {
-        let version = match &made {
-            Ok(CatalogReply::Version(version)) => version.map(u64::to_be_bytes),
-            _ => None,
-        };
-        let refusal = made.as_ref().err();
-        self.out.push(GetOrCreateSchemaResponse {
-            request_id,
-            error_code: refusal.map(|refusal| refusal.code),
-            error_message: refusal.map(|refusal| refusal.text.as_str()),
-            schema_version: version.as_ref().map(|version| &version[..]),
-        });
-    }
-}
-
 impl Listing {
-    /// Begins the walk once more, unless its time is up: a client keeps its old list then.
-    fn again(&mut self, moves: u64, shards: &[ShardHandle], now_ns: u64) -> Result<(), Refusal> {
-        if now_ns >= self.asked_ns + LISTING_TIMEOUT_NS {
-            return Err(Refusal::not_ready("topics are moving; ask again"));
+    fn new(command: &GetTopicsOfNamespace<'_>, now_ns: u64) -> Listing {
+        Listing {
+            namespace: command.namespace.to_owned(),
+            mode: command.mode.unwrap_or_default(),
+            deadline_ns: now_ns + LISTING_TIMEOUT_NS,
+            found: BTreeSet::new(),
         }
-        (self.moves, self.left) = (moves, shards.to_vec());
-        Ok(())
     }
 
-    fn take(&mut self, names: impl IntoIterator<Item = String>) {
-        let names = names.into_iter();
-        let wanted: Vec<String> = names.filter(|name| self.wants(name)).collect();
-        self.found.extend(wanted);
+    /// Queries every shard once. Returns `false` if the list may be incomplete.
+    async fn scan(&mut self, shared: &Shared) -> Result<bool, Refusal> {
+        let moves = shared.router.moves();
+        for shard in shared.handles.iter().rev() {
+            if let Reply::Stats(stats) = call(shard, Request::Stats).await? {
+                self.extend(stats.topics.into_iter().map(|topic| topic.name));
+            }
+        }
+        // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
+        if !shared.router.is_still_since(moves) {
+            return Ok(false);
+        }
+        // Declared partitions are listed even if no client has used them.
+        if shared.catalog.any_partitioned() {
+            self.extend(recv(shared.catalog.partition_names()).await??);
+        }
+        Ok(true)
     }
 
-    fn wants(&self, name: &str) -> bool {
+    /// Fails after the deadline. The client then keeps its previous list.
+    fn check_retry(&self, now_ns: u64) -> Result<(), Refusal> {
+        match now_ns < self.deadline_ns {
+            true => Ok(()),
+            false => Err(Refusal::not_ready("topics are moving; try again")),
+        }
+    }
+
+    fn extend(&mut self, names: impl IntoIterator<Item = String>) {
+        for name in names {
+            if self.matches(&name) {
+                self.found.insert(name);
+            }
+        }
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        // The library can create topics whose names are invalid in Pulsar.
         let Ok(name) = TopicName::parse(name) else {
-            return false; // of an engine that was used without a server
+            return false;
         };
         let domain = match self.mode {
             TopicMode::Persistent => name.domain == Domain::Persistent,
@@ -340,6 +329,17 @@ impl Listing {
         };
         domain && Namespace::parse(&self.namespace) == Ok(name.namespace)
     }
+
+    fn send(&self, request_id: u64, session: &mut Session) {
+        let topics: Vec<&str> = self.found.iter().map(String::as_str).collect();
+        session.send(GetTopicsOfNamespaceResponse {
+            request_id,
+            topics: Values::new(&topics),
+            filtered: Some(false),
+            topics_hash: None,
+            changed: Some(true),
+        });
+    }
 }
 
 #[cfg(test)]
@@ -347,21 +347,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listing_that_moves_keep_disturbing_ends_with_an_error_that_clients_retry() {
-        let mut listing = Listing {
-            request_id: 1,
-            namespace: String::new(),
-            mode: TopicMode::All,
-            left: Vec::new(),
-            moves: 0,
-            asked_ns: 7,
-            found: BTreeSet::new(),
-        };
-        assert_eq!(listing.again(1, &[], LISTING_TIMEOUT_NS + 6), Ok(()));
-        let late = listing.again(2, &[], LISTING_TIMEOUT_NS + 7);
-        assert_eq!(
-            late.map_err(|it| it.code),
-            Err(ServerError::ServiceNotReady)
-        );
+    fn a_listing_times_out_with_a_retryable_error() {
+        let listing = Listing::new(&GetTopicsOfNamespace::default(), 7);
+        assert_eq!(listing.check_retry(LISTING_TIMEOUT_NS + 6), Ok(()));
+        let refusal = listing.check_retry(LISTING_TIMEOUT_NS + 7).unwrap_err();
+        assert_eq!(refusal.code, ServerError::ServiceNotReady);
     }
 }

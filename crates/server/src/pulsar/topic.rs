@@ -1,35 +1,149 @@
-//! An open topic.
+//! Opens the topic of a new producer or consumer.
 
 use std::rc::Rc;
 
-use pelton_shard::ShardHandle;
-use pelton_shard::broker::TopicId;
+use pelton_shard::broker::storage::{Durability, Position};
+use pelton_shard::broker::{Reply, Request, RequestError, TopicId};
+use pelton_shard::{Ports, ShardHandle};
+use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
-pub(crate) use crate::topic::{TopicPath, create_subscription, namespace_of};
+use super::tasks::{call, recv};
+use crate::catalog::StoredSchema;
+use crate::error::Refusal;
+use crate::state::Shared;
+use crate::topic::TopicPath;
 
-/// An open topic, and the way to its shard. Cheap to clone.
+/// An open topic. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
-    /// In full: `persistent://public/default/orders`.
-    pub(crate) name: Rc<str>,
-    pub(crate) id: TopicId,
-    /// Of the shard that had it when it was opened. If it moves, that one passes on what comes for it.
-    pub(crate) handle: ShardHandle,
-    /// Its moves that who opened it had been told of on this connection. Who comes back to a port from which
-    /// he was sent away is served there.
-    pub(crate) known_moves: u64,
-    /// n of `-partition-n`; message ids carry it.
-    pub(crate) partition: Option<i32>,
+    name: Rc<str>,
+    id: TopicId,
+    shard: ShardHandle,
+    partition: Option<i32>,
+    /// The topic's move count when this connection last redirected the client. A client that returns
+    /// here anyway is not redirected again until the next move.
+    known_moves: u64,
+}
+
+/// The conditions under which a client may open a topic.
+pub(crate) struct OpenOptions {
+    pub(crate) schema: Option<StoredSchema>,
+    pub(crate) may_create: bool,
+    pub(crate) may_register_schema: bool,
 }
 
 impl Topic {
-    pub(crate) fn new(named: &TopicPath, id: TopicId, handle: &ShardHandle) -> Topic {
-        Topic {
-            name: named.name.as_str().into(),
+    /// Checks the client's schema, opens or creates the topic and applies its policies. Also returns
+    /// the schema's version.
+    pub(crate) async fn open(
+        shared: &Shared,
+        path: &TopicPath,
+        options: OpenOptions,
+    ) -> Result<(Topic, Option<u64>), Refusal> {
+        let default = shared.durability_of(path);
+        let found = match options.may_create {
+            true => Some(default),
+            false => find(shared, path).await?,
+        };
+        let schema_version = admit(shared, path, found.is_some(), options).await?;
+        let mut durability = found.unwrap_or(default);
+        let id = loop {
+            let name = path.name.clone();
+            let request = Request::OpenTopic { name, durability };
+            match recv(shared.owner(&path.name).send_request(request, Ports::None)).await? {
+                Ok(Reply::Topic(id)) => break id,
+                // An existing topic keeps the durability it was created with.
+                Err(RequestError::DurabilityMismatch { existing, .. }) => durability = existing,
+                Err(error) => return Err(error.into()),
+                Ok(_) => return Err(Refusal::stopping()),
+            }
+        };
+        if shared.catalog.any_policies() {
+            recv(shared.catalog.apply_policies(path.clone())).await??;
+        }
+        let topic = Topic {
+            name: path.name.as_str().into(),
             id,
-            handle: handle.clone(),
+            shard: shared.owner(&path.name).clone(),
+            partition: path.partition,
             known_moves: 0,
-            partition: named.partition,
+        };
+        Ok((topic, schema_version))
+    }
+
+    /// Returns the full name, such as `persistent://public/default/orders`.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn id(&self) -> TopicId {
+        self.id
+    }
+
+    /// Returns the shard for this topic's requests. It forwards them if the topic has moved.
+    pub(crate) fn shard(&self) -> &ShardHandle {
+        &self.shard
+    }
+
+    pub(crate) fn partition(&self) -> Option<i32> {
+        self.partition
+    }
+
+    pub(crate) fn message_id(&self, position: Position) -> MessageId<'static> {
+        MessageId {
+            partition: self.partition,
+            ..MessageId::new(position.ledger, position.entry)
         }
     }
+
+    /// Switches to the current owner. The topic may have moved before the attach request arrived, and
+    /// only a shard that has held a port can forward its acks.
+    pub(crate) fn on_attached(&mut self, shared: &Shared, known_moves: u64) {
+        self.shard = shared.owner(&self.name).clone();
+        self.known_moves = known_moves;
+    }
+
+    /// Returns `true` if the topic has moved since its client was last redirected.
+    pub(crate) fn has_moved(&self, shared: &Shared) -> bool {
+        shared.router.moves_of(&self.name) != self.known_moves
+    }
+}
+
+/// Returns the durability of a topic, or `None` if it does not exist.
+pub(crate) async fn find(shared: &Shared, path: &TopicPath) -> Result<Option<Durability>, Refusal> {
+    let name = path.name.clone();
+    match call(shared.owner(&path.name), Request::FindTopic { name }).await {
+        Ok(Reply::Found(found)) => Ok(Some(found.durability)),
+        Err(refusal) if refusal.code == ServerError::TopicNotFound => Ok(None),
+        Err(refusal) => Err(refusal),
+        Ok(_) => Err(Refusal::stopping()),
+    }
+}
+
+/// Checks a topic name and schema against the catalog, and returns the schema's version.
+async fn admit(
+    shared: &Shared,
+    path: &TopicPath,
+    exists: bool,
+    options: OpenOptions,
+) -> Result<Option<u64>, Refusal> {
+    if exists && options.schema.is_none() && !shared.catalog.any_partitioned() {
+        return Ok(None);
+    }
+    let (path, schema) = (path.clone(), options.schema);
+    let reply = match options.may_register_schema {
+        true => shared.catalog.admit(path, exists, schema),
+        false => shared.catalog.admit_read_only(path, exists, schema),
+    };
+    recv(reply).await?
+}
+
+/// Returns a client's schema, unless its type stands for "no schema".
+pub(crate) fn declared_schema(schema: Option<Schema<'_>>) -> Option<StoredSchema> {
+    let schema = schema?;
+    let is_declared = !matches!(
+        schema.schema_type,
+        SchemaType::None | SchemaType::AutoConsume
+    );
+    is_declared.then(|| StoredSchema::of(&schema))
 }

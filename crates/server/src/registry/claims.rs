@@ -1,7 +1,4 @@
-//! Who has which name of a producer, and who consumes of which subscription: on any shard's port.
-//!
-//! The clients of one topic may be connected to several shards, so this is known to all of them. It is
-//! written when a producer or consumer comes or goes, never for a message, and nobody waits for it.
+//! A lock-free multimap from a name within a topic to its owners.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,99 +7,100 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use pelton_shard::broker::producer_number;
 
-use super::{ConnectionId, Opened};
+use super::ids::Owner;
 
-/// A change copies one of so many lists.
-const LISTS: usize = 1_024;
+/// Every change copies one bucket.
+const BUCKETS: usize = 1_024;
 
-type List = Arc<ArcSwap<Vec<Arc<Registration>>>>;
+type Bucket = Arc<ArcSwap<Vec<Arc<Registration>>>>;
 
-/// Names within topics, each with who holds it.
+/// Claimed names. A registration is listed for exactly as long as its [`Claim`] lives.
 #[derive(Debug)]
-pub(crate) struct Claims(Vec<List>);
+pub(crate) struct Claims(Vec<Bucket>);
 
-/// A name within a topic.
+/// One owner's entry for a name.
 #[derive(Debug)]
 pub(crate) struct Registration {
     topic: String,
-    pub(crate) name: String,
-    /// `None`: the server itself.
-    pub(crate) by: Option<Holder>,
-    /// Once it is attached.
-    pub(crate) client: OnceLock<Attached>,
-    freed: AtomicBool,
+    name: String,
+    owner: Option<Owner>,
+    client: OnceLock<Attached>,
+    is_released: AtomicBool,
 }
 
-/// Who holds a name, as operators know him.
+/// The client of an attached producer or consumer, for statistics.
 #[derive(Debug)]
 pub(crate) struct Attached {
-    /// Of its port, which it keeps through moves.
+    /// The port slot, which does not change when the topic moves.
     pub(crate) slot: u32,
     pub(crate) peer: SocketAddr,
     pub(crate) version: String,
 }
 
-/// A producer or consumer of a connection.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Holder {
-    pub(crate) connection: ConnectionId,
-    pub(crate) opened: Opened,
-}
-
-/// Holds a name until it is dropped.
+/// A guard that releases its name when dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    list: List,
-    held: Arc<Registration>,
+    bucket: Bucket,
+    registration: Arc<Registration>,
 }
 
 impl Default for Claims {
     fn default() -> Claims {
-        Claims((0..LISTS).map(|_| List::default()).collect())
+        Claims((0..BUCKETS).map(|_| Bucket::default()).collect())
     }
 }
 
 impl Claims {
-    /// Holds a name, beside whoever else does; and the first of those.
-    pub(crate) fn claim(
+    /// Adds a claim, even if the name has others. Also returns the oldest of those.
+    pub(super) fn claim(
         &self,
         topic: &str,
         name: &str,
-        by: Option<Holder>,
+        owner: Option<Owner>,
     ) -> (Claim, Option<Arc<Registration>>) {
-        let held = Arc::new(Registration {
+        let registration = Arc::new(Registration {
             topic: topic.to_owned(),
             name: name.to_owned(),
-            by,
+            owner,
             client: OnceLock::new(),
-            freed: AtomicBool::new(false),
+            is_released: AtomicBool::new(false),
         });
-        let list = Arc::clone(self.list(topic, name));
-        let before = list.rcu(|all| all.iter().chain([&held]).cloned().collect::<Vec<_>>());
-        let first = before.iter().find(|other| other.is(topic, name)).cloned();
-        (Claim { list, held }, first)
+        let bucket = Arc::clone(self.bucket(topic, name));
+        let before = bucket.rcu(|all| {
+            all.iter()
+                .chain([&registration])
+                .cloned()
+                .collect::<Vec<_>>()
+        });
+        let oldest = before.iter().find(|it| it.matches(topic, name)).cloned();
+        (
+            Claim {
+                bucket,
+                registration,
+            },
+            oldest,
+        )
     }
 
-    /// All who hold a name, in the order they came.
+    /// Returns the registrations of a name, oldest first.
     pub(crate) fn of(&self, topic: &str, name: &str) -> Vec<Arc<Registration>> {
-        let all = self.list(topic, name).load();
-        let found = all.iter().filter(|held| held.is(topic, name));
+        let all = self.bucket(topic, name).load();
+        let found = all.iter().filter(|it| it.matches(topic, name));
         found.cloned().collect()
     }
 
-    /// All who hold any name within a topic. It looks at everything: for operators.
+    /// Returns all registrations of a topic. Scans every bucket.
     pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<Registration>> {
         let mut found = Vec::new();
-        for list in &self.0 {
-            let all = list.load();
-            found.extend(all.iter().filter(|held| held.topic == topic).cloned());
+        for bucket in &self.0 {
+            found.extend(bucket.load().iter().filter(|it| it.topic == topic).cloned());
         }
         found
     }
 
-    fn list(&self, topic: &str, name: &str) -> &List {
+    fn bucket(&self, topic: &str, name: &str) -> &Bucket {
         let hash = producer_number(topic).wrapping_add(producer_number(name));
-        &self.0[hash as usize % LISTS]
+        &self.0[hash as usize % BUCKETS]
     }
 }
 
@@ -111,44 +109,46 @@ impl Registration {
         &self.name
     }
 
+    /// Returns `None` if the server itself holds the claim.
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        self.owner
+    }
+
+    /// Returns `None` until the owner is attached.
     pub(crate) fn client(&self) -> Option<&Attached> {
         self.client.get()
     }
 
-    fn is(&self, topic: &str, name: &str) -> bool {
-        self.name == name && self.topic == topic
+    pub(crate) fn is_released(&self) -> bool {
+        self.is_released.load(Ordering::Acquire)
     }
 
-    pub(crate) fn is_freed(&self) -> bool {
-        self.freed.load(Ordering::Acquire)
-    }
-
-    /// The shard to whose port its holder is connected.
+    /// Returns the shard that serves the owner's connection.
     pub(crate) fn shard(&self) -> Option<u32> {
-        self.by.map(|by| by.connection.shard)
+        self.owner.map(|owner| owner.connection.shard)
+    }
+
+    fn matches(&self, topic: &str, name: &str) -> bool {
+        self.name == name && self.topic == topic
     }
 }
 
 impl Claim {
-    pub(crate) fn attached(&self, slot: u32, peer: SocketAddr, version: &str) {
-        self.held.client.get_or_init(|| Attached {
-            slot,
-            peer,
-            version: version.to_owned(),
-        });
+    pub(crate) fn name(&self) -> &str {
+        self.registration.name()
     }
 
-    pub(crate) fn is(&self, held: &Arc<Registration>) -> bool {
-        Arc::ptr_eq(&self.held, held)
+    pub(crate) fn set_client(&self, client: Attached) {
+        self.registration.client.get_or_init(|| client);
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.list.rcu(|all| {
-            let others = all.iter().filter(|held| !self.is(held));
+        self.bucket.rcu(|all| {
+            let others = all.iter().filter(|it| !Arc::ptr_eq(it, &self.registration));
             others.cloned().collect::<Vec<_>>()
         });
-        self.held.freed.store(true, Ordering::Release);
+        self.registration.is_released.store(true, Ordering::Release);
     }
 }

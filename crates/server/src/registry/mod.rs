@@ -1,124 +1,187 @@
-//! The producers and consumers of all connections.
+//! Tracks which connections own each producer name and subscription.
+//!
+//! The clients of one topic may be connected to different shards, so all shards share the registry.
+//! It changes only when a producer or consumer opens or closes, and no call blocks.
 
 mod claims;
+mod ids;
 
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton_shard::{ReplyFrom, ReplyTo, reply};
 
 use crate::error::Refusal;
-pub(crate) use claims::{Claim, Claims, Holder, Registration};
+pub(crate) use claims::{Attached, Claim, Claims, Registration};
+pub(crate) use ids::{ConnectionId, ConnectionKey, ConsumerKey, Endpoint, Owner, ProducerKey};
 
+/// The name under which a whole topic is fenced.
+const WHOLE_TOPIC: &str = "";
+
+/// The claims of all connections, and the fences that keep new ones out during a deletion.
+///
+/// A claim is added before fences are checked, so either the claimant sees a fence or the code that
+/// set the fence sees the claim.
 #[derive(Debug)]
 pub(crate) struct Registry {
     producers: Claims,
     consumers: Claims,
-    bars: Claims,
-    pub(crate) hosts: Vec<OnceLock<(Sender<Demand>, Waker)>>,
+    fences: Claims,
+    /// One per shard, set when the shard starts to listen.
+    inboxes: Vec<OnceLock<(Sender<OwnerCall>, Waker)>>,
 }
 
-/// A connection of a shard. `index` is reused; `serial` tells its lives apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConnectionId {
-    pub(crate) shard: u32,
-    pub(crate) index: usize,
-    pub(crate) serial: u64,
-}
-
-/// Of a producer or a consumer, as its client numbers it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Opened {
-    Producer(u64),
-    Consumer(u64),
-}
-
-/// What is demanded.
+/// A request to the connection that owns a producer name or subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnerRequest {
-    /// A sign of life; without one its connection is closed.
+    /// Pings the client, and closes the connection if it does not respond.
     Ping,
-    /// That it ends now: what it uses is deleted.
+    /// Closes the producer or consumer now.
     Close,
-    /// That it ends in order, and comes again.
+    /// Closes it gracefully, so that the client reconnects without duplicates.
     Reconnect,
 }
 
-/// A demand that is not answered yet.
+/// An [`OwnerRequest`] with its target and reply channel.
 #[derive(Debug)]
-pub(crate) struct Demand {
-    pub(crate) held: Arc<Registration>,
-    pub(crate) holder: Holder,
-    pub(crate) what: OwnerRequest,
-    /// When its shard saw it first.
-    pub(crate) since_ns: u64,
-    /// The holder was told.
-    pub(crate) told: bool,
-    /// Whether the name is free.
+pub(crate) struct OwnerCall {
+    pub(crate) registration: Arc<Registration>,
+    pub(crate) owner: Owner,
+    pub(crate) request: OwnerRequest,
+    /// Receives whether the name was released.
     pub(crate) reply: ReplyTo<bool>,
 }
 
-impl Demand {
-    /// Whether both wait for a sign of life of the same consumer: only one may (rule D65).
-    pub(crate) fn rivals(&self, other: &Demand) -> bool {
-        matches!(self.holder.opened, Opened::Consumer(_))
-            && (self.what, other.what) == (OwnerRequest::Ping, OwnerRequest::Ping)
-            && Arc::ptr_eq(&self.held, &other.held)
-    }
-}
+/// A new claim, and the oldest other registration of its name.
+type Claimed = (Claim, Option<Arc<Registration>>);
 
 impl Registry {
     pub(crate) fn new(shards: usize) -> Registry {
         Registry {
             producers: Claims::default(),
             consumers: Claims::default(),
-            bars: Claims::default(),
-            hosts: (0..shards).map(|_| OnceLock::new()).collect(),
+            fences: Claims::default(),
+            inboxes: (0..shards).map(|_| OnceLock::new()).collect(),
         }
     }
 
+    /// Returns the producers, by producer name.
     pub(crate) fn producers(&self) -> &Claims {
         &self.producers
     }
 
+    /// Returns the consumers, by subscription name.
     pub(crate) fn consumers(&self) -> &Claims {
         &self.consumers
     }
 
-    /// The answer says whether the name is free.
-    pub(crate) fn request(&self, held: Arc<Registration>, what: OwnerRequest) -> ReplyFrom<bool> {
-        let (to, from) = reply();
-        if let Some(holder) = held.by
-            && let Some((demands, waker)) = self.hosts[holder.connection.shard as usize].get()
+    pub(crate) fn claim_producer(
+        &self,
+        topic: &str,
+        name: &str,
+        owner: Owner,
+    ) -> Result<Claimed, Refusal> {
+        let claimed = self.producers.claim(topic, name, Some(owner));
+        self.check_fence(topic, WHOLE_TOPIC)?;
+        Ok(claimed)
+    }
+
+    pub(crate) fn claim_consumer(
+        &self,
+        topic: &str,
+        subscription: &str,
+        owner: Owner,
+    ) -> Result<Claimed, Refusal> {
+        let claimed = self.consumers.claim(topic, subscription, Some(owner));
+        self.check_fence(topic, subscription)?;
+        self.check_fence(topic, WHOLE_TOPIC)?;
+        Ok(claimed)
+    }
+
+    /// Refuses new claims on a subscription, or on a whole topic, until the guard is dropped.
+    pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> Claim {
+        let name = subscription.unwrap_or(WHOLE_TOPIC);
+        self.fences.claim(topic, name, None).0
+    }
+
+    /// Returns the channel on which a shard receives calls. Each call wakes `waker`.
+    pub(crate) fn open_inbox(&self, shard: u32, waker: Waker) -> Receiver<OwnerCall> {
+        let (sender, receiver) = unbounded();
+        self.inboxes[shard as usize].get_or_init(|| (sender, waker));
+        receiver
+    }
+
+    /// Sends a request to the owner, from any thread. The reply is `true` if the name was released.
+    pub(crate) fn request(
+        &self,
+        registration: Arc<Registration>,
+        request: OwnerRequest,
+    ) -> ReplyFrom<bool> {
+        let (reply, receiver) = reply();
+        if let Some(owner) = registration.owner()
+            && let Some((inbox, waker)) = self.inboxes[owner.connection.shard as usize].get()
         {
-            // A shard that is gone drops the end it would answer by.
-            let _ = demands.send(Demand {
-                held,
-                holder,
-                what,
-                since_ns: 0,
-                told: false,
-                reply: to,
+            // If the shard has stopped, the dropped reply channel reports it.
+            let _ = inbox.send(OwnerCall {
+                registration,
+                owner,
+                request,
+                reply,
             });
             waker.wake_by_ref();
         }
-        from
+        receiver
     }
 
-    /// Keeps newcomers from a subscription, or from a whole topic, until it is dropped.
-    pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> Claim {
-        self.bars.claim(topic, subscription.unwrap_or(""), None).0
-    }
-
-    /// For who has claimed his name already: either he sees the bar, or who set it sees him.
-    pub(crate) fn check_bar(&self, topic: &str, subscription: Option<&str>) -> Result<(), Refusal> {
-        let mut names = subscription.into_iter().chain([""]);
-        match names.all(|name| self.bars.of(topic, name).is_empty()) {
-            true => Ok(()),
-            false => Err(Refusal::not_ready(format!(
-                "Topic {topic} is being unloaded: it or its subscription is deleted; ask again"
-            ))),
+    fn check_fence(&self, topic: &str, name: &str) -> Result<(), Refusal> {
+        if self.fences.of(topic, name).is_empty() {
+            return Ok(());
         }
+        // Clients match on "is being unloaded" to keep their connection open.
+        Err(Refusal::not_ready(format!(
+            "Topic {topic} is being unloaded: it or its subscription is being deleted; try again"
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWNER: Owner = Owner {
+        connection: ConnectionId {
+            shard: 0,
+            key: ConnectionKey(0),
+            serial: 1,
+        },
+        endpoint: Endpoint::Producer(ProducerKey(1)),
+    };
+
+    #[test]
+    fn dropping_a_claim_releases_only_its_registration() {
+        let registry = Registry::new(1);
+        let (first, conflict) = registry.claim_producer("t", "p", OWNER).unwrap();
+        assert!(conflict.is_none());
+        let (_second, conflict) = registry.claim_producer("t", "p", OWNER).unwrap();
+        drop(first);
+        assert!(conflict.unwrap().is_released());
+        assert_eq!(registry.producers().of("t", "p").len(), 1);
+    }
+
+    #[test]
+    fn a_fence_refuses_claims_in_its_scope() {
+        let registry = Registry::new(1);
+        let admits = || {
+            (
+                registry.claim_consumer("t", "s", OWNER).is_ok(),
+                registry.claim_producer("t", "s", OWNER).is_ok(),
+            )
+        };
+        for (scope, expected) in [(Some("s"), (false, true)), (None, (false, false))] {
+            let _fence = registry.fence("t", scope);
+            assert_eq!(admits(), expected);
+        }
+        assert_eq!(admits(), (true, true));
     }
 }

@@ -1,409 +1,502 @@
-//! A producer of a connection: its end of the ring, and the receipts it is owed, in order.
+//! The producers of a connection: PRODUCER, SEND and CLOSE_PRODUCER.
 
 mod chunk_names;
+mod open;
+mod overflow;
+mod publisher;
 mod send_error;
 
-use std::collections::VecDeque;
-use std::num::NonZeroU32;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::keys::{key_hash, unkeyed_hash};
-use pelton_shard::broker::{Chunk, Numbered, OpenedProducer, ProducerId, Refusal, StopOn};
-use pelton_shard::rings::SlotSender;
-use pelton_shard::{
-    ProducerSignal, ProducerState, Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage,
-    ReceiptState,
+use pelton_shard::broker::{
+    InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, check_name,
 };
-use pelton_wire::commands::{Command, Send, SendError, SendReceipt};
-use pelton_wire::{
-    Entry, MessageId, MessageMetadata, ProtocolError, ServerError, Split, checksum_of,
-    encode_before, split,
-};
+use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
+use pelton_wire::ServerError;
+use pelton_wire::commands::{self, CloseProducer, Command, Send};
 
-use super::leave::Closing;
-use super::outbox::Outbox;
-use super::produce::ProducerEnds;
-use crate::pulsar::topic::Topic;
-use crate::registry::Claim;
+use super::close::CloseReason;
+use super::context::Context;
+use super::session::{Closing, Detach, Probed, Recent, Session};
+use super::tasks::{Pass, Tasks, call, call_with};
+use super::topic::{OpenOptions, Topic, declared_schema};
+use super::transport::Outbox;
+use crate::auth::Right;
+use crate::error::Refusal;
+use crate::registry::{Claim, ProducerKey};
+use crate::topic::create_subscription;
+use open::{OpenResponse, Opening};
+use overflow::Overflow;
+use publisher::{Publisher, parse};
 
-use chunk_names::ChunkNames;
-pub(crate) use send_error::ClientKind;
+const PRODUCERS_MAX: usize = 10_000;
+const RING_ENTRIES: usize = 256;
 
-/// Entries that may wait for the shard.
-pub(crate) const RING_ENTRIES: usize = 256;
+/// Reading pauses when this many SENDs, or bytes of their content, await receipts.
+const IN_FLIGHT_MAX: usize = 1_000;
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
-/// An open producer.
-#[derive(Debug)]
-pub(crate) struct Producer {
-    pub(crate) topic: Topic,
-    pub(crate) name: String,
-    pub(crate) claim: Claim,
-    /// Not if it has the topic for itself: another one could take that before it is back.
-    pub(crate) can_leave: bool,
-    pub(crate) id: ProducerId,
-    ring: SlotSender<Publish>,
-    signal: Arc<ProducerSignal>,
-    /// The first one has the oldest answer that is missing.
-    pages: VecDeque<Arc<ReceiptPage>>,
-    spare: Option<Arc<ReceiptPage>>,
-    /// Number of the next entry, and of the oldest that is not answered.
-    next: u64,
-    answered: u64,
-    owed: VecDeque<Owed>,
-    /// Frames that came when there was no room, and how many bytes of them are published.
-    aside: Vec<u8>,
-    aside_taken: usize,
-    /// As its client was told; it may ask again.
-    pub(crate) answered_open: Answered,
-    /// It ends when nothing is owed to it.
-    pub(crate) closing: Option<Closing>,
-    /// A refusal has stopped it. Later SENDs get no answer: the client resends them after the close.
-    is_stopped: bool,
-    client: ClientKind,
-    chunk_names: ChunkNames,
-}
-
-/// What PRODUCER was answered with.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Answered {
-    /// It may send; if not, it waits for its turn.
-    pub(crate) ready: bool,
-    pub(crate) schema_version: Option<u64>,
-    pub(crate) topic_epoch: Option<u64>,
-    pub(crate) last_sequence: Option<u64>,
-}
-
-/// What a receipt says, known since the SEND.
-#[derive(Clone, Copy, Debug)]
-struct Owed {
-    sequence_id: u64,
-    highest_sequence_id: u64,
-    bytes: usize,
-    is_chunk: bool,
-    /// It was not published. Clients take an error that overtakes receipts for the loss of those, and send
-    /// again what is stored.
-    refused: Option<Unfit>,
-}
-
-/// Why a SEND is not published.
-pub(crate) type Unfit = &'static (ServerError, &'static str);
-
-/// The entry of a SEND, or why it is refused (rule D2).
+/// The producers of a connection.
 ///
-/// # Errors
-/// Its lengths or marks are not of this protocol.
-pub(crate) fn entry_of<'a>(
-    send: &Send<'_>,
-    content: &'a [u8],
-) -> Result<Result<Entry<'a>, Unfit>, ProtocolError> {
-    const TRANSACTION: Unfit = &(ServerError::NotAllowed, "Transactions are not enabled.");
-    const CHECKSUM: Unfit = &(
-        ServerError::Checksum,
-        "the checksum does not fit what arrived",
-    );
-    const METADATA: Unfit = &(
-        ServerError::NotAllowed,
-        "its metadata cannot be read, or count no message",
-    );
-    match Entry::received(content) {
-        Ok(_) if send.txnid_most_bits.is_some() => Ok(Err(TRANSACTION)),
-        Err(ProtocolError::Checksum { .. }) => Ok(Err(CHECKSUM)),
-        Err(
-            ProtocolError::Protobuf(_) | ProtocolError::Missing(_) | ProtocolError::MessageCount(_),
-        ) => Ok(Err(METADATA)),
-        entry => entry.map(Ok),
+/// A closing producer accepts no SENDs, and is detached only after its last receipt.
+pub(crate) struct Producers {
+    open: BTreeMap<ProducerKey, Producer>,
+    /// SENDs of all producers that await a response, and their bytes.
+    in_flight: usize,
+    in_flight_bytes: usize,
+    /// How many of those are in overflow buffers.
+    overflowed: usize,
+    tasks: Tasks<Event>,
+    /// The topics and names of producers that wait for exclusive access.
+    queued: BTreeMap<ProducerKey, (Topic, String)>,
+    /// Producers that the server closed. SENDs that crossed the close are dropped.
+    closed: Recent<ProducerKey, ()>,
+    was_used: bool,
+}
+
+struct Producer {
+    publisher: Publisher,
+    overflow: Overflow,
+    closing: Option<Closing>,
+    topic: Topic,
+    claim: Claim,
+    access: ProducerAccess,
+    /// Kept for a repeated PRODUCER command.
+    response: OpenResponse,
+}
+
+struct Attaching {
+    opening: Opening,
+    topic: Topic,
+    schema_version: Option<u64>,
+    handle: UnattachedProducer,
+}
+
+enum Event {
+    Probed(Probed),
+    TopicOpened(Opening, Result<(Topic, Option<u64>), Refusal>),
+    SubscriptionCreated,
+    Attached(Box<Attaching>, Result<OpenedProducer, Refusal>),
+    Detached(Detach),
+}
+
+impl Producers {
+    pub(crate) fn new(waker: &Waker) -> Producers {
+        Producers {
+            open: BTreeMap::new(),
+            in_flight: 0,
+            in_flight_bytes: 0,
+            overflowed: 0,
+            tasks: Tasks::new(waker),
+            queued: BTreeMap::new(),
+            closed: Recent::new(),
+            was_used: false,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Returns `true` if the connection has ever had a producer.
+    pub(crate) fn was_used(&self) -> bool {
+        self.was_used
+    }
+
+    pub(crate) fn pending(&self) -> usize {
+        self.tasks.len()
+    }
+
+    pub(crate) fn awaits_receipts(&self) -> bool {
+        self.in_flight > 0
+    }
+
+    pub(crate) fn has_overflow(&self) -> bool {
+        self.overflowed > 0
+    }
+
+    /// Returns `true` if the SENDs in flight are below `1 / divisor` of their limits.
+    pub(crate) fn is_below(&self, divisor: usize) -> bool {
+        self.in_flight < IN_FLIGHT_MAX / divisor
+            && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX / divisor
+    }
+
+    /// Handles SEND. Returns `false` if there is no room and the frame must be retried.
+    ///
+    /// With `expects_acks`, SENDs are buffered up to the byte limit instead, because an ack behind
+    /// them may be what frees room.
+    pub(crate) fn send(
+        &mut self,
+        send: &Send<'_>,
+        content: &[u8],
+        expects_acks: bool,
+        now_ns: u64,
+    ) -> Result<bool, CloseReason> {
+        let key = ProducerKey(send.producer_id);
+        let Some(producer) = self.open.get_mut(&key) else {
+            return self
+                .closed
+                .get(key)
+                .map(|()| true)
+                .ok_or(CloseReason::UnknownProducer);
+        };
+        if producer.closing.is_some() {
+            return Ok(true); // The client resends messages that have no receipt.
+        }
+        let is_full =
+            !producer.overflow.is_empty() || !producer.publisher.poll_room(self.tasks.waker());
+        let should_pause = is_full || self.in_flight >= IN_FLIGHT_MAX;
+        if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || (should_pause && !expects_acks) {
+            return Ok(false);
+        }
+        let entry = parse(send, content)?;
+        self.in_flight += 1;
+        self.in_flight_bytes += content.len();
+        if is_full {
+            self.overflowed += 1;
+            producer.overflow.push(*send, content);
+        } else {
+            producer
+                .publisher
+                .publish(send, &entry, content.len(), now_ns);
+        }
+        Ok(true)
+    }
+
+    /// Publishes the buffered SENDs that fit now, and returns their number.
+    pub(crate) fn flush_overflow(&mut self, now_ns: u64) -> usize {
+        if self.overflowed == 0 {
+            return 0;
+        }
+        let mut count = 0;
+        for producer in self.open.values_mut() {
+            let publisher = &mut producer.publisher;
+            count += producer.overflow.pop_while(|send, content| {
+                let has_room = publisher.poll_room(self.tasks.waker());
+                if has_room {
+                    let entry = parse(send, content).expect("parsed before it was buffered");
+                    publisher.publish(send, &entry, content.len(), now_ns);
+                }
+                has_room
+            });
+        }
+        self.overflowed -= count;
+        count
+    }
+
+    /// Writes the receipts that are ready, and returns their number.
+    pub(crate) fn poll_receipts(&mut self, out: &mut Outbox) -> usize {
+        let before = self.in_flight;
+        for (&key, producer) in &mut self.open {
+            let (publisher, topic) = (&mut producer.publisher, &producer.topic);
+            let (count, bytes) = publisher.poll_receipts(key, topic, self.tasks.waker(), out);
+            self.in_flight -= count;
+            self.in_flight_bytes -= bytes;
+            if publisher.must_close() {
+                producer.closing.get_or_insert(Closing::Server);
+            }
+        }
+        before - self.in_flight
+    }
+
+    /// Handles PRODUCER.
+    pub(crate) fn open(
+        &mut self,
+        command: &commands::Producer<'_>,
+        session: &mut Session,
+        cx: &mut Context,
+    ) {
+        let key = ProducerKey(command.producer_id);
+        let existing = self.open.get(&key);
+        if existing.is_some_and(|it| it.closing.is_some()) {
+            // It would drop the resends. The command opens a new producer once this one is closed.
+            session.deferred().hold(key);
+        }
+        if session.deferred().defer(key, *command) {
+            return;
+        }
+        if let Some(it) = existing {
+            return it
+                .response
+                .send(command.request_id, it.claim.name(), session);
+        }
+        session.deferred().hold(key);
+        if let Err(refusal) = self.try_open(command, true, session, cx) {
+            session.refuse_open(key, command.request_id, &refusal);
+        }
+    }
+
+    fn try_open(
+        &mut self,
+        command: &commands::Producer<'_>,
+        may_probe: bool,
+        session: &Session,
+        cx: &mut Context,
+    ) -> Result<(), Refusal> {
+        let path = session.authorize_topic(command.topic, &[Right::Produce], cx)?;
+        if let Some(subscription) = command.initial_subscription() {
+            check_name("subscription", subscription)?;
+            session.authorize(path.namespace(), &[Right::Consume], cx)?;
+        }
+        if self.open.len() >= PRODUCERS_MAX {
+            return Err(Refusal::not_allowed("the connection has 10,000 producers"));
+        }
+        let (opening, conflict) = Opening::new(command, &path.name, session, cx)?;
+        if let Some(conflict) = conflict {
+            if may_probe && let Some(probe) = session.probe(conflict, (*command).into(), cx) {
+                self.tasks.push(async { Event::Probed(probe.await) });
+                return Ok(());
+            }
+            let name = opening.claim.name();
+            let text = format!("Producer with name '{name}' is already connected to topic");
+            return Err(Refusal::new(ServerError::ProducerBusy, text));
+        }
+        let options = OpenOptions {
+            schema: declared_schema(command.schema),
+            may_create: true,
+            may_register_schema: true,
+        };
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.start(async move {
+            Event::TopicOpened(opening, Topic::open(&shared, &path, options).await)
+        });
+        Ok(())
+    }
+
+    /// Applies the results of finished requests, and returns their number.
+    pub(crate) fn poll_tasks(&mut self, session: &mut Session, cx: &mut Context) -> usize {
+        let (mut pass, mut count) = (Pass::default(), 0);
+        while let Some(event) = self.tasks.next(&mut pass) {
+            count += 1;
+            match event {
+                Event::Probed(probed) => self.on_probed(&probed, session, cx),
+                Event::TopicOpened(opening, Ok((topic, version))) => {
+                    self.attach(opening, topic, version, session, cx)
+                }
+                Event::TopicOpened(opening, Err(refusal)) => {
+                    session.refuse_open(opening.key, opening.request_id, &refusal)
+                }
+                Event::SubscriptionCreated => {}
+                Event::Attached(attaching, result) => {
+                    self.on_attached(*attaching, result, session, cx)
+                }
+                Event::Detached(detach) => session.on_detached(detach, cx),
+            }
+        }
+        count
+    }
+
+    fn on_probed(&mut self, probed: &Probed, session: &mut Session, cx: &mut Context) {
+        let Command::Producer(command) = probed.command.get() else {
+            return;
+        };
+        let key = ProducerKey(command.producer_id);
+        if session.is_shutting_down() {
+            session.deferred().release(key);
+        } else if let Err(refusal) = self.try_open(&command, probed.is_released, session, cx) {
+            session.refuse_open(key, command.request_id, &refusal);
+        }
+    }
+
+    fn attach(
+        &mut self,
+        mut opening: Opening,
+        topic: Topic,
+        schema_version: Option<u64>,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        if let Some(name) = opening.initial_subscription.take() {
+            self.create_subscription(topic.clone(), name, cx);
+        }
+        if opening.access == ProducerAccess::WaitForExclusive {
+            // A second response follows when access is granted.
+            let name = opening.claim.name().to_owned();
+            OpenResponse::default().send(opening.request_id, &name, session);
+            self.queued.insert(opening.key, (topic.clone(), name));
+        }
+        let (handle, ports) = UnattachedProducer::new(RING_ENTRIES);
+        let reply = call_with(topic.shard(), opening.attach_request(topic.id()), ports);
+        let attaching = Box::new(Attaching {
+            opening,
+            topic,
+            schema_version,
+            handle,
+        });
+        self.tasks.push(async {
+            let result = reply.await.and_then(|reply| match reply {
+                Reply::Producer(opened) => Ok(opened),
+                _ => Err(Refusal::stopping()),
+            });
+            Event::Attached(attaching, result)
+        });
+    }
+
+    /// Creates a durable subscription unless it exists. Dead-letter producers ask for one so that
+    /// their messages are retained.
+    fn create_subscription(&mut self, topic: Topic, name: String, cx: &Context) {
+        let (request, ports) = create_subscription(topic.id(), name, InitialPosition::Earliest);
+        let reply = call_with(topic.shard(), request, ports);
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.push(async move {
+            if let Ok(Reply::Consumer(consumer)) = reply.await {
+                let close = Request::CloseConsumer { consumer };
+                let _ = shared.owner(topic.name()).send_request(close, Ports::None);
+            }
+            Event::SubscriptionCreated
+        });
+    }
+
+    fn on_attached(
+        &mut self,
+        attaching: Attaching,
+        result: Result<OpenedProducer, Refusal>,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        let (opening, mut topic) = (attaching.opening, attaching.topic);
+        let (key, request_id) = (opening.key, opening.request_id);
+        self.queued.remove(&key);
+        let opened = match result {
+            Ok(opened) => opened,
+            Err(refusal) => return session.refuse_open(key, request_id, &refusal),
+        };
+        session.on_attached(key.into(), opened.id.slot, &opening.claim, &mut topic, cx);
+        let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
+        let producer = Producer {
+            publisher: Publisher::new(handle, opening.client, opened.recent_chunks),
+            overflow: Overflow::default(),
+            closing: None,
+            topic,
+            claim: opening.claim,
+            access: opening.access,
+            response: OpenResponse {
+                is_ready: true,
+                schema_version: attaching.schema_version,
+                topic_epoch: opened.topic_epoch,
+                last_sequence: opened.last_sequence,
+            },
+        };
+        session.deferred().release(key);
+        producer
+            .response
+            .send(request_id, producer.claim.name(), session);
+        self.closed.remove(key);
+        self.open.insert(key, producer);
+        self.was_used = true;
+    }
+
+    /// Handles CLOSE_PRODUCER.
+    pub(crate) fn close(&mut self, command: &CloseProducer<'_>, session: &mut Session) {
+        let key = ProducerKey(command.producer_id);
+        if session.deferred().defer(key, *command) {
+            self.queued.get(&key).into_iter().for_each(cancel_queued);
+        } else if let Some(producer) = self.open.get_mut(&key) {
+            producer.closing = Some(Closing::Client(command.request_id));
+            session.deferred().hold(key);
+        } else {
+            session.succeed(command.request_id);
+        }
+    }
+
+    /// Closes a producer on the server's behalf. Returns `false` if it is not open.
+    pub(crate) fn evict(&mut self, key: ProducerKey, session: &mut Session) -> bool {
+        let Some(producer) = self.open.get_mut(&key) else {
+            return false;
+        };
+        producer.closing.get_or_insert(Closing::Server);
+        session.deferred().hold(key);
+        true
+    }
+
+    pub(crate) fn close_all(&mut self, closing: Closing) {
+        for producer in self.open.values_mut() {
+            producer.closing.get_or_insert(closing);
+        }
+    }
+
+    /// Redirects the producers whose topics have moved. Returns `true` if there were any.
+    pub(crate) fn follow_moves(&mut self, session: &mut Session, cx: &Context) -> bool {
+        let mut any = false;
+        for (&key, producer) in &mut self.open {
+            // An exclusive producer stays, or another could take the topic while it reconnects.
+            if session.check_remote(&producer.topic, cx)
+                && producer.access == ProducerAccess::Shared
+                && session.should_redirect(&producer.topic, cx)
+            {
+                producer.closing.get_or_insert(Closing::Moved);
+                session.deferred().hold(key);
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Detaches the closing producers that have all their receipts.
+    pub(crate) fn detach_finished(&mut self, session: &mut Session) {
+        for (key, producer) in self.open.extract_if(.., |_, it| it.is_finished()) {
+            if !matches!(producer.closing, Some(Closing::Client(_))) {
+                self.closed.insert(key, ());
+            }
+            self.tasks.push(producer.detach(key, session));
+        }
+    }
+
+    /// Detaches all producers without waiting for receipts.
+    pub(crate) fn detach_all(&mut self, session: &mut Session) {
+        for (key, producer) in std::mem::take(&mut self.open) {
+            self.tasks.push(producer.detach(key, session));
+        }
+    }
+
+    /// Hands unfinished requests to the shard's cleanup, which detaches whatever they attach.
+    pub(crate) fn abandon_requests(&mut self, cx: &mut Context) {
+        std::mem::take(&mut self.queued)
+            .values()
+            .for_each(cancel_queued);
+        for task in self.tasks.drain() {
+            let shared = Arc::clone(&cx.shared);
+            cx.spawn_cleanup(async move {
+                // `attaching` holds the name until the shard has replied.
+                if let Event::Attached(attaching, Ok(opened)) = task.await {
+                    let close = Request::CloseProducer {
+                        producer: opened.id,
+                    };
+                    let _ = call(shared.owner(attaching.topic.name()), close).await;
+                }
+            });
+        }
     }
 }
 
 impl Producer {
-    pub(crate) fn new(
-        topic: Topic,
-        (name, claim): (String, Claim),
-        can_leave: bool,
-        opened: OpenedProducer,
-        ProducerEnds { ring, signal }: ProducerEnds,
-        client: ClientKind,
-        answered_open: Answered,
-    ) -> Producer {
-        Producer {
-            topic,
-            name,
-            claim,
-            can_leave,
-            id: opened.id,
-            chunk_names: ChunkNames::new(opened.recent_chunks),
-            ring,
-            signal,
-            pages: VecDeque::new(),
-            spare: None,
-            next: 0,
-            answered: 0,
-            owed: VecDeque::new(),
-            aside: Vec::new(),
-            aside_taken: 0,
-            answered_open,
-            closing: None,
-            is_stopped: false,
-            client,
-        }
+    fn is_finished(&self) -> bool {
+        self.closing.is_some() && self.publisher.is_idle() && self.overflow.is_empty()
     }
 
-    /// Whether an entry has room. If not, `waker` is woken once it has.
-    pub(crate) fn has_room(&mut self, waker: &Waker) -> bool {
-        if self.ring.free() > 0 {
-            return true;
-        }
-        self.signal.wait_for_space(waker);
-        self.ring.free() > 0
-    }
-
-    /// Whether entries wait for room: those that come then wait behind them.
-    pub(crate) fn has_aside(&self) -> bool {
-        !self.aside.is_empty()
-    }
-
-    /// Keeps an entry, for which there is no room.
-    pub(crate) fn set_aside(&mut self, send: Send<'_>, content: &[u8]) {
-        encode_before(send, content.len(), &mut self.aside);
-        self.aside.extend_from_slice(content);
-    }
-
-    /// Publishes what was set aside, as far as there is room; if not for all, `waker` is woken once
-    /// there is more. How many entries.
-    pub(crate) fn publish_aside(&mut self, waker: &Waker, arrived_ns: u64) -> usize {
-        let mut aside = std::mem::take(&mut self.aside);
-        let mut count = 0;
-        while let Ok(Split::Whole { frame, bytes }) = split(&aside[self.aside_taken..], u32::MAX)
-            && self.has_room(waker)
-        {
-            // It was of this protocol when it came.
-            if let Command::Send(send) = frame.command
-                && let Ok(entry) = entry_of(&send, frame.content)
-            {
-                self.take(&send, &entry, frame.content.len(), arrived_ns);
-            }
-            self.aside_taken += bytes;
-            count += 1;
-        }
-        if self.aside_taken == aside.len() {
-            (aside, self.aside_taken) = (Vec::new(), 0);
-        } else if self.aside_taken > aside.len() / 2 {
-            aside.drain(..std::mem::take(&mut self.aside_taken));
-        }
-        self.aside = aside;
-        count
-    }
-
-    /// Takes a SEND with so many bytes of content, for which there is room: it is owed an answer.
-    pub(crate) fn take(
-        &mut self,
-        send: &Send<'_>,
-        entry: &Result<Entry<'_>, Unfit>,
-        bytes: usize,
-        arrived_ns: u64,
-    ) {
-        let (highest_sequence_id, is_chunk, refused) = match entry {
-            Ok(entry) => (
-                self.publish(send, entry, arrived_ns),
-                entry.metadata.uuid.is_some(),
-                None,
-            ),
-            Err(unfit) => {
-                self.publish_placeholder(send, arrived_ns);
-                (send.sequence_id, send.is_chunk(), Some(*unfit))
-            }
+    fn detach(
+        self,
+        key: ProducerKey,
+        session: &mut Session,
+    ) -> impl Future<Output = Event> + use<> {
+        let detach = Detach {
+            endpoint: key.into(),
+            topic: self.topic,
+            closing: self.closing.unwrap_or(Closing::Quiet),
+            claim: self.claim,
         };
-        self.owed.push_back(Owed {
-            sequence_id: send.sequence_id,
-            highest_sequence_id,
-            bytes,
-            is_chunk,
-            refused,
-        });
-    }
-
-    /// Publishes an entry; its last sequence.
-    fn publish(&mut self, send: &Send<'_>, entry: &Entry<'_>, arrived_ns: u64) -> u64 {
-        let Entry {
-            stored, metadata, ..
-        } = entry;
-        let has_key = metadata.ordering_key.is_some() || metadata.partition_key.is_some();
-        let hash = match has_key {
-            true => key_hash(&metadata.routing_key()),
-            false => unkeyed_hash(metadata.producer_name, metadata.sequence_id),
-        };
-        let last_sequence = metadata.last_sequence_id().max(send.highest_sequence_id());
-        let numbered = Some(Numbered::new(
-            send.sequence_id,
-            last_sequence.max(send.sequence_id),
-        ));
-        let chunk = metadata
-            .chunk()
-            .and_then(|it| self.chunk_names.resolve(entry, it));
-        let extras = PublishExtras {
-            deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned(),
-            chunk: chunk.as_ref().map(|&(chunk, _)| chunk),
-            numbered,
-            deadline_ms: deadline_ms_of(metadata).unwrap_or(0),
-        };
-        self.push(extras, arrived_ns, |slot| {
-            if let Some((_, Some(renamed))) = chunk {
-                slot.body = renamed;
-            } else {
-                if entry.checksum.is_none() {
-                    slot.body.extend_from_slice(&checksum_of(stored));
-                }
-                slot.body.extend_from_slice(stored);
-            }
-            slot.messages = metadata.message_count();
-            slot.key_hash = u32::from(hash);
-        });
-        last_sequence
-    }
-
-    /// Publishes an empty entry in place of a malformed SEND. The core refuses it, and decides by the
-    /// topic's policy whether later entries may be stored.
-    #[cold]
-    fn publish_placeholder(&mut self, send: &Send<'_>, arrived_ns: u64) {
-        let last = send.highest_sequence_id().max(send.sequence_id);
-        let extras = PublishExtras {
-            numbered: Some(Numbered::new(send.sequence_id, last)),
-            chunk: send.is_chunk().then_some(Chunk {
-                message: 0,
-                id: 0,
-                count: NonZeroU32::MIN,
-            }),
-            ..PublishExtras::default()
-        };
-        self.push(extras, arrived_ns, |slot| slot.messages = 0);
-    }
-
-    /// Pushes an entry into the ring, which must have room. `fill` gets a slot with an empty body.
-    #[inline]
-    fn push(&mut self, extras: PublishExtras, arrived_ns: u64, fill: impl FnOnce(&mut Publish)) {
-        let page = self
-            .next
-            .is_multiple_of(RECEIPTS_PER_PAGE as u64)
-            .then(|| self.new_page());
-        let sequence = self.next;
-        let pushed = self.ring.push_with(|slot| {
-            slot.body.clear();
-            fill(slot);
-            slot.sequence = sequence;
-            slot.arrived_ns = arrived_ns;
-            // The memory of the entry that had the slot before: nothing is allocated for each.
-            **slot.extras.get_or_insert_default() = extras;
-            slot.page = page;
-        });
-        debug_assert!(pushed.is_ok(), "the caller saw that there is room");
-        self.next += 1;
-        self.topic.handle.published(self.id.slot);
-    }
-
-    /// Whether another producer has taken the topic for itself.
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.signal.state() == ProducerState::Fenced
-    }
-
-    /// Whether receipts are owed.
-    pub(crate) fn owes(&self) -> bool {
-        !self.owed.is_empty() || self.has_aside()
-    }
-
-    /// Gives the receipts that are there, in order; how many, and of how many bytes of entries.
-    pub(crate) fn give_receipts(
-        &mut self,
-        producer_id: u64,
-        waker: &Waker,
-        out: &mut Outbox,
-    ) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
-        self.signal.wait_for_progress(waker);
-        while let Some(&owed) = self.owed.front() {
-            let index = (self.answered % RECEIPTS_PER_PAGE as u64) as u8;
-            let Some(page) = self.pages.front() else {
-                break;
-            };
-            match page.get(index) {
-                ReceiptState::Pending => break,
-                ReceiptState::Stored(position) => out.push(SendReceipt {
-                    producer_id,
-                    sequence_id: owed.sequence_id,
-                    message_id: Some(MessageId {
-                        partition: self.topic.partition,
-                        ..MessageId::new(position.ledger, position.entry)
-                    }),
-                    highest_sequence_id: Some(owed.highest_sequence_id),
-                }),
-                state => self.report_failure(producer_id, owed, state, out),
-            }
-            if usize::from(index) == RECEIPTS_PER_PAGE - 1 {
-                self.spare = self.pages.pop_front();
-            }
-            self.answered += 1;
-            self.owed.pop_front();
-            count += 1;
-            bytes += owed.bytes;
-        }
-        (count, bytes)
-    }
-
-    /// Answers a SEND that was not stored, and closes the producer if the core has stopped it.
-    #[cold]
-    fn report_failure(
-        &mut self,
-        producer_id: u64,
-        owed: Owed,
-        state: ReceiptState,
-        out: &mut Outbox,
-    ) {
-        let Some(refusal) = crate::error::of_receipt(state).filter(|_| !self.is_stopped) else {
-            return;
-        };
-        let resends = self.client.stop_on() == StopOn::Refusal;
-        self.is_stopped = match state {
-            ReceiptState::Refused(Refusal::BacklogQuota) => true,
-            ReceiptState::Refused(Refusal::Closed) => resends,
-            _ => false,
-        };
-        if !self.is_stopped {
-            let (code, message) = owed
-                .refused
-                .map_or((refusal.code, &*refusal.text), |it| *it);
-            out.push(SendError {
-                producer_id,
-                sequence_id: owed.sequence_id,
-                error: self.client.error_code(code, owed.is_chunk),
-                message,
-            });
-            // Other refusals stop it only with deduplication. The next entry's outcome shows that.
-            let is_full = matches!(
-                state,
-                ReceiptState::Refused(Refusal::DiskFull | Refusal::NoSegment)
-            );
-            self.is_stopped = resends && is_full;
-        }
-        if self.is_stopped {
-            self.closing.get_or_insert(Closing::Server);
-        }
-    }
-
-    fn new_page(&mut self) -> Arc<ReceiptPage> {
-        // The shard lets go of a page when all of it is answered and told.
-        let spare = self.spare.take().and_then(|mut page| {
-            Arc::get_mut(&mut page)?.reset();
-            Some(page)
-        });
-        let page = spare.unwrap_or_else(|| Arc::new(ReceiptPage::new(Arc::clone(&self.signal))));
-        self.pages.push_back(Arc::clone(&page));
-        page
+        let detached = session.detach(detach, self.publisher.handle().close_request());
+        async { Event::Detached(detached.await) }
     }
 }
 
-/// The deadline that a message names; a batch has none of its own (rule D130).
-fn deadline_ms_of(metadata: &MessageMetadata<'_>) -> Option<u64> {
-    let mut properties = metadata.properties.into_iter();
-    let named = properties.find(|it| it.key == b"PELTON_DEADLINE_MS" && !metadata.is_batch())?;
-    str::from_utf8(named.value).ok()?.parse().ok()
+/// Removes a producer from the queue for exclusive access, which fails its attach request.
+fn cancel_queued((topic, name): &(Topic, String)) {
+    let request = Request::CancelProducer {
+        topic: topic.id(),
+        name: name.clone(),
+    };
+    let _ = topic.shard().send_request(request, Ports::None);
 }

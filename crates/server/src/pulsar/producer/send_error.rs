@@ -6,12 +6,13 @@
 //! | C++, Python, Node.js | reconnects, resends | fails the message | reconnects, resends |
 //! | Go | ignores all later receipts | reconnects, resends | reconnects, resends |
 
-use pelton_shard::broker::StopOn;
-use pelton_wire::ServerError;
+use pelton_shard::ReceiptState;
+use pelton_shard::broker::{Refusal, StopOn};
+use pelton_wire::ServerError::{self, Checksum, NotAllowed, Persistence};
 
 /// A family of client libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClientKind {
+pub(super) enum ClientKind {
     Cpp,
     Go,
     /// Reports every SEND_ERROR to its caller and keeps using the producer.
@@ -21,7 +22,7 @@ pub(crate) enum ClientKind {
 }
 
 impl ClientKind {
-    pub(crate) fn from_version(version: &str) -> ClientKind {
+    pub(super) fn from_version(version: &str) -> ClientKind {
         const KNOWN: [(&str, ClientKind); 7] = [
             ("Pulsar-CPP", ClientKind::Cpp),
             ("Pulsar Go", ClientKind::Go),
@@ -36,7 +37,7 @@ impl ClientKind {
     }
 
     /// The refusals that stop this client's producers.
-    pub(crate) fn stop_on(self) -> StopOn {
+    pub(super) fn stop_on(self) -> StopOn {
         match self {
             ClientKind::NeverResends => StopOn::Quota,
             _ => StopOn::Refusal,
@@ -44,8 +45,7 @@ impl ClientKind {
     }
 
     /// The code to send in place of `code`. The error text always names the real cause.
-    pub(crate) fn error_code(self, code: ServerError, is_chunk: bool) -> ServerError {
-        use ServerError::{Checksum, NotAllowed, Persistence};
+    pub(super) fn error_code(self, code: ServerError, is_chunk: bool) -> ServerError {
         match (self, code) {
             (ClientKind::NeverResends, _) => code,
             // Clients report only the last chunk's outcome. If one dropped an earlier chunk, it
@@ -57,4 +57,57 @@ impl ClientKind {
             _ => code,
         }
     }
+}
+
+/// A fault in a SEND that the server finds before publishing it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum InvalidSend {
+    Transaction,
+    Checksum,
+    Metadata,
+}
+
+impl InvalidSend {
+    pub(super) fn describe(self) -> (ServerError, &'static str) {
+        match self {
+            InvalidSend::Transaction => (NotAllowed, "Transactions are not enabled."),
+            InvalidSend::Checksum => (Checksum, "checksum mismatch"),
+            InvalidSend::Metadata => (NotAllowed, "malformed metadata or invalid message count"),
+        }
+    }
+}
+
+/// Returns the code and text for an entry that was not stored.
+pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str)> {
+    Some(match state {
+        ReceiptState::Pending | ReceiptState::Stored(_) => return None,
+        ReceiptState::Unknown => (
+            Persistence,
+            "the log failed before the outcome was known: the message may or may not be stored",
+        ),
+        ReceiptState::Refused(refusal) => match refusal {
+            Refusal::DiskFull => (Persistence, "the disk is full"),
+            Refusal::NoSegment => (Persistence, "the log cannot create a segment"),
+            Refusal::Poisoned => (Persistence, "a write or sync failed: restart the server"),
+            Refusal::Fenced => (
+                ServerError::ProducerFenced,
+                "another producer has exclusive access to the topic",
+            ),
+            Refusal::BacklogQuota => (
+                ServerError::ProducerBlockedQuotaExceededException,
+                "the backlog of the topic has reached its quota",
+            ),
+            Refusal::Closed => (ServerError::ServiceNotReady, "the producer was closed"),
+            Refusal::Terminated => (ServerError::TopicTerminated, "the topic was terminated"),
+            Refusal::Invalid => (
+                NotAllowed,
+                "the message is too large, or the batch has over 100,000 messages",
+            ),
+            Refusal::Malformed => (NotAllowed, "the message is malformed"),
+            Refusal::DelayTooLong => (
+                NotAllowed,
+                "the delivery delay is longer than the topic's policy allows",
+            ),
+        },
+    })
 }

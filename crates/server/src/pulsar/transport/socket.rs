@@ -1,4 +1,4 @@
-//! The socket of a connection: bytes as they are, or inside TLS.
+//! A TCP socket with optional TLS.
 
 use std::io::{self, IoSlice, Read as _, Write};
 use std::net::Shutdown;
@@ -9,11 +9,11 @@ use rustls::{ServerConfig, ServerConnection};
 
 use crate::auth::common_name;
 
-/// Sealed bytes taken from a socket at once: a record and a little. What they open to, and what was left
-/// of a record before them, has room where a connection reads to.
-const SEALED_BYTES: usize = 17 * 1024;
+/// Ciphertext per read: a little more than one record. Its plaintext, plus the rest of an earlier
+/// record, must fit the caller's buffer.
+const CIPHERTEXT_BYTES: usize = 17 * 1024;
 
-/// Never blocks. What was written may wait for the peer to take it: at most 64 KiB, in TLS alone.
+/// A non-blocking socket. With TLS it buffers up to 64 KiB of output.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Plain(TcpStream),
@@ -24,15 +24,14 @@ pub(crate) enum Socket {
 pub(crate) struct Tls {
     stream: TcpStream,
     session: ServerConnection,
-    /// The peer has said that nothing more comes.
+    /// True once the peer has sent `close_notify`.
     is_closed: bool,
 }
 
 impl Socket {
-    /// With TLS on it if there is a configuration.
+    /// Wraps a stream, with TLS if a configuration is given.
     ///
-    /// # Errors
-    /// The configuration allows nothing.
+    /// Fails if the configuration is invalid.
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<Socket> {
         let Some(config) = tls else {
             return Ok(Socket::Plain(stream));
@@ -45,7 +44,6 @@ impl Socket {
         })))
     }
 
-    /// What the kernel knows it as.
     pub(crate) fn stream(&mut self) -> &mut TcpStream {
         match self {
             Socket::Plain(stream) => stream,
@@ -53,10 +51,9 @@ impl Socket {
         }
     }
 
-    /// Reads what came; 0 at the end.
+    /// Reads plaintext. Returns 0 at the end of the stream.
     ///
-    /// # Errors
-    /// `Interrupted` too if what came is not for the reader, but of TLS itself.
+    /// Fails with `Interrupted` if the TLS data read contained no plaintext.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Socket::Plain(stream) => stream.read(into),
@@ -64,15 +61,15 @@ impl Socket {
         }
     }
 
-    /// Whether the peer is still to take something that was written.
-    pub(crate) fn owes(&self) -> bool {
+    /// Returns `true` if TLS output is buffered.
+    pub(crate) fn wants_write(&self) -> bool {
         match self {
             Socket::Plain(_) => false,
             Socket::Tls(tls) => tls.session.wants_write(),
         }
     }
 
-    /// The common name in the certificate of the peer, if it showed one.
+    /// Returns the common name of the client certificate, if there is one.
     pub(crate) fn certified_name(&self) -> Option<String> {
         match self {
             Socket::Plain(_) => None,
@@ -80,7 +77,7 @@ impl Socket {
         }
     }
 
-    /// Says that nothing more comes, as far as the peer takes it now.
+    /// Shuts down the sending side, without waiting for the peer.
     pub(crate) fn close(&mut self) {
         if let Socket::Tls(tls) = self {
             tls.session.send_close_notify();
@@ -115,30 +112,30 @@ impl Tls {
         if self.is_closed {
             return Ok(0);
         }
-        let mut sealed = [0; SEALED_BYTES];
-        let came = self.stream.read(&mut sealed)?;
-        let (mut rest, mut opened) = (&sealed[..came], 0);
-        // Taken in pieces by the session: each is opened and read before the next one.
+        let mut ciphertext = [0; CIPHERTEXT_BYTES];
+        let received = self.stream.read(&mut ciphertext)?;
+        let (mut rest, mut decrypted) = (&ciphertext[..received], 0);
+        // rustls accepts limited input, so its plaintext is drained after each piece.
         while !rest.is_empty() && !self.is_closed {
             self.session.read_tls(&mut rest)?;
             let state = self.session.process_new_packets().map_err(|error| {
-                let _ = self.flush(); // says why
+                let _ = self.flush(); // Sends the alert.
                 io::Error::other(error)
             })?;
             let mut left = state.plaintext_bytes_to_read();
             while left > 0 {
-                let read = self.session.reader().read(&mut into[opened..])?;
-                (opened, left) = (opened + read, left - read);
+                let read = self.session.reader().read(&mut into[decrypted..])?;
+                (decrypted, left) = (decrypted + read, left - read);
             }
             self.is_closed = state.peer_has_closed();
         }
-        match opened {
-            0 if came > 0 && !self.is_closed => Err(io::ErrorKind::Interrupted.into()),
-            opened => Ok(opened),
+        match decrypted {
+            0 if received > 0 && !self.is_closed => Err(io::ErrorKind::Interrupted.into()),
+            decrypted => Ok(decrypted),
         }
     }
 
-    /// Seals as much as may wait, once all that was sealed before is written.
+    /// Flushes earlier records, then encrypts as much as the buffer holds.
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush()?;
         self.session.writer().write_vectored(slices)

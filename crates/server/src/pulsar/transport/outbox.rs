@@ -1,4 +1,4 @@
-//! What waits to be written to one connection, in order.
+//! A connection's output queue.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -8,17 +8,20 @@ use pelton_shard::broker::Properties;
 use pelton_shard::broker::storage::Block;
 use pelton_wire::{Command, Entry, KeyValue, MessageMetadata, Values, encode_entry_before};
 
-/// Bodies from this size on are written from where they are stored; smaller ones are copied, which
-/// costs less than a slice of their own in the gathered write.
-const LENT_BYTES_MIN: usize = 8 * 1024;
+/// Delivery to a connection pauses while this many bytes wait to be written.
+pub(crate) const HIGH_WATER_BYTES: usize = 1 << 20;
 
-/// Slices of one gathered write.
+/// Bodies of at least this size are written from the log's memory. Copying a smaller one costs less
+/// than another slice in the vectored write.
+const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
+
+/// Slices per vectored write.
 const SLICES_MAX: usize = 64;
 
-/// A buffer larger than this is not kept for the next commands.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+/// A larger buffer is freed instead of reused.
+const SPARE_BYTES_MAX: usize = 64 * 1024;
 
-/// Frames on their way out.
+/// Encoded frames, written in the order in which they were pushed.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pieces: VecDeque<Piece>,
@@ -27,7 +30,7 @@ pub(crate) struct Outbox {
     /// Bytes not yet written.
     bytes: usize,
     /// Bytes of commands without content, less all that was written since.
-    answer_bytes: usize,
+    response_bytes: usize,
     spare: Vec<u8>,
 }
 
@@ -48,14 +51,14 @@ impl Piece {
 }
 
 impl Outbox {
-    /// Bytes that are not written yet.
+    /// Returns the number of bytes not yet written.
     pub(crate) fn len(&self) -> usize {
         self.bytes
     }
 
-    /// By how many bytes answers are ahead of what its reader takes. Messages have a bound of their own.
-    pub(crate) fn answers_len(&self) -> usize {
-        self.answer_bytes
+    /// Returns how far responses are ahead of the client's reads. Messages are bounded separately.
+    pub(crate) fn response_bytes(&self) -> usize {
+        self.response_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -66,10 +69,10 @@ impl Outbox {
     pub(crate) fn push<'a>(&mut self, command: impl Into<Command<'a>>) {
         let before = self.bytes;
         self.append(|out| pelton_wire::encode(command, out));
-        self.answer_bytes += self.bytes - before;
+        self.response_bytes += self.bytes - before;
     }
 
-    /// Adds a command, and as its content the body of an entry.
+    /// Adds a command with an entry's body as its content.
     pub(crate) fn push_entry<'a>(
         &mut self,
         command: impl Into<Command<'a>>,
@@ -85,23 +88,22 @@ impl Outbox {
                 out.extend_from_slice(&content);
             });
         }
-        let lent = body.len() >= LENT_BYTES_MIN;
+        let is_zero_copy = body.len() >= ZERO_COPY_BYTES_MIN;
         self.append(|out| {
             pelton_wire::encode_before(command, body.len(), out);
-            if !lent {
+            if !is_zero_copy {
                 out.extend_from_slice(body);
             }
         });
-        if lent {
+        if is_zero_copy {
             self.bytes += body.len();
             self.pieces.push_back(Piece::Body(Arc::clone(block), slot));
         }
     }
 
-    /// Writes until all is written or `stream` takes no more.
+    /// Writes until the queue is empty or `stream` fails.
     ///
-    /// # Errors
-    /// What the stream says, `WouldBlock` among them, and `WriteZero`.
+    /// Returns the stream's error, including `WouldBlock`, or `WriteZero`.
     pub(crate) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<()> {
         while self.bytes > 0 {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -116,15 +118,15 @@ impl Outbox {
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.written(written);
+            self.advance(written);
         }
         Ok(())
     }
 
     fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        // A piece is freed when all of it is written: one that grows while it is written may never be.
-        let is_begun = self.pieces.len() == 1 && self.front_written > 0;
-        if is_begun || !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
+        // A piece is freed once fully written, which may never happen if it keeps growing.
+        let is_partly_written = self.pieces.len() == 1 && self.front_written > 0;
+        if is_partly_written || !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
             let buffer = std::mem::take(&mut self.spare);
             self.pieces.push_back(Piece::Bytes(buffer));
         }
@@ -136,9 +138,9 @@ impl Outbox {
         self.bytes += buffer.len() - before;
     }
 
-    fn written(&mut self, written: usize) {
+    fn advance(&mut self, written: usize) {
         self.bytes -= written;
-        self.answer_bytes = self.answer_bytes.saturating_sub(written);
+        self.response_bytes = self.response_bytes.saturating_sub(written);
         self.front_written += written;
         while let Some(front) = self.pieces.front() {
             let bytes = front.bytes().len();
@@ -147,7 +149,7 @@ impl Outbox {
             }
             self.front_written -= bytes;
             if let Some(Piece::Bytes(mut buffer)) = self.pieces.pop_front()
-                && buffer.capacity() <= KEPT_BYTES_MAX
+                && buffer.capacity() <= SPARE_BYTES_MAX
             {
                 buffer.clear();
                 self.spare = buffer;
@@ -156,14 +158,14 @@ impl Outbox {
     }
 }
 
-/// An entry with what the engine has noted beside it among its own properties, if it is a dead letter
-/// (rule D121). Of two of one name the later one holds. One that they would make too large goes without.
+/// Re-encodes a dead letter with the engine's annotations as properties, replacing any of the same
+/// name. Returns `None` for other entries, or if the result would be too large.
 #[cold]
-fn dead_letter(body: &[u8], noted: &[u8]) -> Option<Vec<u8>> {
-    Properties::of(noted).get("PELTON_REASON")?;
+fn dead_letter(body: &[u8], annotations: &[u8]) -> Option<Vec<u8>> {
+    Properties::of(annotations).get("PELTON_REASON")?;
     let entry = Entry::trusted(body).ok()?;
     let mut properties: Vec<KeyValue<'_>> = entry.metadata.properties.into_iter().collect();
-    for (key, value) in Properties::of(noted) {
+    for (key, value) in Properties::of(annotations) {
         let (key, value) = (key.as_bytes(), value.as_bytes());
         properties.retain(|earlier| earlier.key != key);
         properties.push(KeyValue { key, value });
@@ -183,7 +185,7 @@ mod tests {
     use super::*;
     use pelton_wire::commands::{Ping, Pong};
 
-    /// Takes `step` bytes a call.
+    /// A writer that accepts `step` bytes per call.
     struct Slow {
         step: usize,
         got: Vec<u8>,
@@ -202,20 +204,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_freed_although_its_reader_never_catches_up() {
+    fn written_buffers_are_freed_while_the_reader_lags() {
         let mut out = Outbox::default();
         out.push(Ping {});
         let frame = out.len();
         for _ in 0..1_000 {
             out.push(Ping {});
-            out.written(frame);
+            out.advance(frame);
         }
         let kept: usize = out.pieces.iter().map(|piece| piece.bytes().len()).sum();
         assert!(kept <= 2 * frame, "{kept} bytes");
     }
 
     #[test]
-    fn however_little_a_stream_takes_the_bytes_come_in_order() {
+    fn short_writes_keep_the_byte_order() {
         let mut expected = Vec::new();
         pelton_wire::encode(Ping {}, &mut expected);
         pelton_wire::encode(Pong {}, &mut expected);
@@ -228,8 +230,7 @@ mod tests {
                 step,
                 got: Vec::new(),
             };
-            out.write_to(&mut slow)
-                .expect("it takes something each time");
+            out.write_to(&mut slow).unwrap();
             assert!(out.is_empty() && slow.got == expected, "step {step}");
         }
     }

@@ -1,0 +1,58 @@
+//! Reasons to close a connection.
+
+use std::io;
+
+use pelton_wire::ProtocolError;
+
+use crate::auth::AuthError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CloseReason {
+    #[error("closed by the client")]
+    Eof,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Malformed(#[from] ProtocolError),
+    #[error("authentication failed: {0}")]
+    Unauthenticated(#[from] AuthError),
+    #[error("credentials expired")]
+    CredentialsExpired,
+    #[error("received a command before CONNECT")]
+    NotConnected,
+    #[error("received a second CONNECT")]
+    AlreadyConnected,
+    #[error("received AUTH_RESPONSE without a challenge")]
+    UnexpectedAuthResponse,
+    #[error("received a command that only servers send")]
+    ServerCommand,
+    #[error("received SEND for a producer that is not open")]
+    UnknownProducer,
+    #[error("handshake timed out")]
+    HandshakeTimeout,
+    #[error("too many pending handshakes")]
+    TooManyHandshakes,
+    #[error("the server is stopping")]
+    Shutdown,
+    #[error("write timed out: the client is not reading")]
+    WriteTimeout,
+    #[error("keep-alive timed out")]
+    KeepAliveTimeout,
+    #[error("no response to PING, and another client wants its producer name or subscription")]
+    ProbeTimeout,
+    #[error("the log needs its file descriptor; raise ulimit -n")]
+    Shed,
+    #[error("internal error")]
+    Panic,
+}
+
+impl CloseReason {
+    /// Returns `true` if the connection is dropped without waiting for outstanding receipts.
+    pub(crate) fn is_abort(&self) -> bool {
+        use CloseReason::{Io, KeepAliveTimeout, Panic, ProbeTimeout, Shed, WriteTimeout};
+        matches!(
+            self,
+            Io(_) | WriteTimeout | KeepAliveTimeout | ProbeTimeout | Shed | Panic
+        )
+    }
+}

@@ -1,0 +1,96 @@
+//! Validates ACKs, and confirms them through the shard's control lane.
+
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind};
+use pelton_wire::NO_ID;
+use pelton_wire::commands::{Ack, AckResponse, AckType};
+
+use super::position::{ack_set, position};
+use super::subscribe::Subscription;
+use crate::error::Refusal;
+use crate::pulsar::session::Session;
+use crate::pulsar::tasks::{Tasks, call};
+
+/// Message ids per request, so that a large ACK does not stall the shard.
+const IDS_MAX: usize = 1_000;
+
+/// The response to an ACK. Its requests share it, and the last one to finish sends it.
+pub(super) struct AckReceipt {
+    consumer_id: u64,
+    request_id: Option<u64>,
+    refusal: OnceCell<Refusal>,
+}
+
+impl AckReceipt {
+    pub(super) fn new(ack: &Ack<'_>, refusal: Option<Refusal>) -> AckReceipt {
+        AckReceipt {
+            consumer_id: ack.consumer_id,
+            request_id: ack.request_id,
+            refusal: refusal.map_or_else(OnceCell::new, OnceCell::from),
+        }
+    }
+
+    /// Sends ACK_RESPONSE if the client asked for one.
+    #[inline]
+    pub(super) fn send(&self, session: &mut Session) {
+        if self.request_id.is_some() {
+            session.send(AckResponse {
+                consumer_id: self.consumer_id,
+                request_id: self.request_id,
+                error: self.refusal.get().map(|it| it.code),
+                message: self.refusal.get().map(|it| it.text.as_str()),
+                ..AckResponse::default()
+            });
+        }
+    }
+}
+
+/// Returns `false` if an ACK is valid but has no effect on this kind of subscription.
+pub(super) fn validate(ack: &Ack<'_>, kind: SubscriptionKind) -> Result<bool, Refusal> {
+    if ack.txnid_most_bits.is_some() {
+        return Err(Refusal::not_allowed("Transactions are not enabled."));
+    }
+    match ack.ack_type {
+        AckType::Individual => Ok(true),
+        AckType::Cumulative if ack.message_id.into_iter().count() > 1 => Err(Refusal::not_allowed(
+            "a cumulative ack takes one message id",
+        )),
+        AckType::Cumulative => Ok(kind.is_single()),
+    }
+}
+
+/// Sends an ACK to the shard as one or more requests, each of which ends in `event`.
+pub(super) fn confirm<T: 'static>(
+    ack: &Ack<'_>,
+    subscription: &Subscription,
+    consumer: ConsumerId,
+    tasks: &mut Tasks<T>,
+    event: fn(Rc<AckReceipt>) -> T,
+) {
+    // Entry -1 is the position before a ledger, not a message.
+    let ids = ack.message_id.into_iter().filter(|id| id.entry_id != NO_ID);
+    let mut entries = ids.map(|id| (position(&id), ack_set(&id))).peekable();
+    let receipt = Rc::new(AckReceipt::new(ack, None));
+    loop {
+        let request = Request::Ack(Box::new(Acks {
+            topic: subscription.topic.id(),
+            subscription: subscription.name.clone(),
+            consumer,
+            cumulative: ack.ack_type == AckType::Cumulative,
+            entries: entries.by_ref().take(IDS_MAX).collect(),
+        }));
+        let reply = call(subscription.topic.shard(), request);
+        let receipt = Rc::clone(&receipt);
+        tasks.push(async move {
+            if let Err(refusal) = reply.await {
+                receipt.refusal.get_or_init(|| refusal);
+            }
+            event(receipt)
+        });
+        if entries.peek().is_none() {
+            return;
+        }
+    }
+}

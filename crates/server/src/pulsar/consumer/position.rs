@@ -1,0 +1,43 @@
+//! Converts message ids to positions in the log.
+
+use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{InitialPosition, SeekTo};
+use pelton_wire::commands::Seek;
+use pelton_wire::{MessageId, NO_ID};
+
+pub(super) fn position(id: &MessageId<'_>) -> Position {
+    Position {
+        ledger: id.ledger_id,
+        entry: id.entry_id,
+    }
+}
+
+/// Returns the bits of the batch's messages that an id excludes. Empty for a whole entry.
+pub(super) fn ack_set(id: &MessageId<'_>) -> Box<[u64]> {
+    id.ack_set.into_iter().map(i64::cast_unsigned).collect()
+}
+
+/// Returns the start for an id. It includes the entry: the client drops messages it does not want.
+pub(super) fn start_at(id: &MessageId<'_>) -> InitialPosition {
+    match (id.ledger_id, id.entry_id) {
+        (NO_ID, _) => InitialPosition::Earliest,
+        (ledger, NO_ID) => InitialPosition::At(Position { ledger, entry: 0 }),
+        ids if ids == (MessageId::LATEST.ledger_id, MessageId::LATEST.entry_id) => {
+            InitialPosition::Latest
+        }
+        _ => InitialPosition::At(position(id)),
+    }
+}
+
+pub(super) fn seek_target(seek: &Seek<'_>) -> Option<SeekTo> {
+    let Some(id) = &seek.message_id else {
+        return Some(InitialPosition::Since(seek.message_publish_time?).into());
+    };
+    let still = ack_set(id);
+    let index = id.batch_index.unwrap_or(0).max(0).cast_unsigned();
+    Some(match start_at(id) {
+        InitialPosition::At(position) if !still.is_empty() => SeekTo::Part { position, still },
+        InitialPosition::At(position) if index > 0 => SeekTo::Message { position, index },
+        start => start.into(),
+    })
+}

@@ -1,0 +1,149 @@
+//! A consumer between its SUBSCRIBE command and its attachment.
+
+use std::sync::Arc;
+
+use pelton_shard::broker::flow::Account;
+use pelton_shard::broker::keys::KeyRange;
+use pelton_shard::broker::{
+    self, InitialPosition, KeyShared, Request, SubscriptionKind, TopicId, check_name,
+};
+use pelton_wire::ServerError;
+use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
+
+use super::position::start_at;
+use crate::error::Refusal;
+use crate::pulsar::context::Context;
+use crate::pulsar::session::{Session, check_name_length};
+use crate::pulsar::topic::Topic;
+use crate::registry::{Claim, ConsumerKey, Registration};
+use crate::topic::TopicPath;
+
+/// The subscription of an attached consumer.
+#[derive(Clone)]
+pub(super) struct Subscription {
+    pub(super) topic: Topic,
+    pub(super) name: String,
+    pub(super) kind: SubscriptionKind,
+}
+
+impl Subscription {
+    /// Returns the subscription's consumers on all connections.
+    pub(super) fn consumers(&self, cx: &Context) -> Vec<Arc<Registration>> {
+        let all = cx.shared.registry.consumers();
+        all.of(self.topic.name(), &self.name)
+    }
+}
+
+/// The parameters of a SUBSCRIBE command, with the claim on its subscription.
+pub(super) struct Opening {
+    pub(super) request_id: u64,
+    pub(super) key: ConsumerKey,
+    pub(super) claim: Claim,
+    pub(super) name: String,
+    pub(super) kind: SubscriptionKind,
+    pub(super) epoch: Option<u64>,
+    is_durable: bool,
+    is_persistent: bool,
+    initial: InitialPosition,
+    priority_level: i32,
+    key_shared: KeyShared,
+}
+
+impl Opening {
+    /// Validates the command and claims the subscription. Also returns its oldest other consumer.
+    pub(super) fn new(
+        command: &Subscribe<'_>,
+        path: &TopicPath,
+        session: &Session,
+        cx: &Context,
+    ) -> Result<(Opening, Option<Arc<Registration>>), Refusal> {
+        let kind = match command.sub_type {
+            SubType::Exclusive => SubscriptionKind::Exclusive,
+            SubType::Shared => SubscriptionKind::Shared,
+            SubType::Failover => SubscriptionKind::Failover,
+            SubType::KeyShared => SubscriptionKind::KeyShared,
+        };
+        check_name("subscription", command.subscription)?;
+        check_name_length("consumer", command.name())?;
+        if command.read_compacted() && !(path.persistent && kind.is_single()) {
+            return Err(Refusal::not_allowed(
+                "read_compacted requires a persistent topic and an Exclusive or Failover consumer",
+            ));
+        }
+        let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
+        let (claim, other) =
+            registry.claim_consumer(&path.name, command.subscription, session.owner(key))?;
+        let opening = Opening {
+            request_id: command.request_id,
+            key,
+            claim,
+            name: command.name().unwrap_or("").to_owned(),
+            kind,
+            epoch: command.consumer_epoch,
+            is_durable: command.durable(),
+            is_persistent: path.persistent,
+            initial: initial_position(command, cx.now.wall_ms),
+            priority_level: command.priority_level(),
+            key_shared: key_shared(command)?,
+        };
+        Ok((opening, other))
+    }
+
+    pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> Request {
+        Request::Subscribe(Box::new(broker::Subscribe {
+            topic,
+            subscription: self.claim.name().to_owned(),
+            kind: self.kind,
+            initial: self.initial,
+            durable: self.is_durable,
+            consumer: self.name.clone(),
+            priority_level: self.priority_level,
+            key_shared: std::mem::take(&mut self.key_shared),
+            account,
+            slot: 0,
+        }))
+    }
+
+    /// Returns `true` if messages are retained while the consumer reconnects.
+    pub(super) fn keeps_backlog(&self) -> bool {
+        self.is_durable && self.is_persistent
+    }
+
+    /// Returns the start position if the consumer is a reader.
+    pub(super) fn reader_start(&self) -> Option<InitialPosition> {
+        (!self.is_durable).then_some(self.initial)
+    }
+}
+
+fn initial_position(command: &Subscribe<'_>, now_ms: u64) -> InitialPosition {
+    let rollback_ms = command
+        .start_message_rollback_duration_sec()
+        .saturating_mul(1_000);
+    match (&command.start_message_id, command.initial_position) {
+        _ if rollback_ms > 0 => InitialPosition::Since(now_ms.saturating_sub(rollback_ms)),
+        (Some(id), _) if !command.durable() => start_at(id),
+        (_, Some(commands::InitialPosition::Earliest)) => InitialPosition::Earliest,
+        _ => InitialPosition::Latest,
+    }
+}
+
+fn key_shared(command: &Subscribe<'_>) -> Result<KeyShared, Refusal> {
+    let (Some(meta), SubType::KeyShared) = (&command.key_shared_meta, command.sub_type) else {
+        return Ok(KeyShared::default());
+    };
+    let refusal = |text: &str| Refusal::new(ServerError::ConsumerAssign, text);
+    let mut ranges = Vec::new();
+    if meta.key_shared_mode == KeySharedMode::Sticky {
+        for range in meta.hash_ranges {
+            let range = KeyRange::new(range.start.into(), range.end.into());
+            ranges.push(range.map_err(|error| refusal(&error.to_string()))?);
+        }
+        if ranges.is_empty() {
+            return Err(refusal("a sticky consumer needs at least one range"));
+        }
+    }
+    Ok(KeyShared {
+        ranges,
+        allow_out_of_order_delivery: meta.allow_out_of_order_delivery(),
+    })
+}

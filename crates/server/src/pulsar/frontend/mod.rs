@@ -1,0 +1,411 @@
+//! Serves a shard's connections: accepts and reads at the start of a turn, and writes at its end.
+
+mod addresses;
+mod listeners;
+mod owner_calls;
+mod table;
+#[cfg(test)]
+mod tests;
+mod wake;
+
+use std::any::Any;
+use std::cmp::Reverse;
+use std::io;
+use std::net::IpAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use pelton_shard::broker::Now;
+use pelton_shard::net::{Ready, Sockets, TcpListener};
+use pelton_shard::{Control, DescriptorBudget, MakeResident, PushError, Resident, log, reply};
+
+use super::close::CloseReason;
+use super::connection::{Connection, SHUTDOWN_GRACE_NS};
+use super::context::Context;
+use super::transport::Socket;
+use crate::registry::ConnectionKey;
+use crate::state::{Shared, count};
+use addresses::AddressLimits;
+use listeners::{Accepted, LISTENER_TOKENS, Listeners};
+use owner_calls::OwnerCalls;
+use table::ConnectionTable;
+use wake::WakeSet;
+
+const ACCEPTS_PER_TURN: usize = 20;
+const READ_BYTES: usize = 64 * 1024;
+
+/// The interval at which coarse timeouts are checked.
+const TICK_NS: u64 = 1_000_000_000;
+
+/// Starts serving on a shard's thread. The second listener, if any, uses TLS.
+pub(crate) fn start(
+    shared: &Arc<Shared>,
+    shard: u32,
+    listeners: Vec<TcpListener>,
+) -> io::Result<()> {
+    let handle = &shared.handles[shard as usize];
+    let shared = Arc::clone(shared);
+    let make = MakeResident::new(move |sockets| {
+        let frontend = PulsarFrontend::new(shared, shard, listeners, sockets)?;
+        Ok(Box::new(frontend) as Box<dyn Resident>)
+    });
+    let (reply, started) = reply();
+    if let Err(PushError::Full(control)) = handle.control(Control::Settle { make, reply }) {
+        let _stopped = handle.keep_control(control);
+    }
+    started.wait().map_err(io::Error::other)?
+}
+
+struct PulsarFrontend {
+    cx: Context,
+    sockets: Sockets,
+    listeners: Listeners,
+    addresses: AddressLimits,
+    descriptors: DescriptorBudget,
+    connections: ConnectionTable,
+    owner_calls: OwnerCalls,
+    wakes: Arc<WakeSet>,
+    /// The keys woken in this turn, sorted.
+    woken: Vec<ConnectionKey>,
+    scratch: Box<[u8]>,
+    /// The router's move count when redirects were last checked.
+    seen_moves: u64,
+    next_tick_ns: u64,
+    /// The end of the grace period, once the server is stopping.
+    shutdown_ns: Option<u64>,
+}
+
+/// Returns the key, above those of all connections, that cleanup tasks and owner calls wake.
+fn own_key(shared: &Shared) -> ConnectionKey {
+    ConnectionKey(shared.limits.connections_max)
+}
+
+impl PulsarFrontend {
+    fn new(
+        shared: Arc<Shared>,
+        shard: u32,
+        listeners: Vec<TcpListener>,
+        sockets: Sockets,
+    ) -> io::Result<Self> {
+        let key = own_key(&shared);
+        let wakes = WakeSet::new(key.0 + 1, shared.handles[shard as usize].clone());
+        let inbox = shared.registry.open_inbox(shard, wakes.waker(key));
+        Ok(PulsarFrontend {
+            listeners: Listeners::new(listeners, &sockets)?,
+            sockets,
+            addresses: AddressLimits::default(),
+            descriptors: DescriptorBudget::new(shared.handles.len()),
+            connections: ConnectionTable::default(),
+            owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
+            cx: Context::new(shared, shard, &wakes.waker(key)),
+            wakes,
+            woken: Vec::new(),
+            scratch: vec![0; READ_BYTES].into_boxed_slice(),
+            seen_moves: 0,
+            next_tick_ns: 0,
+            shutdown_ns: None,
+        })
+    }
+
+    fn read(&mut self, events: &mut Vec<Ready>) -> usize {
+        for ready in events.drain(..) {
+            let Some(key) = ready.id.checked_sub(LISTENER_TOKENS).map(ConnectionKey) else {
+                self.listeners.on_ready();
+                continue;
+            };
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.on_ready(&ready);
+                self.connections.schedule(key);
+            }
+        }
+        // A panic while accepting is no fault of an existing connection.
+        self.connections.take_current();
+        let mut work = (0..ACCEPTS_PER_TURN).take_while(|_| self.accept()).count();
+        self.connections.fire_timers(self.cx.now.mono_ns);
+        for index in 0..self.connections.scheduled().len() {
+            let key = self.connections.scheduled()[index];
+            let Some(connection) = self.connections.get_mut(key) else {
+                continue;
+            };
+            match connection.read(&mut self.scratch, &mut self.cx) {
+                Ok(frames) => work += frames,
+                Err(reason) => self.close(key, &reason),
+            }
+        }
+        work
+    }
+
+    fn write(&mut self) -> usize {
+        let now_ns = self.cx.now.mono_ns;
+        self.wakes.take(&mut self.woken);
+        for &key in &self.woken {
+            self.connections.schedule(key);
+        }
+        if self.woken.last() == Some(&own_key(&self.cx.shared)) {
+            self.cx.poll_cleanup();
+            self.owner_calls.receive(now_ns);
+        }
+        let moves = self.cx.shared.router.moves();
+        if std::mem::replace(&mut self.seen_moves, moves) != moves {
+            self.visit_all(|connection, cx| Ok(connection.follow_moves(cx)));
+        }
+        let scheduled = self.connections.scheduled().len();
+        let work = (0..scheduled).map(|_| self.write_next()).sum();
+        if !self.owner_calls.is_empty() {
+            for key in self.owner_calls.poll(&mut self.connections, now_ns) {
+                self.close(key, &CloseReason::ProbeTimeout);
+            }
+        }
+        if now_ns >= self.next_tick_ns {
+            self.next_tick_ns = now_ns + TICK_NS;
+            self.shed();
+            self.visit_all(Connection::tick);
+        }
+        if self.cx.shared.is_draining() {
+            self.shutdown_ns.get_or_insert(now_ns + SHUTDOWN_GRACE_NS);
+            self.listeners.close(&self.sockets);
+            self.visit_all(|connection, _| connection.poll_shutdown(now_ns));
+        }
+        work
+    }
+
+    fn write_next(&mut self) -> usize {
+        let Some(connection) = self.connections.pop_scheduled() else {
+            return 0;
+        };
+        let key = connection.id().key;
+        match connection.write(&mut self.cx) {
+            Ok(work) => {
+                let deadline_ns = connection.deadline_ns();
+                if connection.wants_read(self.woken.binary_search(&key).is_ok()) {
+                    self.connections.schedule(key);
+                }
+                if let Some(deadline_ns) = deadline_ns {
+                    self.connections.schedule_at(key, deadline_ns);
+                }
+                work
+            }
+            Err(reason) => {
+                self.close(key, &reason);
+                0
+            }
+        }
+    }
+
+    /// Calls `visit` on every connection. `Ok(true)` schedules the connection, and an error closes it.
+    fn visit_all(
+        &mut self,
+        visit: impl Fn(&mut Connection, &Context) -> Result<bool, CloseReason>,
+    ) {
+        for key in self.connections.keys() {
+            match self.connections.get_mut(key).map(|it| visit(it, &self.cx)) {
+                Some(Ok(true)) => self.connections.schedule(key),
+                Some(Err(reason)) => self.close(key, &reason),
+                Some(Ok(false)) | None => {}
+            }
+        }
+    }
+
+    /// Accepts or refuses one connection. Returns `false` if there was none.
+    fn accept(&mut self) -> bool {
+        let accepted = match self.listeners.accept(self.cx.now.mono_ns) {
+            Ok(Some(accepted)) => accepted,
+            Ok(None) => return false,
+            Err(error) => {
+                count(&self.cx.shared.counters.accept_errors);
+                log!(
+                    ERROR,
+                    "accept_failed",
+                    "accepting a connection failed: {error}"
+                );
+                return false;
+            }
+        };
+        count(&self.cx.shared.counters.accepted);
+        let peer = accepted.peer;
+        if !self.admits(peer.ip()) {
+            count(&self.cx.shared.counters.refused);
+        } else if let Err(error) = self.add(accepted) {
+            log!(
+                WARN,
+                "connection_failed",
+                "setting up the connection of {peer} failed: {error}"
+            );
+        }
+        true
+    }
+
+    fn admits(&mut self, address: IpAddr) -> bool {
+        let allowed = self.descriptors.connections();
+        if self.open_on_all_shards() >= allowed {
+            log!(
+                WARN,
+                "descriptor_limit",
+                "refused a connection from {address}: the open file limit leaves room for {allowed} connections beside the log; raise it with ulimit -n"
+            );
+            return false;
+        }
+        let (limits, now_ns) = (&self.cx.shared.limits, self.cx.now.mono_ns);
+        let per_address = limits.connections_per_address_max;
+        self.connections.len() < limits.connections_max
+            && self.addresses.allows(address, per_address, now_ns)
+    }
+
+    fn add(&mut self, accepted: Accepted) -> io::Result<()> {
+        let (mut stream, peer, shared) = (accepted.stream, accepted.peer, &self.cx.shared);
+        let id = self.connections.next_id(self.cx.shard);
+        // This fails only if the peer has disconnected, which the first read reports.
+        let _ = stream.set_nodelay(true);
+        self.sockets.add(&mut stream, id.key.0 + LISTENER_TOKENS)?;
+        let socket = Socket::new(stream, shared.security.tls().filter(|_| accepted.is_tls))?;
+        let waker = self.wakes.waker(id.key);
+        self.connections.insert(Connection::new(
+            id,
+            socket,
+            peer,
+            &waker,
+            self.cx.now.mono_ns,
+        ));
+        self.addresses.on_open(peer.ip());
+        count(&shared.counters.open);
+        if let Some(oldest) = self
+            .connections
+            .excess_handshake(shared.limits.handshakes_max)
+        {
+            self.close(oldest, &CloseReason::TooManyHandshakes);
+        }
+        Ok(())
+    }
+
+    fn open_on_all_shards(&self) -> u64 {
+        self.cx.shared.counters.open.load(Ordering::Relaxed)
+    }
+
+    /// Closes connections, idle and newest first, when the log has grown into its descriptor reserve.
+    fn shed(&mut self) {
+        let (allowed, reserve) = (self.descriptors.connections(), self.descriptors.reserve());
+        if self.open_on_all_shards() <= allowed {
+            return;
+        }
+        let rank = |it: &Connection| (it.has_endpoints(), it.awaits_receipts(), it.id());
+        let mut candidates: Vec<_> = self.connections.iter().map(rank).collect();
+        candidates.sort_unstable_by_key(|&(active, busy, id)| (active, busy, Reverse(id.serial)));
+        for (is_active, _, id) in candidates {
+            // The margin gives other shards time to close their idle connections first.
+            let margin = if is_active { reserve / 2 } else { 0 };
+            if self.open_on_all_shards() <= allowed + margin {
+                break;
+            }
+            self.close(id.key, &CloseReason::Shed);
+        }
+    }
+
+    /// Closes a connection, after its outstanding receipts if it can still deliver them.
+    fn close(&mut self, key: ConnectionKey, reason: &CloseReason) {
+        let Some(connection) = self.connections.get_mut(key) else {
+            return;
+        };
+        let (peer, counters) = (connection.peer(), &self.cx.shared.counters);
+        match reason {
+            CloseReason::Malformed(_) => count(&counters.malformed),
+            CloseReason::Unauthenticated(_) => {
+                count(&counters.auth_failures);
+                self.addresses.on_auth_failure(peer.ip());
+            }
+            CloseReason::HandshakeTimeout | CloseReason::TooManyHandshakes => {
+                count(&counters.handshake_timeouts)
+            }
+            CloseReason::WriteTimeout
+            | CloseReason::KeepAliveTimeout
+            | CloseReason::ProbeTimeout => count(&counters.evicted),
+            CloseReason::Shed => count(&counters.shed),
+            _ => {}
+        }
+        if !connection.is_lingering() {
+            if !matches!(reason, CloseReason::Eof) {
+                log!(
+                    WARN,
+                    "connection_closed",
+                    "connection of {peer} closed: {reason}"
+                );
+            }
+            if connection.begin_close(reason, &mut self.cx) {
+                return self.connections.schedule(key);
+            }
+        }
+        self.cx.shared.counters.open.fetch_sub(1, Ordering::Relaxed);
+        self.addresses.on_close(peer.ip());
+        // Last, so that a panic in connection code leaves the counts right.
+        self.connections
+            .remove(key)
+            .finish_close(&self.sockets, &mut self.cx);
+    }
+
+    /// Runs one half of a turn. A panic closes the connection that was being served.
+    #[inline]
+    fn contain(&mut self, run: impl FnOnce(&mut Self) -> usize) -> u32 {
+        self.connections.take_current();
+        catch_unwind(AssertUnwindSafe(|| run(self) as u32))
+            .unwrap_or_else(|payload| self.recover(&*payload))
+    }
+
+    #[cold]
+    fn recover(&mut self, payload: &(dyn Any + Send)) -> u32 {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        let text = text
+            .or(payload.downcast_ref().copied())
+            .unwrap_or("no message");
+        count(&self.cx.shared.counters.panics);
+        log!(
+            ERROR,
+            "connection_panicked",
+            "connection code on shard {} panicked: {text}",
+            self.cx.shard
+        );
+        if let Some(key) = self.connections.take_current() {
+            // Closing runs connection code too.
+            self.contain(|frontend| {
+                frontend.close(key, &CloseReason::Panic);
+                0
+            });
+        }
+        // The interrupted turn may have consumed the wake-ups of other connections.
+        for connection in self.connections.iter() {
+            self.wakes.wake(connection.id().key);
+        }
+        self.wakes.wake(own_key(&self.cx.shared));
+        1
+    }
+}
+
+impl Resident for PulsarFrontend {
+    fn take_in(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
+        self.cx.now = now;
+        self.contain(|frontend| frontend.read(ready))
+    }
+
+    fn give_out(&mut self, now: Now) -> u32 {
+        self.cx.now = now;
+        self.contain(Self::write)
+    }
+
+    fn has_work(&self) -> bool {
+        !self.connections.scheduled().is_empty()
+            || self.wakes.any()
+            || self.listeners.deadline_ns() == Some(0)
+    }
+
+    fn next_deadline_ns(&self) -> Option<u64> {
+        let has_connections = self.connections.len() > 0;
+        let deadlines = [
+            has_connections.then_some(self.next_tick_ns),
+            self.shutdown_ns
+                .filter(|&ns| has_connections && ns > self.cx.now.mono_ns),
+            self.listeners.deadline_ns(),
+            self.connections.deadline_ns(),
+            self.owner_calls.deadline_ns(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,130 @@
+//! A shard's connections and their run queue.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use slab::Slab;
+
+use crate::pulsar::connection::Connection;
+use crate::registry::{ConnectionId, ConnectionKey};
+
+/// The connections of a shard.
+///
+/// Queues may hold the keys of closed connections. If such a key is reused, the new connection gets
+/// one needless turn.
+#[derive(Default)]
+pub(super) struct ConnectionTable {
+    slots: Slab<Slot>,
+    run_queue: VecDeque<ConnectionKey>,
+    timers: BTreeSet<(u64, ConnectionKey)>,
+    /// A superset of the connections that are in their handshake, oldest first.
+    handshakes: VecDeque<ConnectionId>,
+    last_serial: u64,
+    /// The connection that was last borrowed mutably, which is blamed for a panic.
+    current: Option<ConnectionKey>,
+}
+
+struct Slot {
+    connection: Connection,
+    /// True while in the run queue, so that repeated events cause one turn.
+    is_scheduled: bool,
+}
+
+impl ConnectionTable {
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Returns the id for the next [`ConnectionTable::insert`].
+    pub(super) fn next_id(&self, shard: u32) -> ConnectionId {
+        ConnectionId {
+            shard,
+            key: ConnectionKey(self.slots.vacant_key()),
+            serial: self.last_serial + 1,
+        }
+    }
+
+    pub(super) fn insert(&mut self, connection: Connection) {
+        let id = connection.id();
+        debug_assert_eq!(id, self.next_id(id.shard));
+        self.slots.insert(Slot {
+            connection,
+            is_scheduled: false,
+        });
+        self.last_serial = id.serial;
+        self.handshakes.push_back(id);
+        self.schedule(id.key);
+    }
+
+    pub(super) fn remove(&mut self, key: ConnectionKey) -> Connection {
+        self.slots.remove(key.0).connection
+    }
+
+    pub(super) fn get_mut(&mut self, key: ConnectionKey) -> Option<&mut Connection> {
+        let slot = self.slots.get_mut(key.0)?;
+        self.current = Some(key);
+        Some(&mut slot.connection)
+    }
+
+    pub(super) fn take_current(&mut self) -> Option<ConnectionKey> {
+        self.current.take()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.slots.iter().map(|(_, slot)| &slot.connection)
+    }
+
+    /// Returns all keys that may be in use, without borrowing the table.
+    pub(super) fn keys(&self) -> impl Iterator<Item = ConnectionKey> + use<> {
+        (0..self.slots.capacity()).map(ConnectionKey)
+    }
+
+    /// Returns the oldest connection in its handshake if there are more than `max` of them.
+    pub(super) fn excess_handshake(&mut self, max: usize) -> Option<ConnectionKey> {
+        if self.handshakes.len() > max {
+            self.handshakes.retain(|&id| {
+                let connection = self.slots.get(id.key.0).map(|slot| &slot.connection);
+                connection.is_some_and(|it| it.id() == id && !it.is_connected())
+            });
+        }
+        if self.handshakes.len() <= max {
+            return None;
+        }
+        self.handshakes.pop_front().map(|id| id.key)
+    }
+
+    pub(super) fn schedule(&mut self, key: ConnectionKey) {
+        if let Some(slot) = self.slots.get_mut(key.0)
+            && !std::mem::replace(&mut slot.is_scheduled, true)
+        {
+            self.run_queue.push_back(key);
+        }
+    }
+
+    pub(super) fn schedule_at(&mut self, key: ConnectionKey, deadline_ns: u64) {
+        self.timers.insert((deadline_ns, key));
+    }
+
+    pub(super) fn fire_timers(&mut self, now_ns: u64) {
+        while let Some(&(deadline_ns, key)) = self.timers.first()
+            && deadline_ns <= now_ns
+        {
+            self.timers.pop_first();
+            self.schedule(key);
+        }
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.timers.first().map(|&(deadline_ns, _)| deadline_ns)
+    }
+
+    pub(super) fn scheduled(&self) -> &VecDeque<ConnectionKey> {
+        &self.run_queue
+    }
+
+    /// Removes the head of the run queue, and returns its connection unless that has closed.
+    pub(super) fn pop_scheduled(&mut self) -> Option<&mut Connection> {
+        let key = self.run_queue.pop_front()?;
+        self.slots.get_mut(key.0)?.is_scheduled = false;
+        self.get_mut(key)
+    }
+}

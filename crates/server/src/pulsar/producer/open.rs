@@ -1,0 +1,92 @@
+//! A producer between its PRODUCER command and its attachment.
+
+use std::sync::Arc;
+
+use pelton_shard::broker::{OpenProducer, ProducerAccess, Request, TopicId};
+use pelton_wire::commands::{self, AccessMode, ProducerSuccess};
+
+use super::send_error::ClientKind;
+use crate::error::Refusal;
+use crate::pulsar::context::Context;
+use crate::pulsar::session::{Session, check_name_length};
+use crate::registry::{Claim, ProducerKey, Registration};
+
+/// The parameters of a PRODUCER command, with the claim on its name.
+pub(super) struct Opening {
+    pub(super) request_id: u64,
+    pub(super) key: ProducerKey,
+    pub(super) claim: Claim,
+    pub(super) access: ProducerAccess,
+    pub(super) client: ClientKind,
+    pub(super) initial_subscription: Option<String>,
+    /// The epoch of the exclusive access that the client resumes.
+    topic_epoch: Option<u64>,
+}
+
+impl Opening {
+    /// Claims the producer's name. Also returns an earlier owner of that name.
+    pub(super) fn new(
+        command: &commands::Producer<'_>,
+        topic: &str,
+        session: &Session,
+        cx: &mut Context,
+    ) -> Result<(Opening, Option<Arc<Registration>>), Refusal> {
+        check_name_length("producer", command.name())?;
+        let key = ProducerKey(command.producer_id);
+        let name = command
+            .name()
+            .map_or_else(|| cx.generate_name(), str::to_owned);
+        let (claim, conflict) =
+            cx.shared
+                .registry
+                .claim_producer(topic, &name, session.owner(key))?;
+        let opening = Opening {
+            request_id: command.request_id,
+            key,
+            claim,
+            access: match command.producer_access_mode.unwrap_or_default() {
+                AccessMode::Shared => ProducerAccess::Shared,
+                AccessMode::Exclusive => ProducerAccess::Exclusive,
+                AccessMode::WaitForExclusive => ProducerAccess::WaitForExclusive,
+                AccessMode::ExclusiveWithFencing => ProducerAccess::ExclusiveWithFencing,
+            },
+            client: ClientKind::from_version(session.client().version()),
+            initial_subscription: command.initial_subscription().map(str::to_owned),
+            topic_epoch: command.topic_epoch,
+        };
+        Ok((opening, conflict))
+    }
+
+    pub(super) fn attach_request(&self, topic: TopicId) -> Request {
+        Request::from(OpenProducer {
+            access: self.access,
+            topic_epoch: self.topic_epoch,
+            stop_on: self.client.stop_on(),
+            ..OpenProducer::shared(topic, self.claim.name().to_owned())
+        })
+    }
+}
+
+/// The contents of PRODUCER_SUCCESS.
+#[derive(Default)]
+pub(super) struct OpenResponse {
+    /// False while the producer waits for exclusive access.
+    pub(super) is_ready: bool,
+    pub(super) schema_version: Option<u64>,
+    pub(super) topic_epoch: Option<u64>,
+    pub(super) last_sequence: Option<u64>,
+}
+
+impl OpenResponse {
+    pub(super) fn send(&self, request_id: u64, producer_name: &str, session: &mut Session) {
+        let version = self.schema_version.map(u64::to_be_bytes);
+        session.send(ProducerSuccess {
+            request_id,
+            producer_name,
+            last_sequence_id: Some(self.last_sequence.map_or(-1, u64::cast_signed)),
+            schema_version: Some(version.as_ref().map_or(&[], |version| &version[..])),
+            topic_epoch: self.topic_epoch,
+            producer_ready: Some(self.is_ready),
+        });
+    }
+}

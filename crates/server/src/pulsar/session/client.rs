@@ -1,0 +1,43 @@
+//! A client library's version, and the features that follow from it.
+
+#[derive(Debug, Default)]
+pub(crate) struct Client {
+    version: String,
+    protocol_version: i32,
+    supports_end_of_topic: bool,
+    follows_redirects: bool,
+}
+
+impl Client {
+    pub(crate) fn new(version: &str, protocol_version: i32) -> Client {
+        let is_any = |names: &[&str]| names.iter().any(|name| version.starts_with(name));
+        Client {
+            version: version.to_owned(),
+            protocol_version,
+            supports_end_of_topic: is_any(&["Pulsar-Java", "pulsar-rs", "magnetar"]),
+            follows_redirects: !is_any(&["magnetar/", "pelton-bench"]),
+        }
+    }
+
+    pub(crate) fn version(&self) -> &str {
+        &self.version
+    }
+
+    pub(crate) fn protocol_version(&self) -> i32 {
+        self.protocol_version
+    }
+
+    pub(crate) fn supports_active_consumer(&self) -> bool {
+        self.protocol_version >= 12
+    }
+
+    /// Returns `false` for clients that treat REACHED_END_OF_TOPIC as an error and reconnect forever.
+    pub(crate) fn supports_end_of_topic(&self) -> bool {
+        self.supports_end_of_topic
+    }
+
+    /// Returns `true` if the client reconnects to the topic's new owner after a close.
+    pub(crate) fn follows_redirects(&self) -> bool {
+        self.follows_redirects
+    }
+}

@@ -1,4 +1,4 @@
-//! Which acks count, and what they are answered (rules D97 to D100).
+//! Which acks apply, and their responses.
 
 use pelton_wire::ServerError::{ConsumerNotFound, NotAllowed};
 use pelton_wire::commands::AckType::{Cumulative, Individual};
@@ -10,8 +10,8 @@ use crate::server::Server;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
-/// A client that holds four messages, and their ids.
-fn holding(server: &Server, kind: SubType) -> (Client, [(u64, u64); 4]) {
+/// Returns a client with four unacked messages, and their ids.
+fn with_unacked(server: &Server, kind: SubType) -> (Client, [(u64, u64); 4]) {
     let mut client = server.backlog(kind, 4);
     client.flow(2, 4);
     let ids = [(); 4].map(|()| client.receive_id());
@@ -19,17 +19,17 @@ fn holding(server: &Server, kind: SubType) -> (Client, [(u64, u64); 4]) {
 }
 
 #[test]
-fn d97_a_cumulative_ack_on_shared_is_receipted_and_changes_nothing() {
+fn a_cumulative_ack_on_shared_is_confirmed_and_ignored() {
     let server = Server::start(&[]);
-    let (mut client, ids) = holding(&server, SubType::Shared);
+    let (mut client, ids) = with_unacked(&server, SubType::Shared);
     assert_eq!(client.try_ack(2, Cumulative, &ids[3..]), None);
     assert_eq!(server.stat("msgBacklog"), 4);
 }
 
 #[test]
-fn d98_an_ack_of_what_never_was_is_refused_and_one_of_what_is_gone_is_not() {
+fn acking_an_unknown_entry_fails_and_acking_a_removed_one_succeeds() {
     let server = Server::start(&[]);
-    let (mut client, ids) = holding(&server, SubType::Exclusive);
+    let (mut client, ids) = with_unacked(&server, SubType::Exclusive);
     let (ledger, last) = ids[3];
     for backlog in [4, 0] {
         for (kind, named) in [
@@ -50,10 +50,10 @@ fn d98_an_ack_of_what_never_was_is_refused_and_one_of_what_is_gone_is_not() {
 }
 
 #[test]
-fn d99_acks_behind_a_close_count_wherever_the_topic_is_by_then() {
+fn acks_after_a_close_apply_even_if_the_topic_has_moved() {
     for durability in ["memory", "synced"] {
         let server = Server::start(&["--shards=2", "--balance=false", "--durability", durability]);
-        let (mut client, ids) = holding(&server, SubType::Exclusive);
+        let (mut client, ids) = with_unacked(&server, SubType::Exclusive);
         client.close_consumer(2);
         server.ask("PUT", &format!("{TOPIC}/unload"), "");
         client.send(Ack {
@@ -70,16 +70,16 @@ fn d99_acks_behind_a_close_count_wherever_the_topic_is_by_then() {
 }
 
 #[test]
-fn d99_acks_of_before_a_seek_or_an_unsubscribe_are_dropped() {
+fn acks_from_before_a_seek_or_unsubscribe_are_dropped() {
     let server = Server::start(&[]);
-    let (mut client, ids) = holding(&server, SubType::Shared);
+    let (mut client, ids) = with_unacked(&server, SubType::Shared);
     let (path, earliest) = (format!("{TOPIC}/subscription/s"), r#""earliest""#);
     server.ask("PUT", &format!("{TOPIC}/subscription/keeps"), earliest);
     let is_dropped = |client: &mut Client, id| {
         assert_eq!(client.try_ack(id, Individual, &ids), Some(ConsumerNotFound));
         assert_eq!(server.stat("msgBacklog"), 4);
     };
-    // Consumer 3 ends before the seek, 2 by it.
+    // Consumer 3 closes before the seek, and the seek closes consumer 2.
     assert_eq!(client.subscribe("t", "s", SubType::Shared, 3), Ok(()));
     client.close_consumer(3);
     server.post(&format!("{path}/resetcursor"), earliest);
@@ -87,7 +87,7 @@ fn d99_acks_of_before_a_seek_or_an_unsubscribe_are_dropped() {
     is_dropped(&mut client, 2);
     client.close_consumer(2);
     is_dropped(&mut client, 2);
-    // The same of 4 and 5 with a subscription that is made anew.
+    // Likewise for consumers 4 and 5, with a subscription that is recreated.
     for id in [4, 5] {
         assert_eq!(client.subscribe("t", "s", SubType::Shared, id), Ok(()));
     }
@@ -104,9 +104,9 @@ fn d99_acks_of_before_a_seek_or_an_unsubscribe_are_dropped() {
 }
 
 #[test]
-fn a_long_ack_has_one_answer_for_all_its_ids() {
+fn a_large_ack_gets_one_response() {
     let server = Server::start(&[]);
-    let (mut client, ids) = holding(&server, SubType::Shared);
+    let (mut client, ids) = with_unacked(&server, SubType::Shared);
     client.close_consumer(2);
     let named = [&[(ids[0].0 + 9, 0)][..], &[ids[0]; 2_500], &[ids[1]]].concat();
     assert_eq!(client.try_ack(2, Individual, &named), Some(NotAllowed));

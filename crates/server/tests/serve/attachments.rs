@@ -1,4 +1,4 @@
-//! What a consumer says while it comes in or seeks, and what it is told besides messages.
+//! Commands sent during a subscribe or seek, and notifications to consumers.
 
 use pelton_wire::commands::{
     Command, Connect, Flow, RedeliverUnacknowledgedMessages, Seek, SubType, Subscribe,
@@ -35,9 +35,9 @@ fn seek(to: MessageId<'_>) -> Command<'_> {
     })
 }
 
-/// Exactly these come next.
+/// Asserts that exactly these commands arrive next.
 #[track_caller]
-fn hears(client: &mut Client, expected: &[&str]) {
+fn assert_next(client: &mut Client, expected: &[&str]) {
     for expected in expected {
         let heard = client.expect(expected, |command| match command {
             Command::Ping(_) => None,
@@ -53,16 +53,16 @@ fn hears(client: &mut Client, expected: &[&str]) {
 }
 
 #[test]
-fn d19_flow_behind_a_subscribe_is_added_up_and_granted_with_its_success() {
+fn flows_pipelined_after_subscribe_are_granted_on_success() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 3);
     client.send_all([subscribe(SubType::Shared, 3), flow(3, 1), flow(3, 1)]);
-    hears(&mut client, &["success 3", "entry 0", "entry 1"]);
+    assert_next(&mut client, &["success 3", "entry 0", "entry 1"]);
     assert_eq!(server.stat("unackedMessages"), 2);
 }
 
 #[test]
-fn d19_flows_for_nobody_are_one_line_for_each_connection() {
+fn flow_for_an_unknown_consumer_is_logged_once_per_connection() {
     let server = Server::start(&[]);
     for _ in 0..2 {
         let mut client = Client::connected(&server);
@@ -74,11 +74,11 @@ fn d19_flows_for_nobody_are_one_line_for_each_connection() {
 }
 
 #[test]
-fn d66_d67_any_redeliver_rewinds_and_a_lower_epoch_is_ignored() {
+fn any_redeliver_rewinds_and_a_lower_epoch_is_ignored() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Exclusive, 1);
     client.flow(2, 2);
-    hears(&mut client, &["entry 0"]);
+    assert_next(&mut client, &["entry 0"]);
     let unknown = [MessageId::new(77, 77)];
     let again = |consumer_epoch| {
         Command::from(RedeliverUnacknowledgedMessages {
@@ -88,7 +88,7 @@ fn d66_d67_any_redeliver_rewinds_and_a_lower_epoch_is_ignored() {
         })
     };
     client.send(again(None));
-    hears(&mut client, &["entry 0"]);
+    assert_next(&mut client, &["entry 0"]);
     client.send_all([again(Some(5)), again(Some(3)), flow(2, 1)]);
     let epoch = client.expect("a message", |command| match command {
         Command::Message(it) => Some(it.consumer_epoch),
@@ -98,13 +98,13 @@ fn d66_d67_any_redeliver_rewinds_and_a_lower_epoch_is_ignored() {
 }
 
 #[test]
-fn d75_everybody_hears_of_a_change_and_the_new_active_before_its_first_message() {
+fn an_active_consumer_change_reaches_all_consumers_before_new_messages() {
     let server = Server::start(&[]);
     let mut first = server.backlog(SubType::Failover, 1);
     let mut others = [3, 4].map(|id| {
         let mut client = Client::connected(&server);
         client.send_all([subscribe(SubType::Failover, id), flow(id, 9)]);
-        hears(&mut client, &[&format!("success {id}"), "active false"]);
+        assert_next(&mut client, &[&format!("success {id}"), "active false"]);
         client
     });
     first.close_consumer(2);
@@ -114,7 +114,7 @@ fn d75_everybody_hears_of_a_change_and_the_new_active_before_its_first_message()
             _ => None,
         });
         if is_active {
-            hears(client, &["entry 0"]);
+            assert_next(client, &["entry 0"]);
         }
         is_active
     });
@@ -123,28 +123,28 @@ fn d75_everybody_hears_of_a_change_and_the_new_active_before_its_first_message()
 }
 
 #[test]
-fn d132_the_end_of_a_topic_is_told_once_however_often_one_subscribes() {
+fn end_of_topic_is_sent_once_despite_repeated_subscribes() {
     let server = Server::start(&[]);
     let mut client = Client::stranger(&server);
     client.connect_as("Pulsar-Java-v4");
     assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
     server.post("/admin/v2/persistent/public/default/t/terminate", "");
-    hears(&mut client, &["end"]);
+    assert_next(&mut client, &["end"]);
     for _ in 0..2 {
         client.send(subscribe(SubType::Shared, 2));
-        hears(&mut client, &["success 2"]);
+        assert_next(&mut client, &["success 2"]);
     }
 }
 
 #[test]
-fn d134_subscribe_and_flow_behind_a_seek_are_applied_after_it() {
+fn subscribe_and_flow_pipelined_after_a_seek_wait_for_it() {
     let server = Server::start(&["--durability", "synced"]);
     let mut client = server.backlog(SubType::Exclusive, 4);
     client.flow(2, 1);
     let (ledger, _) = client.receive_id();
     let to = |entry| seek(MessageId::new(ledger, entry));
     client.send_all([to(1), to(2), subscribe(SubType::Exclusive, 2), flow(2, 9)]);
-    hears(
+    assert_next(
         &mut client,
         &[
             "close",
@@ -158,7 +158,7 @@ fn d134_subscribe_and_flow_behind_a_seek_are_applied_after_it() {
 }
 
 #[test]
-fn d135_a_seek_with_a_batch_index_goes_on_at_that_message() {
+fn a_seek_with_a_batch_index_resumes_at_that_message() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Exclusive, 0);
     let batch = MessageMetadata {

@@ -1,4 +1,4 @@
-//! Known ways to go wrong with connections; the names are those of `docs/CASES.md`.
+//! Known failure modes of connections, named after the case ids in `docs/CASES.md`.
 
 use std::time::Instant;
 
@@ -40,7 +40,7 @@ fn close(request_id: u64) -> Command<'static> {
     asked.into()
 }
 
-/// The requests that are answered with success until the one of that number is, and up to the next PONG.
+/// Returns the ids of successful requests, up to `last` and the following PONG.
 fn succeeded(client: &mut Client, last: u64) -> Vec<u64> {
     let mut answered = Vec::new();
     let mut pinged = false;
@@ -67,7 +67,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
     for kind in [SubType::Shared, SubType::Exclusive] {
         let topic = format!("pending-{kind:?}");
         let mut client = Client::connected(&server);
-        // In one piece: all are there before the first of them is answered.
+        // One write, so all requests arrive before the first response.
         let asked = (1..=5).map(|id| subscribe(&topic, kind, id));
         let asked = asked.chain([close(6), subscribe(&topic, kind, 8)]);
         client.write(&frames(asked));
@@ -81,7 +81,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
         for sequence in 0..100_u64 {
             assert_eq!(client.receive(), sequence.to_be_bytes());
         }
-        // It was the only one: without it nobody is left.
+        // There was only one consumer, so closing it leaves none.
         client.write(&frames([close(9)]));
         assert_eq!(client.answer(9), Ok(()));
         let other = match kind {
@@ -96,7 +96,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
         });
         assert_eq!(client.answer(11), Ok(()));
 
-        // Gone while it is pending, it leaves nobody behind.
+        // A disconnect during a pending subscribe leaves no consumer.
         client.write(&frames([subscribe(&topic, kind, 12)]));
         drop(client);
         let mut newcomer = Client::connected(&server);
@@ -106,7 +106,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
             .is_err()
         {
             tries += 1;
-            assert!(tries < 10_000, "somebody is left");
+            assert!(tries < 10_000, "a consumer leaked");
         }
     }
 }
@@ -132,7 +132,7 @@ fn close_producer(request_id: u64) -> Vec<u8> {
     frames([asked.into()])
 }
 
-/// Who it is, and whether it is its turn.
+/// Returns the producer's name, and whether it is ready.
 fn opened(client: &mut Client, id: u64) -> (String, bool) {
     client.expect("PRODUCER_SUCCESS", |command| match command {
         Command::ProducerSuccess(success) if success.request_id == id => {
@@ -149,7 +149,7 @@ fn opened(client: &mut Client, id: u64) -> (String, bool) {
 }
 
 #[test]
-fn a_producer_that_is_asked_for_twice_is_one_and_one_that_waits_is_let_go() {
+fn a_repeated_producer_request_is_idempotent_and_a_waiting_producer_can_leave() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     let mut asked = produce("twice", None, AccessMode::Shared, 1);
@@ -169,15 +169,15 @@ fn a_producer_that_is_asked_for_twice_is_one_and_one_that_waits_is_let_go() {
             AccessMode::WaitForExclusive,
             id,
         ));
-        assert!(!opened(client, id).1, "it is not its turn");
+        assert!(!opened(client, id).1, "the producer must wait");
     };
-    // Gone while it waits, it may come again under its name.
+    // A waiting producer that disconnects releases its name.
     let mut waiting = Client::connected(&server);
     wait(&mut waiting, 1);
     drop(waiting);
     let mut waiting = Client::connected(&server);
     wait(&mut waiting, 2);
-    // Closed while it waits, it is in nobody's way.
+    // A waiting producer that is closed blocks no other.
     waiting.write(&close_producer(3));
     assert_eq!(waiting.answer(3), Ok(()));
     client.write(&close_producer(5));
@@ -187,7 +187,7 @@ fn a_producer_that_is_asked_for_twice_is_one_and_one_that_waits_is_let_go() {
 }
 
 #[test]
-fn conn_half_open_is_ended_after_two_intervals_whatever_is_sent_to_it() {
+fn conn_half_open_closes_after_two_intervals_despite_outgoing_traffic() {
     const UNACKED: u64 = 50;
     let server = Server::start(&["--keep-alive-s", "1"]);
     let mut gone = Client::connected(&server);
@@ -204,9 +204,9 @@ fn conn_half_open_is_ended_after_two_intervals_whatever_is_sent_to_it() {
     for sequence in 0..UNACKED {
         publish(&mut producer);
         assert_eq!(gone.receive(), sequence.to_be_bytes());
-        gone.send(Pong {}); // however long these take
+        gone.send(Pong {}); // Keeps it alive on a slow machine.
     }
-    // This PONG is its last frame. Two others: one sends PING and answers none, one answers only.
+    // This PONG is its last frame. Of the two other clients, one only sends PING and one only PONG.
     let since = Instant::now();
     gone.send(Pong {});
     let mut asking = Client::connected(&server);
@@ -214,35 +214,35 @@ fn conn_half_open_is_ended_after_two_intervals_whatever_is_sent_to_it() {
     let mut newcomer = Client::connected(&server);
     newcomer.write(&frames([subscribe("half", SubType::Exclusive, 2)]));
     let mut rounds = 0;
-    while !server.says_soon(&[&gone.peer(), "silent"]) {
-        publish(&mut producer); // traffic towards it is no sign of life
+    while !server.says_soon(&[&gone.peer(), "keep-alive timed out"]) {
+        publish(&mut producer); // Outgoing traffic must not keep it alive.
         answering.send(Pong {});
         asking.ping();
         newcomer.send(Pong {});
         rounds += 1;
-        assert!(rounds < 1_000, "it is never ended");
+        assert!(rounds < 1_000, "the connection never closed");
     }
     let took = since.elapsed();
     println!("half open: ended after {took:?}");
-    assert!(took.as_secs() >= 1, "it had less than two intervals");
+    assert!(took.as_secs() >= 1, "closed before two intervals");
     assert_eq!(newcomer.answer(2), Ok(()));
     newcomer.flow(7, 1_000_000);
     for sequence in 0..UNACKED {
         assert_eq!(newcomer.receive(), sequence.to_be_bytes());
     }
-    // It was asked for nothing while it spoke, and is still there.
+    // An active client is not pinged, and stays connected.
     answering.ping();
     asking.ping();
 }
 
-/// Ends a connection by a reset: what it was sent is not read.
+/// Resets a connection by closing it with unread data.
 fn reset(mut client: Client) {
     client.send(Ping {});
     client.stream.peek(&mut [0]).expect("something was sent");
 }
 
 #[test]
-fn conn_limit_handshake_counts_the_silent_and_forgets_whoever_is_gone() {
+fn conn_limit_handshake_counts_silent_connections_and_frees_closed_ones() {
     let limits = [
         ["--max-connections", "100"],
         ["--max-connections-per-address", "10"],
@@ -256,20 +256,20 @@ fn conn_limit_handshake_counts_the_silent_and_forgets_whoever_is_gone() {
         client.is_closed();
     }
     let peers = silent.iter().map(Client::peer).collect();
-    server.says_of_each(peers, "did not connect in time");
+    server.says_of_each(peers, "handshake timed out");
     let ten = || -> Vec<Client> { (0..10).map(|_| Client::connected(&server)).collect() };
     let mut known = ten();
     Client::stranger(&server).is_closed();
     known.iter_mut().for_each(Client::ping);
-    // One place is used a thousand times, by those that end without a word.
+    // One slot is reused a thousand times by clients that disconnect abruptly.
     reset(known.remove(9));
     let mut ended = 0;
     let mut tries = 0;
     while ended < 1_000 {
         let mut client = Client::stranger(&server);
         if !client.is_answered() {
-            tries += 1; // the server has yet to see that the one before is gone
-            assert!(tries < 100_000, "its place is never free again");
+            tries += 1; // The server has not seen the previous disconnect yet.
+            assert!(tries < 100_000, "the slot leaked");
             continue;
         }
         reset(client);
@@ -278,7 +278,7 @@ fn conn_limit_handshake_counts_the_silent_and_forgets_whoever_is_gone() {
     drop(known);
     let mut known = loop {
         tries += 1;
-        assert!(tries < 100_000, "not all places are free again");
+        assert!(tries < 100_000, "a slot leaked");
         let mut all: Vec<Client> = (0..10).map(|_| Client::stranger(&server)).collect();
         if all.iter_mut().all(Client::is_answered) {
             break all;

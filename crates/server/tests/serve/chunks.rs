@@ -1,4 +1,4 @@
-//! Messages that came in chunks (rule D139).
+//! Chunked messages.
 
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::SubType;
@@ -44,7 +44,7 @@ fn chunks_go_to_the_consumer_of_the_first_one_and_other_messages_pass() {
 }
 
 #[test]
-fn d141_chunks_that_are_sent_again_are_told_apart_by_sequence_and_id() {
+fn resent_chunks_are_deduplicated_by_sequence_and_chunk_id() {
     let server = Server::start(&[]);
     server.post("/admin/v2/namespaces/public/default/deduplication", "true");
     let mut client = server.backlog(SubType::Exclusive, 0);

@@ -1,4 +1,4 @@
-//! A client that says what it is told to: frames, or any bytes.
+//! A blocking test client that sends arbitrary frames or bytes.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -18,20 +18,19 @@ use crate::server::{PATIENCE, Server};
 
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
-    /// What it says and hears goes through it.
     tls: Option<ClientConnection>,
     received: Vec<u8>,
 }
 
 impl Client {
-    /// A connection that has said nothing.
+    /// Opens a connection without sending CONNECT.
     pub(crate) fn stranger(server: &Server) -> Client {
         Client::at(&server.address, None)
     }
 
-    /// The same at any port, with TLS if there is a session.
+    /// Opens a connection to any port, with TLS if a session is given.
     pub(crate) fn at(address: &str, tls: Option<ClientConnection>) -> Client {
-        let stream = TcpStream::connect(address).expect("it listens");
+        let stream = TcpStream::connect(address).expect("connect");
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
         stream.set_nodelay(true).expect("a socket");
         Client {
@@ -72,7 +71,7 @@ impl Client {
         self.write(&frame);
     }
 
-    /// In one write: they are read in one turn.
+    /// Sends commands in one write, so that the server reads them in one turn.
     pub(crate) fn send_all<const N: usize>(&mut self, commands: [Command<'_>; N]) {
         let mut frames = Vec::new();
         for command in commands {
@@ -89,7 +88,7 @@ impl Client {
         assert_eq!(self.answer(0), Ok(()));
     }
 
-    /// The other end may have closed already: what it says is what counts.
+    /// Writes bytes. Errors are ignored, because the server may have closed the connection.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         let _ = match &mut self.tls {
             Some(tls) => rustls::Stream::new(tls, &mut self.stream).write_all(bytes),
@@ -97,7 +96,7 @@ impl Client {
         };
     }
 
-    /// Waits for a command that `wanted` knows; others are passed over.
+    /// Skips commands until `wanted` returns a value.
     pub(crate) fn expect<T>(
         &mut self,
         what: &str,
@@ -115,14 +114,14 @@ impl Client {
         found.unwrap_or_else(|| panic!("closed instead of {what}"))
     }
 
-    /// Waits for such a command, or for the end.
+    /// Like `expect_entry`, but returns `None` if the connection closes.
     pub(crate) fn find<T>(
         &mut self,
         mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>,
     ) -> Option<T> {
         loop {
             while let Split::Whole { frame, bytes } =
-                split(&self.received, frame_bytes_max(48 << 20)).expect("the server is sane")
+                split(&self.received, frame_bytes_max(48 << 20)).expect("a valid frame")
             {
                 let found = wanted(frame.command, frame.content);
                 self.received.drain(..bytes);
@@ -136,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Reads more; false at the end.
+    /// Reads more input. Returns `false` at the end of the stream.
     fn fill(&mut self) -> bool {
         let mut piece = [0; 64 << 10];
         let read = match &mut self.tls {
@@ -154,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Waits for the server to close it.
+    /// Waits until the server closes the connection.
     pub(crate) fn is_closed(&mut self) {
         while self.fill() {}
     }
@@ -163,14 +162,14 @@ impl Client {
         assert!(self.is_answered(), "closed instead of PONG");
     }
 
-    /// Whether a PING is answered; if not, the connection is closed.
+    /// Sends PING. Returns `false` if the connection closes before the PONG.
     pub(crate) fn is_answered(&mut self) -> bool {
         self.send(pelton_wire::commands::Ping {});
         let is_pong = |command: Command<'_>| matches!(command, Command::Pong(_)).then_some(());
         self.find(|command, _| is_pong(command)).is_some()
     }
 
-    /// Opens a producer; why it was refused, if it was.
+    /// Opens a producer, or returns the server's error.
     pub(crate) fn produce(
         &mut self,
         topic: &str,
@@ -187,7 +186,7 @@ impl Client {
         self.answer(producer_id)
     }
 
-    /// Waits for the answer to a request.
+    /// Waits for the response to a request.
     pub(crate) fn answer(&mut self, id: u64) -> Result<(), String> {
         self.expect("an answer", |command| match command {
             Command::ProducerSuccess(ProducerSuccess { request_id, .. }) if request_id == id => {
@@ -238,7 +237,7 @@ impl Client {
         });
     }
 
-    /// Ledger and entry of the next message.
+    /// Returns the ledger and entry id of the next message.
     pub(crate) fn receive_id(&mut self) -> (u64, u64) {
         self.expect("a message", |command| match command {
             Command::Message(it) => Some((it.message_id.ledger_id, it.message_id.entry_id)),
@@ -246,12 +245,12 @@ impl Client {
         })
     }
 
-    /// Acks, and waits until that counts.
+    /// Acks a message and waits for the confirmation.
     pub(crate) fn ack(&mut self, consumer_id: u64, id: (u64, u64)) {
         assert_eq!(self.try_ack(consumer_id, AckType::Individual, &[id]), None);
     }
 
-    /// Why an ACK is refused, if it is.
+    /// Sends an ACK and returns its error, if any.
     pub(crate) fn try_ack(
         &mut self,
         consumer_id: u64,
@@ -272,7 +271,7 @@ impl Client {
         })
     }
 
-    /// The payload of the next message.
+    /// Returns the payload of the next message.
     pub(crate) fn receive(&mut self) -> Vec<u8> {
         self.expect_entry("a message", |command, content| {
             let Command::Message(Message { .. }) = command else {
@@ -284,7 +283,7 @@ impl Client {
     }
 }
 
-/// The frame of a SEND of one message.
+/// Encodes a SEND of one message.
 pub(crate) fn published(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
     let metadata = MessageMetadata {
         sequence_id,
@@ -293,7 +292,7 @@ pub(crate) fn published(producer_id: u64, sequence_id: u64, payload: &[u8]) -> V
     published_as(producer_id, metadata, payload)
 }
 
-/// The same with metadata of its own.
+/// Encodes a SEND with the given metadata.
 pub(crate) fn published_as(
     producer_id: u64,
     metadata: MessageMetadata<'_>,
@@ -310,7 +309,7 @@ pub(crate) fn published_as(
     sent(producer_id, metadata.sequence_id, &content)
 }
 
-/// The frame of a SEND with that content.
+/// Encodes a SEND with raw content.
 pub(crate) fn sent(producer_id: u64, sequence_id: u64, content: &[u8]) -> Vec<u8> {
     let send = Send {
         producer_id,

@@ -17,7 +17,7 @@ fn the_log_grows_while_clients_hold_all_the_connections_they_can() {
     let server = Server::start_as(&limited, &["--durability", "written"]);
     let mut client = server.backlog(SubType::Exclusive, 1);
     let ports = [server.address.as_str(), server.address_of("http")];
-    let connect = |address| TcpStream::connect(address).expect("the backlog takes it");
+    let connect = |address| TcpStream::connect(address).expect("connect");
     let _crowd: Vec<_> = (0..100).map(|_| ports.map(connect)).collect();
     // More than the segments that exist can hold.
     let large = vec![0; 4 << 20];

@@ -7,13 +7,13 @@ use serde_json::Value;
 use crate::server::Server;
 
 #[test]
-fn a_bench_drives_it_and_checks_every_message() {
+fn bench_drives_the_server_and_verifies_every_message() {
     let server = Server::start(&["--shards", "2"]);
     let url = format!("pulsar://{}", server.address);
     let args = ["bench", "--duration", "4", "--json", "-", "--target"];
     let mut command = Command::new(crate::binary());
     let out = command.args(args).arg(&url).output();
-    let out = out.expect("the binary is built with its tests");
+    let out = out.expect("run the binary");
     let error = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success(), "{error}");
     let report: Value = serde_json::from_slice(&out.stdout).expect(&error);

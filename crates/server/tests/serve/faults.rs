@@ -1,4 +1,4 @@
-//! What the machine may refuse, and the end of the server.
+//! Descriptor exhaustion and shutdown.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ use crate::server::{PATIENCE, Server};
 use crate::turns::serving;
 
 /// How long a draining server waits for acks.
-const FAREWELL: Duration = Duration::from_millis(150);
+const GRACE_PERIOD: Duration = Duration::from_millis(150);
 
 #[test]
-fn accepting_goes_on_after_descriptors_have_run_out() {
+fn accepting_resumes_after_descriptors_run_out() {
     let server = Server::start(&[]);
-    // The server budgets with the limit it started with, so a later cut takes it by surprise.
+    // The server budgets with the limit it started with, so a lower one makes accept fail.
     let pid = format!("--pid={}", server.child.id());
     let cut = std::process::Command::new("prlimit")
         .args([&pid, "--nofile=64"])
@@ -26,7 +26,7 @@ fn accepting_goes_on_after_descriptors_have_run_out() {
     assert!(cut.expect("util-linux is installed").success());
     let mut witness = Client::connected(&server);
     let crowd: Vec<TcpStream> = (0..100)
-        .map(|_| TcpStream::connect(&server.address).expect("the backlog takes it"))
+        .map(|_| TcpStream::connect(&server.address).expect("connect"))
         .collect();
     server.says(&["accepting a connection failed"]);
     witness.ping();
@@ -49,7 +49,7 @@ fn a_draining_server_accepts_acks_until_its_grace_period_ends() {
     let mut client = Client::at(server.urls()[0].trim_start_matches("pulsar://"), None);
     client.connect();
     assert!(ack_after_close(&mut client, || server.drain()));
-    hands.set_ns(FAREWELL.as_nanos() as u64);
+    hands.set_ns(GRACE_PERIOD.as_nanos() as u64);
     client.is_closed();
 }
 
@@ -64,16 +64,13 @@ fn sigterm_notifies_clients_waits_for_acks_and_exits_cleanly() {
     });
     // This thread may be descheduled for the whole grace period.
     assert!(
-        acked || since.elapsed() >= FAREWELL,
+        acked || since.elapsed() >= GRACE_PERIOD,
         "it did not wait for acks"
     );
     client.is_closed();
-    let clean = server
-        .out
-        .recv_timeout(PATIENCE)
-        .expect("it says how it ended");
+    let clean = server.out.recv_timeout(PATIENCE).expect("an exit message");
     assert!(clean.starts_with("clean shutdown"), "{clean}");
-    assert!(server.child.wait().expect("it ends").success());
+    assert!(server.child.wait().expect("an exit status").success());
 }
 
 /// Receives a message, calls `stop`, and acks once the server has closed the consumer.
@@ -108,7 +105,7 @@ fn ack_after_close(client: &mut Client, stop: impl FnOnce()) -> bool {
         }
         (closed_consumer && closed_producer).then_some(())
     });
-    // One of them was seen while the message was waited for, at most.
+    // At most one of them was skipped while waiting for the message.
     assert!(receipts <= 100);
     let id = MessageId::new(ids[0].0, ids[0].1);
     client.send(Ack {
@@ -125,6 +122,6 @@ fn ack_after_close(client: &mut Client, stop: impl FnOnce()) -> bool {
     let Some(refused) = refused else {
         return false;
     };
-    assert_eq!(refused, None, "an ack behind the close counts");
+    assert_eq!(refused, None, "an ack after the close must apply");
     true
 }

@@ -1,5 +1,4 @@
-//! Bytes that nobody should send (wire spec 9): the connection is closed with a reason, and nobody else
-//! notices.
+//! Malformed input closes its connection with a logged reason, and affects no other client.
 
 use pelton_wire::commands::{Command, Ping, Seek, SendError, SubType, Success};
 use pelton_wire::{MessageId, MessageMetadata, ServerError, encode, encode_entry_before};
@@ -9,7 +8,7 @@ use crate::server::Server;
 
 const TOPIC: &str = "hostile";
 
-/// What is sent, when, and what is said of it.
+/// An input, and the close reason that it must log.
 struct Case {
     name: &'static str,
     is_connected: bool,
@@ -26,7 +25,7 @@ fn case(name: &'static str, is_connected: bool, bytes: Vec<u8>, reason: &'static
     }
 }
 
-/// A frame around an envelope.
+/// Wraps an encoded command in a frame.
 fn framed(envelope: &[u8]) -> Vec<u8> {
     let bytes = envelope.len() as u32;
     let lengths = [(bytes + 4).to_be_bytes(), bytes.to_be_bytes()];
@@ -39,7 +38,7 @@ fn frame_of<'a>(command: impl Into<Command<'a>>) -> Vec<u8> {
     frame
 }
 
-/// A SEEK to an id within an id within an id...
+/// Returns a SEEK whose message id is nested `levels` deep.
 fn nested(levels: usize) -> Vec<u8> {
     let mut id: Vec<u8> = vec![0x08, 1, 0x10, 1];
     for _ in 0..levels {
@@ -51,7 +50,7 @@ fn nested(levels: usize) -> Vec<u8> {
     framed(&[&[0x08, 28, 0xe2, 0x01, body.len() as u8][..], &body].concat())
 }
 
-/// An entry that says it has so many messages.
+/// Returns a SEND that declares this many messages.
 fn batch_of(messages: i32) -> Vec<u8> {
     let metadata = MessageMetadata {
         producer_name: "raw",
@@ -99,7 +98,7 @@ fn cases() -> Vec<Case> {
         case("huge later", true, length(0x7fff_ffff), "the limit is"),
         case("three later", true, length(3), "the least is 4"),
         case(
-            "lying",
+            "false length",
             true,
             vec![0, 0, 0, 8, 255, 255, 255, 255],
             "the command claims",
@@ -138,7 +137,12 @@ fn cases() -> Vec<Case> {
             framed(&[0x08, 99, 0x9a, 0x06, 0]),
             "unknown command 99",
         ),
-        case("of servers", true, frame_of(success), "only servers send"),
+        case(
+            "server command",
+            true,
+            frame_of(success),
+            "only servers send",
+        ),
         case(
             "CONNECT twice",
             true,
@@ -149,7 +153,7 @@ fn cases() -> Vec<Case> {
             "a second CONNECT",
         ),
         case(
-            "SEND of nobody",
+            "unknown producer",
             true,
             published(77, 1, b"x"),
             "a producer that is not open",
@@ -177,7 +181,7 @@ fn cases() -> Vec<Case> {
 }
 
 #[test]
-fn what_is_malformed_closes_its_connection_with_a_reason_and_others_see_nothing() {
+fn malformed_input_closes_only_its_connection_and_logs_the_reason() {
     let server = Server::start(&[]);
     let mut witness = Client::connected(&server);
     assert_eq!(witness.subscribe(TOPIC, "s", SubType::Exclusive, 1), Ok(()));
@@ -212,7 +216,7 @@ fn what_is_malformed_closes_its_connection_with_a_reason_and_others_see_nothing(
 }
 
 #[test]
-fn a_wrong_checksum_is_answered_and_its_connection_goes_on() {
+fn a_wrong_checksum_fails_only_its_message() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     assert_eq!(client.produce(TOPIC, 1, "p"), Ok(()));
@@ -231,7 +235,7 @@ fn a_wrong_checksum_is_answered_and_its_connection_goes_on() {
 }
 
 #[test]
-fn d2_a_send_with_bad_metadata_or_a_bad_count_is_refused_and_not_stored() {
+fn a_send_with_bad_metadata_or_a_bad_count_is_refused_and_not_stored() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 0);
     let unreadable = [sent(1, 1, &[0, 0, 0, 1, 0x0b]), sent(1, 1, &[0; 4])];
@@ -249,7 +253,7 @@ fn d2_a_send_with_bad_metadata_or_a_bad_count_is_refused_and_not_stored() {
 }
 
 #[test]
-fn however_a_frame_is_cut_it_means_the_same() {
+fn frames_may_be_split_at_any_byte() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     assert_eq!(client.produce(TOPIC, 1, "p"), Ok(()));
@@ -259,7 +263,7 @@ fn however_a_frame_is_cut_it_means_the_same() {
     }
     client.receipt(1);
     client.receipt(2);
-    // An id that is nested as deep as it may be is no reason to close, nor one that means nobody.
+    // Neither the maximum nesting depth nor an unknown consumer closes the connection.
     client.write(&nested(5));
     client.send(Seek {
         consumer_id: 9,

@@ -1,4 +1,4 @@
-//! What clients may take (wire spec 9): connections, time, memory.
+//! Limits on connections, time and memory.
 
 use std::io::{ErrorKind, Write as _};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::server::Server;
 
 #[test]
-fn whoever_does_not_connect_in_time_is_closed_and_pings_buy_no_time() {
+fn the_handshake_times_out_despite_pings() {
     let server = Server::start(&["--handshake-timeout-s", "1"]);
     let mut silent = Client::stranger(&server);
     let mut pinging = Client::stranger(&server);
@@ -23,14 +23,14 @@ fn whoever_does_not_connect_in_time_is_closed_and_pings_buy_no_time() {
     for client in [&mut silent, &mut half] {
         client.is_closed();
     }
-    server.says_of_each(vec![silent.peer(), half.peer()], "did not connect in time");
+    server.says_of_each(vec![silent.peer(), half.peer()], "handshake timed out");
     // Its pings were answered until it was closed.
     while pinging.is_answered() {}
     known.ping();
 }
 
 #[test]
-fn one_connection_too_many_is_closed_at_once_and_its_place_is_free_again_later() {
+fn connections_over_the_limit_are_refused_until_a_slot_is_free() {
     let server = Server::start(&["--max-connections", "3"]);
     let mut clients: Vec<Client> = (0..3).map(|_| Client::connected(&server)).collect();
     for _ in 0..20 {
@@ -38,24 +38,24 @@ fn one_connection_too_many_is_closed_at_once_and_its_place_is_free_again_later()
     }
     clients.iter_mut().for_each(Client::ping);
     let peer = clients.remove(0).peer();
-    // The server sees its end before the next one, or closes that one too: then it is asked again.
+    // The server may see the next connection before the disconnect, so retry.
     let mut tries = 0;
     while !Client::stranger(&server).is_answered() {
         tries += 1;
-        assert!(tries < 1_000, "the place of {peer} is never free");
+        assert!(tries < 1_000, "the slot of {peer} leaked");
     }
     clients.iter_mut().for_each(Client::ping);
 }
 
 #[test]
-fn a_flood_of_strangers_closes_the_oldest_of_them_and_nobody_else() {
+fn a_handshake_flood_closes_only_the_oldest_handshakes() {
     pelton_shard::raise_open_files();
     let server = Server::start(&["--max-connections", "3000"]);
     let mut witness = Client::connected(&server);
     let mut flood: Vec<Client> = (0..1_500).map(|_| Client::stranger(&server)).collect();
-    // Behind 500 that are more than may be strangers, the first one is gone, and the last is not.
+    // The flood exceeds the limit by 500, so the oldest 500 are closed.
     flood[0].is_closed();
-    server.says(&[&flood[0].peer(), "too many others"]);
+    server.says(&[&flood[0].peer(), "too many pending handshakes"]);
     flood[499].is_closed();
     flood[1_499].ping();
     witness.ping();
@@ -64,7 +64,7 @@ fn a_flood_of_strangers_closes_the_oldest_of_them_and_nobody_else() {
 }
 
 #[test]
-fn silence_is_asked_about_and_then_ended() {
+fn a_silent_client_is_pinged_and_then_closed() {
     let server = Server::start(&["--keep-alive-s", "1"]);
     let mut silent = Client::connected(&server);
     let mut polite = Client::connected(&server);
@@ -75,12 +75,12 @@ fn silence_is_asked_about_and_then_ended() {
         polite.send(Pong {});
     }
     silent.is_closed();
-    server.says(&[&silent.peer(), "silent"]);
+    server.says(&[&silent.peer(), "keep-alive timed out"]);
     polite.ping();
 }
 
-/// Writes what the socket takes without waiting for long; how many bytes.
-fn stuff(client: &mut Client, bytes: &[u8]) -> usize {
+/// Writes until the socket blocks, and returns the number of bytes written.
+fn fill_socket(client: &mut Client, bytes: &[u8]) -> usize {
     let stream = &mut client.stream;
     stream
         .set_write_timeout(Some(Duration::from_millis(500)))
@@ -97,7 +97,7 @@ fn stuff(client: &mut Client, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn whoever_takes_no_answers_is_not_read_and_gets_all_of_them_when_he_does() {
+fn reading_pauses_until_the_client_reads_its_responses() {
     let server = Server::start(&[]);
     let mut witness = Client::connected(&server);
     let mut client = Client::connected(&server);
@@ -113,13 +113,13 @@ fn whoever_takes_no_answers_is_not_read_and_gets_all_of_them_when_he_does() {
     encode(Ping {}, &mut pinged);
     let requests = pinged.repeat(4_000_000);
     let before_kib = server.memory_kib();
-    let written = stuff(&mut client, &requests);
+    let written = fill_socket(&mut client, &requests);
     assert!(written < requests.len(), "it never stopped reading");
     let grown_kib = server.memory_kib().saturating_sub(before_kib);
     println!("unread answers: {written} bytes of requests were taken, {grown_kib} KiB more");
-    assert!(grown_kib < 16 << 10, "{grown_kib} KiB"); // of the 50 MB that are there to be sent
+    assert!(grown_kib < 16 << 10, "{grown_kib} KiB"); // The requests total 50 MB.
     witness.ping();
-    // What was written is answered, as soon as answers are taken.
+    // Every request is answered once the client reads.
     let pings = written / pinged.len();
     let mut pongs = 0;
     client.expect("all PONGs", |command| {
@@ -127,7 +127,7 @@ fn whoever_takes_no_answers_is_not_read_and_gets_all_of_them_when_he_does() {
         (pongs == pings).then_some(())
     });
     let cut = written % pinged.len();
-    client.write(&pinged[cut..]); // the rest of one, or one more
+    client.write(&pinged[cut..]); // Completes the last PING, or adds one.
     client.send(lookup);
     client.expect("a lookup", |command| match command {
         Command::LookupResponse(LookupResponse { request_id, .. }) => {
@@ -138,8 +138,8 @@ fn whoever_takes_no_answers_is_not_read_and_gets_all_of_them_when_he_does() {
 }
 
 #[test]
-fn who_sends_more_than_there_is_room_for_is_heard_when_he_acks_behind_it() {
-    const MESSAGES: u64 = 1_000; // what clients send without a receipt
+fn acks_are_read_while_earlier_sends_are_blocked() {
+    const MESSAGES: u64 = 1_000; // The clients' default for pending messages.
     let server = Server::start(&["--memory-backlog-bytes", "1000000"]);
     let mut client = Client::connected(&server);
     assert_eq!(client.subscribe("t", "s", SubType::Shared, 1), Ok(()));
@@ -174,7 +174,7 @@ fn who_sends_more_than_there_is_room_for_is_heard_when_he_acks_behind_it() {
 }
 
 #[test]
-fn a_consumer_that_reads_nothing_holds_up_nobody_and_costs_no_more_than_its_bound() {
+fn a_stalled_consumer_has_a_bounded_queue_and_blocks_no_other() {
     const MESSAGES: u64 = 1_500;
     let server = Server::start(&["--durability", "written"]);
     let mut slow = Client::connected(&server);
@@ -186,8 +186,8 @@ fn a_consumer_that_reads_nothing_holds_up_nobody_and_costs_no_more_than_its_boun
     let mut producer = Client::connected(&server);
     assert_eq!(producer.produce("slow", 1, "p"), Ok(()));
     let payload = vec![7; 64 << 10];
-    // The slow one's share is what sockets and its bound hold; the fast one gets all others. It reads
-    // meanwhile: who takes nothing for a minute is closed.
+    // The slow consumer gets only what its buffers hold. The fast one reads concurrently, to avoid the
+    // write timeout.
     let mut got = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -199,7 +199,7 @@ fn a_consumer_that_reads_nothing_holds_up_nobody_and_costs_no_more_than_its_boun
             got += 1;
         }
     });
-    // Gone without an ack, it has had nothing.
+    // Its unacked messages are redelivered after it disconnects.
     drop(slow);
     while got < MESSAGES {
         fast.receive();
@@ -208,7 +208,7 @@ fn a_consumer_that_reads_nothing_holds_up_nobody_and_costs_no_more_than_its_boun
 }
 
 #[test]
-fn claims_are_not_believed_before_their_bytes_have_come() {
+fn a_declared_frame_length_allocates_no_memory() {
     pelton_shard::raise_open_files();
     let server = Server::start(&[]);
     let before_kib = server.memory_kib();
@@ -239,10 +239,10 @@ fn thousands_of_idle_connections_stay_usable() {
 }
 
 #[test]
-fn a6_who_asks_too_much_is_read_more_slowly_and_gets_every_answer() {
+fn requests_over_the_quota_are_delayed_and_all_answered() {
     const REQUESTS: u64 = 800;
-    /// At once, by the quota; the others come at 1,000 a second.
-    const AT_ONCE: u64 = 257;
+    /// The quota's burst. Later requests are admitted at 1,000 per second.
+    const BURST: u64 = 257;
     let server = Server::start(&[]);
     let mut witness = Client::connected(&server);
     let mut client = Client::connected(&server);
@@ -265,6 +265,6 @@ fn a6_who_asks_too_much_is_read_more_slowly_and_gets_every_answer() {
         }
         _ => None,
     });
-    let at_least = Duration::from_millis(REQUESTS - AT_ONCE);
+    let at_least = Duration::from_millis(REQUESTS - BURST);
     assert!(started.elapsed() >= at_least, "{:?}", started.elapsed());
 }

@@ -1,4 +1,4 @@
-//! Clients of a topic that lives on another shard, or goes to one (wire spec 1.1).
+//! Clients of a topic that is on another shard, or moves to one.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::server::{PATIENCE, Server};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
-/// With the addresses of the shard that owns the topic `t`, and of the other one.
+/// Starts two shards. Also returns the addresses of the owner of `t` and of the other shard.
 fn two_shards(durability: &str) -> (Server, String, String) {
     two_shards_with(&["--durability", durability])
 }
@@ -21,7 +21,9 @@ fn two_shards_with(flags: &[&str]) -> (Server, String, String) {
     let server = Server::start(&[&["--shards", "2", "--balance=false"], flags].concat());
     let owner = server.owner_of("t");
     let mut others = (0..).map(|id| server.owner_of(&format!("t{id}")));
-    let other = others.find(|other| *other != owner).expect("there are two");
+    let other = others
+        .find(|other| *other != owner)
+        .expect("a second shard");
     (server, owner, other)
 }
 
@@ -29,14 +31,14 @@ fn unload(server: &Server) {
     let is_done = |_| {
         let asked = Instant::now();
         let (status, why) = server.http("PUT", &format!("{TOPIC}/unload"), "");
-        // A move gives up on a disk that stands still for two seconds.
+        // A move is aborted if the disk stalls for two seconds.
         assert!(
             status == 204 || (status == 412 && asked.elapsed().as_secs() >= 2),
             "{status}: {why}"
         );
         status == 204
     };
-    assert!((0..10).any(is_done), "it never moves in time");
+    assert!((0..10).any(is_done), "every move timed out");
 }
 
 fn at(address: &str) -> Client {
@@ -58,8 +60,8 @@ fn consumer(address: &str) -> Client {
     client
 }
 
-/// Where a close by the server points to; empty if nowhere.
-fn sent_to(command: Command<'_>) -> Option<String> {
+/// Returns the redirect address of a close command; empty if it has none.
+fn redirect_of(command: Command<'_>) -> Option<String> {
     let (request_id, url) = match command {
         Command::CloseProducer(close) => (close.request_id, close.assigned_broker_service_url),
         Command::CloseConsumer(close) => (close.request_id, close.assigned_broker_service_url),
@@ -70,7 +72,7 @@ fn sent_to(command: Command<'_>) -> Option<String> {
 }
 
 #[test]
-fn a_producer_is_sent_to_the_new_owner_and_what_has_no_receipt_by_then_is_not_stored() {
+fn a_producer_is_redirected_and_its_unreceipted_messages_are_not_stored() {
     let (server, owner, _) = two_shards("synced");
     let (mut client, mut next) = (producer(&owner), 0_u64);
     server.ask("PUT", &format!("{TOPIC}/subscription/s"), "");
@@ -85,7 +87,7 @@ fn a_producer_is_sent_to_the_new_owner_and_what_has_no_receipt_by_then_is_not_st
                 }
                 let heard = client.expect("a receipt or the close", |command| match command {
                     Command::SendReceipt(receipt) => Some(Ok(receipt.sequence_id)),
-                    other => sent_to(other).map(Err),
+                    other => redirect_of(other).map(Err),
                 });
                 match heard {
                     Ok(sequence) => assert_eq!(sequence, next),
@@ -107,7 +109,7 @@ fn a_producer_is_sent_to_the_new_owner_and_what_has_no_receipt_by_then_is_not_st
 }
 
 #[test]
-fn a_consumer_goes_on_until_it_has_acked_and_is_then_sent_to_the_new_owner() {
+fn a_consumer_is_redirected_only_after_it_has_acked() {
     let (server, owner, other) = two_shards("memory");
     let (mut client, mut sender) = (consumer(&owner), producer(&other));
     sender.publish(1, 0, b"before");
@@ -117,13 +119,13 @@ fn a_consumer_goes_on_until_it_has_acked_and_is_then_sent_to_the_new_owner() {
     let second = client.receive_id();
     client.ack(2, first);
     client.ack(2, second);
-    assert_eq!(client.expect("the close", sent_to), other);
+    assert_eq!(client.expect("the close", redirect_of), other);
     sender.publish(1, 2, b"after");
     assert_eq!(consumer(&other).receive(), b"after");
 }
 
 #[test]
-fn clients_that_cannot_follow_and_readers_go_on_and_get_each_message_once() {
+fn readers_and_clients_without_redirects_stay_and_get_each_message_once() {
     let (server, owner, _) = two_shards("memory");
     let mut client = Client::at(&owner, None);
     client.connect_as("magnetar/1.7.4");
@@ -148,7 +150,7 @@ fn clients_that_cannot_follow_and_readers_go_on_and_get_each_message_once() {
 }
 
 #[test]
-fn a_move_is_no_failover() {
+fn a_move_does_not_cause_a_failover() {
     let (server, owner, other) = two_shards("memory");
     let mut client = producer(&owner);
     for id in [2, 3] {
@@ -156,20 +158,20 @@ fn a_move_is_no_failover() {
         client.flow(id, 10);
     }
     unload(&server);
-    assert_eq!(client.expect("the close", sent_to), other);
+    assert_eq!(client.expect("the close", redirect_of), other);
     producer(&other).publish(1, 0, b"through the mesh");
     assert_eq!(client.receive(), b"through the mesh");
 }
 
 #[test]
-fn who_comes_too_late_is_sent_on_and_who_comes_back_is_served() {
+fn a_late_client_is_redirected_once_and_served_if_it_returns() {
     let (server, owner, other) = two_shards("memory");
     let mut client = producer(&owner);
     unload(&server);
-    assert_eq!(client.expect("the close", sent_to), other);
+    assert_eq!(client.expect("the close", redirect_of), other);
     assert_eq!(client.produce("t", 1, "p"), Ok(()));
     assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
-    assert_eq!(client.expect("the close", sent_to), other);
+    assert_eq!(client.expect("the close", redirect_of), other);
     client.publish(1, 0, b"through the mesh");
     client.receipt(0);
 }
@@ -188,7 +190,7 @@ fn reader(address: &str) -> Client {
 }
 
 #[test]
-fn a_reader_that_seeks_after_a_move_finds_its_place_at_the_new_owner() {
+fn a_seek_after_a_move_keeps_the_reader_position_at_the_new_owner() {
     let (server, owner, other) = two_shards("memory");
     let (mut client, mut sender) = (reader(&owner), producer(&other));
     sender.publish(1, 0, b"first");
@@ -219,16 +221,19 @@ fn any_port_serves_a_topic_and_names_are_held_across_ports() {
         let second = scope.spawn(|| at(&owner).produce("t", 1, "p"));
         sender.expect("PING", |it| matches!(it, Command::Ping(_)).then_some(()));
         sender.send(Pong {});
-        let busy = second.join().expect("an answer").expect_err("it is held");
+        let busy = second
+            .join()
+            .expect("an answer")
+            .expect_err("the name is taken");
         assert!(busy.contains("ProducerBusy"), "{busy}");
     });
-    // This one is silent.
+    // This owner does not answer the ping.
     let _newcomer = consumer(&owner);
     client.is_closed();
 }
 
 #[test]
-fn force_ends_the_clients_of_all_ports_even_a_producer_that_waits_for_room() {
+fn a_forced_delete_closes_clients_on_all_ports_including_blocked_producers() {
     let (server, owner, other) = two_shards_with(&["--memory-backlog-bytes=1000000"]);
     let [mut near, mut far] = [&owner, &other].map(|address| at(address));
     for client in [&mut near, &mut far] {
@@ -240,31 +245,31 @@ fn force_ends_the_clients_of_all_ports_even_a_producer_that_waits_for_room() {
         force: Some(true),
     });
     assert_eq!(near.answer(3), Ok(()));
-    assert_eq!(far.expect("the close", sent_to), "");
+    assert_eq!(far.expect("the close", redirect_of), "");
 
     let mut client = consumer(&other);
     server.ask("DELETE", &format!("{TOPIC}/subscription/s?force=true"), "");
-    assert_eq!(client.expect("the close", sent_to), "");
+    assert_eq!(client.expect("the close", redirect_of), "");
 
     let (mut client, mut sender) = (consumer(&owner), producer(&other));
     (0..20).for_each(|number| sender.publish(1, number, &[0; 100_000]));
     sender.ping();
     assert_eq!(server.http("DELETE", TOPIC, "").0, 412);
     server.ask("DELETE", &format!("{TOPIC}?force=true"), "");
-    assert_eq!(client.expect("the close", sent_to), "");
-    assert_eq!(sender.expect("the close", sent_to), "");
+    assert_eq!(client.expect("the close", redirect_of), "");
+    assert_eq!(sender.expect("the close", redirect_of), "");
     assert_eq!(server.http("GET", &format!("{TOPIC}/stats"), "").0, 404);
 }
 
 #[test]
-fn with_one_shard_an_unload_has_clients_come_again_in_place() {
+fn an_unload_with_one_shard_reconnects_clients_in_place() {
     let server = Server::start(&[]);
     let (mut client, mut sender) = (consumer(&server.address), producer(&server.address));
     sender.publish(1, 0, b"not acked");
     client.receive();
     unload(&server);
-    assert_eq!(client.expect("the close", sent_to), "");
-    assert_eq!(sender.expect("the close", sent_to), "");
+    assert_eq!(client.expect("the close", redirect_of), "");
+    assert_eq!(sender.expect("the close", redirect_of), "");
     assert_eq!(sender.produce("t", 1, "p"), Ok(()));
     assert_eq!(consumer(&server.address).receive(), b"not acked");
 }
@@ -292,7 +297,7 @@ fn a_topic_is_listed_and_counted_while_it_is_between_two_shards() {
 }
 
 #[test]
-fn the_balancer_takes_a_topic_from_a_busy_shard_and_its_producer_is_told() {
+fn the_balancer_moves_a_topic_off_a_busy_shard_and_redirects_its_producer() {
     let server = Server::start(&["--shards", "2"]);
     let mut client = Client::connected(&server);
     let names = (0..).map(|id| format!("t{id}"));
@@ -304,12 +309,12 @@ fn the_balancer_takes_a_topic_from_a_busy_shard_and_its_producer_is_told() {
         .flat_map(|id| published(id % 4, id, b"load"))
         .collect();
     let mut socket = client.stream.try_clone().expect("a socket");
-    // It ends with the server.
+    // The thread exits when the server does.
     std::thread::spawn(move || while std::io::Write::write_all(&mut socket, &flood).is_ok() {});
     let began = Instant::now();
     let to = client.expect("the close", |command| {
         assert!(began.elapsed() < 2 * PATIENCE, "nothing moves");
-        sent_to(command)
+        redirect_of(command)
     });
     assert!(!to.is_empty() && to != server.address, "{to}");
 }

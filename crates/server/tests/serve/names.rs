@@ -1,4 +1,4 @@
-//! Names and subscriptions that somebody has (wire spec 5.1): whoever has one is asked for a sign of life.
+//! Conflicts over producer names and subscriptions, whose owner is pinged first.
 
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Command, Pong, SubType, Subscribe, Unsubscribe};
@@ -13,13 +13,13 @@ fn is_ping(command: Command<'_>) -> Option<()> {
 }
 
 #[test]
-fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
+fn an_owner_keeps_its_name_only_if_it_answers_the_ping() {
     let server = Server::start(&[]);
-    let mut holder = Client::connected(&server);
-    assert_eq!(holder.produce(TOPIC, 1, "p"), Ok(()));
-    assert_eq!(holder.subscribe(TOPIC, "s", SubType::Exclusive, 2), Ok(()));
-    // On his own connection nobody is asked.
-    let busy = holder.produce(TOPIC, 3, "p").expect_err("it has it itself");
+    let mut owner = Client::connected(&server);
+    assert_eq!(owner.produce(TOPIC, 1, "p"), Ok(()));
+    assert_eq!(owner.subscribe(TOPIC, "s", SubType::Exclusive, 2), Ok(()));
+    // A conflict within one connection needs no ping.
+    let busy = owner.produce(TOPIC, 3, "p").expect_err("the name is taken");
     assert!(busy.contains("ProducerBusy"), "{busy}");
 
     let mut newcomer = Client::connected(&server);
@@ -42,22 +42,22 @@ fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
             ..Subscribe::default()
         });
     };
-    // One after the other: a PONG counts only for what was asked before it.
+    // Sequentially, because a PONG counts only for earlier probes.
     produce(&mut newcomer);
-    holder.expect("PING", is_ping);
-    holder.send(Pong {});
-    let busy = newcomer.answer(4).expect_err("it is held");
+    owner.expect("PING", is_ping);
+    owner.send(Pong {});
+    let busy = newcomer.answer(4).expect_err("the name is taken");
     assert!(busy.contains("ProducerBusy"), "{busy}");
     subscribe(&mut newcomer);
-    holder.expect("PING", is_ping);
-    holder.send(Pong {});
-    let busy = newcomer.answer(5).expect_err("it is held");
+    owner.expect("PING", is_ping);
+    owner.send(Pong {});
+    let busy = newcomer.answer(5).expect_err("the name is taken");
     assert!(busy.contains("ConsumerBusy"), "{busy}");
 
-    // Now it says nothing, and is gone; the newcomer is served meanwhile.
+    // Now the owner stays silent and is closed. The newcomer is served meanwhile.
     produce(&mut newcomer);
     subscribe(&mut newcomer);
-    holder.expect("PING", is_ping);
+    owner.expect("PING", is_ping);
     newcomer.ping();
     let mut granted = [(); 2].map(|()| {
         newcomer.expect("an answer", |command| match command {
@@ -69,12 +69,12 @@ fn who_answers_keeps_his_name_and_who_does_not_loses_it() {
     });
     granted.sort_unstable();
     assert_eq!(granted, [4, 5]);
-    holder.is_closed();
-    server.says(&[&holder.peer(), "another wants a name"]);
+    owner.is_closed();
+    server.says(&[&owner.peer(), "another client wants its producer name"]);
 }
 
 #[test]
-fn a_subscription_is_taken_from_those_who_use_it_only_by_force() {
+fn unsubscribing_with_other_consumers_requires_force() {
     let server = Server::start(&[]);
     let mut other = Client::connected(&server);
     let mut client = Client::connected(&server);
@@ -88,7 +88,7 @@ fn a_subscription_is_taken_from_those_who_use_it_only_by_force() {
         });
         client.answer(request_id)
     };
-    let busy = unsubscribe(&mut client, 3, false).expect_err("another uses it");
+    let busy = unsubscribe(&mut client, 3, false).expect_err("the subscription is in use");
     assert!(busy.contains("ConsumerBusy"), "{busy}");
     assert_eq!(unsubscribe(&mut client, 4, true), Ok(()));
     let closed = other.expect("CLOSE_CONSUMER", |command| match command {
@@ -96,15 +96,15 @@ fn a_subscription_is_taken_from_those_who_use_it_only_by_force() {
         _ => None,
     });
     assert_eq!(closed, (1, NO_ID));
-    // It is gone: another kind of it can be made.
+    // The subscription was deleted, so it can be recreated with another type.
     assert_eq!(client.subscribe(TOPIC, "s", SubType::Exclusive, 5), Ok(()));
 }
 
 #[test]
-fn d65_one_newcomer_waits_for_a_silent_holder_and_the_next_is_refused_at_once() {
+fn one_subscriber_waits_for_a_silent_owner_and_the_next_is_refused() {
     let server = Server::start(&[]);
-    let [mut holder, mut newcomers] = [(); 2].map(|()| Client::connected(&server));
-    assert_eq!(holder.subscribe(TOPIC, "s", SubType::Exclusive, 1), Ok(()));
+    let [mut owner, mut newcomers] = [(); 2].map(|()| Client::connected(&server));
+    assert_eq!(owner.subscribe(TOPIC, "s", SubType::Exclusive, 1), Ok(()));
     newcomers.send_all([2, 3].map(|id| {
         Command::from(Subscribe {
             topic: TOPIC,

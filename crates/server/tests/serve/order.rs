@@ -1,4 +1,4 @@
-//! What comes right behind something else, or faster than it can be taken.
+//! Ordering of pipelined commands, and backpressure.
 
 use std::time::Instant;
 
@@ -38,7 +38,7 @@ fn the_error_of_a_send_does_not_overtake_receipts() {
 }
 
 #[test]
-fn a_producer_that_is_opened_right_behind_its_close_is_open() {
+fn a_producer_can_reopen_immediately_after_its_close() {
     let (_server, mut producer, _) = with_both(&[]);
     let mut frames = Vec::new();
     for request_id in [5, 6] {
@@ -65,8 +65,8 @@ fn a_producer_that_is_opened_right_behind_its_close_is_open() {
     producer.receipt(0);
 }
 
-/// With a consumer that is given more than its socket takes: the rest waits in its ring.
-fn crowded() -> (Server, Client) {
+/// Returns a consumer whose socket is full, with more messages waiting in its ring.
+fn congested() -> (Server, Client) {
     let (server, mut producer, mut consumer) = with_both(&[]);
     consumer.flow(2, 1_000_000);
     consumer.ping();
@@ -78,8 +78,8 @@ fn crowded() -> (Server, Client) {
 }
 
 #[test]
-fn a_client_is_heard_while_its_socket_is_full_of_messages() {
-    let (server, mut client) = crowded();
+fn commands_are_read_while_the_socket_is_full_of_messages() {
+    let (server, mut client) = congested();
     let mut other = Client::connected(&server);
     client.send(CloseConsumer {
         consumer_id: 2,
@@ -92,8 +92,8 @@ fn a_client_is_heard_while_its_socket_is_full_of_messages() {
 }
 
 #[test]
-fn the_first_message_of_a_new_epoch_is_the_first_that_is_not_acked() {
-    let (_server, mut consumer) = crowded();
+fn a_new_epoch_starts_at_the_first_unacked_message() {
+    let (_server, mut consumer) = congested();
     let first = consumer.receive_id();
     for epoch in 1..5 {
         consumer.send(RedeliverUnacknowledgedMessages {
@@ -112,7 +112,7 @@ fn the_first_message_of_a_new_epoch_is_the_first_that_is_not_acked() {
 }
 
 #[test]
-fn a_flood_of_acks_is_read_no_faster_than_it_is_taken() {
+fn acks_are_read_no_faster_than_the_shard_applies_them() {
     let (server, _, mut consumer) = with_both(&[]);
     let ids = [MessageId::new(7, 7); 1_000];
     let mut frame = Vec::new();
@@ -130,7 +130,7 @@ fn a_flood_of_acks_is_read_no_faster_than_it_is_taken() {
 }
 
 #[test]
-fn a_producer_that_is_not_read_for_want_of_room_gets_pings() {
+fn a_paused_producer_is_pinged() {
     let (_server, mut producer, _) =
         with_both(&["--keep-alive-s=3", "--memory-backlog-bytes=1000000"]);
     (0..20).for_each(|sequence| producer.publish(1, sequence, &[0; 100_000]));
@@ -141,7 +141,7 @@ fn a_producer_that_is_not_read_for_want_of_room_gets_pings() {
 }
 
 #[test]
-fn consumers_of_one_name_have_their_own_counts_and_rates_and_a_topic_counts_bytes() {
+fn same_name_consumers_have_separate_stats_and_topics_count_bytes() {
     let (server, mut producer, mut client) = with_both(&[]);
     for id in [3, 4] {
         assert_eq!(client.subscribe("t", "both", SubType::Shared, id), Ok(()));

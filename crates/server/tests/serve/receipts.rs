@@ -1,4 +1,4 @@
-//! Whatever was stored is receipted, however its producer or connection ends.
+//! Every stored message gets a receipt, however its producer or connection closes.
 
 use std::net::Shutdown;
 

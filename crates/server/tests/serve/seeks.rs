@@ -77,7 +77,7 @@ fn last_entry_id(client: &mut Client, consumer_id: u64) -> u64 {
     })
 }
 
-/// What clients conclude for a new reader at earliest.
+/// Computes `has_message_available` as clients do for a new reader at earliest.
 fn has_message_available(client: &mut Client) -> bool {
     open_reader(client, None);
     let last = last_entry_id(client, READER);
@@ -95,7 +95,7 @@ fn consume(client: &mut Client, count: u32) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn seeks_go_by_the_producers_time_across_restarts_and_moves() {
+fn seeks_use_publish_time_across_restarts_and_moves() {
     let check = |server: &Server| {
         let mut client = server.backlog(SubType::Exclusive, 0);
         for (ms, first) in [

@@ -1,4 +1,4 @@
-//! Deduplication: what is sent again is receipted, and stored once (wire spec 6.1).
+//! Deduplication: a resent message gets a receipt and is stored once.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
 use crate::client::{Client, published, published_as};
 use crate::server::{PATIENCE, Server};
 
-/// Opens producer `id` of the name `p`; the highest sequence that the server has of it.
+/// Opens producer `id` with the name `p`, and returns its last stored sequence id.
 fn produce(client: &mut Client, id: u64) -> i64 {
     client.send(Producer {
         topic: "t",
@@ -23,13 +23,13 @@ fn produce(client: &mut Client, id: u64) -> i64 {
     })
 }
 
-/// Whether an entry was stored, by its receipt.
+/// Returns `true` if the receipt shows that the entry was stored.
 fn is_stored(client: &mut Client, id: u64, sequence: u64) -> bool {
     client.publish(id, sequence, format!("{sequence}").as_bytes());
     client.expect("a receipt", |command| match command {
         Command::SendReceipt(receipt) => {
             assert_eq!(receipt.sequence_id, sequence);
-            let id = receipt.message_id.expect("it is always there");
+            let id = receipt.message_id.expect("a message id");
             let nowhere = MessageId::new(NO_ID, NO_ID);
             Some((id.ledger_id, id.entry_id) != (nowhere.ledger_id, nowhere.entry_id))
         }
@@ -38,7 +38,7 @@ fn is_stored(client: &mut Client, id: u64, sequence: u64) -> bool {
 }
 
 #[test]
-fn what_is_sent_again_is_receipted_and_stored_once() {
+fn a_resent_message_is_receipted_and_stored_once() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 9), Ok(()));
@@ -47,7 +47,7 @@ fn what_is_sent_again_is_receipted_and_stored_once() {
 
     let policy = "/admin/v2/persistent/public/default/t/deduplicationEnabled";
     server.post(policy, "true");
-    // What came before the topic took note of sequences does not count.
+    // Messages from before deduplication was enabled are not tracked.
     assert!(is_stored(&mut client, 1, 3));
     assert!(!is_stored(&mut client, 1, 3) && !is_stored(&mut client, 1, 2));
     assert!(is_stored(&mut client, 1, 7));

@@ -1,4 +1,4 @@
-//! The server as a process of its own: its ports, what it says, and its memory.
+//! Runs the server as a child process.
 
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::net::TcpStream;
@@ -11,36 +11,36 @@ use pelton_wire::commands::SubType;
 
 use crate::client::Client;
 
-/// Nothing in these tests takes so long; what does has failed.
+/// The timeout of every wait in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Server {
     pub(crate) child: Child,
-    /// Of the first shard.
+    /// The first shard's address.
     pub(crate) address: String,
-    /// Its line when it was ready: all its URLs.
+    /// The startup line, which lists all URLs.
     ready: String,
-    /// What it says on stderr.
+    /// The lines of standard error.
     pub(crate) said: Receiver<String>,
     pub(crate) out: Receiver<String>,
     _data: tempfile::TempDir,
 }
 
 impl Server {
-    /// One shard, topics in memory, and `flags`.
+    /// Starts a server with one shard and in-memory topics, unless `flags` override that.
     pub(crate) fn start(flags: &[&str]) -> Server {
         let binary = [crate::binary()];
         Server::start_as(&binary, flags)
     }
 
-    /// Started by a command whose last arguments are the binary and its flags.
+    /// Starts a server through a wrapper command that ends with the binary.
     pub(crate) fn start_as(command: &[&str], flags: &[&str]) -> Server {
         let data = tempfile::tempdir().expect("a directory");
         let mut child = Command::new(command[0])
             .args(&command[1..])
             .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
             .args(["--admin", "127.0.0.1:0"])
-            // These clients answer no PING by themselves, however long a test takes.
+            // Test clients do not answer PING.
             .args(["--keep-alive-s", "3600"])
             .args(["--durability", "memory", "--data"])
             .arg(data.path())
@@ -48,9 +48,9 @@ impl Server {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("the binary is built with its tests");
-        let out = lines(child.stdout.take().expect("it is piped"));
-        let said = lines(child.stderr.take().expect("it is piped"));
+            .expect("run the binary");
+        let out = lines(child.stdout.take().expect("a pipe"));
+        let said = lines(child.stderr.take().expect("a pipe"));
         let ready = out.recv_timeout(PATIENCE).unwrap_or_default();
         let url = ready.strip_prefix("ready: pulsar://").unwrap_or_else(|| {
             panic!(
@@ -68,8 +68,8 @@ impl Server {
         }
     }
 
-    /// A client with producer 1 of the topic `t`, and consumer 2 of its subscription `s`, for whom so many
-    /// messages wait: each is its number.
+    /// Returns a client with producer 1 on topic `t` and consumer 2 on subscription `s`, after
+    /// publishing `messages` whose payload is their index.
     pub(crate) fn backlog(&self, kind: SubType, messages: u8) -> Client {
         let mut client = Client::at(&self.owner_of("t"), None);
         client.connect();
@@ -82,13 +82,13 @@ impl Server {
         client
     }
 
-    /// A field of the statistics of that subscription.
+    /// Returns a statistic of subscription `s`.
     pub(crate) fn stat(&self, name: &str) -> serde_json::Value {
         let mut stats = self.get("/admin/v2/persistent/public/default/t/stats");
         stats["subscriptions"]["s"][name].take()
     }
 
-    /// The address of its first URL with that scheme.
+    /// Returns the address of the first URL with this scheme.
     pub(crate) fn address_of(&self, scheme: &str) -> &str {
         let urls = self.ready.split_whitespace();
         let mut addresses = urls.filter_map(|url| url.strip_prefix(scheme)?.strip_prefix("://"));
@@ -97,24 +97,24 @@ impl Server {
             .unwrap_or_else(|| panic!("no {scheme} in {:?}", self.ready))
     }
 
-    /// Has it read its files again.
+    /// Makes the server reload its certificates, keys and passwords.
     pub(crate) fn reload(&self) {
         self.signal("-HUP");
     }
 
-    /// Waits for a line that has all of `parts`.
+    /// Waits for a log line that contains all of `parts`.
     pub(crate) fn says(&self, parts: &[&str]) -> String {
         let mut passed = Vec::new();
         loop {
             match self.said.recv_timeout(PATIENCE) {
                 Ok(line) if parts.iter().all(|part| line.contains(part)) => return line,
                 Ok(line) => passed.push(line),
-                Err(_) => panic!("it never says {parts:?}, but {passed:?}"),
+                Err(_) => panic!("no log line contains {parts:?}: {passed:?}"),
             }
         }
     }
 
-    /// Waits for a line with `text` about each of the peers, in whatever order.
+    /// Waits for a log line with `text` for each peer, in any order.
     pub(crate) fn says_of_each(&self, mut peers: Vec<String>, text: &str) {
         while !peers.is_empty() {
             let line = self.says(&[text]);
@@ -122,7 +122,7 @@ impl Server {
         }
     }
 
-    /// Whether a line that has all of `parts` was said, or is while one looks; others are passed over.
+    /// Waits briefly for one log line, and returns `true` if it contains all of `parts`.
     pub(crate) fn says_soon(&self, parts: &[&str]) -> bool {
         let mut lines = self
             .said
@@ -131,10 +131,10 @@ impl Server {
         lines.any(|line| parts.iter().all(|part| line.contains(part)))
     }
 
-    /// Memory of its process that is in use, in KiB.
+    /// Returns the resident set size in KiB.
     pub(crate) fn memory_kib(&self) -> u64 {
         let path = format!("/proc/{}/status", self.child.id());
-        let status = std::fs::read_to_string(path).expect("it runs");
+        let status = std::fs::read_to_string(path).expect("a running server");
         let line = status.lines().find(|line| line.starts_with("VmRSS:"));
         let number = line.and_then(|line| line.split_whitespace().nth(1));
         number
@@ -142,12 +142,12 @@ impl Server {
             .expect("a number of KiB")
     }
 
-    /// Asks the admin interface for something, and sees it done.
+    /// Sends a POST to the admin API and asserts status 204.
     pub(crate) fn post(&self, path: &str, body: &str) {
         self.ask("POST", path, body);
     }
 
-    /// The same with another method.
+    /// Sends an admin request and asserts status 204.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) {
         assert_eq!(self.http(method, path, body), (204, String::new()));
     }
@@ -158,7 +158,7 @@ impl Server {
         serde_json::from_str(&body).expect("JSON")
     }
 
-    /// The address of the shard that owns a topic.
+    /// Returns the address of the shard that owns a topic.
     pub(crate) fn owner_of(&self, topic: &str) -> String {
         let found = self.get(&format!(
             "/lookup/v2/topic/persistent/public/default/{topic}"
@@ -167,10 +167,10 @@ impl Server {
         url.replace("pulsar://", "")
     }
 
-    /// Status and body of the answer.
+    /// Sends an admin request, and returns the status and body.
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let admin = self.address_of("http");
-        let mut stream = TcpStream::connect(admin).expect("it listens");
+        let mut stream = TcpStream::connect(admin).expect("connect");
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {admin}\r\ncontent-length: {length}");
         write!(stream, "{head}\r\nconnection: close\r\n\r\n{body}").expect("a socket");
@@ -180,7 +180,7 @@ impl Server {
         (head[9..12].parse().expect("a status"), body.to_owned())
     }
 
-    /// Asks it to end, in order.
+    /// Requests a graceful shutdown.
     pub(crate) fn terminate(&self) {
         self.signal("-TERM");
     }
@@ -190,7 +190,7 @@ impl Server {
             .arg(signal)
             .arg(self.child.id().to_string())
             .status();
-        assert!(killed.expect("there is a kill").success());
+        assert!(killed.expect("run kill").success());
     }
 }
 

@@ -1,4 +1,4 @@
-//! The server on a shard whose turns the test takes itself.
+//! The server on a shard that the test drives.
 
 use std::thread;
 
@@ -23,8 +23,8 @@ pub(crate) fn serving() -> Serving {
     }
 }
 
-/// Takes turns until there is nothing to do.
-fn rest(driver: &mut Driver) -> Work {
+/// Runs turns until the shard is idle.
+fn run_until_idle(driver: &mut Driver) -> Work {
     loop {
         let work = driver.run_once();
         if work.items == 0 && !work.more {
@@ -33,24 +33,24 @@ fn rest(driver: &mut Driver) -> Work {
     }
 }
 
-/// Sleeps until a frame is there, with no turn since; false if the shard's own deadline came first and
-/// that turn has taken the frame.
-fn is_there(driver: &mut Driver, clock: &Clock, mut resting: Work) -> bool {
+/// Parks until a frame is readable. Returns `false` if a timer fired first and its turn consumed the
+/// frame.
+fn wait_for_frame(driver: &mut Driver, clock: &Clock, mut idle: Work) -> bool {
     loop {
         driver.park(PATIENCE);
-        let due_ns = resting.next_deadline_ns;
+        let due_ns = idle.next_deadline_ns;
         if due_ns.is_none_or(|due_ns| clock.now_ns() < due_ns) {
             return true;
         }
-        resting = driver.run_once();
-        if resting.items > 0 {
+        idle = driver.run_once();
+        if idle.items > 0 {
             return false;
         }
     }
 }
 
 #[test]
-fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
+fn a_ping_is_answered_within_two_turns_with_a_full_control_lane() {
     let (runtime, mut driver) = open_driven(EngineOptions::default()).expect("an engine");
     let serving = serving();
     let server = thread::scope(|scope| {
@@ -62,20 +62,20 @@ fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
         starting.join().expect("no panic").expect("a server")
     });
     let address = server.urls()[0].trim_start_matches("pulsar://");
-    let resting = rest(&mut driver);
+    let idle = run_until_idle(&mut driver);
     let mut client = Client::at(address, None);
     client.send(Connect {
         client_version: "raw",
         protocol_version: Some(20),
         ..Connect::default()
     });
-    is_there(&mut driver, &runtime.clock(), resting);
+    wait_for_frame(&mut driver, &runtime.clock(), idle);
 
     let (handle, mut topics, mut rounds) = (runtime.handle(0), 0, 0);
     while rounds < 20 {
-        let resting = rest(&mut driver);
+        let idle = run_until_idle(&mut driver);
         client.send(Ping {});
-        if is_there(&mut driver, &runtime.clock(), resting) {
+        if wait_for_frame(&mut driver, &runtime.clock(), idle) {
             let mut last = None;
             while let Ok(answer) = handle.request(new_topic(topics), Ports::None) {
                 (last, topics) = (Some(answer), topics + 1);
@@ -86,7 +86,7 @@ fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
             assert!(matches!(last.try_take(), Ok(None)), "control still waits");
             rounds += 1;
         } else {
-            rest(&mut driver);
+            run_until_idle(&mut driver);
         }
         client.expect("PONG", |command| {
             matches!(command, Command::Pong(_)).then_some(())
@@ -94,7 +94,7 @@ fn t20_a_ping_is_answered_within_two_turns_whatever_control_waits() {
     }
 }
 
-/// Control that is some work.
+/// Returns a control request that takes some work.
 fn new_topic(number: u32) -> Request {
     Request::OpenTopic {
         name: format!("persistent://public/default/{number}"),

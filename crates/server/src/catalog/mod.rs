@@ -5,7 +5,6 @@
 
 mod handle;
 mod intents;
-mod legacy;
 mod lifecycle;
 mod partitions;
 mod policies;
@@ -28,7 +27,6 @@ use pelton_shard::Runtime;
 use pelton_shard::broker::storage::Durability;
 
 pub(crate) use handle::Catalog;
-pub(crate) use legacy::{Answer, CatalogReply, CatalogRequest};
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};

@@ -287,13 +287,12 @@ fn conn_limit_handshake_counts_silent_connections_and_frees_closed_ones() {
     Client::stranger(&server).is_closed();
     known.iter_mut().for_each(Client::connect);
     drop(known);
+    while !Client::stranger(&server).is_answered() {}
 
-    let mut early = loop {
-        let mut client = Client::stranger(&server);
-        if client.is_answered() {
-            break client;
-        }
-    };
+    // A new server, because the resets may have used up the log's rate limit.
+    let server = Server::start(limits.as_flattened());
+    let mut early = Client::stranger(&server);
+    early.ping();
     early.write(&frames([subscribe("early", SubType::Shared, 1)]));
     early.is_closed();
     server.says(&[&early.peer(), "before CONNECT"]);

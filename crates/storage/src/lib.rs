@@ -1,84 +1,52 @@
-//! The segment log of one shard as a state machine: append, group commit, read, recover.
+//! The segment log of one shard as a state machine: append, group commit, read and recover.
 //!
-//! Nothing here touches a file, a thread, a clock or a random source. The shell hands in entries,
-//! `now` and the outcome of disk operations, and carries out the [`DiskOp`]s it is given.
+//! The crate does no I/O and uses no threads, clocks or randomness. The caller supplies entries and
+//! the time, executes the [`DiskOp`]s that [`Log`] returns, and reports their results.
+//!
+//! # Terms
+//!
+//! - An *entry* holds one or more messages. It is *live* until it is trimmed.
+//! - A [`Position`] is an entry's durable address, and an *ordinal* is its dense number in memory.
+//! - A *segment* is a file, and a *block* is a checksummed unit of whole pages in it.
+//! - An *entry buffer* holds entries in memory, and a *run* is consecutive entries of one buffer.
+//! - A *mark* is a cursor's mark-delete position.
+//! - A *barrier* is a block written on open and close, even if there is nothing to commit.
+//! - The *epoch* increases each time the log is opened.
 #![forbid(unsafe_code)]
 
-#[path = "segment/prezero.rs"]
-mod ahead;
-mod attach;
-#[path = "cache/pool.rs"]
-mod block;
-mod carry;
-#[path = "write/checkpoint.rs"]
-mod checkpoint;
-mod commit;
-#[path = "log/migration.rs"]
-mod copy;
-#[path = "topic/cursor.rs"]
-mod cursor;
-#[path = "write/chain.rs"]
-mod encode;
+mod cache;
 mod entry;
-#[path = "recovery/chain.rs"]
-mod files;
-#[path = "format/footer.rs"]
-mod footer;
-#[path = "format/mod.rs"]
+mod event;
 mod format;
-#[path = "write/batch.rs"]
-mod gather;
-#[path = "topic/index.rs"]
-mod index;
-#[path = "log/mod.rs"]
 mod log;
-#[path = "log/lookup.rs"]
-mod lookup;
 mod op;
-#[path = "recovery/rebuild.rs"]
-mod opened;
 mod options;
 mod page;
-#[path = "format/ack_set.rs"]
-mod partial;
 mod position;
-#[path = "read/mod.rs"]
+mod queue;
 mod read;
-#[path = "log/recent.rs"]
-mod recent;
-#[path = "recovery/mod.rs"]
-mod recover;
-#[path = "topic/reads.rs"]
-mod retry;
-#[path = "recovery/scan.rs"]
-mod scan;
-#[path = "segment/table.rs"]
-mod segments;
-#[path = "topic/dedup.rs"]
-mod sequences;
-#[path = "segment/allocator.rs"]
-mod spares;
+mod recovery;
+mod segment;
 mod stats;
-#[path = "cache/eviction.rs"]
-mod tail;
-#[path = "topic/mod.rs"]
+mod store;
 mod topic;
+mod write;
 
 #[cfg(test)]
 mod tests;
 
-pub use block::Block;
-pub use carry::Carried;
-pub use copy::{CopyStart, CopyState};
-pub use cursor::{AckDelta, CursorState};
+pub use cache::buffer::EntryBuf as Block;
 pub use entry::{Durability, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
-pub use log::{Appended, Fetch, Log, LogEvent, Place, Refused};
+pub use event::{Appended, Fetch, LogEvent, Refused};
+pub use log::migration::{Carried, CopyStart, CopyState};
+pub use log::recent::RecentSegments;
+pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Fill, SegmentId};
 pub use options::Options;
 pub use page::{PAGE_BYTES, PageBuf};
 pub use position::Position;
-pub use recent::RecentSegments;
-pub use recover::{RecoverError, RecoverReport, Recovered, Repair, SegmentInfo};
-pub use retry::ReadFailure;
-pub use scan::ReadAt;
+pub use recovery::scan::ReadAt;
+pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 pub use stats::LogStats;
+pub use topic::cursor::{AckDelta, CursorState};
+pub use topic::reads::{Place, ReadFailure};

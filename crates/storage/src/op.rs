@@ -1,7 +1,8 @@
-//! What the log asks the shell to do with the disk, and what it is told about it.
+//! The disk operations that the log requests, and their results.
+
 use crate::page::PageBuf;
 
-/// A segment's rising number, never used twice within a log; its file is `seg-{:016x}.log`.
+/// A segment's id, which is never reused within a log. Its file is `seg-{:016x}.log`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
@@ -11,39 +12,39 @@ impl std::fmt::Display for SegmentId {
     }
 }
 
-/// One operation for the shell. Answered by exactly one [`DiskDone`] of the same `id`.
+/// An operation for the caller to execute and complete with exactly one [`DiskDone`].
 #[derive(Debug)]
 pub struct DiskOp {
-    /// Number of the operation, unique within the log.
+    /// An id that is unique within the log.
     pub id: u64,
-    /// What to do.
+    /// The operation and its arguments.
     pub kind: DiskOpKind,
 }
 
-/// What to do. All offsets and lengths are multiples of 4 KiB.
+/// A disk operation. All offsets and lengths are multiples of 4 KiB.
 #[derive(Debug)]
 pub enum DiskOpKind {
-    /// Write `buffer` (whole pages, at most `slice_bytes`) at `offset`, inline, buffered. The shell
-    /// reports the bytes written and gives the buffer back; it does not go on after a short write.
+    /// Write `buffer` (at most `slice_bytes`) to the page cache on the calling thread. Report the
+    /// bytes written and return the buffer. Do not continue a short write.
     Write {
         /// Segment written to.
         segment: SegmentId,
         /// Byte offset in its file.
         offset: u64,
-        /// What to write: the whole window.
+        /// The data.
         buffer: PageBuf,
     },
-    /// Write `buffer` (whole pages) at `offset` and make it durable, past the page cache where that
-    /// can be had. Not inline. All of it or an error; the buffer comes back.
+    /// Write all of `buffer` durably and asynchronously, bypassing the page cache if possible.
+    /// Return the buffer.
     Commit {
         /// Segment written to.
         segment: SegmentId,
         /// Byte offset in its file.
         offset: u64,
-        /// What to write: the whole window.
+        /// The data.
         buffer: PageBuf,
     },
-    /// `fdatasync`. Never repeated after an error (`spec/runtime.md` 3.10).
+    /// Call `fdatasync`. Never retry after an error, because the dirty pages may be lost.
     Sync {
         /// Segment to sync.
         segment: SegmentId,
@@ -54,15 +55,15 @@ pub enum DiskOpKind {
         segment: SegmentId,
         /// Byte offset in its file.
         offset: u64,
-        /// Memory to read into, as long as what is wanted.
+        /// The destination, sized to the length of the read.
         buffer: PageBuf,
         /// True if the segment is sealed and O_DIRECT is safe; otherwise read through the cache.
         direct: bool,
     },
-    /// Make a file, fill it, write `header` at 0, fdatasync it and the directory; then report. On
-    /// an error nothing of the file may stay.
+    /// Create and fill a file, write `header`, then sync the file and the directory. Remove the
+    /// file on error.
     Create {
-        /// Segment to make.
+        /// Segment to create.
         segment: SegmentId,
         /// Length of the file in bytes.
         bytes: u64,
@@ -71,18 +72,18 @@ pub enum DiskOpKind {
         /// How the rest is filled.
         fill: Fill,
     },
-    /// Rename the file of `from` to that of `to`, sync the directory, and only then write `header`
-    /// at 0 and fdatasync; then report. So no crash leaves the new header under the old name.
+    /// Rename the file and sync the directory, then write and sync `header`. In this order, a crash
+    /// cannot leave the new header under the old name.
     Recycle {
         /// Consumed segment.
         from: SegmentId,
         /// Its new name.
         to: SegmentId,
-        /// First page of the new life.
+        /// The new first page.
         header: PageBuf,
     },
-    /// Write zeros over a part of an open segment and fdatasync them, at no more than 50 MB/s, and on
-    /// a descriptor of its own: a write-back error is then reported to the log's own sync as well.
+    /// Write and sync zeros at no more than 50 MB/s. Use a separate file descriptor, so that a
+    /// writeback error is also reported to the log's own sync.
     Prewrite {
         /// Segment written to.
         segment: SegmentId,
@@ -103,35 +104,35 @@ pub enum DiskOpKind {
     },
 }
 
-/// How a new segment's file is filled behind its header.
+/// The way a new segment is filled after its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
-    /// Zeros, as fast as the disk takes them: somebody waits for this short segment.
+    /// Zeros at full speed, for a small segment that is needed now.
     Zeros,
-    /// Zeros at no more than 50 MB/s (`spec/runtime.md` 3.2): a spare for later.
+    /// Zeros at no more than 50 MB/s, so that preparing a spare does not delay commits.
     ZerosPaced,
-    /// `fallocate` only: the pool was empty at a roll, or the first receipt waits for it.
+    /// `fallocate` only, because a roll or the first receipt is waiting.
     Allocate,
 }
 
-/// How an operation ended.
+/// The completion of a [`DiskOp`].
 #[derive(Debug)]
 pub struct DiskDone {
-    /// Number of the operation.
+    /// The id of the operation.
     pub id: u64,
     /// Bytes written or read (0 for the others), or the error.
     pub result: Result<usize, DiskError>,
-    /// The buffer of a Write, Commit or Read, and of a Create or Recycle the header's if it is at hand.
+    /// The operation's buffer. Optional for `Create` and `Recycle`.
     pub buffer: Option<PageBuf>,
 }
 
-/// The kernel's answer.
+/// An I/O error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct DiskError {
-    /// Error number as the kernel gave it; 0 if there was none.
+    /// The OS error number, or 0.
     pub errno: i32,
-    /// What was tried, on what, and the kernel's words.
+    /// The operation, its target and the OS error message.
     pub text: String,
 }
 
@@ -140,14 +141,14 @@ impl DiskError {
     pub const EINTR: i32 = 4;
     /// EIO: the device failed.
     pub const EIO: i32 = 5;
-    /// EAGAIN: the kernel could not take it now.
+    /// EAGAIN: the resource is temporarily unavailable.
     pub const EAGAIN: i32 = 11;
-    /// ENOSPC: no room on the file system.
+    /// ENOSPC: the file system is full.
     pub const ENOSPC: i32 = 28;
-    /// EDQUOT: no room left to this user.
+    /// EDQUOT: the disk quota is exceeded.
     pub const EDQUOT: i32 = 122;
 
-    /// True for "no room".
+    /// Returns whether the error is ENOSPC or EDQUOT.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.errno == Self::ENOSPC || self.errno == Self::EDQUOT

@@ -1,51 +1,51 @@
-//! Sizes of a log. Every field is given; `Default` is what the engine starts from.
-use crate::block::{CLASSES, class_bytes, class_charge};
+//! Configuration of a log.
+
+use crate::cache::pool::{CLASSES, class_bytes, class_charge};
 use crate::page::PAGE_BYTES;
 
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
 
-/// Sizes and bounds of one shard's log. Bytes unless the name says otherwise.
+/// Sizes and limits of one shard's log.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Length of a new segment; at least 64 KiB, a multiple of 4 KiB, below 4 GiB.
     pub segment_bytes: u64,
-    /// Memory for entries of durable topics that are kept after their write.
+    /// Memory for caching recently written entries of durable topics.
     pub tail_bytes: u64,
     /// Read buffers of `read_buffer_bytes` each, in flight or cached.
     pub read_buffers: u32,
-    /// Longest merged read; 256 KiB by `spec/runtime.md` 2.5.
+    /// Maximum size of a merged read.
     pub read_buffer_bytes: u32,
-    /// No read begins while so much is being read (rule D32).
+    /// Bytes in flight at which no further read starts.
     pub reads_in_flight_bytes: u64,
-    /// Bound on what is appended to durable topics and not yet as durable as promised.
+    /// Limit on bytes appended to durable topics and not yet synced.
     pub gather_bytes_max: u64,
     /// Size at which a commit block is cut.
     pub block_bytes: u32,
-    /// Blocks gathered while a commit is in flight become durable with one write of at most this,
-    /// unless one block is longer.
+    /// Maximum size of a commit of several blocks.
     pub commit_bytes: u32,
-    /// Longest inline write per turn; with `written` topics blocks are cut at that size too.
+    /// Maximum buffered write per turn. With `Written` topics it also limits the block size.
     pub slice_bytes: u32,
-    /// Ready or coming segments to keep: one for the next roll, one for emergencies.
+    /// Spare segments to keep: at least one for the next roll and one for acks on a full disk.
     pub spares_min: u32,
     /// Consumed segments beyond this many are unlinked, not recycled.
     pub spares_max: u32,
-    /// Bound on the memory of memory topics' backlog, 64 KiB or more: [`Options::memory_entry_bytes_max`].
+    /// Bound on the memory of memory topics' backlog, 64 KiB or more:
+    /// [`Options::memory_entry_bytes_max`].
     pub memory_backlog_bytes: u64,
-    /// Memory that the log has let go of and deliveries still hold, from which on it is crowded:
-    /// [`crate::Log::is_crowded`].
+    /// Limit on released memory that deliveries still hold; see [`crate::Log::is_crowded`].
     pub lent_bytes_max: u64,
-    /// Longest body.
+    /// Maximum size of an entry's properties and body.
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
     pub ack_delay_ns: u64,
-    /// Identity of a new log; random, from the shell. An existing log keeps its own.
+    /// A random id for a new log. An existing log keeps its own.
     pub log_id: u128,
-    /// Sequence of the block that the log is known to have had on disk, 0 if none is known: an end
-    /// before it is a loss. See [`crate::Log::synced_sequence`].
+    /// The last block known to have been synced, or 0. A log that ends before it has lost data; see
+    /// [`crate::Log::synced_sequence`].
     pub reached: u64,
-    /// Open although segments with live entries are missing, or the end: the loss is reported, not refused.
+    /// Reports missing segments or a missing tail instead of failing to open.
     pub accept_loss: bool,
 }
 
@@ -75,7 +75,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Longest payload of a memory topic, in bytes: its block alone fills `memory_backlog_bytes`.
+    /// Returns the largest payload whose buffer fits `memory_backlog_bytes`.
     #[must_use]
     pub fn memory_entry_bytes_max(&self) -> usize {
         let fits = |class: &u8| class_charge(*class) <= self.memory_backlog_bytes;
@@ -83,10 +83,10 @@ impl Options {
         largest.map_or(0, class_bytes)
     }
 
-    /// Whether a log can work with these sizes.
+    /// Validates the options.
     ///
     /// # Errors
-    /// Which option is wrong, its value and what it must be.
+    /// Returns a message with the invalid option, its value and the valid range.
     pub fn check(&self) -> Result<(), String> {
         let page = PAGE_BYTES as u64;
         let lengths = [

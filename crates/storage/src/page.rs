@@ -1,12 +1,12 @@
-//! A buffer whose memory starts on a 4 KiB border, made without unsafe code.
+//! A page-aligned buffer, built without unsafe code.
 
 /// Bytes of a page: unit of every offset and length on disk.
 pub const PAGE_BYTES: usize = 4096;
 
-/// Bytes whose start is 4 KiB aligned, as O_DIRECT asks for (`spec/runtime.md` 2.4).
+/// A buffer aligned to 4 KiB, as O_DIRECT requires.
 ///
-/// It is a `Vec` a page longer than needed, and the place in it where the first border lies, so it
-/// can be taken apart and put together again without copying.
+/// It is an aligned window into a `Vec` that is one page longer than needed, so it converts to and
+/// from its parts without copying.
 #[derive(Debug, Default)]
 pub struct PageBuf {
     bytes: Vec<u8>,
@@ -15,7 +15,7 @@ pub struct PageBuf {
 }
 
 impl PageBuf {
-    /// A zeroed buffer of `len` bytes.
+    /// Creates a zeroed buffer of `len` bytes.
     #[must_use]
     pub fn new(len: usize) -> PageBuf {
         let bytes = vec![0; len + PAGE_BYTES];
@@ -23,11 +23,10 @@ impl PageBuf {
         PageBuf { bytes, start, len }
     }
 
-    /// Puts a buffer together from what [`PageBuf::into_parts`] gave, or from another buffer of the
-    /// same shape.
+    /// Reassembles a buffer from parts like those of [`PageBuf::into_parts`].
     ///
     /// # Panics
-    /// If `start + len` lies behind the end of `bytes`.
+    /// If `start + len` exceeds the length of `bytes`.
     #[must_use]
     pub fn from_parts(bytes: Vec<u8>, start: usize, len: usize) -> PageBuf {
         assert!(
@@ -37,43 +36,43 @@ impl PageBuf {
         PageBuf { bytes, start, len }
     }
 
-    /// The memory, where the window starts in it, and the window's length, in bytes.
+    /// Returns the allocation, and the start and length of the window.
     #[must_use]
     pub fn into_parts(self) -> (Vec<u8>, usize, usize) {
         (self.bytes, self.start, self.len)
     }
 
-    /// Length of the window, in bytes.
+    /// Returns the length of the window.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// True if the window is empty.
+    /// Returns whether the window is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Largest window this buffer can have, in bytes.
+    /// Returns the largest possible window without reallocation.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.bytes.len() - self.start
     }
 
-    /// The bytes of the window.
+    /// Returns the window.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[self.start..self.start + self.len]
     }
 
-    /// The bytes of the window.
+    /// Returns the window for writing.
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.bytes[self.start..self.start + self.len]
     }
 
-    /// Sets the window's length; grows the memory (and then copies) only if it is too short.
+    /// Resizes the window, reallocating if necessary.
     pub(crate) fn set_len(&mut self, len: usize) {
         if len > self.capacity() {
             let mut longer = PageBuf::new(len.next_power_of_two());
@@ -90,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_starts_on_a_page_border_and_survives_growth_and_parts() {
+    fn alignment_survives_growth_and_reassembly() {
         let mut buffer = PageBuf::new(PAGE_BYTES);
         buffer.as_mut_slice().fill(7);
         buffer.set_len(5 * PAGE_BYTES);

@@ -1,165 +1,136 @@
-//! Which blocks of durable topics leave memory first: two lists over one table of nodes.
+//! Eviction order of the entry buffers of durable topics.
+
+use slab::Slab;
+
 use crate::entry::TopicSlot;
 
-/// Blocks in memory in the order they came: the tail's, and those read from disk.
+/// A buffer's handle in an [`EvictionList`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NodeId(u32);
+
+/// Two doubly linked FIFO lists in one slab: appended buffers (the tail) and buffers read from
+/// disk.
+///
+/// Every node is in exactly one list, and `tail_bytes` is the sum of the tail's charges.
 #[derive(Debug, Default)]
-pub(crate) struct TailList {
-    nodes: Vec<Node>,
-    free: Vec<u32>,
+pub(super) struct EvictionList {
+    nodes: Slab<Node>,
     tail: Ends,
     read: Ends,
-    /// Charge of the tail's blocks, bytes.
     tail_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug, Default)]
 struct Ends {
-    head: u32,
-    last: u32,
+    head: Option<NodeId>,
+    last: Option<NodeId>,
 }
 
-impl Default for Ends {
-    fn default() -> Ends {
-        Ends {
-            head: NONE,
-            last: NONE,
-        }
-    }
-}
-
-const NONE: u32 = u32::MAX;
-
-/// A block by its topic and first ordinal.
+/// Identifies a buffer by its topic and first ordinal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Node {
+pub(crate) struct BufKey {
     pub(crate) slot: TopicSlot,
     pub(crate) first: u64,
-    charge: u64,
-    is_read: bool,
-    /// A reader has seen it.
-    pub(crate) used: bool,
-    /// When it was read, for blocks nobody comes for.
-    pub(crate) since_ns: u64,
-    prev: u32,
-    next: u32,
 }
 
-impl TailList {
-    /// Adds a frozen block of a durable topic's tail.
-    pub(crate) fn push(&mut self, slot: TopicSlot, first: u64, charge: u64) -> u32 {
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    Tail { charge: u64 },
+    Read { at_ns: u64 },
+}
+
+#[derive(Debug)]
+struct Node {
+    key: BufKey,
+    origin: Origin,
+    accessed: bool,
+    prev: Option<NodeId>,
+    next: Option<NodeId>,
+}
+
+impl EvictionList {
+    /// Adds a buffer of appended entries.
+    pub(super) fn push(&mut self, slot: TopicSlot, first: u64, charge: u64) -> NodeId {
         self.tail_bytes += charge;
-        self.add(Node {
-            slot,
-            first,
-            charge,
-            is_read: false,
-            used: false,
-            since_ns: 0,
-            prev: NONE,
-            next: NONE,
-        })
+        self.link(BufKey { slot, first }, Origin::Tail { charge })
     }
 
-    /// Adds a block read from disk.
-    pub(crate) fn push_read(&mut self, slot: TopicSlot, first: u64, now_ns: u64) -> u32 {
-        self.add(Node {
-            slot,
-            first,
-            charge: 0,
-            is_read: true,
-            used: false,
-            since_ns: now_ns,
-            prev: NONE,
-            next: NONE,
-        })
+    pub(super) fn push_read(&mut self, slot: TopicSlot, first: u64, at_ns: u64) -> NodeId {
+        self.link(BufKey { slot, first }, Origin::Read { at_ns })
     }
 
-    /// A reader has seen the block.
     #[inline]
-    pub(crate) fn touch(&mut self, node: u32) {
-        self.nodes[node as usize].used = true;
+    pub(super) fn touch(&mut self, id: NodeId) {
+        self.node(id).accessed = true;
     }
 
-    pub(crate) fn remove(&mut self, node: u32) {
-        let Node {
-            prev,
-            next,
-            charge,
-            is_read,
-            ..
-        } = self.nodes[node as usize];
-        if prev != NONE {
-            self.nodes[prev as usize].next = next;
+    pub(super) fn remove(&mut self, id: NodeId) {
+        let node = self.nodes.remove(id.0 as usize);
+        match node.prev {
+            Some(prev) => self.node(prev).next = node.next,
+            None => self.ends(node.origin).head = node.next,
         }
-        if next != NONE {
-            self.nodes[next as usize].prev = prev;
+        match node.next {
+            Some(next) => self.node(next).prev = node.prev,
+            None => self.ends(node.origin).last = node.prev,
         }
-        let ends = if is_read {
-            &mut self.read
-        } else {
-            &mut self.tail
-        };
-        if ends.head == node {
-            ends.head = next;
+        if let Origin::Tail { charge } = node.origin {
+            self.tail_bytes -= charge;
         }
-        if ends.last == node {
-            ends.last = prev;
-        }
-        self.tail_bytes -= charge;
-        self.free.push(node);
     }
 
-    /// Charge of the tail's blocks, in bytes.
-    pub(crate) fn tail_bytes(&self) -> u64 {
+    pub(super) fn tail_bytes(&self) -> u64 {
         self.tail_bytes
     }
 
-    /// The oldest block of the tail.
-    pub(crate) fn oldest_tail(&self) -> Option<Node> {
-        (self.tail.head != NONE).then(|| self.nodes[self.tail.head as usize])
+    pub(super) fn oldest_tail(&self) -> Option<BufKey> {
+        Some(self.nodes[self.tail.head?.0 as usize].key)
     }
 
-    /// The oldest read block somebody has seen, else one that nobody came for since `before_ns`.
-    pub(crate) fn oldest_read(&self, before_ns: u64) -> Option<Node> {
-        let mut at = self.read.head;
-        let mut forgotten = None;
-        while at != NONE {
-            let node = self.nodes[at as usize];
-            if node.used {
-                return Some(node);
+    /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.
+    pub(super) fn oldest_read(&self, before_ns: u64) -> Option<BufKey> {
+        let (mut next, mut expired) = (self.read.head, None);
+        while let Some(id) = next {
+            let node = &self.nodes[id.0 as usize];
+            if node.accessed {
+                return Some(node.key);
             }
-            if forgotten.is_none() && node.since_ns < before_ns {
-                forgotten = Some(node);
+            if matches!(node.origin, Origin::Read { at_ns } if at_ns < before_ns) {
+                expired.get_or_insert(node.key);
             }
-            at = node.next;
+            next = node.next;
         }
-        forgotten
+        expired
     }
 
-    fn add(&mut self, mut node: Node) -> u32 {
-        let ends = if node.is_read {
-            &mut self.read
-        } else {
-            &mut self.tail
+    fn link(&mut self, key: BufKey, origin: Origin) -> NodeId {
+        let prev = self.ends(origin).last;
+        let node = Node {
+            key,
+            origin,
+            accessed: false,
+            prev,
+            next: None,
         };
-        node.prev = ends.last;
-        let id = match self.free.pop() {
-            Some(id) => {
-                self.nodes[id as usize] = node;
-                id
-            }
-            None => {
-                self.nodes.push(node);
-                (self.nodes.len() - 1) as u32
-            }
-        };
-        if ends.last == NONE {
-            ends.head = id;
-        } else {
-            self.nodes[ends.last as usize].next = id;
+        let id = NodeId(self.nodes.insert(node) as u32);
+        match prev {
+            Some(prev) => self.node(prev).next = Some(id),
+            None => self.ends(origin).head = Some(id),
         }
-        ends.last = id;
+        self.ends(origin).last = Some(id);
         id
+    }
+
+    #[inline]
+    fn node(&mut self, id: NodeId) -> &mut Node {
+        &mut self.nodes[id.0 as usize]
+    }
+
+    fn ends(&mut self, origin: Origin) -> &mut Ends {
+        match origin {
+            Origin::Tail { .. } => &mut self.tail,
+            Origin::Read { .. } => &mut self.read,
+        }
     }
 }
 
@@ -168,9 +139,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_first_and_removal_from_the_middle_keeps_the_order() {
-        let mut list = TailList::default();
-        let nodes: Vec<u32> = (0..4)
+    fn removal_preserves_fifo_order() {
+        let mut list = EvictionList::default();
+        let nodes: Vec<NodeId> = (0..4)
             .map(|first| list.push(TopicSlot(0), first, 10))
             .collect();
         list.remove(nodes[1]);
@@ -187,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn read_blocks_that_were_seen_go_before_older_ones_nobody_came_for() {
-        let mut list = TailList::default();
+    fn accessed_reads_are_evicted_before_older_unused_ones() {
+        let mut list = EvictionList::default();
         list.push_read(TopicSlot(0), 1, 100);
         let second = list.push_read(TopicSlot(0), 2, 200);
         assert!(list.oldest_read(50).is_none());

@@ -1,16 +1,17 @@
-//! Partly acked entries: which messages of a batch are not acked yet (rules D95 to D97).
+//! Ack sets of partly acked entries. A set bit is an unacked message, and missing words are zero.
+
 use crate::format::{Reader, SECTION_HEADER_BYTES, section};
 use crate::position::Position;
 
-/// Most words of a set. A longer one is not kept: its entry comes again whole.
+/// The longest set that is stored. An entry with a longer one is redelivered in full.
 pub(crate) const WORDS_MAX: usize = 100_000_usize.div_ceil(64);
 
 /// Bytes of a record without its words.
 pub(crate) const PARTIAL_HEAD_BYTES: usize = SECTION_HEADER_BYTES + 40;
 
-/// The messages of an entry of `messages` that neither `kept` nor `given` says are acked: bit 1 is
-/// not acked, missing words are zeros, bits behind the last message do not count. Without zero words
-/// at its end, so an empty set is an entry that is acked whole. `None` if it is too long to be kept.
+/// Intersects two sets for an entry of `messages`, ignoring excess bits. Trailing zero words are
+/// removed, so an empty result means fully acked. Returns `None` if the result is too long to
+/// store.
 pub(crate) fn merged(kept: Option<&[u64]>, given: &[u64], messages: u32) -> Option<Vec<u64>> {
     let in_entry = messages.div_ceil(64) as usize;
     let mut words = given[..given.len().min(in_entry)].to_vec();
@@ -36,34 +37,31 @@ fn trim(words: &mut Vec<u64>) {
     }
 }
 
-/// A piece of a set, as recorded. What is recorded of an entry only ever takes bits away, so pieces
-/// of a checkpoint that did not get to its end do no harm.
+/// A stored part of a set. Records only ever clear bits, so the fragments of an incomplete
+/// checkpoint are harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Piece<'a> {
+pub(crate) struct Fragment<'a> {
     pub(crate) topic: u64,
     pub(crate) sub: u64,
     pub(crate) at: Position,
-    /// Number of its first word in the set.
+    /// Index of its first word in the set.
     first: usize,
-    /// Words of the whole set.
+    /// Length of the whole set in words.
     total: usize,
     /// Little endian.
     words: &'a [u8],
 }
 
-/// Reads a record; `None` if it contradicts itself.
-pub(crate) fn decode_piece(payload: &[u8]) -> Option<Piece<'_>> {
+/// Decodes a record. Returns `None` if it is malformed.
+pub(crate) fn decode_fragment(payload: &[u8]) -> Option<Fragment<'_>> {
     let mut r = Reader::new(payload);
     let (topic, sub) = (r.u64()?, r.u64()?);
-    let at = Position {
-        ledger: r.u64()?,
-        entry: r.u64()?,
-    };
+    let at = r.position()?;
     let (first, total) = (r.u32()? as usize, r.u32()? as usize);
     let words = r.rest.len() / 8;
     let good =
         r.rest.len().is_multiple_of(8) && words > 0 && total <= WORDS_MAX && first + words <= total;
-    good.then_some(Piece {
+    good.then_some(Fragment {
         topic,
         sub,
         at,
@@ -73,9 +71,9 @@ pub(crate) fn decode_piece(payload: &[u8]) -> Option<Piece<'_>> {
     })
 }
 
-/// Appends the record of the words of a set from `first` on, as many as `room` bytes hold; gives
-/// how many, 0 if there is no room for any.
-pub(crate) fn push_piece(
+/// Appends a record of at most `room` bytes with the words from `first` on. Returns the number of
+/// words written.
+pub(crate) fn push_fragment(
     out: &mut Vec<u8>,
     (topic, sub): (u64, u64),
     at: Position,
@@ -101,49 +99,49 @@ pub(crate) fn push_piece(
     count
 }
 
-/// A set while the log is being recovered: it may lack words until all pieces were seen.
+/// A set that recovery assembles from fragments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Recovering {
+pub(crate) struct RecoveredSet {
     words: Vec<u64>,
     total: usize,
 }
 
-impl Recovering {
-    pub(crate) fn new(piece: &Piece<'_>) -> Recovering {
-        let total = piece.total;
+impl RecoveredSet {
+    pub(crate) fn new(fragment: &Fragment<'_>) -> RecoveredSet {
+        let total = fragment.total;
         let words = Vec::new();
-        Recovering { words, total }
+        RecoveredSet { words, total }
     }
 
-    pub(crate) fn merge(&mut self, piece: &Piece<'_>) {
-        self.total = self.total.min(piece.total);
-        let words = piece.words.chunks_exact(8).filter_map(|word| {
+    pub(crate) fn merge(&mut self, fragment: &Fragment<'_>) {
+        self.total = self.total.min(fragment.total);
+        let words = fragment.words.chunks_exact(8).filter_map(|word| {
             let bytes = word.try_into().ok()?;
             Some(u64::from_le_bytes(bytes))
         });
-        for (at, word) in (piece.first..).zip(words) {
+        for (at, word) in (fragment.first..).zip(words) {
             if at < self.words.len() {
                 self.words[at] &= word;
             } else if at == self.words.len() {
                 self.words.push(word);
             }
-            // Else nothing is known of the words before: the set is not whole.
+            // Otherwise earlier words are missing, and the set stays incomplete.
         }
         self.words.truncate(self.total);
     }
 
-    /// All of its pieces were seen and none has a bit left.
+    /// Returns whether the set is complete and empty.
     pub(crate) fn is_acked(&self) -> bool {
-        self.is_whole() && self.words.iter().all(|&word| word == 0)
+        self.is_complete() && self.words.iter().all(|&word| word == 0)
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.words.len() == self.total
     }
 
-    /// The set for an entry of `messages`; `None` if it is not whole.
+    /// Returns the set for an entry of `messages`, if it is complete.
     pub(crate) fn finished(&self, messages: u32) -> Option<Vec<u64>> {
-        if self.is_whole() {
+        if self.is_complete() {
             merged(None, &self.words, messages)
         } else {
             None
@@ -158,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ack_set_words_merge_as_the_case_says() {
+    fn ack_set_words_are_intersected() {
         let first = merged(None, &[u64::MAX], 130).unwrap();
         let left = merged(Some(&first), &[u64::MAX - 1, u64::MAX, 3], 130).unwrap();
         assert_eq!(left, [u64::MAX - 1], "indexes 1 to 63 of 130");
@@ -185,29 +183,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_of_any_length_in_any_repetition_make_the_same_set(
+        fn fragments_of_any_size_reassemble_even_when_repeated(
             set in prop::collection::vec(any::<u64>(), 1..50),
             rooms in prop::collection::vec(0..200usize, 1..30),
             repeats in 1..3,
         ) {
             let (mut set, at) = (set, Position { ledger: 3, entry: 4 });
             set.push(1);
-            let mut image: Option<Recovering> = None;
+            let mut recovered: Option<RecoveredSet> = None;
             for _ in 0..repeats {
                 let (mut first, mut rooms) = (0, rooms.iter().cycle());
                 while first < set.len() {
                     let room = *rooms.next().unwrap() + PARTIAL_HEAD_BYTES + 8;
                     let mut out = Vec::new();
-                    let count = push_piece(&mut out, (1, 2), at, &set, first, room);
+                    let count = push_fragment(&mut out, (1, 2), at, &set, first, room);
                     prop_assert!(count > 0 && out.len() <= room);
-                    let piece = decode_piece(&out[SECTION_HEADER_BYTES..]).unwrap();
-                    prop_assert_eq!((piece.topic, piece.sub, piece.at, piece.first), (1, 2, at, first));
-                    image.get_or_insert_with(|| Recovering::new(&piece)).merge(&piece);
+                    let fragment = decode_fragment(&out[SECTION_HEADER_BYTES..]).unwrap();
+                    prop_assert_eq!((fragment.topic, fragment.sub, fragment.at, fragment.first), (1, 2, at, first));
+                    recovered.get_or_insert_with(|| RecoveredSet::new(&fragment)).merge(&fragment);
                     first += count;
                 }
             }
             let messages = set.len() as u32 * 64;
-            prop_assert_eq!(image.unwrap().finished(messages), Some(set));
+            prop_assert_eq!(recovered.unwrap().finished(messages), Some(set));
         }
 
         #[test]
@@ -216,10 +214,10 @@ mod tests {
             if payload.len() > 40 {
                 payload[32..40].copy_from_slice(&[1, 0, 0, 0, 9, 0, 0, 0]);
             }
-            if let Some(piece) = decode_piece(&payload) {
-                let mut image = Recovering::new(&piece);
-                image.merge(&piece);
-                prop_assert_eq!(image.finished(64), None);
+            if let Some(fragment) = decode_fragment(&payload) {
+                let mut recovered = RecoveredSet::new(&fragment);
+                recovered.merge(&fragment);
+                prop_assert_eq!(recovered.finished(64), None);
             }
         }
     }

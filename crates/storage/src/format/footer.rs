@@ -1,8 +1,11 @@
 //! The footer of a sealed segment: the index of all its entries, so that opening needs no scan.
-use crate::entry::{ENTRY_HEADER_BYTES, Hints, times_bytes};
+
+use crate::entry::Hints;
+use crate::format::builder::BlockBuilder;
+use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
 use crate::format::{
-    GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, Reader, SECTION_HEADER_BYTES, push_varint, put_u32,
-    section,
+    BlockHeader, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, Reader, SECTION_HEADER_BYTES,
+    push_varint, put_u32, section,
 };
 
 /// Collects the footer while the segment is written (or scanned): a few bytes per entry.
@@ -13,13 +16,13 @@ pub(crate) struct FooterBuilder {
     sections: u32,
     open_at: usize,
     open_count: u32,
-    /// Publish time of the entry before; most are close to it.
+    /// Publish time of the previous entry, the base for delta encoding.
     last_ms: u64,
-    pub(crate) blocks: u32,
-    pub(crate) first_seq: u64,
-    pub(crate) first_prev_crc: u32,
-    pub(crate) starts: Vec<u64>,
-    pub(crate) ends: Vec<u64>,
+    blocks: u32,
+    first_seq: u64,
+    first_prev_crc: u32,
+    starts: Vec<u64>,
+    ends: Vec<u64>,
 }
 
 /// A group of entries that are adjacent on disk.
@@ -34,7 +37,7 @@ pub(crate) struct GroupHead {
     pub(crate) epoch: u32,
 }
 
-/// What a footer says about the segment as a whole.
+/// The footer's summary of its segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) first_seq: u64,
@@ -47,12 +50,35 @@ pub(crate) struct Summary {
 
 const SUMMARY_BYTES: usize = 32;
 
-/// Bits that say which hints of an entry follow.
+/// Flags for the hints that follow an entry.
 const HAS_KEY_HASH: u8 = 1;
 const HAS_PUBLISH_TIME: u8 = 2;
 const HAS_TIMES: u8 = 4;
 
 impl FooterBuilder {
+    /// Continues the footer of a partly written segment. The caller adds its groups again.
+    pub(crate) fn resume(
+        first: &BlockHeader,
+        blocks: u32,
+        starts: &[u64],
+        ends: &[u64],
+    ) -> FooterBuilder {
+        FooterBuilder {
+            blocks,
+            first_seq: first.seq,
+            first_prev_crc: first.prev_crc,
+            starts: starts.to_vec(),
+            ends: ends.to_vec(),
+            ..FooterBuilder::default()
+        }
+    }
+
+    /// Records whether checkpoint `number` starts or ends in the latest block.
+    pub(crate) fn note_checkpoint(&mut self, number: u64, starts: bool, ends: bool) {
+        self.starts.extend(starts.then_some(number));
+        self.ends.extend(ends.then_some(number));
+    }
+
     pub(crate) fn note_block(&mut self, seq: u64, prev_crc: u32) {
         if self.blocks == 0 {
             self.first_seq = seq;
@@ -96,23 +122,23 @@ impl FooterBuilder {
         let out = &mut self.groups;
         let at = out.len();
         out.push(0);
-        let mut which = 0;
+        let mut flags = 0;
         if hints.key_hash != 0 {
-            which |= HAS_KEY_HASH;
+            flags |= HAS_KEY_HASH;
             out.extend_from_slice(&hints.key_hash.to_le_bytes());
         }
         if hints.publish_ms != self.last_ms {
-            which |= HAS_PUBLISH_TIME;
-            let moved = hints.publish_ms.wrapping_sub(self.last_ms).cast_signed();
-            push_varint(out, (moved << 1 ^ moved >> 63).cast_unsigned());
+            flags |= HAS_PUBLISH_TIME;
+            let delta = hints.publish_ms.wrapping_sub(self.last_ms).cast_signed();
+            push_varint(out, (delta << 1 ^ delta >> 63).cast_unsigned());
             self.last_ms = hints.publish_ms;
         }
         if hints.is_timed() {
-            which |= HAS_TIMES;
+            flags |= HAS_TIMES;
             out.extend_from_slice(&hints.deliver_at_ms.to_le_bytes());
             out.extend_from_slice(&hints.deadline_ms.to_le_bytes());
         }
-        out[at] = which;
+        out[at] = flags;
     }
 
     pub(crate) fn end_group(&mut self) {
@@ -126,7 +152,7 @@ impl FooterBuilder {
         self.sections += 1;
     }
 
-    /// Bytes of the footer's sections if `groups` groups of `entries` entries are added.
+    /// Returns an upper bound on the size of the sections after adding `groups` and `entries`.
     pub(crate) fn bytes_with(&self, groups: usize, entries: usize) -> usize {
         let summary =
             SECTION_HEADER_BYTES + SUMMARY_BYTES + 8 * (self.starts.len() + self.ends.len() + 2);
@@ -136,25 +162,23 @@ impl FooterBuilder {
             + entries * GROUP_ENTRY_BYTES_MAX
     }
 
-    /// Appends the sections to `out`; gives their number.
-    pub(crate) fn encode(&self, next_segment: u64, out: &mut Vec<u8>) -> u32 {
-        let marks = self.starts.len() + self.ends.len();
-        out.extend_from_slice(&section::SUMMARY.to_le_bytes());
-        out.extend_from_slice(&((SUMMARY_BYTES + 8 * marks) as u32).to_le_bytes());
-        out.extend_from_slice(&self.first_seq.to_le_bytes());
-        out.extend_from_slice(&next_segment.to_le_bytes());
-        out.extend_from_slice(&self.first_prev_crc.to_le_bytes());
-        out.extend_from_slice(&self.blocks.to_le_bytes());
-        out.extend_from_slice(&(self.starts.len() as u32).to_le_bytes());
-        out.extend_from_slice(&(self.ends.len() as u32).to_le_bytes());
-        for number in self.starts.iter().chain(&self.ends) {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
-        out.extend_from_slice(&self.groups);
-        self.sections + 1
+    /// Appends the summary and the groups to a footer block.
+    pub(crate) fn encode(&self, next_segment: u64, out: &mut BlockBuilder<'_>) {
+        out.section(section::SUMMARY, |out| {
+            out.put_words([
+                self.first_seq,
+                next_segment,
+                u64::from(self.first_prev_crc) | u64::from(self.blocks) << 32,
+                self.starts.len() as u64 | (self.ends.len() as u64) << 32,
+            ]);
+            for &number in self.starts.iter().chain(&self.ends) {
+                out.put_words([number]);
+            }
+        });
+        out.put_sections(&self.groups, self.sections);
     }
 
-    /// Ready for the next segment, memory kept.
+    /// Resets the builder for the next segment.
     pub(crate) fn clear(&mut self) {
         self.groups.clear();
         self.last_ms = 0;
@@ -197,9 +221,9 @@ pub(crate) struct GroupEntry {
     pub(crate) hints: Hints,
 }
 
-/// Reads a group section: calls `entry` for each. `last_ms` is the publish time of the entry before
-/// in the same footer, 0 at its start. `None` if it contradicts itself; what was given until then
-/// must be thrown away.
+/// Decodes a group section. `last_ms` is the publish time of the previous entry in the footer,
+/// initially 0. Returns `None` if it is malformed, and the caller must then discard what it
+/// received.
 pub(crate) fn decode_group(
     payload: &[u8],
     last_ms: &mut u64,
@@ -241,19 +265,19 @@ pub(crate) fn decode_group(
 
 fn decode_hints(r: &mut Reader<'_>, follow: bool, last_ms: &mut u64) -> Option<Hints> {
     let mut hints = Hints::default();
-    let which = if follow { r.u8()? } else { 0 };
-    if which & !(HAS_KEY_HASH | HAS_PUBLISH_TIME | HAS_TIMES) != 0 {
+    let flags = if follow { r.u8()? } else { 0 };
+    if flags & !(HAS_KEY_HASH | HAS_PUBLISH_TIME | HAS_TIMES) != 0 {
         return None;
     }
-    if which & HAS_KEY_HASH != 0 {
+    if flags & HAS_KEY_HASH != 0 {
         hints.key_hash = r.u32()?;
     }
-    if which & HAS_PUBLISH_TIME != 0 {
-        let moved = r.varint()?;
-        let moved = (moved >> 1) ^ (moved & 1).wrapping_neg();
-        *last_ms = last_ms.wrapping_add(moved);
+    if flags & HAS_PUBLISH_TIME != 0 {
+        let delta = r.varint()?;
+        let delta = (delta >> 1) ^ (delta & 1).wrapping_neg();
+        *last_ms = last_ms.wrapping_add(delta);
     }
-    if which & HAS_TIMES != 0 {
+    if flags & HAS_TIMES != 0 {
         (hints.deliver_at_ms, hints.deadline_ms) = (r.u64()?, r.u64()?);
         if !hints.is_timed() {
             return None;
@@ -270,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_footer_group_says_where_each_entry_is_and_a_huge_count_is_refused() {
+    fn a_group_locates_its_entries_and_rejects_a_wrong_count() {
         let mut footer = FooterBuilder::default();
         let head = GroupHead {
             topic: 1,
@@ -319,7 +343,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn groups_survive_with_all_hints_within_the_bytes_reserved(
+        fn groups_round_trip_within_the_reserved_size(
             groups in prop::collection::vec(
                 prop::collection::vec((0..1u32 << 20, any::<u32>(), hints()), 1..20), 1..4,
             ),
@@ -327,13 +351,13 @@ mod tests {
             let mut footer = FooterBuilder::default();
             let head = GroupHead { topic: 1, ledger: 2, first_entry: 3, offset: 4096, count: 0, epoch: 5 };
             for group in &groups {
-                let most = footer.bytes_with(1, group.len());
+                let bound = footer.bytes_with(1, group.len());
                 footer.begin_group(&head);
                 for (bytes, messages, hints) in group {
                     footer.entry(*bytes, *messages, hints);
                 }
                 footer.end_group();
-                prop_assert!(footer.bytes_with(0, 0) <= most);
+                prop_assert!(footer.bytes_with(0, 0) <= bound);
             }
             let (mut rest, mut last_ms) = (Reader::new(&footer.groups), 0);
             for group in &groups {

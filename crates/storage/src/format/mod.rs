@@ -1,10 +1,10 @@
-//! What is on disk, byte by byte. Everything read is bounds-checked before use or allocation.
+//! The on-disk format. Everything read is bounds-checked before use or allocation.
 //!
-//! A segment file is a run of 4 KiB pages; all numbers are little endian.
+//! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
 //!
 //! ```text
 //! page 0            segment header
-//! page 1 ..         blocks, each a run of whole pages, one behind the other
+//! page 1 ..         consecutive blocks of whole pages
 //! then              the footer block, if the segment is sealed
 //! last page         the trailer: where the footer is, if the segment is sealed
 //! ```
@@ -20,16 +20,16 @@
 //! Block (a chain over all segments of a log):
 //! ```text
 //!  0 u32 magic "PBK1"                       48 u64 sequence number of the block, rising by 1
-//!  4 u32 crc32c of bytes 8..used            56 u64 last sequence known synced when it was made
+//!  4 u32 crc32c of bytes 8..used            56 u64 last sequence known to be synced
 //!  8 u16 kind: 1 commit, 2 footer           64 u64 next ledger id
 //! 10 u16 version, 3                         72 u32 crc of the block before (0 for the first)
 //! 12 u32 bytes used, header included        76 u32 page it starts at
 //! 16 u32 length in pages                    80 u32 number of sections
 //! 20 u32 epoch: count of opens              84 u32 zero
-//! 24 u128 identity of the log               88 ..  sections, then zeros to the page border
+//! 24 u128 identity of the log               88 ..  sections, then zeros to the page boundary
 //! 40 u64 segment number
 //! ```
-//! Segment number, page and epoch tell a stale block from a live one: a recycled segment has
+//! Segment number, page and epoch distinguish a stale block from a live one: a recycled segment has
 //! another number, and every open writes with a higher epoch than any block it saw.
 //!
 //! Section: `u32 kind, u32 bytes of payload, payload`. Payloads:
@@ -40,18 +40,18 @@
 //!  3 acked        u64 topic, u64 subscription, u64 ledger, u64 base, u32 count, u32 zero,
 //!                 count x (u32 first entry - base, u32 entries)
 //!  4 reset        u64 topic, u64 subscription, u64 1 if there is a position, u64 ledger, u64 entry
-//!  5 freed        n x u64 segment: will be used again once this block is synced
+//!  5 freed        n x u64 segment: reusable once this block is synced
 //!  6 checkpoint starts   u64 number
-//!  7 live segments       n x u64 segment: must be there (part of a checkpoint)
-//!  8 cursor       u64 topic, u64 subscription, u32 1 if it has a mark, u32 runs, u64 ledger, u64
-//!                 entry of the mark,
-//!                 runs x (u64 ledger, u64 first entry, u32 words, u32 zero, words x u64 bits)
+//!  7 live segments       n x u64 segment: must exist (part of a checkpoint)
+//!  8 cursor       u64 topic, u64 subscription, u32 1 if it has a mark, u32 bitmaps, u64 ledger,
+//!                 u64 entry of the mark,
+//!                 bitmaps x (u64 ledger, u64 first entry, u32 words, u32 zero, words x u64 bits)
 //!  9 checkpoint ends     u64 number
 //! 10 summary      (footer) u64 first sequence, u64 next segment, u32 crc before the first block,
 //!                 u32 blocks, u32 checkpoints started here, u32 ended here, their u64 numbers
 //! 11 group        (footer) u64 topic, u64 ledger, u64 first entry, u32 offset of the first stored
 //!                 entry, u32 count, u32 epoch, u32 zero, count x (varint bytes of properties and
-//!                 body, varint 2 x messages + 1 if hints follow; then u8 which: 1 u32 hash of
+//!                 body, varint 2 x messages + 1 if hints follow; then u8 flags: 1 u32 hash of
 //!                 the key, 2 zigzag varint publish time - that of the entry before in this
 //!                 footer, 4 u64 deliver-at, u64 deadline)
 //! 12 partial      u64 topic, u64 subscription, u64 ledger, u64 entry, u32 number of the first
@@ -65,7 +65,14 @@
 //!  4 u32 crc32c of 8..64   32 u32 page of the footer    44 u32 zero
 //!  8 u128 identity         36 u32 its pages             48 u64 its sequence number
 //! ```
+
+pub(crate) mod ack_set;
+pub(crate) mod builder;
+pub(crate) mod entry;
+pub(crate) mod footer;
+
 use crate::page::PAGE_BYTES;
+use crate::position::Position;
 
 pub(crate) const BLOCK_HEADER_BYTES: usize = 88;
 pub(crate) const SECTION_HEADER_BYTES: usize = 8;
@@ -97,7 +104,7 @@ pub(crate) mod section {
     pub(crate) const SEQUENCES: u32 = 13;
 }
 
-/// Pages that hold `bytes`.
+/// Returns the number of pages needed for `bytes`.
 pub(crate) fn pages(bytes: usize) -> usize {
     bytes.div_ceil(PAGE_BYTES)
 }
@@ -127,7 +134,7 @@ pub(crate) struct BlockHeader {
 }
 
 impl BlockHeader {
-    /// Writes the header into a block whose sections are in place; gives the checksum.
+    /// Writes the header of a block whose sections are in place, and returns the checksum.
     pub(crate) fn seal(&self, block: &mut [u8]) -> u32 {
         let used = self.used as usize;
         block[used..].fill(0);
@@ -151,8 +158,8 @@ impl BlockHeader {
         crc
     }
 
-    /// Reads the header at the start of `bytes`: `None` unless magic, version and lengths make
-    /// sense. The checksum is not looked at: the rest may not be there yet.
+    /// Decodes a header and validates its magic, version and lengths. The checksum is not verified,
+    /// because the rest of the block may not have been read.
     pub(crate) fn peek(bytes: &[u8]) -> Option<BlockHeader> {
         let mut r = Reader::new(bytes);
         if r.u32()? != BLOCK_MAGIC {
@@ -187,14 +194,14 @@ impl BlockHeader {
         (used >= BLOCK_HEADER_BYTES && header.pages as usize == pages(used)).then_some(header)
     }
 
-    /// Whether the checksum of a whole block is right.
+    /// Verifies the checksum of the whole block.
     pub(crate) fn is_intact(&self, block: &[u8]) -> bool {
         block
             .get(8..self.used as usize)
             .is_some_and(|bytes| crc_fast::crc32_iscsi(bytes) == self.crc)
     }
 
-    /// The sections of an intact block.
+    /// Returns the sections of an intact block.
     pub(crate) fn sections<'a>(&self, block: &'a [u8]) -> Sections<'a> {
         let bytes = block
             .get(BLOCK_HEADER_BYTES..self.used as usize)
@@ -211,12 +218,12 @@ impl BlockHeader {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Section<'a> {
     pub(crate) kind: u32,
-    /// Where the payload starts in the block.
+    /// Offset of the payload in the block.
     pub(crate) at: usize,
     pub(crate) payload: &'a [u8],
 }
 
-/// Walks the sections; an item of `None` means the block contradicts itself.
+/// An iterator over sections, which yields `None` for a malformed one.
 #[derive(Debug)]
 pub(crate) struct Sections<'a> {
     at: usize,
@@ -274,7 +281,7 @@ impl SegmentHeader {
         put_u32(page, 4, crc);
     }
 
-    /// The version an intact header says, whether this code can read it or not.
+    /// Returns the version of an intact header, even if it is unsupported.
     pub(crate) fn version(page: &[u8]) -> Option<u32> {
         let mut r = Reader::new(page.get(..SMALL_BYTES)?);
         if r.u32()? != SEGMENT_MAGIC || r.u32()? != crc_fast::crc32_iscsi(&page[8..SMALL_BYTES]) {
@@ -346,7 +353,7 @@ impl Trailer {
     }
 }
 
-/// Takes numbers and slices off the front of bytes; `None` where they end.
+/// A bounds-checked decoder. Its methods return `None` at the end of the input.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     pub(crate) rest: &'a [u8],
@@ -393,7 +400,12 @@ impl<'a> Reader<'a> {
         Some(u128::from_le_bytes(*bytes))
     }
 
-    /// A little-endian base-128 number.
+    pub(crate) fn position(&mut self) -> Option<Position> {
+        let (ledger, entry) = (self.u64()?, self.u64()?);
+        Some(Position { ledger, entry })
+    }
+
+    /// Reads an unsigned LEB128 number.
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
@@ -445,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_survive_the_varint() {
+    fn varints_round_trip() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::MAX >> 1, u64::MAX] {
             let mut bytes = Vec::new();
             push_varint(&mut bytes, value);
@@ -458,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_and_trailers_survive_and_one_flipped_bit_is_seen() {
+    fn headers_and_trailers_round_trip_and_a_flipped_bit_is_detected() {
         let mut page = [0u8; PAGE_BYTES];
         let header = SegmentHeader {
             log_id: 7,

@@ -1,156 +1,182 @@
-//! What the log knows of live entries without reading them: hints, sizes, sums, seek by time.
-use crate::block::Block;
+//! Queries that never read from disk: ordinals, positions, sizes, hints and sums.
+
+use std::ops::Range;
+
 use crate::entry::{EntryMeta, Hints, TopicSlot};
-use crate::index::Totals;
 use crate::log::Log;
-use crate::topic::Live;
+use crate::position::Position;
+use crate::topic::TopicState;
 
 impl Log {
-    /// Messages of a live entry.
+    /// Returns the first live ordinal, or [`Log::end`] if there is none.
+    #[must_use]
+    pub fn first(&self, slot: TopicSlot) -> u64 {
+        self.topics.get(slot).map_or(0, TopicState::first)
+    }
+
+    /// Returns the ordinal of the next entry to be appended.
+    #[must_use]
+    #[inline]
+    pub fn end(&self, slot: TopicSlot) -> u64 {
+        self.topics.get(slot).map_or(0, TopicState::end)
+    }
+
+    /// Returns the end of the entries that have reached the topic's durability and may be
+    /// dispatched.
+    #[must_use]
+    #[inline]
+    pub fn ready_end(&self, slot: TopicSlot) -> u64 {
+        match self.topics.get(slot) {
+            None => 0,
+            Some(topic) if !self.topics.durability(slot).is_stored() => topic.end(),
+            Some(topic) => topic.ready(),
+        }
+    }
+
+    /// Returns the position of a live entry.
+    #[must_use]
+    pub fn position(&self, slot: TopicSlot, ordinal: u64) -> Option<Position> {
+        let topic = self.topics.get(slot).filter(|it| it.contains(ordinal))?;
+        topic.ledgers().position(ordinal)
+    }
+
+    /// Returns the ordinal of the live entry at `position`.
+    #[must_use]
+    #[inline(always)]
+    pub fn ordinal(&self, slot: TopicSlot, position: Position) -> Option<u64> {
+        let topic = self.topics.get(slot)?;
+        let ordinal = topic.ledgers().ordinal(position, topic.end());
+        ordinal.filter(|&ordinal| ordinal >= topic.first())
+    }
+
+    /// Returns the live ordinals among `entries` (at least 1) consecutive entries of one ledger.
+    #[must_use]
+    pub fn ordinals(&self, slot: TopicSlot, first: Position, entries: u32) -> Range<u64> {
+        self.topics.get(slot).map_or(0..0, |it| {
+            it.ledgers().ordinals(first, entries, it.first(), it.end())
+        })
+    }
+
+    /// Returns the first live ordinal after `position`, which need not exist, or [`Log::end`]. A
+    /// cursor with this mark-delete position resumes there.
+    #[must_use]
+    pub fn ordinal_after(&self, slot: TopicSlot, position: Position) -> u64 {
+        let topic = self.topics.get(slot);
+        topic.map_or(0, |it| it.ordinal_after(position))
+    }
+
+    /// Returns the first live ordinal at or after `position`, or [`Log::end`].
+    #[must_use]
+    pub fn ordinal_at_or_after(&self, slot: TopicSlot, position: Position) -> u64 {
+        self.topics.get(slot).map_or(0, |it| {
+            it.ledgers()
+                .ordinal_at_or_after(position, it.first(), it.end())
+        })
+    }
+
+    /// Returns the position before `ordinal`, even if it is trimmed: the mark-delete position of a
+    /// cursor that starts there. Returns `None` if no such entry was appended or recovered.
+    #[must_use]
+    pub fn position_before(&self, slot: TopicSlot, ordinal: u64) -> Option<Position> {
+        self.topics.get(slot)?.ledgers().before(ordinal)
+    }
+
+    /// Returns the position of the last entry that was appended or recovered.
+    #[must_use]
+    pub fn last_position(&self, slot: TopicSlot) -> Option<Position> {
+        let topic = self.topics.get(slot)?;
+        topic.ledgers().position(topic.end().checked_sub(1)?)
+    }
+
+    /// Returns the highest sequence among a producer's numbered entries, including trimmed ones.
+    #[must_use]
+    pub fn last_sequence(&self, slot: TopicSlot, producer: u64) -> Option<u64> {
+        self.topics.get(slot)?.sequences().last(producer)
+    }
+
+    /// Returns the number of messages in a live entry.
     #[must_use]
     pub fn messages(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
-        let live = self.live(slot)?;
-        match live.index.get(ordinal) {
-            Some(spot) => Some(spot.messages),
-            None => live.meta(ordinal).map(|meta| meta.messages),
+        let topic = self.topics.get(slot)?;
+        match topic.index().get(ordinal) {
+            Some(location) => Some(location.messages),
+            None => topic.meta(ordinal).map(|meta| meta.messages),
         }
     }
 
-    /// Length of a live entry's properties and body, in bytes.
+    /// Returns the size of a live entry's properties and body.
     #[must_use]
     pub fn bytes(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
-        let live = self.live(slot)?;
-        match live.index.get(ordinal) {
-            Some(spot) => Some(spot.bytes),
-            None => live.meta(ordinal).map(EntryMeta::payload_bytes),
+        let topic = self.topics.get(slot)?;
+        match topic.index().get(ordinal) {
+            Some(location) => Some(location.bytes),
+            None => topic.meta(ordinal).map(EntryMeta::payload_bytes),
         }
     }
 
-    /// Hints of a live entry (rule D28), in memory or not. Logarithmic in the topic's entries with
-    /// times, or in its blocks for a memory topic.
+    /// Returns the hints of a live entry, in logarithmic time.
     #[must_use]
     pub fn hints(&self, slot: TopicSlot, ordinal: u64) -> Option<Hints> {
-        let live = self
-            .live(slot)
-            .filter(|live| (live.first..live.end).contains(&ordinal))?;
-        match live.index.hints(ordinal) {
-            Some(hints) => Some(hints),
-            None => live.meta(ordinal).map(EntryMeta::hints),
-        }
+        let topic = self.topics.get(slot).filter(|it| it.contains(ordinal))?;
+        let indexed = topic.index().hints(ordinal);
+        indexed.or_else(|| topic.meta(ordinal).map(EntryMeta::hints))
     }
 
-    /// Live entries that have a deliver-at or a deadline, in order, with their hints: what a topic's
-    /// timers are made of again. Reads nothing. Durable topics: looks at those entries only; memory
-    /// topics: walks all of them, whose number the memory bounds.
+    /// Returns when an entry was appended, in monotonic nanoseconds, if it has stayed in memory.
+    #[must_use]
+    pub fn appended_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
+        Some(self.topics.get(slot)?.meta(ordinal)?.appended_ns).filter(|&ns| ns > 0)
+    }
+
+    /// Returns the live entries that have a delivery time or deadline, in order, for rebuilding
+    /// timers. Scans all entries of a memory topic, but only these of a durable one.
     #[must_use]
     pub fn timed(&self, slot: TopicSlot) -> Vec<(u64, Hints)> {
-        let Some(live) = self.live(slot) else {
+        let Some(topic) = self.topics.get(slot) else {
             return Vec::new();
         };
-        if self.topics[slot.0 as usize].durability.is_stored() {
-            let timed = live.index.timed();
-            return timed
-                .filter_map(|ordinal| Some((ordinal, live.index.hints(ordinal)?)))
-                .collect();
+        if self.topics.durability(slot).is_stored() {
+            let with_hints = |ordinal| Some((ordinal, topic.index().hints(ordinal)?));
+            return topic.index().timed().filter_map(with_hints).collect();
         }
-        let entries = live
-            .memory_blocks()
-            .flat_map(|(first, block)| (first..).zip(block.metas().iter().map(EntryMeta::hints)));
-        entries
-            .filter(|(ordinal, hints)| *ordinal >= live.first && hints.is_timed())
-            .collect()
+        let entries = topic.metas().map(|(ordinal, meta)| (ordinal, meta.hints()));
+        entries.filter(|(_, hints)| hints.is_timed()).collect()
     }
 
-    /// Messages in live entries from `ordinal` on. Walks 512 entries at most.
+    /// Returns the number of messages in the live entries from `ordinal` on. Scans at most 512
+    /// entries.
     #[must_use]
     pub fn backlog_messages(&self, slot: TopicSlot, ordinal: u64) -> u64 {
-        self.totals_from(slot, ordinal).messages
+        self.topics.totals_from(slot, ordinal).messages
     }
 
-    /// Bytes of properties and bodies of live entries from `ordinal` on. Walks 512 entries at most.
+    /// Returns the payload bytes of the live entries from `ordinal` on. Scans at most 512 entries.
     #[must_use]
     pub fn bytes_from(&self, slot: TopicSlot, ordinal: u64) -> u64 {
-        self.totals_from(slot, ordinal).bytes
+        self.topics.totals_from(slot, ordinal).bytes
     }
 
-    /// Messages, and bytes of properties and bodies, appended to a topic in this run; both only rise.
+    /// Returns the messages and payload bytes appended to a topic since the log was opened.
     #[must_use]
     pub fn appended(&self, slot: TopicSlot) -> (u64, u64) {
-        let totals = self.live(slot).map(|live| live.totals);
+        let totals = self.topics.get(slot).map(TopicState::totals);
         totals.map_or((0, 0), |totals| (totals.messages, totals.bytes))
     }
 
-    fn totals_from(&self, slot: TopicSlot, ordinal: u64) -> Totals {
-        let Some(live) = self.live(slot) else {
-            return Totals::default();
-        };
-        let ordinal = ordinal.max(live.first);
-        if !self.topics[slot.0 as usize].durability.is_stored() {
-            live.memory_totals_from(ordinal)
-        } else {
-            live.index.totals_from(ordinal)
-        }
-    }
-
-    /// The first live entry, in the order of positions, that was published at `publish_ms` or
-    /// later, else the end (rule D135; publish times may be disordered).
+    /// Returns the first live ordinal published at or after `publish_ms`, or [`Log::end`]. Publish
+    /// times may be out of order.
     ///
-    /// Reads nothing. Durable topics: one number per 256 entries, then 512 entries at most.
-    /// Memory topics: walks the entries, whose number the memory bounds.
+    /// A memory topic is scanned. A durable one costs one comparison per 256 entries and a scan of
+    /// at most 512.
     #[must_use]
     pub fn first_published_since(&self, slot: TopicSlot, publish_ms: u64) -> u64 {
-        let Some(live) = self.live(slot) else {
+        let Some(topic) = self.topics.get(slot) else {
             return 0;
         };
-        if !self.topics[slot.0 as usize].durability.is_stored() {
-            live.memory_published_since(publish_ms)
-        } else {
-            live.index.first_published_since(publish_ms)
+        if self.topics.durability(slot).is_stored() {
+            return topic.index().first_published_since(publish_ms);
         }
-    }
-}
-
-impl Live {
-    /// The blocks of a memory topic with the ordinals they start at; the open one is the last.
-    fn memory_blocks(&self) -> impl Iterator<Item = (u64, &Block)> {
-        let frozen = self.blocks.iter().map(|block| (block.first, &*block.block));
-        frozen.chain(
-            self.shell
-                .is_some()
-                .then_some((self.open_first, &self.open)),
-        )
-    }
-
-    fn memory_totals_from(&self, ordinal: u64) -> Totals {
-        if ordinal >= self.end {
-            return Totals::default();
-        }
-        let (first, block, after) = match self.block_index(ordinal) {
-            Some(index) => {
-                let after = match self.blocks.get(index + 1) {
-                    Some(next) => next.before,
-                    None if self.open.is_empty() => self.totals,
-                    None => self.open_before,
-                };
-                (self.blocks[index].first, &*self.blocks[index].block, after)
-            }
-            None => (self.open_first, &self.open, self.totals),
-        };
-        let mut totals = self.totals - after;
-        for meta in &block.metas()[(ordinal - first) as usize..] {
-            totals.count(meta.messages, meta.payload_bytes());
-        }
-        totals
-    }
-
-    fn memory_published_since(&self, publish_ms: u64) -> u64 {
-        for (first, block) in self.memory_blocks() {
-            let skip = self.first.saturating_sub(first);
-            let mut live = (first..).zip(block.metas()).skip(skip as usize);
-            if let Some((found, _)) = live.find(|(_, meta)| meta.publish_ms >= publish_ms) {
-                return found;
-            }
-        }
-        self.end
+        let found = topic.metas().find(|(_, it)| it.publish_ms >= publish_ms);
+        found.map_or(topic.end(), |(ordinal, _)| ordinal)
     }
 }

@@ -1,13 +1,15 @@
-//! Tells which entries are in the newest segments, where keeping them pins little disk space.
+//! Finds the entries in the newest segments, where retaining them pins little disk space.
+
 use std::ops::Range;
 
 use crate::entry::TopicSlot;
-use crate::index::Spot;
 use crate::log::Log;
 use crate::op::SegmentId;
-use crate::segments::SegmentState;
+use crate::segment::table::SegmentSlot;
+use crate::topic::index::Location;
 
-/// The active segment and the newest sealed one. While no segment can be created, only the active one.
+/// The active segment and the newest sealed one. While no segment can be created, only the active
+/// one.
 #[derive(Debug, Default)]
 pub struct RecentSegments {
     /// The active segment at the last refresh, and whether the disk was full.
@@ -21,18 +23,12 @@ impl RecentSegments {
         let Some(store) = &log.store else {
             return false;
         };
-        let active = store.active.as_ref();
-        let state = (
-            active.map(|it| store.segments.get(it.slot).id),
-            store.no_space,
-        );
+        let (segments, full) = (store.segments(), store.is_out_of_space());
+        let state = (segments.active().map(|slot| segments.id(slot)), full);
         if self.seen.replace(state) == Some(state) {
             return false;
         }
-        self.sealed = (store.segments.iter())
-            .filter(|(_, it)| it.state == SegmentState::Sealed && !store.no_space)
-            .max_by_key(|(_, it)| it.last_seq)
-            .map(|(_, it)| it.id);
+        self.sealed = segments.newest_sealed().filter(|_| !full);
         true
     }
 
@@ -54,14 +50,12 @@ impl RecentSegments {
     }
 
     fn contains(&self, log: &Log, slot: TopicSlot, ordinal: u64) -> bool {
-        let spot = log.live(slot).and_then(|live| live.index.get(ordinal));
-        let (Some(spot), Some(store)) = (spot, &log.store) else {
+        let location = log.topics.get(slot).and_then(|it| it.index().get(ordinal));
+        let (Some(&Location { segment, .. }), Some(store)) = (location, &log.store) else {
             return false;
         };
-        if spot.segment == Spot::PENDING {
-            return true;
-        }
-        let segment = store.segments.get(spot.segment);
-        segment.state == SegmentState::Active || Some(segment.id) == self.sealed
+        segment == SegmentSlot::PENDING
+            || Some(segment) == store.segments().active()
+            || Some(store.segments().id(segment)) == self.sealed
     }
 }

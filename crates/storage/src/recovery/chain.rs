@@ -1,65 +1,65 @@
-//! All segment files of a log together: their order, where the chain ends, what is missing.
+//! Orders the segment files, finds the end of the block chain and detects missing segments.
 //!
-//! The rule (DESIGN 6): let S be the highest "synced through" mark of any intact block. A bad or
-//! missing block with a sequence of at most S was promised: damage. Above S it is the torn end of
-//! an unsynced commit, and is cut with all that follows.
+//! Let S be the highest `synced_through` of any intact block. A bad or missing block with a
+//! sequence number up to S is damage. Above S it is the torn tail of an unsynced commit, and is
+//! discarded with everything after it.
+
 use std::collections::BTreeSet;
 
 use crate::format::{BlockHeader, Reader, SegmentHeader, VERSION, section};
 use crate::op::SegmentId;
 use crate::page::PAGE_BYTES;
-use crate::recover::{RecoverError, SegmentInfo};
-use crate::scan::{ReadAt, SegmentScan, Window, read_footer, scan_blocks};
+use crate::recovery::scan::{ReadAt, Record, SegmentScan, Window, read_footer, scan_blocks};
+use crate::recovery::{RecoverError, SegmentInfo};
 
-/// A segment file and what is in it.
+/// A segment file and its contents.
 #[derive(Debug)]
-pub(crate) struct File {
+pub(crate) struct ScannedFile {
     pub(crate) info: SegmentInfo,
-    /// `None` if the file has no good header and nothing of this life in it.
+    /// `None` if the file has no valid header for its id, and therefore no blocks.
     pub(crate) header: Option<SegmentHeader>,
     pub(crate) scan: SegmentScan,
 }
 
 /// The files in the order of their blocks; those without blocks last.
 #[derive(Debug)]
-pub(crate) struct Files {
-    pub(crate) list: Vec<File>,
+pub(crate) struct ScannedFiles {
+    pub(crate) list: Vec<ScannedFile>,
     /// Identity of the log, if a file has one.
     pub(crate) log_id: Option<u128>,
 }
 
-/// Where the chain ends.
+/// The end of the block chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
-    /// Files of the list that belong to the chain; others have no blocks, or lose them.
+pub(crate) struct ChainEnd {
+    /// The number of leading files in the chain. Blocks in the others are discarded.
     pub(crate) files: usize,
-    /// Highest mark of what was synced.
+    /// The highest `synced_through` of any block.
     pub(crate) synced: u64,
 }
 
-/// Which files' content counts.
+/// The records to replay and the segments to skip.
 #[derive(Debug, Default)]
-pub(crate) struct Needed {
-    /// First file (of the list) whose records count: where the last complete checkpoint starts.
+pub(crate) struct ReplayPlan {
+    /// Index of the file in which the last complete checkpoint starts.
     pub(crate) records_from: usize,
     /// Sequence of the block that checkpoint starts in; 0 if there is none.
     pub(crate) floor_seq: u64,
     /// Number of that checkpoint.
     pub(crate) checkpoint: u64,
-    /// Highest number of a checkpoint that was started, complete or not: never used again, or the
-    /// end of a later one would be taken for the end of this.
+    /// The highest checkpoint number started. Reusing it could match a later end to this start.
     pub(crate) last_started: u64,
-    /// Segments whose blocks are all consumed; their files wait to be used again.
+    /// Segments that were freed but not yet recycled.
     pub(crate) freed: BTreeSet<u64>,
-    /// Missing ones that were accepted as lost.
+    /// Missing segments that were accepted as lost.
     pub(crate) lost: Vec<SegmentId>,
 }
 
-impl Files {
-    fn scan(infos: &[SegmentInfo], read: &mut ReadAt<'_>) -> Result<Files, RecoverError> {
+impl ScannedFiles {
+    fn scan(infos: &[SegmentInfo], read: &mut ReadAt<'_>) -> Result<ScannedFiles, RecoverError> {
         let mut infos = infos.to_vec();
         infos.sort_by_key(|info| info.id);
-        let mut files = Files {
+        let mut files = ScannedFiles {
             list: Vec::new(),
             log_id: None,
         };
@@ -67,7 +67,8 @@ impl Files {
             let mut window = Window::new(read, info);
             let page = window.get(0, PAGE_BYTES)?;
             let header = SegmentHeader::decode(page);
-            // A header is one sector: there, or not; a file shorter than a page was never ready.
+            // A header fits one sector, so it cannot be torn. A file shorter than a page was never
+            // ready.
             let empty = info.bytes < PAGE_BYTES as u64 || page.iter().all(|&byte| byte == 0);
             if header.is_none()
                 && let Some(found) = SegmentHeader::version(page)
@@ -93,9 +94,9 @@ impl Files {
                     });
                 }
             }
-            // A file renamed but not yet given its new header holds nothing of its new life.
+            // A file that was renamed but still has its old header counts as empty.
             let header = header.filter(|header| header.segment == info.id.0);
-            files.list.push(File {
+            files.list.push(ScannedFile {
                 info,
                 header,
                 scan: SegmentScan::default(),
@@ -107,20 +108,20 @@ impl Files {
         Ok(files)
     }
 
-    /// All that is read before a log can be built.
+    /// Reads everything that is needed to rebuild the log.
     pub(crate) fn open(
         infos: &[SegmentInfo],
         read: &mut ReadAt<'_>,
         accept_loss: bool,
-    ) -> Result<(Files, End, Needed), RecoverError> {
-        let mut files = Files::scan(infos, read)?;
+    ) -> Result<(ScannedFiles, ChainEnd, ReplayPlan), RecoverError> {
+        let mut files = ScannedFiles::scan(infos, read)?;
         files.order();
         let synced = files.synced_through();
-        files.distrust_footers(read, synced)?;
+        files.rescan_unsynced(read, synced)?;
         files.order();
         let end = files.find_end(synced)?;
-        let needed = files.find_records(read, end, accept_loss)?;
-        Ok((files, end, needed))
+        let plan = files.find_records(read, end, accept_loss)?;
+        Ok((files, end, plan))
     }
 
     fn order(&mut self) {
@@ -128,7 +129,7 @@ impl Files {
             .sort_by_key(|file| (file.scan.order(), file.info.id));
     }
 
-    /// Highest mark; footers that it does not cover must not be trusted.
+    /// Returns the last block known to be synced. Footers after it cannot be trusted.
     fn synced_through(&self) -> u64 {
         self.list
             .iter()
@@ -137,9 +138,8 @@ impl Files {
             .unwrap_or(0)
     }
 
-    /// A footer that is not known to be synced may stand before a block that is torn: its segment is
-    /// read block by block.
-    fn distrust_footers(&mut self, read: &mut ReadAt<'_>, synced: u64) -> Result<(), RecoverError> {
+    /// Scans the segments whose footer may be unsynced, because it could describe a torn block.
+    fn rescan_unsynced(&mut self, read: &mut ReadAt<'_>, synced: u64) -> Result<(), RecoverError> {
         for file in &mut self.list {
             if let Some(header) = file.header
                 && file.scan.by_footer
@@ -151,18 +151,18 @@ impl Files {
         Ok(())
     }
 
-    /// Follows the chain over the files. `Err` if something promised is not there.
-    fn find_end(&self, synced: u64) -> Result<End, RecoverError> {
+    /// Follows the chain across the files. Fails if a synced block is damaged or missing.
+    fn find_end(&self, synced: u64) -> Result<ChainEnd, RecoverError> {
         let with_blocks = self
             .list
             .iter()
             .take_while(|file| file.scan.has_blocks())
             .count();
-        let mut last: Option<&File> = None;
+        let mut last: Option<&ScannedFile> = None;
         for (index, file) in self.list[..with_blocks].iter().enumerate() {
             let next = last.and_then(|last| Some((last.scan.sealed.as_ref()?, last.scan.last?)));
             let Some(first) = file.scan.first else {
-                // Its first block is bad; behind a known predecessor its number is known too.
+                // The first block is bad, but its sequence number may follow from its predecessor.
                 let seq = match (last, next) {
                     (None, _) => 1,
                     (Some(_), Some((sealed, end))) if sealed.next_segment == file.info.id.0 => {
@@ -173,7 +173,7 @@ impl Files {
                 if synced >= seq {
                     return Err(file.damaged("its first block is bad and was known to be synced"));
                 }
-                return Ok(End {
+                return Ok(ChainEnd {
                     files: index,
                     synced,
                 });
@@ -182,11 +182,11 @@ impl Files {
                 && sealed.next_segment != file.info.id.0
                 && let Some(empty) = self.without_blocks(sealed.next_segment)
             {
-                // The successor lost all its blocks, so this file's are behind a tear as well.
+                // The successor lost all its blocks, so this file's are past the torn tail.
                 if synced > end.seq {
-                    return Err(empty.damaged("its blocks are gone and were known to be synced"));
+                    return Err(empty.damaged("its blocks are missing and were known to be synced"));
                 }
-                return Ok(End {
+                return Ok(ChainEnd {
                     files: index,
                     synced,
                 });
@@ -209,39 +209,39 @@ impl Files {
                          intact",
                     ));
                 }
-                return Ok(End {
+                return Ok(ChainEnd {
                     files: index + 1,
                     synced,
                 });
             }
         }
-        Ok(End {
+        Ok(ChainEnd {
             files: with_blocks,
             synced,
         })
     }
 
-    /// The file of this number, if it has a good header and no block.
-    fn without_blocks(&self, id: u64) -> Option<&File> {
+    /// Returns the file with this id if it has a valid header and no blocks.
+    fn without_blocks(&self, id: u64) -> Option<&ScannedFile> {
         self.list
             .iter()
             .find(|file| file.info.id.0 == id && file.header.is_some() && !file.scan.has_blocks())
     }
 
-    /// Finds the last complete checkpoint, reads the records since, and compares the files with
-    /// the segments that must be there.
+    /// Finds the last complete checkpoint, reads the records since, and checks that all required
+    /// segments exist.
     fn find_records(
         &mut self,
         read: &mut ReadAt<'_>,
-        end: End,
+        end: ChainEnd,
         accept_loss: bool,
-    ) -> Result<Needed, RecoverError> {
-        let mut needed = Needed::default();
+    ) -> Result<ReplayPlan, RecoverError> {
+        let mut plan = ReplayPlan::default();
         let chain = &self.list[..end.files];
         let starts = chain
             .iter()
             .flat_map(|file| file.scan.starts.iter().copied());
-        needed.last_started = starts.max().unwrap_or(0);
+        plan.last_started = starts.max().unwrap_or(0);
         let last = chain
             .iter()
             .flat_map(|file| file.scan.ends.iter().copied())
@@ -251,16 +251,16 @@ impl Files {
                 .iter()
                 .rposition(|file| file.scan.starts.contains(&number))
         {
-            needed.records_from = from;
-            needed.checkpoint = number;
+            plan.records_from = from;
+            plan.checkpoint = number;
         }
-        for index in needed.records_from..end.files {
+        for index in plan.records_from..end.files {
             self.list[index].read_records(read)?;
         }
         let chain = &self.list[..end.files];
-        let from = needed.records_from;
-        if needed.checkpoint != 0 {
-            needed.floor_seq = chain[from].start_of(needed.checkpoint).unwrap_or(0);
+        let from = plan.records_from;
+        if plan.checkpoint != 0 {
+            plan.floor_seq = chain[from].start_of(plan.checkpoint).unwrap_or(0);
         }
         let mut missing = BTreeSet::new();
         for pair in chain[from.min(chain.len())..].windows(2) {
@@ -272,38 +272,38 @@ impl Files {
         }
         self.find_next_missing(end, &mut missing);
         let chain = &self.list[..end.files];
-        if needed.checkpoint == 0
+        if plan.checkpoint == 0
             && let Some(first) = chain.first().and_then(|file| file.scan.first)
             && first.seq != 1
         {
             missing.insert(0);
         }
-        let (live, freed) = segment_records(&chain[from.min(chain.len())..], needed.floor_seq);
+        let (live, freed) = segment_records(&chain[from.min(chain.len())..], plan.floor_seq);
         let here: BTreeSet<u64> = chain.iter().map(|file| file.info.id.0).collect();
         missing.extend(live.difference(&freed).filter(|id| !here.contains(id)));
-        needed.freed = chain[..from]
+        plan.freed = chain[..from]
             .iter()
             .map(|file| file.info.id.0)
             .filter(|id| !live.contains(id))
             .chain(freed)
             .collect();
-        needed.lost = missing.into_iter().map(SegmentId).collect();
-        if !needed.lost.is_empty() && !accept_loss {
+        plan.lost = missing.into_iter().map(SegmentId).collect();
+        if !plan.lost.is_empty() && !accept_loss {
             return Err(RecoverError::Missing {
-                segments: needed.lost,
+                segments: plan.lost,
             });
         }
-        Ok(needed)
+        Ok(plan)
     }
 
-    /// A sealed last segment names its successor, whose header was synced before: it must be there,
-    /// or what was written to it is lost.
-    fn find_next_missing(&self, end: End, missing: &mut BTreeSet<u64>) {
+    /// Checks for the successor of a sealed last segment. Its header was synced before the seal, so
+    /// its absence means data loss.
+    fn find_next_missing(&self, end: ChainEnd, missing: &mut BTreeSet<u64>) {
         if let Some(last) = self.list[..end.files].last()
             && let Some(sealed) = &last.scan.sealed
         {
             let is_ready =
-                |file: &File| file.info.id.0 == sealed.next_segment && file.header.is_some();
+                |file: &ScannedFile| file.info.id.0 == sealed.next_segment && file.header.is_some();
             if !self.list.iter().any(is_ready) {
                 missing.insert(sealed.next_segment);
             }
@@ -311,7 +311,7 @@ impl Files {
     }
 }
 
-impl File {
+impl ScannedFile {
     fn read_blocks(
         &mut self,
         log_id: Option<u128>,
@@ -326,7 +326,7 @@ impl File {
             }
             return Ok(());
         }
-        // Without a header the file is taken for empty, unless blocks of its life are in it.
+        // A file without a header is empty, unless it has blocks with its id.
         let page = PAGE_BYTES as u64;
         let bytes = self
             .info
@@ -336,7 +336,7 @@ impl File {
         if bytes < 4 * page {
             return Ok(());
         }
-        // If no other file knows the log, its own first block does.
+        // If no other file has the log id, take it from the first block.
         let own = BlockHeader::peek(window.get(page, PAGE_BYTES)?).map(|first| first.log_id);
         let Some(log_id) = log_id.or(own) else {
             return Ok(());
@@ -352,13 +352,13 @@ impl File {
                 segment: self.info.id,
                 offset: 0,
                 ledgers: Vec::new(),
-                why: "its header is bad and there are blocks behind it".into(),
+                why: "its header is bad and blocks follow it".into(),
             });
         }
         Ok(())
     }
 
-    /// Walks the blocks of a segment that was taken from its footer.
+    /// Scans the blocks of a segment of which only the footer was read.
     pub(crate) fn read_records(&mut self, read: &mut ReadAt<'_>) -> Result<(), RecoverError> {
         let Some(header) = self.header.filter(|_| self.scan.by_footer) else {
             return Ok(());
@@ -375,7 +375,7 @@ impl File {
 
     fn start_of(&self, number: u64) -> Option<u64> {
         let mut records = self.scan.records.iter();
-        let starts = |record: &&crate::scan::Record| {
+        let starts = |record: &&Record| {
             record.kind == section::CHECKPOINT_START
                 && Reader::new(&record.payload).u64() == Some(number)
         };
@@ -392,8 +392,8 @@ impl File {
     }
 }
 
-/// Segments that the checkpoint at `floor_seq` says are live, and those freed since.
-fn segment_records(chain: &[File], floor_seq: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
+/// Returns the segments that are live in the checkpoint at `floor_seq`, and those freed since.
+fn segment_records(chain: &[ScannedFile], floor_seq: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
     let (mut live, mut freed) = (BTreeSet::new(), BTreeSet::new());
     let mut listing = false;
     let records = chain.iter().flat_map(|file| &file.scan.records);
@@ -405,7 +405,7 @@ fn segment_records(chain: &[File], floor_seq: u64) -> (BTreeSet<u64>, BTreeSet<u
                 .filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?)))
         };
         match record.kind {
-            // Only the first list counts: that of the complete one.
+            // Later lists belong to incomplete checkpoints.
             section::CHECKPOINT_START => listing = record.seq == floor_seq,
             section::CHECKPOINT_END => listing = false,
             section::LIVE_SEGMENTS if listing => live.extend(ids()),

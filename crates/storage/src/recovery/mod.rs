@@ -1,37 +1,22 @@
-//! Opening a log.
-use std::collections::BTreeMap;
+//! Rebuilds the state of a log from its segment files, without modifying them.
 
-use crate::cursor::{CursorState, Image};
-use crate::entry::{SubKey, TopicKey};
-use crate::files::Files;
-use crate::index::Index;
-use crate::log::Log;
+pub(crate) mod chain;
+pub(crate) mod rebuild;
+mod replay;
+pub(crate) mod scan;
+
 use crate::op::{DiskError, SegmentId};
-use crate::opened::Opened;
-use crate::options::Options;
-use crate::position::LedgerList;
-use crate::scan::ReadAt;
-use crate::sequences::Sequences;
-
-/// Entries and cursors of a topic that was found in the log and is not open yet.
-#[derive(Debug, Default)]
-pub(crate) struct RecoveredTopic {
-    pub(crate) ledgers: LedgerList,
-    pub(crate) index: Index,
-    pub(crate) cursors: BTreeMap<SubKey, Image>,
-    pub(crate) sequences: Sequences,
-}
 
 /// A segment file found in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Number from the file's name.
+    /// The id in the file's name.
     pub id: SegmentId,
     /// Length of the file in bytes.
     pub bytes: u64,
 }
 
-/// Something the shell must do to the files, in the order given, before the first turn.
+/// A change that the caller must apply to the files before the first turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// Write zeros over a range of whole pages, and sync the file.
@@ -43,29 +28,13 @@ pub enum Repair {
         /// Bytes, a multiple of 4 KiB.
         bytes: u64,
     },
-    /// `fdatasync` the file: what was accepted may only be in the page cache.
+    /// Sync the file, because accepted blocks may only be in the page cache.
     Sync(SegmentId),
     /// Remove the file and sync the directory: it holds nothing and cannot be used.
     Unlink(SegmentId),
 }
 
-/// A log that was opened.
-#[derive(Debug)]
-pub struct Recovered {
-    /// The log, ready for `open_topic`.
-    pub log: Log,
-    /// What the shell must carry out first, in order. If it is interrupted, recovering again
-    /// comes to the same result.
-    pub repairs: Vec<Repair>,
-    /// Ack state of each subscription that has one.
-    pub cursors: Vec<CursorState>,
-    /// Topics with stored entries or cursors.
-    pub topics: Vec<TopicKey>,
-    /// What was found.
-    pub report: RecoverReport,
-}
-
-/// What recovery found, for people.
+/// A summary of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoverReport {
     /// Segments with blocks.
@@ -80,22 +49,22 @@ pub struct RecoverReport {
     pub entries: u64,
     /// Ledgers with entries.
     pub ledgers: u64,
-    /// Torn end that was cut: segment and byte offset.
+    /// Segment and byte offset of the torn tail that was discarded.
     pub torn: Option<(SegmentId, u64)>,
     /// Segments with live entries that are missing and were accepted as lost.
     pub lost_segments: Vec<SegmentId>,
-    /// True if the last stop was orderly.
+    /// True if the last shutdown was clean.
     pub clean: bool,
-    /// Sequence of the last block, 0 if there is none. What is recovered is on disk, repairs done.
+    /// Sequence number of the last block, or 0. It is durable once the repairs are applied.
     pub end: u64,
-    /// Sequence that the log is known to have reached, if that is more and was accepted as lost.
+    /// The later block that the log had reached, if that loss was accepted.
     pub reached: Option<u64>,
 }
 
-/// Why a log could not be opened. Nothing was changed.
+/// An error from opening a log. No file was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
-    /// Something that was promised is damaged.
+    /// Synced data is damaged.
     #[error(
         "{segment} is damaged at byte {offset}: {why} (ledgers {ledgers:?}); put an intact copy of the \
          directory in its place"
@@ -107,20 +76,20 @@ pub enum RecoverError {
         offset: u64,
         /// Ledgers in the segment, those of the bad block first if they are known.
         ledgers: Vec<u64>,
-        /// What is wrong.
+        /// A description of the damage.
         why: String,
     },
-    /// Segments with live entries are not there.
+    /// Segments with live entries are missing.
     #[error(
         "segments with live entries are missing: {}; put them back, or open with accept_loss and lose \
          what they held",
         names(segments)
     )]
     Missing {
-        /// Their numbers.
+        /// Their ids.
         segments: Vec<SegmentId>,
     },
-    /// The log ends before a place that it is known to have reached.
+    /// The log ends before a block that was synced.
     #[error(
         "the log ends at block {found} and was at block {reached} when the engine was last opened or \
          closed: files were cut or removed since; put them back from a copy, or see what is left \
@@ -140,12 +109,12 @@ pub enum RecoverError {
     Foreign {
         /// File.
         segment: SegmentId,
-        /// Identity it carries.
+        /// The log id in this file.
         found: u128,
-        /// Identity of the others.
+        /// The log id in the other files.
         expected: u128,
     },
-    /// A file has the name of a segment and is none.
+    /// A file is named like a segment but is not one.
     #[error("{segment} is not a segment of a log: move it out of the directory")]
     NotASegment {
         /// File.
@@ -159,9 +128,9 @@ pub enum RecoverError {
     Version {
         /// File.
         segment: SegmentId,
-        /// Format it has.
+        /// The format version of the file.
         found: u32,
-        /// Format of this version.
+        /// The supported format version.
         expected: u32,
     },
     /// A file could not be read.
@@ -173,10 +142,10 @@ pub enum RecoverError {
         segment: SegmentId,
         /// Byte offset.
         offset: u64,
-        /// The kernel's answer.
+        /// The I/O error.
         error: DiskError,
     },
-    /// The options contradict each other; the text says which.
+    /// The options are invalid.
     #[error("bad options: {0}")]
     Options(String),
 }
@@ -184,25 +153,4 @@ pub enum RecoverError {
 fn names(segments: &[SegmentId]) -> String {
     let names: Vec<String> = segments.iter().map(SegmentId::to_string).collect();
     names.join(", ")
-}
-
-impl Log {
-    /// Opens a log from its segment files, or makes a new one if there are none.
-    ///
-    /// Reads only; what must be changed comes back as [`Repair`]s. `read` fills the slice from an
-    /// offset and gives the bytes read, 0 at the end of the file; it should read with O_DIRECT
-    /// where it can, because after a failed sync the page cache tells lies (`spec/runtime.md`
-    /// 3.10). Torn ends of unsynced commits are cut; damage to what was promised is an error.
-    ///
-    /// # Errors
-    /// [`RecoverError`]; nothing was changed.
-    pub fn recover(
-        options: Options,
-        segments: &[SegmentInfo],
-        read: &mut ReadAt<'_>,
-    ) -> Result<Recovered, RecoverError> {
-        options.check().map_err(RecoverError::Options)?;
-        let (files, end, needed) = Files::open(segments, read, options.accept_loss)?;
-        Opened::open(options, files, end, needed)
-    }
 }

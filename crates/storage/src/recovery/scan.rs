@@ -1,24 +1,26 @@
-//! Reads one segment: by its footer, or block by block. Trusts nothing before it is checked.
+//! Reads and validates one segment, from its footer or block by block.
+
 use std::collections::BTreeMap;
 
-use crate::entry::{ENTRY_HEADER_BYTES, Hints, decode_entry, times_bytes};
-use crate::footer::{GroupEntry, GroupHead, Summary, decode_group, decode_summary};
+use crate::entry::Hints;
+use crate::format::ack_set::decode_fragment;
+use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
+use crate::format::footer::{GroupEntry, GroupHead, Summary, decode_group, decode_summary};
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Reader, SegmentHeader, Trailer, section,
 };
 use crate::op::{DiskError, SegmentId};
 use crate::page::{PAGE_BYTES, PageBuf};
-use crate::partial::decode_piece;
-use crate::recover::{RecoverError, SegmentInfo};
+use crate::recovery::{RecoverError, SegmentInfo};
 
-/// How the shell lets segments be read: fills the slice from the byte offset, gives the bytes read,
-/// 0 at the end of the file. Slices and offsets are whole pages.
+/// Reads whole pages of a segment at a byte offset. Returns the bytes read, or 0 at the end of the
+/// file.
 pub type ReadAt<'a> = dyn FnMut(SegmentId, u64, &mut [u8]) -> Result<usize, DiskError> + 'a;
 
 /// Bytes read at once while scanning.
 const WINDOW_BYTES: usize = 512 << 10;
 
-/// A piece of a segment in memory, read ahead. Past the end of the file there are zeros.
+/// A read-ahead buffer over a segment. A partial last page is padded with zeros.
 pub(crate) struct Window<'a, 'b> {
     read: &'a mut ReadAt<'b>,
     segment: SegmentId,
@@ -40,7 +42,7 @@ impl<'a, 'b> Window<'a, 'b> {
         }
     }
 
-    /// `len` bytes at `offset`, both whole pages; cut at the end of the file.
+    /// Returns `len` bytes at `offset`, or fewer at the end of the file. Both are page-aligned.
     pub(crate) fn get(&mut self, offset: u64, len: usize) -> Result<&[u8], RecoverError> {
         let len = len.min(usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX));
         let have = self.at..self.at + self.buffer.len() as u64;
@@ -53,7 +55,7 @@ impl<'a, 'b> Window<'a, 'b> {
     }
 
     fn fill(&mut self, offset: u64, len: usize) -> Result<(), RecoverError> {
-        // Empty first: growing must not copy what is not wanted any more.
+        // Clear first, so that growing does not copy stale bytes.
         self.buffer.set_len(0);
         self.buffer.set_len(len);
         self.at = offset;
@@ -78,17 +80,17 @@ impl<'a, 'b> Window<'a, 'b> {
 
 /// Entries of one ledger that are adjacent in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FoundGroup {
+pub(crate) struct ScannedGroup {
     pub(crate) head: GroupHead,
     /// Its entries are `SegmentScan::entries[first..first + head.count]`.
     pub(crate) first: usize,
 }
 
-/// A stored entry's place, size and hints, without the times that few have.
+/// An entry's location, size and hints. The rarely used times are kept separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FoundEntry {
+pub(crate) struct ScannedEntry {
     pub(crate) offset: u32,
-    /// Of properties and body.
+    /// Size of the properties and body.
     pub(crate) bytes: u32,
     pub(crate) messages: u32,
     key_hash: u32,
@@ -103,23 +105,24 @@ pub(crate) struct Record {
     pub(crate) payload: Vec<u8>,
 }
 
-/// An intact block behind the end of the chain.
+/// An intact block after the end of the chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stray {
+pub(crate) struct Orphan {
     pub(crate) page: u32,
     pub(crate) header: BlockHeader,
     pub(crate) ledgers: Vec<u64>,
 }
 
-/// What a segment holds.
+/// The contents of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentScan {
-    pub(crate) groups: Vec<FoundGroup>,
-    pub(crate) entries: Vec<FoundEntry>,
+    pub(crate) groups: Vec<ScannedGroup>,
+    pub(crate) entries: Vec<ScannedEntry>,
     /// Entries that have times, by their index: deliver-at and deadline.
     timed: Vec<(usize, u64, u64)>,
     pub(crate) records: Vec<Record>,
-    /// Topic, producer, and the highest sequence of its numbered entries in a group. Not in the footer.
+    /// Topic, producer, and the highest sequence of its numbered entries in a group. Not in the
+    /// footer.
     pub(crate) numbered: Vec<(u64, u64, u64)>,
     /// Header of the first and last block of the chain.
     pub(crate) first: Option<BlockHeader>,
@@ -127,24 +130,27 @@ pub(crate) struct SegmentScan {
     pub(crate) blocks: u32,
     pub(crate) starts: Vec<u64>,
     pub(crate) ends: Vec<u64>,
-    /// The chain ends with a footer: its summary.
+    /// The footer's summary, if the segment is sealed.
     pub(crate) sealed: Option<Summary>,
-    /// Taken from the footer alone.
+    /// Only the footer was read.
     pub(crate) by_footer: bool,
-    /// There is a trailer of this life.
+    /// The file has a trailer with its current id.
     pub(crate) has_trailer: bool,
     /// Page the chain ends at.
     pub(crate) end_page: u32,
-    /// The block at the end has this segment's identity but is not good.
+    /// Length of the invalid block of this segment that ends the chain, if any.
     pub(crate) torn_pages: Option<u32>,
-    pub(crate) strays: Vec<Stray>,
+    pub(crate) orphans: Vec<Orphan>,
 }
 
 impl SegmentScan {
-    /// Highest mark of what is synced that any intact block carries.
+    /// Returns the highest `synced_through` of any intact block.
     pub(crate) fn synced_through(&self) -> u64 {
-        let strays = self.strays.iter().map(|stray| stray.header.synced_through);
-        strays
+        let orphans = self
+            .orphans
+            .iter()
+            .map(|orphan| orphan.header.synced_through);
+        orphans
             .chain(self.last.map(|last| last.synced_through))
             .max()
             .unwrap_or(0)
@@ -156,7 +162,7 @@ impl SegmentScan {
             let times = (self.entries.len(), hints.deliver_at_ms, hints.deadline_ms);
             self.timed.push(times);
         }
-        self.entries.push(FoundEntry {
+        self.entries.push(ScannedEntry {
             offset: entry.offset,
             bytes: entry.bytes,
             messages: entry.messages,
@@ -165,11 +171,11 @@ impl SegmentScan {
         });
     }
 
-    /// Entries of a group, with their hints.
+    /// Returns the entries of a group with their hints.
     pub(crate) fn entries_of(
         &self,
-        group: &FoundGroup,
-    ) -> impl Iterator<Item = (&FoundEntry, Hints)> {
+        group: &ScannedGroup,
+    ) -> impl Iterator<Item = (&ScannedEntry, Hints)> {
         let range = group.first..group.first + group.head.count as usize;
         (group.first..)
             .zip(&self.entries[range])
@@ -187,28 +193,28 @@ impl SegmentScan {
             })
     }
 
-    /// Whether anything of this life is in it.
+    /// Returns whether the file has blocks with its current id.
     pub(crate) fn has_blocks(&self) -> bool {
-        self.first.is_some() || !self.strays.is_empty()
+        self.first.is_some() || !self.orphans.is_empty()
     }
 
-    /// First sequence seen in it.
+    /// Returns the lowest sequence number found.
     pub(crate) fn order(&self) -> u64 {
-        let stray = self.strays.iter().map(|stray| stray.header.seq).min();
+        let orphan = self.orphans.iter().map(|orphan| orphan.header.seq).min();
         self.first
             .map(|first| first.seq)
-            .or(stray)
+            .or(orphan)
             .unwrap_or(u64::MAX)
     }
 
-    /// Ledgers in it, those behind the end of the chain first.
+    /// Returns up to 64 ledgers in the segment, those of orphans first.
     pub(crate) fn ledgers(&self) -> Vec<u64> {
-        let strays = self
-            .strays
+        let orphans = self
+            .orphans
             .iter()
-            .flat_map(|stray| stray.ledgers.iter().copied());
+            .flat_map(|orphan| orphan.ledgers.iter().copied());
         let mut ledgers = Vec::new();
-        for ledger in strays.chain(self.groups.iter().map(|group| group.head.ledger)) {
+        for ledger in orphans.chain(self.groups.iter().map(|group| group.head.ledger)) {
             if !ledgers.contains(&ledger) && ledgers.len() < 64 {
                 ledgers.push(ledger);
             }
@@ -217,7 +223,7 @@ impl SegmentScan {
     }
 }
 
-/// Takes a sealed segment from its footer; `None` if there is no good one.
+/// Reads a sealed segment from its footer. Returns `None` if it has no valid one.
 pub(crate) fn read_footer(
     window: &mut Window<'_, '_>,
     header: &SegmentHeader,
@@ -227,9 +233,9 @@ pub(crate) fn read_footer(
     let Some(trailer) = Trailer::decode(window.get(last_page * page_bytes, PAGE_BYTES)?) else {
         return Ok(None);
     };
-    let mine = trailer.log_id == header.log_id && trailer.segment == header.segment;
+    let belongs = trailer.log_id == header.log_id && trailer.segment == header.segment;
     let (page, pages) = (u64::from(trailer.page), u64::from(trailer.pages));
-    if !mine || page == 0 || pages == 0 || page + pages > last_page {
+    if !belongs || page == 0 || pages == 0 || page + pages > last_page {
         return Ok(None);
     }
     let offset = page * page_bytes;
@@ -253,7 +259,7 @@ pub(crate) fn read_footer(
         has_trailer: true,
         ..SegmentScan::default()
     };
-    if !block.is_intact(bytes) || scan.take_footer(&block, bytes, header.bytes).is_none() {
+    if !block.is_intact(bytes) || scan.accept_footer(&block, bytes, header.bytes).is_none() {
         return Ok(None);
     }
     let Some(summary) = &scan.sealed else {
@@ -272,7 +278,7 @@ pub(crate) fn read_footer(
     Ok(Some(scan))
 }
 
-/// Walks the chain of a segment from its first block, then looks for intact blocks behind its end.
+/// Follows the chain from the segment's first block, then searches for orphans.
 pub(crate) fn scan_blocks(
     window: &mut Window<'_, '_>,
     header: &SegmentHeader,
@@ -282,7 +288,7 @@ pub(crate) fn scan_blocks(
     let mut scan = SegmentScan::default();
     let mut page = 1;
     while page < pages && scan.sealed.is_none() {
-        let Some(block) = peek_mine(window, header, page, pages)? else {
+        let Some(block) = peek_block(window, header, page, pages)? else {
             break;
         };
         let bytes = window.get(
@@ -294,7 +300,8 @@ pub(crate) fn scan_blocks(
                 && block.prev_crc == last.crc
                 && block.epoch >= last.epoch
         });
-        if !follows || !block.is_intact(bytes) || scan.take(&block, bytes, header.bytes).is_none() {
+        if !follows || !block.is_intact(bytes) || scan.accept(&block, bytes, header.bytes).is_none()
+        {
             scan.torn_pages = Some(block.pages);
             break;
         }
@@ -307,12 +314,12 @@ pub(crate) fn scan_blocks(
         trailer.log_id == header.log_id && trailer.segment == header.segment
     });
     if scan.sealed.is_none() {
-        find_strays(window, header, pages, &mut scan)?;
+        find_orphans(window, header, pages, &mut scan)?;
     }
     Ok(scan)
 }
 
-fn find_strays(
+fn find_orphans(
     window: &mut Window<'_, '_>,
     header: &SegmentHeader,
     pages: u32,
@@ -321,13 +328,13 @@ fn find_strays(
     let mut page = scan.end_page;
     while page < pages {
         let mut step = 1;
-        if let Some(block) = peek_mine(window, header, page, pages)? {
+        if let Some(block) = peek_block(window, header, page, pages)? {
             let offset = u64::from(page) * PAGE_BYTES as u64;
             let bytes = window.get(offset, block.pages as usize * PAGE_BYTES)?;
             if block.is_intact(bytes) {
                 step = block.pages;
                 let ledgers = ledgers_of(&block, bytes);
-                scan.strays.push(Stray {
+                scan.orphans.push(Orphan {
                     page,
                     header: block,
                     ledgers,
@@ -339,8 +346,8 @@ fn find_strays(
     Ok(())
 }
 
-/// The header of a block of this life at this page, with lengths that fit.
-fn peek_mine(
+/// Returns the header at `page` if it belongs to this segment and its lengths fit.
+fn peek_block(
     window: &mut Window<'_, '_>,
     header: &SegmentHeader,
     page: u32,
@@ -350,12 +357,12 @@ fn peek_mine(
     let Some(block) = BlockHeader::peek(bytes) else {
         return Ok(None);
     };
-    let mine = block.log_id == header.log_id
+    let belongs = block.log_id == header.log_id
         && block.segment == header.segment
         && block.page == page
         && block.pages <= pages - page
         && (block.kind == BlockKind::Footer || u64::from(block.used) <= header.block_bytes_max);
-    Ok(mine.then_some(block))
+    Ok(belongs.then_some(block))
 }
 
 fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
@@ -373,23 +380,22 @@ fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
 }
 
 impl SegmentScan {
-    /// Takes an intact block into the chain. `None` if its content contradicts itself: then nothing
-    /// of it was taken.
-    fn take(&mut self, block: &BlockHeader, bytes: &[u8], segment_bytes: u64) -> Option<()> {
+    /// Adds an intact block to the chain. Returns `None` and adds nothing if it is malformed.
+    fn accept(&mut self, block: &BlockHeader, bytes: &[u8], segment_bytes: u64) -> Option<()> {
         let before = (self.groups.len(), self.entries.len(), self.records.len());
-        let marks = (self.starts.len(), self.ends.len(), self.timed.len());
+        let lengths = (self.starts.len(), self.ends.len(), self.timed.len());
         let numbered = self.numbered.len();
-        let taken = match block.kind {
-            BlockKind::Commit => self.take_sections(block, bytes),
+        let accepted = match block.kind {
+            BlockKind::Commit => self.accept_sections(block, bytes),
             BlockKind::Footer => self.check_footer(block, bytes, segment_bytes),
         };
-        if taken.is_none() {
+        if accepted.is_none() {
             self.groups.truncate(before.0);
             self.entries.truncate(before.1);
             self.records.truncate(before.2);
-            self.starts.truncate(marks.0);
-            self.ends.truncate(marks.1);
-            self.timed.truncate(marks.2);
+            self.starts.truncate(lengths.0);
+            self.ends.truncate(lengths.1);
+            self.timed.truncate(lengths.2);
             self.numbered.truncate(numbered);
             self.sealed = None;
             return None;
@@ -400,14 +406,14 @@ impl SegmentScan {
         Some(())
     }
 
-    fn take_sections(&mut self, block: &BlockHeader, bytes: &[u8]) -> Option<()> {
+    fn accept_sections(&mut self, block: &BlockHeader, bytes: &[u8]) -> Option<()> {
         let base = block.page.checked_mul(PAGE_BYTES as u32)?;
         for section in block.sections(bytes) {
             let section = section?;
             match section.kind {
                 section::ENTRIES => {
                     let at = base.checked_add(u32::try_from(section.at).ok()?)?;
-                    self.take_entries(section.payload, at)?;
+                    self.accept_entries(section.payload, at)?;
                 }
                 section::CHECKPOINT_START | section::CHECKPOINT_END => {
                     let number = Reader::new(section.payload).u64()?;
@@ -416,19 +422,19 @@ impl SegmentScan {
                     } else {
                         self.ends.push(number);
                     }
-                    self.take_record(block.seq, section.kind, section.payload);
+                    self.accept_record(block.seq, section.kind, section.payload);
                 }
                 section::SUMMARY | section::GROUP => return None,
                 kind => {
                     check_record(kind, section.payload)?;
-                    self.take_record(block.seq, kind, section.payload);
+                    self.accept_record(block.seq, kind, section.payload);
                 }
             }
         }
         Some(())
     }
 
-    fn take_record(&mut self, seq: u64, kind: u32, payload: &[u8]) {
+    fn accept_record(&mut self, seq: u64, kind: u32, payload: &[u8]) {
         self.records.push(Record {
             seq,
             kind,
@@ -437,7 +443,7 @@ impl SegmentScan {
     }
 
     /// `at` is the payload's offset in the segment.
-    fn take_entries(&mut self, payload: &[u8], at: u32) -> Option<()> {
+    fn accept_entries(&mut self, payload: &[u8], at: u32) -> Option<()> {
         let mut r = Reader::new(payload);
         let (topic, ledger, first_entry) = (r.u64()?, r.u64()?, r.u64()?);
         let (epoch, count) = (r.u32()?, r.u32()?);
@@ -481,27 +487,28 @@ impl SegmentScan {
         if !r.rest.is_empty() || ledger == 0 {
             return None;
         }
-        self.groups.push(FoundGroup { head, first });
+        self.groups.push(ScannedGroup { head, first });
         let numbered = highest.into_iter();
         self.numbered
             .extend(numbered.map(|(producer, sequence)| (topic, producer, sequence)));
         Some(())
     }
 
-    /// A footer met while scanning: it is read, and must say what the scan found.
+    /// Checks that a footer agrees with the blocks scanned before it.
     fn check_footer(&mut self, block: &BlockHeader, bytes: &[u8], segment: u64) -> Option<()> {
-        let mut says = SegmentScan::default();
-        says.take_footer(block, bytes, segment)?;
-        let same =
-            says.groups == self.groups && says.entries == self.entries && says.timed == self.timed;
+        let mut footer = SegmentScan::default();
+        footer.accept_footer(block, bytes, segment)?;
+        let same = footer.groups == self.groups
+            && footer.entries == self.entries
+            && footer.timed == self.timed;
         if !same {
             return None;
         }
-        self.sealed = says.sealed;
+        self.sealed = footer.sealed;
         Some(())
     }
 
-    fn take_footer(&mut self, block: &BlockHeader, bytes: &[u8], segment: u64) -> Option<()> {
+    fn accept_footer(&mut self, block: &BlockHeader, bytes: &[u8], segment: u64) -> Option<()> {
         let mut last_ms = 0;
         for section in block.sections(bytes) {
             let section = section?;
@@ -512,7 +519,7 @@ impl SegmentScan {
                     decode_group(
                         section.payload,
                         &mut last_ms,
-                        |&head| group = Some(FoundGroup { head, first }),
+                        |&head| group = Some(ScannedGroup { head, first }),
                         |entry| {
                             inside &= is_inside(&entry, segment);
                             self.push_entry(&entry);
@@ -528,21 +535,21 @@ impl SegmentScan {
     }
 }
 
-/// Whether an entry lies where entries may lie.
+/// Returns whether an entry lies within the data area of a segment.
 fn is_inside(entry: &GroupEntry, segment_bytes: u64) -> bool {
     let header = ENTRY_HEADER_BYTES + times_bytes(entry.hints.is_timed());
     let end = u64::from(entry.offset) + header as u64 + u64::from(entry.bytes);
     u64::from(entry.offset) >= (PAGE_BYTES + BLOCK_HEADER_BYTES) as u64 && end <= segment_bytes
 }
 
-/// Whether a record section is as long as its counts say.
+/// Checks a record's length against its counts.
 fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
     let words = |each: usize| (payload.len().is_multiple_of(each * 8)).then_some(());
     match kind {
         section::MARKS => words(4),
         section::FREED | section::LIVE_SEGMENTS => words(1),
         section::RESET => (payload.len() == 40).then_some(()),
-        section::PARTIAL => decode_piece(payload).map(|_| ()),
+        section::PARTIAL => decode_fragment(payload).map(|_| ()),
         section::SEQUENCES => (payload.len() % 16 == 8).then_some(()),
         section::ACKED => {
             let mut r = Reader::new(payload);
@@ -554,9 +561,9 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
         section::CURSOR => {
             let mut r = Reader::new(payload);
             r.bytes(20)?;
-            let runs = r.u32()?;
+            let bitmaps = r.u32()?;
             r.bytes(16)?;
-            for _ in 0..runs {
+            for _ in 0..bitmaps {
                 r.bytes(16)?;
                 let words = u64::from(r.u32()?);
                 r.u32()?;
@@ -567,7 +574,7 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
             }
             r.rest.is_empty().then_some(())
         }
-        // A later version's record: not ours to judge, so not ours to drop either.
+        // An unknown record cannot safely be skipped.
         _ => None,
     }
 }

@@ -1,271 +1,282 @@
-//! Spares: segments made ahead, consumed ones used again, and what happens when the disk is full.
-use crate::ahead::{Ahead, PIECE_BYTES};
-use crate::commit::{Pending, Store, coming};
-use crate::format::SegmentHeader;
-use crate::gather::Batch;
-use crate::log::{Log, LogEvent};
-use crate::op::{DiskError, DiskOpKind, Fill};
-use crate::page::{PAGE_BYTES, PageBuf};
-use crate::segments::SegmentState;
+//! Creates spare segments, recycles freed ones and detects a full disk.
 
-/// Wait between two attempts to make a segment after one failed.
+use crate::event::{Events, LogEvent};
+use crate::format::SegmentHeader;
+use crate::op::{DiskDone, DiskError, DiskOpKind, Fill};
+use crate::options::Options;
+use crate::page::{PAGE_BYTES, PageBuf};
+use crate::queue::{OpId, take_op};
+use crate::segment::Io;
+use crate::segment::prezero::{PREZERO_BYTES, Prezero};
+use crate::segment::table::{SegmentSlot, SegmentState, Segments};
+
+/// Delay after a failure to create a segment.
 const CREATE_RETRY_NS: u64 = 1_000_000_000;
 
-impl Log {
-    /// Consumed segments are recorded as freed; the record's sync lets them go.
-    pub(crate) fn free_consumed(&mut self, store: &mut Store) {
-        if store.poisoned.is_some() || !store.segments.look || store.is_marked() {
-            return;
-        }
-        self.use_freed(store);
-        let floor = store.checkpoint.floor_seq;
-        while let Some(slot) = store.segments.find_consumed(floor) {
-            store.segments.get_mut(slot).state = SegmentState::Freeing;
-            store.gather.make_room(16);
-            store.gather.open.freed.push(slot);
-        }
-        if store.no_space || store.spares() < self.options.spares_min as usize {
-            store.gather.soon |= !store.gather.open.freed.is_empty();
-            let behind = store
-                .segments
-                .iter()
-                .filter(|(_, segment)| segment.is_consumed(u64::MAX));
-            if let Some(last_seq) = behind.map(|(_, segment)| segment.last_seq).max() {
-                store.checkpoint.start_for(last_seq);
-            }
-        }
-    }
-
-    /// Segments whose freed record is synced are recycled, or unlinked beyond `spares_max`.
-    pub(crate) fn use_freed(&mut self, store: &mut Store) {
-        let synced = store.chain.synced_seq;
-        loop {
-            let freed = store
-                .segments
-                .iter()
-                .find(|(_, segment)| {
-                    segment.state == SegmentState::Freeing
-                        && segment.freed_seq != 0
-                        && segment.freed_seq <= synced
-                })
-                .map(|(slot, segment)| (slot, segment.id, segment.bytes));
-            let Some((slot, id, bytes)) = freed else {
-                return;
-            };
-            store.segments.get_mut(slot).state = SegmentState::Leaving;
-            if bytes == self.options.segment_bytes
-                && store.spares() < self.options.spares_max as usize
-            {
-                let to = store.segments.new_id();
-                let header = store.segment_header(to, bytes);
-                let new = store.segments.add(coming(to, bytes));
-                let pending = Pending::Recycle {
-                    from: slot,
-                    to: new,
-                };
-                store.push_op(
-                    DiskOpKind::Recycle {
-                        from: id,
-                        to,
-                        header,
-                    },
-                    pending,
-                );
-            } else {
-                let pending = Pending::Unlink { slot };
-                store.push_op(DiskOpKind::Unlink { segment: id }, pending);
-            }
-        }
-    }
-
-    /// Sees to enough spares, one in the making at a time.
-    pub(crate) fn keep_spares(&mut self, store: &mut Store) {
-        if store.poisoned.is_some() || store.no_space && store.now_ns < store.retry_create_ns {
-            return;
-        }
-        // The first segment has the disk to itself until it is written through.
-        if !store.lacks_spare(self.options.spares_min) || store.ahead.is_some() {
-            return;
-        }
-        if store.active.is_none() && store.segments.ready().is_none() {
-            store.create_first(self.options.segment_bytes);
-        } else {
-            store.create(self.options.segment_bytes, Fill::ZerosPaced);
-        }
-    }
-
-    /// A roll waits for a segment: one is allocated at once, unless the first is being made.
-    pub(crate) fn hurry_spare(&mut self, store: &mut Store) {
-        store.wanted = true;
-        let hurried = |pending: &Pending| {
-            matches!(
-                pending,
-                Pending::Create {
-                    allocated: true,
-                    ..
-                }
-            )
-        };
-        let first = store.active.is_none() && store.segments.count(SegmentState::Coming) > 0;
-        if first || store.pending_has(hurried) || store.segments.ready().is_some() {
-            return;
-        }
-        if store.active.is_none() {
-            store.create_first(self.options.segment_bytes);
-            return;
-        }
-        let slot = store.create(self.options.segment_bytes, Fill::Allocate);
-        store.stats.segments_allocated += 1;
-        let id = store.segments.get(slot).id;
-        self.events.push_back(LogEvent::SegmentAllocated(id));
-    }
-
-    pub(crate) fn on_created(
-        &mut self,
-        store: &mut Store,
-        slot: u32,
-        result: &Result<usize, DiskError>,
-    ) {
-        match result {
-            Ok(_) => {
-                store.segments.get_mut(slot).state = SegmentState::Ready;
-                store.stats.segments_created += 1;
-                store.no_space = false;
-            }
-            Err(error) => {
-                let has_none = store.active.is_none() && store.segments.ready().is_none();
-                if has_none && store.gather.held_bytes > 0 {
-                    // There is no telling when what was taken could be written.
-                    self.poison(store, error.clone());
-                }
-                // Whatever the reason: without new segments publishing ends with the active one.
-                store.segments.remove(slot);
-                store.ahead.take_if(|ahead| ahead.is_of(slot));
-                store.no_space = true;
-                store.segments.look = true;
-                store.retry_create_ns = store.now_ns.saturating_add(CREATE_RETRY_NS);
-            }
-        }
-    }
-
-    pub(crate) fn on_recycled(
-        &mut self,
-        store: &mut Store,
-        from: u32,
-        to: u32,
-        result: &Result<usize, DiskError>,
-    ) {
-        store.segments.remove(from);
-        match result {
-            Ok(_) => {
-                store.segments.get_mut(to).state = SegmentState::Ready;
-                store.stats.segments_recycled += 1;
-                if store.segments.count(SegmentState::Ready) >= self.options.spares_min as usize {
-                    store.no_space = false;
-                }
-            }
-            // The file may have either name now; the next open finds it empty or unlinks it.
-            Err(_) => store.segments.remove(to),
-        }
-    }
+#[derive(Debug)]
+enum Job {
+    Create(SegmentSlot, Fill),
+    Recycle { from: SegmentSlot, to: SegmentSlot },
+    Unlink(SegmentSlot),
+    Zero,
 }
 
-impl Store {
-    /// Whether one more is to be made.
-    pub(crate) fn lacks_spare(&self, spares_min: u32) -> bool {
-        let wanted = spares_min as usize + usize::from(self.active.is_none());
-        self.wanted
-            && self.segments.count(SegmentState::Coming) == 0
-            && self.segments.count(SegmentState::Ready) < wanted
+/// Keeps spare segments ready.
+///
+/// Every segment that is preparing or being removed has a job. While the disk is full, the last
+/// spare is reserved for records, so that acks can still free space.
+#[derive(Debug)]
+pub(crate) struct Allocator {
+    /// Template for the headers of new segments.
+    header: SegmentHeader,
+    spares_min: usize,
+    spares_max: usize,
+    /// False until a durable topic needs the disk.
+    enabled: bool,
+    /// While the disk is full, the time of the next attempt to create a segment.
+    retry_ns: Option<u64>,
+    prezero: Option<Prezero>,
+    jobs: Vec<(OpId, Job)>,
+}
+
+impl Allocator {
+    pub(crate) fn new(options: &Options, log_id: u128) -> Allocator {
+        Allocator {
+            header: SegmentHeader {
+                log_id,
+                segment: 0,
+                bytes: options.segment_bytes,
+                block_bytes_max: block_bytes_max(options) as u64,
+            },
+            spares_min: options.spares_min as usize,
+            spares_max: options.spares_max as usize,
+            enabled: false,
+            retry_ns: None,
+            prezero: None,
+            jobs: Vec::new(),
+        }
     }
 
-    /// Ready and coming spares.
-    fn spares(&self) -> usize {
-        self.segments.count(SegmentState::Ready) + self.segments.count(SegmentState::Coming)
+    pub(crate) fn enable(&mut self) {
+        self.enabled = true;
     }
 
-    /// A ready spare for the next block. While the disk is full the last one is for records.
-    pub(crate) fn take_spare(&mut self, is_data: bool) -> Option<u32> {
-        if is_data && self.no_space && self.segments.count(SegmentState::Ready) < 2 {
+    /// Returns whether segments cannot be created. Any failure counts as a full disk.
+    pub(crate) fn is_full(&self) -> bool {
+        self.retry_ns.is_some()
+    }
+
+    /// Returns whether freeing segments is urgent.
+    pub(crate) fn is_low(&self, segments: &Segments) -> bool {
+        self.is_full() || spare_count(segments) < self.spares_min
+    }
+
+    pub(crate) fn next_deadline(&self, segments: &Segments) -> Option<u64> {
+        self.retry_ns.filter(|_| self.needs_spare(segments))
+    }
+
+    /// Returns the spare that the next block may use.
+    pub(crate) fn spare_for(&self, has_entries: bool, segments: &Segments) -> Option<SegmentSlot> {
+        if has_entries && self.is_full() && segments.count(SegmentState::Ready) < 2 {
             return None;
         }
-        self.segments.ready()
+        segments.next_spare()
     }
 
-    /// The segment that the first receipt waits for.
-    fn create_first(&mut self, bytes: u64) {
-        if bytes <= PIECE_BYTES {
-            self.create(bytes, Fill::Zeros);
+    /// Creates missing spares, one at a time.
+    pub(crate) fn replenish(&mut self, io: &mut Io) {
+        let backs_off = self.retry_ns.is_some_and(|at| io.now_ns < at);
+        // Zeroing the first segment takes priority.
+        if backs_off || self.prezero.is_some() || !self.needs_spare(&io.segments) {
+            return;
+        }
+        if has_no_segment(&io.segments) {
+            self.create_first(io);
         } else {
-            let slot = self.create(bytes, Fill::Allocate);
-            self.ahead = Some(Ahead::new(slot));
+            self.create(Fill::ZerosPaced, io);
         }
     }
 
-    fn create(&mut self, bytes: u64, fill: Fill) -> u32 {
-        let segment = self.segments.new_id();
-        let header = self.segment_header(segment, bytes);
-        let slot = self.segments.add(coming(segment, bytes));
-        let pending = Pending::Create {
-            slot,
-            allocated: fill == Fill::Allocate,
+    /// Allocates a segment without zeroing it, because a block is waiting.
+    pub(crate) fn allocate_now(&mut self, io: &mut Io, events: &mut Events) {
+        self.enabled = true;
+        let allocating = self
+            .jobs
+            .iter()
+            .any(|(_, job)| matches!(job, Job::Create(_, Fill::Allocate)));
+        if allocating || io.segments.next_spare().is_some() {
+            return;
+        }
+        if io.segments.active().is_some() {
+            let slot = self.create(Fill::Allocate, io);
+            io.stats.segments_allocated += 1;
+            events.push_back(LogEvent::SegmentAllocated(io.segments.id(slot)));
+        } else if io.segments.count(SegmentState::Preparing) == 0 {
+            self.create_first(io);
+        }
+    }
+
+    /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound.
+    pub(crate) fn reclaim(&mut self, synced_seq: u64, io: &mut Io) {
+        while let Some(from) = io.segments.reclaim_next(synced_seq) {
+            let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
+            if bytes == self.header.bytes && spare_count(&io.segments) < self.spares_max {
+                let (to, header) = self.prepare(&mut io.segments);
+                let op = io.ops.push(DiskOpKind::Recycle {
+                    from: segment,
+                    to: io.segments.id(to),
+                    header,
+                });
+                self.jobs.push((op, Job::Recycle { from, to }));
+            } else {
+                let op = io.ops.push(DiskOpKind::Unlink { segment });
+                self.jobs.push((op, Job::Unlink(from)));
+            }
+        }
+    }
+
+    /// Continues zeroing the first segment.
+    pub(crate) fn zero_ahead(&mut self, io: &mut Io) {
+        let Some(prezero) = &mut self.prezero else {
+            return;
         };
-        self.push_op(
-            DiskOpKind::Create {
-                segment,
-                bytes,
-                header,
-                fill,
-            },
-            pending,
-        );
+        if prezero.is_finished(&io.segments) {
+            self.prezero = None;
+        } else if let Some(op) = prezero.submit(io) {
+            self.jobs.push((op, Job::Zero));
+        }
+    }
+
+    /// Returns the number of pages from `page` on that zeroing will not overwrite.
+    pub(crate) fn writable_pages(&self, page: u32) -> usize {
+        self.prezero.as_ref().map_or(usize::MAX, |it| it.lead(page))
+    }
+
+    /// Stops zeroing. Returns false if a chunk is still in flight.
+    pub(crate) fn stop_zeroing(&mut self) -> bool {
+        self.prezero.take_if(|prezero| !prezero.catch_up());
+        self.prezero.is_none()
+    }
+
+    /// Handles a completion. Fails if a creation failed and the log has no segment to write to.
+    pub(crate) fn on_done(&mut self, done: DiskDone, io: &mut Io) -> Result<(), DiskError> {
+        let Some(job) = take_op(&mut self.jobs, OpId(done.id)) else {
+            return Ok(());
+        };
+        let segments = &mut io.segments;
+        match (job, done.result) {
+            (Job::Create(slot, _), Ok(_)) => {
+                segments.on_prepared(slot);
+                io.stats.segments_created += 1;
+                self.retry_ns = None;
+            }
+            (Job::Create(slot, _), Err(error)) => {
+                segments.remove(slot);
+                segments.request_scan();
+                self.prezero.take_if(|prezero| prezero.slot() == slot);
+                self.retry_ns = Some(io.now_ns.saturating_add(CREATE_RETRY_NS));
+                if has_no_segment(segments) {
+                    return Err(error);
+                }
+            }
+            (Job::Recycle { from, to }, Ok(_)) => {
+                segments.remove(from);
+                segments.on_prepared(to);
+                io.stats.segments_recycled += 1;
+                if segments.count(SegmentState::Ready) >= self.spares_min {
+                    self.retry_ns = None;
+                }
+            }
+            // The file may have either name now. Recovery finds it empty or unlinks it.
+            (Job::Recycle { from, to }, Err(_)) => {
+                segments.remove(from);
+                segments.remove(to);
+            }
+            (Job::Unlink(slot), _) => {
+                segments.remove(slot);
+                io.stats.segments_unlinked += 1;
+            }
+            (Job::Zero, result) => {
+                self.prezero
+                    .take_if(|prezero| !prezero.complete(segments) || result.is_err());
+            }
+        }
+        Ok(())
+    }
+
+    fn needs_spare(&self, segments: &Segments) -> bool {
+        let target = self.spares_min + usize::from(segments.active().is_none());
+        self.enabled
+            && segments.count(SegmentState::Ready) < target
+            && segments.count(SegmentState::Preparing) == 0
+    }
+
+    fn create_first(&mut self, io: &mut Io) {
+        if self.header.bytes <= PREZERO_BYTES {
+            self.create(Fill::Zeros, io);
+        } else {
+            self.prezero = Some(Prezero::new(self.create(Fill::Allocate, io)));
+        }
+    }
+
+    fn create(&mut self, fill: Fill, io: &mut Io) -> SegmentSlot {
+        let (slot, header) = self.prepare(&mut io.segments);
+        let op = io.ops.push(DiskOpKind::Create {
+            segment: io.segments.id(slot),
+            bytes: self.header.bytes,
+            header,
+            fill,
+        });
+        self.jobs.push((op, Job::Create(slot, fill)));
         slot
     }
 
-    fn segment_header(&self, segment: crate::op::SegmentId, bytes: u64) -> PageBuf {
-        let mut page = PageBuf::new(PAGE_BYTES);
-        let header = SegmentHeader {
-            log_id: self.chain.log_id,
-            segment: segment.0,
-            bytes,
-            block_bytes_max: self.block_bytes_max as u64,
-        };
+    /// Adds a segment to the table and encodes its header page.
+    fn prepare(&self, segments: &mut Segments) -> (SegmentSlot, PageBuf) {
+        let slot = segments.prepare(self.header.bytes);
+        let (mut header, mut page) = (self.header, PageBuf::new(PAGE_BYTES));
+        header.segment = segments.id(slot).0;
         header.encode(page.as_mut_slice());
-        page
+        (slot, page)
     }
+}
 
-    /// Puts the records of everything gathered in front of the data they came behind, in one batch as far
-    /// as they fit one, so that acks can free space while publishing is stopped; false if they were there
-    /// already. Batch by batch they would use up the pages that are left, one each, before the record
-    /// that frees a segment has its turn. What is empty then goes; its ticket is done with the data before it.
-    pub(crate) fn let_records_ahead(&mut self) -> bool {
-        if self.gather.open.has_records() {
-            // Closing it makes later marks of its subscriptions new records.
-            self.gather.close();
-        }
-        let bytes_max = self.gather.batch_bytes_max;
-        let closed = &mut self.gather.closed;
-        let first = closed.front();
-        let were_ahead = first.is_some_and(|first| first.groups.is_empty() && first.has_records());
-        let mut ahead = Batch::default();
-        let mut moved = 0;
-        for batch in closed.iter_mut().filter(|batch| batch.has_records()) {
-            if !batch.move_records(&mut ahead, bytes_max) {
-                break;
-            }
-            moved += 1;
-        }
-        let Some(last) = closed.back().filter(|_| moved > 0) else {
-            return false;
+/// Returns the largest block that fits an empty segment beside its header, footer and trailer.
+pub(crate) fn block_bytes_max(options: &Options) -> usize {
+    options.segment_bytes as usize - 4 * PAGE_BYTES
+}
+
+fn spare_count(segments: &Segments) -> usize {
+    segments.count(SegmentState::Ready) + segments.count(SegmentState::Preparing)
+}
+
+fn has_no_segment(segments: &Segments) -> bool {
+    segments.active().is_none() && segments.next_spare().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_creation_is_retried_after_a_delay() {
+        let (mut allocator, mut io) = (Allocator::new(&Options::default(), 1), Io::default());
+        allocator.enable();
+        allocator.replenish(&mut io);
+        let done = DiskDone {
+            id: io.ops.pop().unwrap().id,
+            result: Err(DiskError {
+                errno: DiskError::ENOSPC,
+                text: String::new(),
+            }),
+            buffer: None,
         };
-        let (ticket, waiting) = (last.ticket, closed.len());
-        closed.retain(|batch| !batch.is_empty());
-        let emptied = closed.len() < waiting;
-        let last = closed.back_mut().unwrap_or(&mut ahead);
-        last.ticket = ticket;
-        // Whoever waits for the ticket of records waits for a sync, be it of the data it is done with now.
-        last.wants_sync |= emptied;
-        closed.push_front(ahead);
-        moved > usize::from(were_ahead)
+        assert!(allocator.on_done(done, &mut io).is_err());
+        assert_eq!(allocator.next_deadline(&io.segments), Some(CREATE_RETRY_NS));
+        for (now_ns, retries) in [(CREATE_RETRY_NS - 1, false), (CREATE_RETRY_NS, true)] {
+            io.now_ns = now_ns;
+            allocator.replenish(&mut io);
+            assert_eq!(io.ops.pop().is_some(), retries);
+        }
     }
 }

@@ -1,182 +1,302 @@
-//! The segment files of a log: which are live, which are spare, which may be used again.
-use crate::op::SegmentId;
+//! The state of every segment file.
 
-/// Where a segment is in its life.
+use slab::Slab;
+
+use crate::op::SegmentId;
+use crate::stats::LogStats;
+
+/// A segment's key in [`Segments`]. Unlike a [`SegmentId`], it is reused and never stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SegmentState {
-    /// Being created or recycled: not ready before header and directory are synced.
-    Coming,
-    /// A ready spare: its header is synced.
-    Ready,
-    /// Commits go here.
-    Active,
-    /// Full, footer written. Read with O_DIRECT once synced.
-    Sealed,
-    /// Consumed; used again once the record that says so is synced.
-    Freeing,
-    /// Handed to the shell to be recycled or unlinked.
-    Leaving,
+pub(crate) struct SegmentSlot(u32);
+
+impl SegmentSlot {
+    /// Placeholder for an entry that is not in a block yet.
+    pub(crate) const PENDING: SegmentSlot = SegmentSlot(u32::MAX);
+    #[cfg(test)]
+    pub(crate) const FIRST: SegmentSlot = SegmentSlot(0);
 }
 
-/// One segment file.
-#[derive(Clone, Debug)]
-pub(crate) struct Segment {
-    pub(crate) id: SegmentId,
-    pub(crate) bytes: u64,
-    pub(crate) state: SegmentState,
-    /// Live entries in it.
-    pub(crate) live: u64,
-    /// Reads in flight.
-    pub(crate) reads: u32,
-    /// Has unreadable entries.
-    pub(crate) quarantined: bool,
-    /// Everything in it is synced (sealed segments).
-    pub(crate) synced: bool,
-    pub(crate) first_seq: u64,
-    pub(crate) last_seq: u64,
-    /// Sequence of the block with the record that it is freed; 0 while that is not written.
-    pub(crate) freed_seq: u64,
+/// The life cycle of a segment, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SegmentState {
+    /// Being created or recycled.
+    Preparing,
+    /// A spare whose header and directory entry are synced.
+    Ready,
+    /// Receives new blocks.
+    Active,
+    /// Full, with a footer.
+    Sealed,
+    /// Consumed, but its `freed` record is not in a block yet.
+    Freeing,
+    /// Reusable once the block with this sequence number, which has its `freed` record, is synced.
+    Freed(u64),
+    /// Being renamed or unlinked.
+    Removing,
+}
+
+#[derive(Debug)]
+struct Segment {
+    id: SegmentId,
+    bytes: u64,
+    state: SegmentState,
+    live_entries: u64,
+    reads_in_flight: u32,
+    /// Has damaged entries, so it is never reused.
+    quarantined: bool,
+    /// Safe to read with O_DIRECT once sealed.
+    synced: bool,
+    /// Sequence number of its last block, or 0.
+    last_seq: u64,
 }
 
 impl Segment {
-    pub(crate) fn new(id: SegmentId, bytes: u64, state: SegmentState) -> Segment {
-        Segment {
-            id,
-            bytes,
-            state,
-            live: 0,
-            reads: 0,
-            quarantined: false,
-            synced: false,
-            first_seq: 0,
-            last_seq: 0,
-            freed_seq: 0,
-        }
-    }
-
-    /// Its entries are all consumed, its blocks are synced, nobody reads it, and the last complete
-    /// checkpoint (which starts at `floor_seq`) does not need it.
-    pub(crate) fn is_consumed(&self, floor_seq: u64) -> bool {
+    fn is_consumed(&self) -> bool {
         self.state == SegmentState::Sealed
-            && self.live == 0
-            && self.reads == 0
+            && self.live_entries == 0
+            && self.reads_in_flight == 0
             && self.synced
             && !self.quarantined
-            && self.last_seq < floor_seq
-    }
-
-    /// The record that it is freed is not in a block yet.
-    pub(crate) fn waits_for_record(&self) -> bool {
-        self.state == SegmentState::Freeing && self.freed_seq == 0
     }
 }
 
-/// All segments by slot; slots are used again.
+/// All segments of a log.
+///
+/// At most one is active, and ids are never reused. A segment is freed only when it is sealed and
+/// synced, and no entry, read or checkpoint needs it.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
-    list: Vec<Option<Segment>>,
-    pub(crate) next_id: u64,
-    /// Something may have become consumed since the last look.
-    pub(crate) look: bool,
+    slab: Slab<Segment>,
+    active: Option<SegmentSlot>,
+    last_id: u64,
+    /// A segment may have become free since the last scan.
+    needs_scan: bool,
 }
 
 impl Segments {
-    pub(crate) fn add(&mut self, segment: Segment) -> u32 {
-        self.next_id = self.next_id.max(segment.id.0 + 1);
-        match self.list.iter().position(Option::is_none) {
-            Some(slot) => {
-                self.list[slot] = Some(segment);
-                slot as u32
-            }
-            None => {
-                self.list.push(Some(segment));
-                (self.list.len() - 1) as u32
-            }
+    pub(crate) fn insert(&mut self, id: SegmentId, bytes: u64, state: SegmentState) -> SegmentSlot {
+        self.reserve_id(id);
+        let segment = Segment {
+            id,
+            bytes,
+            state,
+            live_entries: 0,
+            reads_in_flight: 0,
+            quarantined: false,
+            synced: false,
+            last_seq: 0,
+        };
+        let slot = SegmentSlot(self.slab.insert(segment) as u32);
+        if state == SegmentState::Active {
+            self.active = Some(slot);
         }
+        slot
     }
 
-    pub(crate) fn new_id(&mut self) -> SegmentId {
-        let id = SegmentId(self.next_id.max(1));
-        self.next_id = id.0 + 1;
-        id
+    /// Adds a segment with a new id, whose file does not exist yet.
+    pub(super) fn prepare(&mut self, bytes: u64) -> SegmentSlot {
+        self.insert(SegmentId(self.last_id + 1), bytes, SegmentState::Preparing)
     }
 
-    pub(crate) fn get(&self, slot: u32) -> &Segment {
-        self.list[slot as usize]
-            .as_ref()
-            .expect("a segment slot in use")
+    /// Ensures that new segments get ids above `id`.
+    pub(crate) fn reserve_id(&mut self, id: SegmentId) {
+        self.last_id = self.last_id.max(id.0);
     }
 
-    pub(crate) fn get_mut(&mut self, slot: u32) -> &mut Segment {
-        self.list[slot as usize]
-            .as_mut()
-            .expect("a segment slot in use")
+    pub(super) fn remove(&mut self, slot: SegmentSlot) {
+        self.slab.remove(slot.0 as usize);
     }
 
-    pub(crate) fn remove(&mut self, slot: u32) {
-        self.list[slot as usize] = None;
+    pub(crate) fn id(&self, slot: SegmentSlot) -> SegmentId {
+        self.get(slot).id
     }
 
-    /// Slot and segment of all there are.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Segment)> + '_ {
-        self.list
-            .iter()
-            .enumerate()
-            .filter_map(|(slot, segment)| Some((slot as u32, segment.as_ref()?)))
+    pub(crate) fn bytes(&self, slot: SegmentSlot) -> u64 {
+        self.get(slot).bytes
     }
 
-    /// Numbers of the segments that must be there at the next open.
-    pub(crate) fn live_ids(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(crate) fn state(&self, slot: SegmentSlot) -> SegmentState {
+        self.get(slot).state
+    }
+
+    pub(crate) fn active(&self) -> Option<SegmentSlot> {
+        self.active
+    }
+
+    pub(crate) fn count(&self, state: SegmentState) -> usize {
+        self.in_state(state).count()
+    }
+
+    /// Returns the ready spare with the lowest id.
+    pub(crate) fn next_spare(&self) -> Option<SegmentSlot> {
+        let spares = self.in_state(SegmentState::Ready);
+        Some(spares.min_by_key(|(_, segment)| segment.id)?.0)
+    }
+
+    pub(crate) fn newest_sealed(&self) -> Option<SegmentId> {
+        let sealed = self.in_state(SegmentState::Sealed);
+        Some(sealed.max_by_key(|(_, segment)| segment.last_seq)?.1.id)
+    }
+
+    /// Returns the ids of the segments that recovery must find.
+    pub(crate) fn live_ids(&self) -> impl Iterator<Item = u64> {
         self.iter()
             .filter(|(_, segment)| match segment.state {
-                SegmentState::Sealed => true,
-                SegmentState::Active => segment.first_seq != 0,
-                SegmentState::Freeing => segment.waits_for_record(),
+                SegmentState::Sealed | SegmentState::Freeing => true,
+                SegmentState::Active => segment.last_seq != 0,
                 _ => false,
             })
             .map(|(_, segment)| segment.id.0)
     }
 
-    pub(crate) fn count(&self, state: SegmentState) -> usize {
-        self.iter()
-            .filter(|(_, segment)| segment.state == state)
-            .count()
+    pub(super) fn on_prepared(&mut self, slot: SegmentSlot) {
+        self.get_mut(slot).state = SegmentState::Ready;
     }
 
-    /// The ready spare with the lowest number.
-    pub(crate) fn ready(&self) -> Option<u32> {
-        self.iter()
-            .filter(|(_, segment)| segment.state == SegmentState::Ready)
-            .min_by_key(|(_, segment)| segment.id)
-            .map(|(slot, _)| slot)
+    /// Activates a spare and seals the previously active segment.
+    pub(crate) fn activate(&mut self, slot: SegmentSlot) {
+        if let Some(previous) = self.active.replace(slot) {
+            self.get_mut(previous).state = SegmentState::Sealed;
+        }
+        self.get_mut(slot).state = SegmentState::Active;
     }
 
-    /// Live entries of a segment become fewer.
-    #[inline]
-    pub(crate) fn consumed(&mut self, slot: u32, entries: u64) {
+    /// Records that the segment now ends with block `seq` and has `entries` more entries.
+    pub(crate) fn extend(&mut self, slot: SegmentSlot, seq: u64, entries: u64) {
         let segment = self.get_mut(slot);
-        segment.live -= entries;
-        if segment.live == 0 {
-            self.look = true;
+        segment.last_seq = seq;
+        segment.live_entries += entries;
+    }
+
+    pub(crate) fn on_synced(&mut self, slot: SegmentSlot) {
+        self.get_mut(slot).synced = true;
+        self.needs_scan = true;
+    }
+
+    /// Records that `entries` of the segment's entries were trimmed.
+    #[inline]
+    pub(crate) fn release(&mut self, slot: SegmentSlot, entries: u64) {
+        if slot == SegmentSlot::PENDING {
+            return;
+        }
+        let segment = self.get_mut(slot);
+        segment.live_entries -= entries;
+        if segment.live_entries == 0 {
+            self.needs_scan = true;
         }
     }
 
-    /// The slot of a segment whose entries are all consumed.
-    pub(crate) fn find_consumed(&mut self, floor_seq: u64) -> Option<u32> {
-        let found = self
-            .iter()
-            .find(|(_, segment)| segment.is_consumed(floor_seq))
-            .map(|(slot, _)| slot);
-        if found.is_none() {
-            self.look = false;
+    /// Pins the segment for a read. Returns whether the read may use O_DIRECT.
+    pub(crate) fn begin_read(&mut self, slot: SegmentSlot) -> bool {
+        let segment = self.get_mut(slot);
+        segment.reads_in_flight += 1;
+        segment.state != SegmentState::Active && segment.synced
+    }
+
+    pub(crate) fn end_read(&mut self, slot: SegmentSlot) {
+        self.get_mut(slot).reads_in_flight -= 1;
+        self.needs_scan = true;
+    }
+
+    /// Excludes the segment from reuse. Returns true the first time.
+    pub(crate) fn quarantine(&mut self, slot: SegmentSlot) -> bool {
+        !std::mem::replace(&mut self.get_mut(slot).quarantined, true)
+    }
+
+    pub(crate) fn request_scan(&mut self) {
+        self.needs_scan = true;
+    }
+
+    pub(crate) fn needs_scan(&self) -> bool {
+        self.needs_scan
+    }
+
+    /// Starts freeing a consumed segment that ends before the checkpoint at `floor_seq`.
+    pub(crate) fn free_next(&mut self, floor_seq: u64) -> Option<SegmentSlot> {
+        let found = self.find(|segment| segment.is_consumed() && segment.last_seq < floor_seq);
+        match found {
+            Some(slot) => self.get_mut(slot).state = SegmentState::Freeing,
+            None => self.needs_scan = false,
         }
         found
     }
 
-    /// Numbers that must not be given to new segments.
-    pub(crate) fn keep_clear_of(&mut self, ids: impl Iterator<Item = u64>) {
-        for id in ids {
-            self.next_id = self.next_id.max(id.saturating_add(1));
+    /// Returns the last block of any consumed segment that has not been freed.
+    pub(crate) fn last_consumed_seq(&self) -> Option<u64> {
+        let consumed = self.iter().filter(|(_, segment)| segment.is_consumed());
+        consumed.map(|(_, segment)| segment.last_seq).max()
+    }
+
+    /// Records that block `seq` has the segment's `freed` record.
+    pub(crate) fn on_freed(&mut self, slot: SegmentSlot, seq: u64) {
+        self.get_mut(slot).state = SegmentState::Freed(seq);
+    }
+
+    /// Starts removing a segment whose `freed` record is synced.
+    pub(super) fn reclaim_next(&mut self, synced_seq: u64) -> Option<SegmentSlot> {
+        let slot =
+            self.find(|it| matches!(it.state, SegmentState::Freed(seq) if seq <= synced_seq))?;
+        self.get_mut(slot).state = SegmentState::Removing;
+        Some(slot)
+    }
+
+    pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
+        for (_, segment) in self.iter() {
+            match segment.state {
+                SegmentState::Preparing | SegmentState::Removing => {}
+                SegmentState::Ready => stats.spares_ready += 1,
+                _ => stats.segments_in_use += 1,
+            }
+            stats.segments_quarantined += u64::from(segment.quarantined);
         }
+    }
+
+    fn get(&self, slot: SegmentSlot) -> &Segment {
+        &self.slab[slot.0 as usize]
+    }
+
+    fn get_mut(&mut self, slot: SegmentSlot) -> &mut Segment {
+        &mut self.slab[slot.0 as usize]
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (SegmentSlot, &Segment)> {
+        self.slab
+            .iter()
+            .map(|(key, segment)| (SegmentSlot(key as u32), segment))
+    }
+
+    fn in_state(&self, state: SegmentState) -> impl Iterator<Item = (SegmentSlot, &Segment)> {
+        self.iter().filter(move |(_, it)| it.state == state)
+    }
+
+    fn find(&self, matches: impl Fn(&Segment) -> bool) -> Option<SegmentSlot> {
+        Some(self.iter().find(|(_, segment)| matches(segment))?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_is_reclaimed_only_when_nothing_needs_it() {
+        let mut segments = Segments::default();
+        let slot = segments.insert(SegmentId(7), 1 << 16, SegmentState::Sealed);
+        segments.extend(slot, 5, 2);
+        segments.on_synced(slot);
+        assert_eq!(segments.free_next(6), None, "live entries");
+        assert!(segments.begin_read(slot));
+        segments.release(slot, 2);
+        assert_eq!(segments.free_next(6), None, "read in flight");
+        segments.end_read(slot);
+        assert_eq!(segments.free_next(5), None, "needed by the checkpoint");
+        assert_eq!(segments.free_next(6), Some(slot));
+        assert!(segments.live_ids().eq([7]));
+        segments.on_freed(slot, 9);
+        assert_eq!(segments.reclaim_next(8), None, "record not synced");
+        assert_eq!(segments.reclaim_next(9), Some(slot));
+        segments.remove(slot);
+        let next = segments.prepare(1 << 16);
+        assert_eq!(segments.id(next), SegmentId(8));
     }
 }

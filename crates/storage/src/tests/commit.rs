@@ -1,4 +1,4 @@
-//! Group commit: what a receipt needs, what waits for what (`spec/runtime.md` 3.4 to 3.7).
+//! Group commit: the conditions for a receipt, and the order of writes and syncs.
 use super::disk::{Rng, Trace};
 use super::dump::{DumpItem, dump};
 use super::{World, small};
@@ -15,7 +15,7 @@ fn a_block_written_after_a_sync_was_submitted_is_not_acknowledged_by_it() {
     let second = world.append(slot, b"2").unwrap();
     world.turn();
     assert_eq!(world.in_flight_syncs(), 1);
-    // A written topic's entry does not wait, and takes the third along: both behind the sync.
+    // The `Written` entry is written at once, together with the third, after the sync started.
     let third = world.append(slot, b"3").unwrap();
     world.append(other, b"w").unwrap();
     world.turn();
@@ -29,7 +29,7 @@ fn a_block_written_after_a_sync_was_submitted_is_not_acknowledged_by_it() {
 }
 
 #[test]
-fn what_is_gathered_during_a_sync_becomes_one_block_with_entries_of_a_topic_adjacent() {
+fn appends_during_a_sync_form_one_block_grouped_by_topic() {
     let mut world = World::new(small());
     let slots = [world.topic(1), world.topic(2)];
     world.publish(slots[0], b"first");
@@ -97,7 +97,7 @@ fn a_full_slice_does_not_wait_for_the_sync_in_flight() {
 }
 
 #[test]
-fn blocks_gathered_during_a_commit_go_with_the_next_one_and_stay_unproven_until_it_ends() {
+fn blocks_staged_during_a_commit_complete_with_the_next_one() {
     let mut world = World::new(Options {
         segment_bytes: 4 << 20,
         block_bytes: 64 << 10,
@@ -119,7 +119,7 @@ fn blocks_gathered_during_a_commit_go_with_the_next_one_and_stay_unproven_until_
     assert_eq!(
         world.log.next_deadline(),
         None,
-        "a full run waits for the commit, not for a turn"
+        "a full staging buffer waits without polling"
     );
     world.complete_sync();
     assert_eq!(world.log.done_through(Durability::Synced), first.ticket);
@@ -145,7 +145,7 @@ fn blocks_gathered_during_a_commit_go_with_the_next_one_and_stay_unproven_until_
     assert_eq!(world.log.stats().syncs, 4);
 }
 
-/// A log with a first segment that is allocated and written through behind the first receipt.
+/// Creates a log whose first segment is large enough to be zeroed in the background.
 fn with_long_segments() -> World {
     let mut world = World::new(Options {
         segment_bytes: 4 << 20,
@@ -162,15 +162,15 @@ fn is_prewrite(op: &super::InFlight) -> bool {
     matches!(op.op.kind, DiskOpKind::Prewrite { .. })
 }
 
-/// Completes all but the zeros in flight.
-fn turn_beside_zeros(world: &mut World) {
+/// Completes every operation except zeroing.
+fn turn_except_zeroing(world: &mut World) {
     world.turn();
     while let Some(index) = world.in_flight.iter().position(|op| !is_prewrite(op)) {
         world.complete(index);
     }
 }
 
-/// How many zeros were written, in bytes.
+/// Returns the bytes zeroed.
 fn prewritten(world: &World) -> u64 {
     let trace = world.disk.trace.iter();
     let bytes = trace.map(|event| match event {
@@ -184,7 +184,7 @@ fn prewritten(world: &World) -> u64 {
 fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     let mut world = with_long_segments();
     for _ in 0..2 {
-        turn_beside_zeros(&mut world);
+        turn_except_zeroing(&mut world);
     }
     let slot = world.topic_slot();
     assert_eq!(world.log.ready_end(slot), 1, "receipted");
@@ -192,27 +192,31 @@ fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     assert!(world.in_flight.iter().any(is_prewrite), "they follow");
     world.settle();
     let (segment, lead) = (4 << 20, 256 << 10);
-    assert_eq!(prewritten(&world), segment - lead, "all behind the lead");
+    assert_eq!(
+        prewritten(&world),
+        segment - lead,
+        "everything after the lead is zeroed"
+    );
     assert_eq!(world.log.next_deadline(), None);
 }
 
 #[test]
-fn a_block_of_a_new_log_waits_for_one_piece_of_zeros_at_most() {
+fn a_block_waits_for_at_most_one_chunk_of_zeros() {
     let mut world = with_long_segments();
     let slot = world.topic_slot();
-    turn_beside_zeros(&mut world);
+    turn_except_zeroing(&mut world);
     let (mut waits, mut sent) = (0, 1);
     while world.log.stats().segments_sealed == 0 {
         world.append(slot, &[7; 30_000]).unwrap();
         sent += 1;
         for _ in 0..4 {
-            turn_beside_zeros(&mut world);
+            turn_except_zeroing(&mut world);
         }
         if world.log.ready_end(slot) < sent {
             let now_ns = world.now_ns;
             let due = world.log.next_deadline().is_some_and(|at| at <= now_ns);
-            assert!(!due, "it waits for the zeros, not in circles");
-            // The disk checks that they meet no block.
+            assert!(!due, "it waits for zeroing without polling");
+            // The fake disk asserts that zeros never overlap a block.
             let index = world.in_flight.iter().position(is_prewrite);
             world.complete(index.expect("nothing else to wait for"));
             waits += 1;
@@ -236,7 +240,7 @@ fn a_tail_slower_than_the_zeros_never_waits_for_them() {
         world.append(slot, &[7; 3_000]).unwrap();
         sent += 1;
         for _ in 0..4 {
-            turn_beside_zeros(&mut world);
+            turn_except_zeroing(&mut world);
         }
         assert_eq!(world.log.ready_end(slot), sent);
         if let Some(index) = world.in_flight.iter().position(is_prewrite) {
@@ -247,9 +251,9 @@ fn a_tail_slower_than_the_zeros_never_waits_for_them() {
 }
 
 #[test]
-fn zeros_that_fail_leave_the_segment_allocated_and_the_log_sound() {
+fn a_zeroing_failure_leaves_the_log_usable() {
     let mut world = with_long_segments();
-    turn_beside_zeros(&mut world);
+    turn_except_zeroing(&mut world);
     let slot = world.topic_slot();
     let index = world.in_flight.iter().position(is_prewrite).unwrap();
     let id = world.in_flight.remove(index).unwrap().op.id;
@@ -264,7 +268,7 @@ fn zeros_that_fail_leave_the_segment_allocated_and_the_log_sound() {
 }
 
 #[test]
-fn a_failed_commit_proves_nothing_and_poisons_the_log() {
+fn a_failed_commit_gives_no_receipt_and_poisons_the_log() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"1");
@@ -287,7 +291,7 @@ fn a_failed_commit_proves_nothing_and_poisons_the_log() {
 }
 
 #[test]
-fn a_written_topic_opened_during_a_commit_is_written_inline_behind_it() {
+fn a_written_topic_opened_during_a_commit_waits_for_it() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"1");
@@ -317,7 +321,7 @@ fn a_written_topic_opened_during_a_commit_is_written_inline_behind_it() {
 }
 
 #[test]
-fn a_long_entry_goes_out_in_slices_over_several_turns() {
+fn a_large_entry_is_written_in_slices_over_several_turns() {
     let mut world = World::new(Options {
         segment_bytes: 4 << 20,
         ..small()
@@ -356,7 +360,7 @@ fn a_long_entry_goes_out_in_slices_over_several_turns() {
 }
 
 #[test]
-fn acks_ride_with_data_or_commit_alone_after_their_delay_or_at_once_when_somebody_waits() {
+fn acks_commit_with_entries_after_the_delay_or_on_request() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SubKey(1), None);
@@ -376,7 +380,7 @@ fn acks_ride_with_data_or_commit_alone_after_their_delay_or_at_once_when_somebod
     let again = world
         .log
         .ack_record(slot, SubKey(1), AckDelta::MarkDelete(first));
-    assert_eq!(again, ticket, "nothing new: as done as it was");
+    assert_eq!(again, ticket, "a repeated ack keeps its ticket");
     let ticket = world
         .log
         .ack_record(slot, SubKey(1), AckDelta::MarkDelete(second));
@@ -387,7 +391,7 @@ fn acks_ride_with_data_or_commit_alone_after_their_delay_or_at_once_when_somebod
 }
 
 #[test]
-fn appends_beyond_the_gather_bound_are_held_and_told_when_there_is_room() {
+fn appends_over_the_unsynced_limit_are_refused_until_room_is_reported() {
     let mut world = World::new(Options {
         gather_bytes_max: 64 << 10,
         ..small()
@@ -417,7 +421,7 @@ fn appends_beyond_the_gather_bound_are_held_and_told_when_there_is_room() {
 }
 
 #[test]
-fn written_entries_of_a_reopened_log_wait_until_its_epoch_is_proven() {
+fn written_entries_wait_until_the_new_epoch_is_synced() {
     let mut world = World::new(small());
     let slot = world.log.open_topic(TopicKey(1), Durability::Written);
     world.append(slot, b"1").unwrap();
@@ -443,7 +447,7 @@ fn written_entries_of_a_reopened_log_wait_until_its_epoch_is_proven() {
 }
 
 #[test]
-fn an_orderly_stop_marks_everything_synced_and_damage_before_the_mark_is_seen() {
+fn damage_before_the_shutdown_barrier_is_detected() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.append(slot, b"last").unwrap();
@@ -468,7 +472,7 @@ fn an_orderly_stop_marks_everything_synced_and_damage_before_the_mark_is_seen() 
 }
 
 #[test]
-fn a_dropped_topic_leaves_nothing_and_its_slot_serves_another() {
+fn a_dropped_topic_leaves_no_state_and_its_slot_is_reused() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"old");
@@ -491,12 +495,12 @@ fn a_dropped_topic_leaves_nothing_and_its_slot_serves_another() {
 }
 
 #[test]
-fn spares_are_made_when_a_durable_topic_opens_and_appends_wait_for_the_first() {
+fn opening_a_durable_topic_creates_spares_and_appends_wait_for_the_first() {
     let mut world = World::new(small());
     world.turn();
     assert!(
         world.in_flight.is_empty(),
-        "an engine of memory topics makes no files"
+        "an engine of memory topics creates no files"
     );
     let slot = world.topic(1);
     world.append(slot, b"1").unwrap();
@@ -516,7 +520,7 @@ fn spares_are_made_when_a_durable_topic_opens_and_appends_wait_for_the_first() {
 }
 
 #[test]
-fn a_first_block_without_room_for_a_checkpoint_is_proven_although_no_second_can_follow() {
+fn a_first_block_without_room_for_a_checkpoint_is_still_synced() {
     let options = Options {
         slice_bytes: 24 << 10,
         ..small()
@@ -550,7 +554,7 @@ fn a_failed_write_keeps_the_receipts_of_a_sync_that_was_in_flight() {
     assert_eq!(
         world.log.ready_end(slot),
         2,
-        "the sync proves what it was submitted for"
+        "the sync covers the blocks before its submission"
     );
     assert_eq!(world.log.ready_end(other), 0);
     let mut rng = Rng(3);

@@ -1,4 +1,4 @@
-//! A durable topic that goes on in another log has there what it had, after any crash too.
+//! Copying a durable topic to another log, including across crashes.
 use super::disk::Rng;
 use super::*;
 use crate::{AckDelta, CursorState, SubKey};
@@ -21,14 +21,14 @@ fn append_numbered(world: &mut World, slot: TopicSlot, sequence: u64, body: &[u8
     let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
 }
 
-/// All that is ready in one and not yet in the other.
+/// Copies the ready entries that the destination lacks.
 fn copy(from: &mut World, slot: TopicSlot, to: &mut World, copied: TopicSlot) {
     loop {
         let next = to.log.end(copied);
-        if let Some((block, first, count)) = from.log.run(slot, next, 100) {
+        if let Some((buf, first, count)) = from.log.run(slot, next, 100) {
             for at in first..first + count {
                 let now_ns = to.now_ns;
-                while to.log.copy(copied, (&block, at), now_ns).is_err() {
+                while to.log.copy(copied, (&buf, at), now_ns).is_err() {
                     to.settle();
                 }
             }
@@ -47,7 +47,7 @@ fn without_topic(state: Option<CursorState>) -> Option<CursorState> {
 }
 
 #[test]
-fn a_copy_has_entries_cursors_and_sequences_after_any_crash_behind_its_ticket() {
+fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
     for seed in 0..60 {
         let mut rng = Rng(seed + 1);
         let mut from = World::new(small());
@@ -67,7 +67,7 @@ fn a_copy_has_entries_cursors_and_sequences_after_any_crash_behind_its_ticket() 
             from.log.trim(slot, trimmed);
         }
         let mut to = World::new(small());
-        // Something of its own, that is in the same blocks.
+        // Another topic shares the destination's blocks.
         let other = to.topic(2);
         let copied = to
             .log
@@ -126,9 +126,9 @@ fn a_copy_has_entries_cursors_and_sequences_after_any_crash_behind_its_ticket() 
     }
 }
 
-/// Else its cursors, which stand behind higher positions, would take new entries for acked.
+/// Otherwise cursors at higher positions would treat new entries as acked.
 #[test]
-fn positions_rise_though_nothing_was_left_to_copy() {
+fn positions_increase_after_an_empty_copy() {
     let (mut from, mut to) = (World::new(small()), World::new(small()));
     let slot = from.topic(1);
     let consumed = from.publish(slot, b"consumed");

@@ -1,6 +1,5 @@
-//! Random appends, acks, trims, syncs and crashes against a model: what was receipted is never
-//! lost, order is kept, nothing appears that was not appended, and acks never go back behind what
-//! was promised.
+//! Model test of random appends, acks, trims, syncs and crashes. Receipted entries and synced acks
+//! are never lost, order is kept, and no entry appears that was not appended.
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -19,9 +18,9 @@ struct Entry {
     messages: u32,
     hints: Hints,
     ticket: Ticket,
-    /// Its receipt went out.
+    /// The receipt was sent.
     receipted: bool,
-    /// A sync proved it, so a power cut must not lose it either.
+    /// Synced, so it must also survive a power loss.
     synced: bool,
 }
 
@@ -29,11 +28,11 @@ struct Entry {
 struct SubModel {
     /// Acked in memory, and the ticket of each ack.
     acked: BTreeMap<Position, Ticket>,
-    /// Acks a sync proved.
+    /// Synced acks.
     synced: BTreeSet<Position>,
-    /// Messages acked of entries that are not acked whole, and the ticket of each ack.
+    /// Acked messages of partly acked entries, and the ticket of each ack.
     parts: BTreeMap<Position, BTreeMap<u32, Ticket>>,
-    /// Those a sync proved.
+    /// Synced partial acks.
     parts_synced: BTreeMap<Position, BTreeSet<u32>>,
 }
 
@@ -52,10 +51,10 @@ struct Model {
     rng: Rng,
     bodies: u64,
     synced: Ticket,
-    /// In this life the disk may fail.
+    /// The disk may fail until the next restart.
     faults: bool,
-    /// A sync failed: what the page cache held may be gone.
-    lied: bool,
+    /// A sync failed, so the contents of the page cache may be lost.
+    sync_failed: bool,
     log: Vec<String>,
 }
 
@@ -63,7 +62,7 @@ const SUBS: usize = 2;
 
 fn options(rng: &mut Rng) -> Options {
     Options {
-        // The longer ones are written through ahead of their tail.
+        // The larger segments are zeroed in the background.
         segment_bytes: if rng.one_in(4) { 1 << 20 } else { 64 << 10 },
         tail_bytes: 16 << 10 << rng.below(3),
         read_buffers: 2 + rng.below(6) as u32,
@@ -77,7 +76,7 @@ fn options(rng: &mut Rng) -> Options {
     }
 }
 
-fn some_hints(rng: &mut Rng) -> Hints {
+fn random_hints(rng: &mut Rng) -> Hints {
     let mut some = |below| if rng.one_in(4) { rng.below(below) } else { 0 };
     Hints {
         key_hash: some(1 << 32) as u32,
@@ -87,7 +86,7 @@ fn some_hints(rng: &mut Rng) -> Hints {
     }
 }
 
-/// Indexes of the messages that a set says are acked.
+/// Returns the indexes of the acked messages in a set.
 fn acked_in(words: &[u64], messages: u32) -> impl Iterator<Item = u32> {
     (0..messages).filter(|index| {
         let word = words.get((index / 64) as usize).copied().unwrap_or(0);
@@ -109,7 +108,7 @@ impl SubModel {
         }
     }
 
-    /// Compares what was found of a partly acked entry, and goes on from it.
+    /// Checks the recovered state of a partly acked entry and adopts it.
     fn found_part(&mut self, entry: &Entry, words: Option<&[u64]>) {
         let at = entry.position;
         let found: BTreeSet<u32> = words
@@ -165,7 +164,7 @@ impl Model {
             bodies: 0,
             synced: Ticket(0),
             faults: false,
-            lied: false,
+            sync_failed: false,
             log: Vec::new(),
         }
     }
@@ -185,17 +184,17 @@ impl Model {
             }
             97 => self.world.settle(),
             98 => self.read_some(),
-            _ => self.misfortune(),
+            _ => self.inject_faults(),
         }
         self.note_receipts();
     }
 
-    /// Time passes, and now and then the disk fails or fills.
-    fn misfortune(&mut self) {
+    /// Advances time and occasionally injects a failure or a full disk.
+    fn inject_faults(&mut self) {
         self.world.now_ns += 50_000;
         let disk = &mut self.world.disk;
         match self.rng.below(if self.faults { 12 } else { 1000 }) {
-            0 => (disk.fail_sync, self.lied) = (true, true),
+            0 => (disk.fail_sync, self.sync_failed) = (true, true),
             1 => disk.fail_write = true,
             2..4 => disk.short_write = Some(self.rng.below(9000) as usize),
             4 => disk.files_max = Some(disk.files.len() + self.rng.below(2) as usize),
@@ -217,7 +216,7 @@ impl Model {
         self.bodies += 1;
         let mut body = self.bodies.to_le_bytes().to_vec();
         body.resize((len as usize).max(8), self.bodies as u8);
-        let (messages, hints) = (1 + self.rng.below(200) as u32, some_hints(&mut self.rng));
+        let (messages, hints) = (1 + self.rng.below(200) as u32, random_hints(&mut self.rng));
         let topic = &mut self.topics[index];
         let entry = NewEntry {
             body: &body[..8],
@@ -319,8 +318,8 @@ impl Model {
         let slot = self.topics[index].slot;
         let first = self.world.log.first(slot);
         let ready = self.world.log.ready_end(slot);
-        // What a failed sync lost may be unreadable now.
-        if first == ready || self.lied {
+        // Entries lost by a failed sync may be unreadable now.
+        if first == ready || self.sync_failed {
             return;
         }
         let from = first + self.rng.below(ready - first);
@@ -360,18 +359,18 @@ impl Model {
                 entry.synced |= entry.ticket <= synced;
             }
             for sub in topic.subs.iter_mut().filter(|_| moved) {
-                let proven = sub.acked.iter().filter(|&(_, &ticket)| ticket <= synced);
-                sub.synced.extend(proven.map(|(&position, _)| position));
+                let confirmed = sub.acked.iter().filter(|&(_, &ticket)| ticket <= synced);
+                sub.synced.extend(confirmed.map(|(&position, _)| position));
                 for (&at, parts) in &sub.parts {
-                    let proven = parts.iter().filter(|&(_, &ticket)| ticket <= synced);
+                    let confirmed = parts.iter().filter(|&(_, &ticket)| ticket <= synced);
                     let known = sub.parts_synced.entry(at).or_default();
-                    known.extend(proven.map(|(&index, _)| index));
+                    known.extend(confirmed.map(|(&index, _)| index));
                 }
             }
         }
     }
 
-    /// Ends this life in one of three ways, opens again, and compares with the model.
+    /// Stops the log in one of three ways, reopens it and compares it with the model.
     fn reopen(&mut self) {
         self.note_receipts();
         let power = self.rng.one_in(2);
@@ -381,13 +380,13 @@ impl Model {
             self.world.disk.files_max = None;
             self.world.now_ns += 2_000_000_000;
             self.world.settle();
-            assert!(self.world.log.idle(), "an orderly stop comes to rest");
+            assert!(self.world.log.idle(), "a clean shutdown becomes idle");
             self.note_receipts();
         }
         let poisoned = self.world.log.poisoned().is_some();
-        let loses = power || std::mem::take(&mut self.lied);
+        let loses = power || std::mem::take(&mut self.sync_failed);
         self.faults = self.rng.one_in(3);
-        // No crash takes it away: a log that ends before it is refused.
+        // This block must survive any crash, or recovery fails.
         let reached = self.world.log.synced_sequence();
         let fresh = options(&mut self.rng);
         let world = std::mem::replace(&mut self.world, World::new(fresh.clone()));
@@ -405,7 +404,7 @@ impl Model {
         });
         assert!(
             !orderly || poisoned || recovered.report.clean,
-            "an orderly stop leaves its mark"
+            "a clean shutdown writes a barrier"
         );
         self.world = world;
         for index in 0..self.topics.len() {
@@ -440,7 +439,7 @@ impl Model {
                     .keys()
                     .all(|&at| found.contains(&at) && !is_acked(at))
             );
-            // The state says nothing of acked entries above the mark that are no longer stored.
+            // The cursor omits acked entries above the mark that are no longer stored.
             for entry in topic
                 .entries
                 .iter()
@@ -481,18 +480,18 @@ impl Model {
                 .iter()
                 .all(|sub| sub.acked.contains_key(&entry.position));
             let promised = entry.synced || entry.receipted && !loses;
-            let is_there = found.contains(&entry.position);
+            let exists = found.contains(&entry.position);
             assert!(
-                is_there || consumed || !promised,
+                exists || consumed || !promised,
                 "{:?} was promised",
                 entry.position
             );
             assert!(
-                is_there || consumed || last.is_none_or(|last| entry.position > last),
+                exists || consumed || last.is_none_or(|last| entry.position > last),
                 "{:?} is missing before {last:?}",
                 entry.position
             );
-            if is_there {
+            if exists {
                 kept.push(Entry {
                     receipted: true,
                     synced: true,
@@ -507,7 +506,7 @@ impl Model {
             assert_eq!(log.hints(slot, ordinal), Some(entry.hints));
             assert_eq!(log.messages(slot, ordinal), Some(entry.messages));
         }
-        // An entry that a failed sync undid took its acks along; its position may be another's now.
+        // An entry lost by a failed sync loses its acks, and its position may be reused.
         for sub in &mut topic.subs {
             sub.acked.retain(|position, _| found.contains(position));
             sub.synced.retain(|position| found.contains(position));
@@ -517,7 +516,7 @@ impl Model {
         assert!(bodies.iter().eq(expected), "bodies differ after the open");
     }
 
-    /// Recovery that is stopped anywhere and run again finds the same.
+    /// Checks that recovery gives the same result after being interrupted at any point.
     fn check_idempotent(&mut self, disk: &Disk, options: &Options) {
         let first = recover(disk, options).unwrap();
         let mut again = disk.clone();
@@ -538,7 +537,7 @@ impl Model {
     }
 }
 
-/// The process dies: file work in flight is anywhere, writes are in the page cache.
+/// Kills the process. Writes stay in the page cache, and file operations stop at any step.
 fn kill(mut world: World, rng: &mut Rng) -> Disk {
     while let Some(in_flight) = world.in_flight.pop_front() {
         world.disk.crash_in_flight(in_flight, rng);
@@ -546,9 +545,9 @@ fn kill(mut world: World, rng: &mut Rng) -> Disk {
     world.kill()
 }
 
-fn run(seed: u64, lives: u32, steps: u32) {
+fn run(seed: u64, restarts: u32, steps: u32) {
     let mut model = Model::new(seed);
-    for _ in 0..lives {
+    for _ in 0..restarts {
         let count = model.rng.below(u64::from(steps)) as u32;
         for _ in 0..count {
             model.step();
@@ -557,9 +556,9 @@ fn run(seed: u64, lives: u32, steps: u32) {
     }
 }
 
-/// Runs one seed again: `SEED=... LONG=1 cargo test -p pelton-storage seed`.
+/// Replays one seed: `SEED=... LONG=1 cargo test -p pelton-storage seed`.
 #[test]
-fn a_seed_from_outside_runs_again() {
+fn replays_the_seed_from_the_environment() {
     let seed = std::env::var("SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
@@ -571,10 +570,9 @@ fn a_seed_from_outside_runs_again() {
     }
 }
 
-/// In this run a failed sync undoes entries that were acked, and their positions are given out again:
-/// the model once took the old acks for acks of the new entries.
+/// With this seed a failed sync loses acked entries, and their positions are assigned again.
 #[test]
-fn a_position_that_was_undone_is_given_to_another_entry() {
+fn a_position_lost_by_a_failed_sync_is_reassigned() {
     run(11_863_699_467_911_262_255, 6, 400);
 }
 
@@ -592,7 +590,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3, max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
-    fn long_lives_with_many_segments_survive_too(seed in any::<u64>()) {
+    fn receipts_survive_crashes_with_many_segments(seed in any::<u64>()) {
         run(seed, 3, 6000);
     }
 }

@@ -1,5 +1,4 @@
-//! A disk in memory with a cached and a durable state, which can fail, tear and lose what was not
-//! synced (`spec/runtime.md` 10.7).
+//! A fake disk with cached and durable state, which can fail, tear writes and lose unsynced data.
 use std::collections::BTreeMap;
 
 use crate::{
@@ -8,7 +7,7 @@ use crate::{
 
 pub(crate) const SECTOR: usize = 512;
 
-/// A small generator: chance is an input, so failures can be run again.
+/// A seeded random number generator, so that failures are reproducible.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(pub(crate) u64);
 
@@ -36,7 +35,7 @@ pub(crate) struct File {
     pub(crate) durable: Vec<u8>,
 }
 
-/// What was done to the disk, for tests of order.
+/// A recorded operation, for assertions about order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Trace {
     Write(SegmentId, u64, usize),
@@ -72,7 +71,7 @@ pub(crate) struct Disk {
 #[derive(Debug)]
 pub(crate) struct InFlight {
     pub(crate) op: DiskOp,
-    /// Of a sync or a commit: the sectors it is for, as they were when it was submitted.
+    /// The sectors that a sync or commit covers, as of its submission.
     dirty: Vec<(usize, Vec<u8>)>,
 }
 
@@ -133,7 +132,7 @@ impl Disk {
         }
     }
 
-    /// Carries out a write at once; `None` if the operation is not one.
+    /// Executes a write at once, and returns any other operation as in flight.
     pub(crate) fn submit(&mut self, op: DiskOp) -> Result<DiskDone, InFlight> {
         match op.kind {
             DiskOpKind::Write {
@@ -187,7 +186,7 @@ impl Disk {
                 let dirty = dirty_sectors(file);
                 assert!(
                     !dirty.iter().any(|&at| at * SECTOR < from),
-                    "a commit proves nothing that was written before it"
+                    "a commit does not sync earlier writes"
                 );
                 // From now on the device may have any part of it.
                 file.cached.resize(end.max(file.cached.len()), 0);
@@ -319,8 +318,8 @@ impl Disk {
         }
     }
 
-    /// The kernel marks the pages clean, so a later sync would succeed; what a direct read finds is
-    /// what was there before.
+    /// Models a failed sync: the pages become clean, so a later sync succeeds, but a direct read
+    /// returns the old contents.
     fn lose(&mut self, segment: SegmentId, sectors: Vec<(usize, Vec<u8>)>) {
         let file = self.files.get_mut(&segment).unwrap();
         for (sector, bytes) in sectors {
@@ -358,9 +357,9 @@ impl Disk {
         Ok(read)
     }
 
-    /// What a power cut leaves: each sector that was not synced is kept or dropped by chance.
+    /// Simulates a power loss, which keeps or drops each unsynced sector at random.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
-        // Sometimes all or nothing: those are the likeliest and the most often forgotten.
+        // Favour all or nothing, the most likely outcomes.
         let mode = rng.below(4);
         for file in self.files.values_mut() {
             let mut bytes = file.durable.clone();
@@ -384,7 +383,7 @@ impl Disk {
         self.short_write = None;
     }
 
-    /// What a crash may leave of an operation that was in flight.
+    /// Applies a random part of an operation that was in flight at a crash.
     pub(crate) fn crash_in_flight(&mut self, in_flight: InFlight, rng: &mut Rng) {
         match in_flight.op.kind {
             DiskOpKind::Create {
@@ -445,7 +444,7 @@ impl Disk {
             DiskOpKind::Sync { segment } if rng.one_in(2) => {
                 self.make_durable(segment, in_flight.dirty);
             }
-            // Past the page cache: a dead process may leave any part of it undone.
+            // A direct write can be torn even by a process crash.
             DiskOpKind::Commit { segment, .. } => {
                 let mut lost = in_flight.dirty;
                 let done_in_10 = rng.below(11);

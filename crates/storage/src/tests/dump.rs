@@ -1,31 +1,32 @@
-//! What stands in the segments, block by block, damaged or not.
-use crate::entry::{EntryMeta, TopicKey, decode_entry};
+//! Lists the blocks and entries of possibly damaged segments.
+use crate::entry::{EntryMeta, TopicKey};
+use crate::format::entry::decode_entry;
 use crate::format::{BlockHeader, Reader, SegmentHeader, section};
 use crate::page::PAGE_BYTES;
-use crate::recover::{RecoverError, SegmentInfo};
-use crate::scan::{ReadAt, Window, scan_blocks};
+use crate::recovery::scan::{ReadAt, Window, scan_blocks};
+use crate::recovery::{RecoverError, SegmentInfo};
 
-/// Something a dump shows, in the order it is stored.
+/// An item of a dump.
 pub(crate) enum DumpItem<'a> {
     /// A block of the chain.
     Block,
-    /// An entry in the block before.
+    /// An entry of the preceding block.
     Entry {
         topic: TopicKey,
         meta: &'a EntryMeta,
         properties: &'a [u8],
         body: &'a [u8],
     },
-    /// The chain of a segment ends at a block that is not good.
+    /// An invalid block that ends a segment's chain.
     Bad {
         /// Byte offset of the block.
         offset: u64,
-        /// Intact blocks behind it.
-        stray_blocks: u32,
+        /// Intact blocks after it.
+        orphan_blocks: u32,
     },
 }
 
-/// Shows every good block of every segment, with its entries, in the order they are stored.
+/// Visits every valid block and its entries in storage order.
 pub(crate) fn dump(
     segments: &[SegmentInfo],
     read: &mut ReadAt<'_>,
@@ -58,10 +59,10 @@ pub(crate) fn dump(
             }
             page += block.pages;
         }
-        if scan.torn_pages.is_some() || !scan.strays.is_empty() {
+        if scan.torn_pages.is_some() || !scan.orphans.is_empty() {
             show(DumpItem::Bad {
                 offset: u64::from(scan.end_page) * PAGE_BYTES as u64,
-                stray_blocks: scan.strays.len() as u32,
+                orphan_blocks: scan.orphans.len() as u32,
             });
         }
     }

@@ -60,7 +60,7 @@ impl Entry {
     }
 }
 
-/// All that the log says of a topic is what a plain list says; nothing is read for it.
+/// Checks the log's lookups against a plain list, without reading from disk.
 fn check(log: &Log, slot: TopicSlot, entries: &[Entry]) {
     let first = log.first(slot);
     assert_eq!(log.end(slot) - first, entries.len() as u64);
@@ -90,30 +90,30 @@ fn check(log: &Log, slot: TopicSlot, entries: &[Entry]) {
     }
 }
 
-fn check_blocks(world: &mut World, slot: TopicSlot, entries: &[Entry]) {
+fn check_buffers(world: &mut World, slot: TopicSlot, entries: &[Entry]) {
     for (ordinal, entry) in (world.log.first(slot)..).zip(entries) {
         if let Place::OnDisk = world.log.locate(slot, ordinal) {
             world.log.fetch(slot, ordinal, 16, 100_000);
             world.settle();
         }
-        let Place::Memory(block, at) = world.log.locate(slot, ordinal) else {
+        let Place::Memory(buf, at) = world.log.locate(slot, ordinal) else {
             panic!("{ordinal} cannot be read");
         };
-        assert_eq!(block.meta(at).hints(), entry.hints);
-        assert_eq!(block.properties(at), entry.properties);
-        assert_eq!(block.body(at), entry.body);
-        assert_eq!(block.meta(at).messages, entry.messages);
+        assert_eq!(buf.meta(at).hints(), entry.hints);
+        assert_eq!(buf.properties(at), entry.properties);
+        assert_eq!(buf.body(at), entry.body);
+        assert_eq!(buf.meta(at).messages, entry.messages);
     }
 }
 
 #[test]
-fn hints_and_properties_come_back_from_sealed_and_open_segments_alike() {
+fn hints_and_properties_are_recovered_from_sealed_and_active_segments() {
     for seed in 0..6 {
         let mut rng = Rng(seed);
         let mut world = World::new(small());
         let mut entries = Vec::new();
         let mut slot = world.topic(1);
-        for life in 0..3 {
+        for restart in 0..3 {
             for _ in 0..300 {
                 let entry = Entry::random(&mut rng);
                 world.log.append(slot, &entry.as_new(), 1).unwrap();
@@ -134,14 +134,14 @@ fn hints_and_properties_come_back_from_sealed_and_open_segments_alike() {
             check(&world.log, slot, &entries);
             assert!(world.log.stats().segments_sealed > 0);
             let (again, recovered) = World::open(world.kill(), small()).unwrap();
-            assert!(recovered.report.segments > recovered.report.segments_scanned || life == 0);
+            assert!(recovered.report.segments > recovered.report.segments_scanned || restart == 0);
             world = again;
             slot = world.topic(1);
-            // What was trimmed and shares a segment with live entries is there again.
+            // Trimmed entries reappear if they share a segment with live ones.
             let back = (world.log.end(slot) - world.log.first(slot)) - entries.len() as u64;
             world.log.trim(slot, world.log.first(slot) + back);
             check(&world.log, slot, &entries);
-            check_blocks(&mut world, slot, &entries);
+            check_buffers(&mut world, slot, &entries);
         }
     }
 }
@@ -170,7 +170,7 @@ fn a_memory_topic_gives_the_same_hints_sums_and_seeks() {
         }
     }
     check(&world.log, slot, &entries);
-    check_blocks(&mut world, slot, &entries);
+    check_buffers(&mut world, slot, &entries);
     world.log.trim(slot, world.log.end(slot));
     check(&world.log, slot, &[]);
 }
@@ -199,11 +199,11 @@ fn neighbours_of_an_unreadable_entry_keep_their_properties() {
     world.settle();
     assert!(matches!(world.log.locate(slot, 7), Place::Failed));
     for (ordinal, entry) in (0..).zip(&entries).filter(|&(ordinal, _)| ordinal != 7) {
-        let Place::Memory(block, at) = world.log.locate(slot, ordinal) else {
+        let Place::Memory(buf, at) = world.log.locate(slot, ordinal) else {
             panic!("{ordinal} is not there");
         };
-        assert_eq!(block.properties(at), entry.properties);
-        assert_eq!(block.body(at), entry.body);
+        assert_eq!(buf.properties(at), entry.properties);
+        assert_eq!(buf.body(at), entry.body);
     }
 }
 
@@ -235,7 +235,7 @@ fn a_directory_of_an_older_format_is_refused_by_name_and_number() {
 }
 
 #[test]
-fn times_and_properties_are_stored_as_they_were_handed_in() {
+fn times_and_properties_are_stored_unchanged() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     let mut rng = Rng(3);

@@ -1,4 +1,4 @@
-//! Case STORM-ACK-RANGES: what a million alternating holes cost. `--nocapture` prints it.
+//! STORM-ACK-RANGES: the cost of a million ack holes. `--nocapture` prints it.
 use super::{World, recover, small};
 use crate::{AckDelta, Options, Position, SubKey, TopicSlot};
 
@@ -14,7 +14,7 @@ fn options(segment_bytes: u64) -> Options {
     }
 }
 
-/// A topic with a subscription and so many empty entries, and the position of the first.
+/// Creates a topic with a subscription and empty entries. Also returns the first position.
 fn filled(options: &Options, entries: u64) -> (World, TopicSlot, Position) {
     let mut world = World::new(options.clone());
     let slot = world.topic(1);
@@ -46,12 +46,11 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
     world.log.commit_soon();
     world.settle();
     let records = world.log.stats().cursor_bytes_written - before;
-    let live = world.log.live(slot).unwrap();
-    let memory = live.subs.get(SUB).unwrap().bitmap_bytes();
-    let index = live.index.state_bytes();
+    let topic = world.log.topic_state(slot);
+    let memory = topic.cursors().get(SUB).unwrap().bitmap_bytes();
+    let index = topic.index().state_bytes();
 
-    let store = world.log.store.as_mut().unwrap();
-    store.start_checkpoint();
+    world.log.start_checkpoint();
     let before = world.log.stats().cursor_bytes_written;
     world.settle();
     assert!(world.log.stats().checkpoints > checkpoints);

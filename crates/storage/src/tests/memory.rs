@@ -1,4 +1,4 @@
-//! Memory topics: runs, bounds, and memory that is used again.
+//! Memory topics: runs, limits and buffer reuse.
 use std::sync::Arc;
 
 use super::small;
@@ -24,7 +24,7 @@ fn log() -> (Log, TopicSlot) {
 }
 
 #[test]
-fn runs_give_every_entry_once_in_order_whatever_the_turns_bring() {
+fn runs_return_every_entry_once_and_in_order() {
     let (mut log, slot) = log();
     let mut number = 0u64;
     let mut next = 0;
@@ -38,11 +38,11 @@ fn runs_give_every_entry_once_in_order_whatever_the_turns_bring() {
             messages += 2;
         }
         assert_eq!(log.backlog_messages(slot, next), messages);
-        while let Some((block, first, count)) = log.run(slot, next, 10) {
+        while let Some((buf, first, count)) = log.run(slot, next, 10) {
             assert!(count <= 10);
             for at in first..first + count {
-                assert!(block.body(at).iter().all(|&byte| byte == next as u8));
-                assert_eq!(log.ordinal(slot, block.meta(at).position), Some(next));
+                assert!(buf.body(at).iter().all(|&byte| byte == next as u8));
+                assert_eq!(log.ordinal(slot, buf.meta(at).position), Some(next));
                 next += 1;
                 messages -= 2;
             }
@@ -57,25 +57,28 @@ fn runs_give_every_entry_once_in_order_whatever_the_turns_bring() {
 }
 
 #[test]
-fn the_same_memory_serves_turn_after_turn() {
+fn buffers_are_reused_across_turns() {
     let (mut log, slot) = log();
     let mut seen = Vec::new();
     for turn in 0..50 {
         let ordinal = log.append(slot, &entry(b"body", 1), 9).unwrap().ordinal;
-        let (block, ..) = log.run(slot, ordinal, 1).unwrap();
-        let memory = Arc::as_ptr(&block);
-        drop(block);
+        let (buf, ..) = log.run(slot, ordinal, 1).unwrap();
+        let memory = Arc::as_ptr(&buf);
+        drop(buf);
         log.trim(slot, ordinal + 1);
         if turn < 10 {
             seen.push(memory);
         } else {
-            assert!(seen.contains(&memory), "a new block in steady state");
+            assert!(
+                seen.contains(&memory),
+                "a buffer was allocated in steady state"
+            );
         }
     }
 }
 
 #[test]
-fn a_backlog_at_its_bound_holds_the_publisher_until_a_trim_makes_room() {
+fn a_full_backlog_refuses_appends_until_a_trim() {
     let mut log = Log::in_memory(Options {
         memory_backlog_bytes: 1 << 20,
         ..small()
@@ -94,7 +97,7 @@ fn a_backlog_at_its_bound_holds_the_publisher_until_a_trim_makes_room() {
     let held: Vec<_> = (0..count).filter_map(|at| log.run(slot, at, 1)).collect();
     log.trim(slot, count);
     log.flush_turn(10);
-    assert_eq!(log.poll_event(), None, "every block is still lent");
+    assert_eq!(log.poll_event(), None, "every buffer is still lent");
     drop(held);
     for turn in 0..100 {
         log.flush_turn(11 + turn);
@@ -110,7 +113,7 @@ fn idle_topics_cost_a_few_words() {
         let slot = log.open_topic(TopicKey(key), Durability::Memory);
         assert_eq!(log.end(slot), 0);
     }
-    assert!(size_of::<crate::topic::Topic>() <= 32);
+    assert!(size_of::<crate::topic::table::Topic>() <= 32);
     assert_eq!(log.stats().memory_bytes, 0);
 }
 
@@ -130,7 +133,7 @@ fn an_entry_longer_than_the_bound_is_refused() {
 }
 
 #[test]
-fn an_entry_above_the_bound_is_refused_although_the_open_block_has_room() {
+fn an_oversized_entry_is_refused_even_if_the_open_buffer_has_room() {
     let mut log = Log::in_memory(Options {
         entry_bytes_max: 100,
         ..small()
@@ -142,7 +145,7 @@ fn an_entry_above_the_bound_is_refused_although_the_open_block_has_room() {
 }
 
 #[test]
-fn an_entry_longer_than_all_memory_is_refused_and_the_longest_one_goes_again_and_again() {
+fn the_largest_entry_always_fits_the_backlog_and_a_larger_one_is_refused() {
     let options = Options {
         memory_backlog_bytes: 128 << 10,
         ..small()
@@ -155,7 +158,7 @@ fn an_entry_longer_than_all_memory_is_refused_and_the_longest_one_goes_again_and
         log.append(slot, &entry(&vec![1; most + 1], 1), 9),
         Err(Refused::TooLarge)
     );
-    // With small ones in between, whose open block takes memory too.
+    // Interleave small entries, whose open buffer also takes memory.
     for turn in 0..20 {
         for bytes in [most, 100] {
             let appended = log.append(slot, &entry(&vec![1; bytes], 1), turn);

@@ -1,4 +1,4 @@
-//! The log over a fake disk. `World` is the shell: it carries out operations and keeps the books.
+//! Tests of the log on a fake disk. `World` executes its operations and collects its events.
 mod commit;
 mod copy;
 mod crash;
@@ -48,7 +48,7 @@ impl World {
         World::open(Disk::default(), options).unwrap().0
     }
 
-    /// Opens a disk's content and carries out the repairs.
+    /// Recovers a log from the disk and applies the repairs.
     pub(crate) fn open(disk: Disk, options: Options) -> Result<(World, Recovered), RecoverError> {
         let mut world_disk = disk;
         let mut recovered = recover(&world_disk, &options)?;
@@ -85,7 +85,7 @@ impl World {
         self.log.append(slot, &entry, self.now_ns)
     }
 
-    /// One turn: at most one write; syncs, reads and file work stay in flight.
+    /// Executes one turn. Writes complete at once, and other operations stay in flight.
     pub(crate) fn turn(&mut self) {
         self.now_ns += 1000;
         self.log.flush_turn(self.now_ns);
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Turns and completions until nothing is left to do.
+    /// Executes turns and completions until the log is idle.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             self.turn();
@@ -140,10 +140,10 @@ impl World {
                 self.complete(0);
             }
         }
-        panic!("the log does not come to rest: {:?}", self.log.stats());
+        panic!("the log does not become idle: {:?}", self.log.stats());
     }
 
-    /// Appends and waits for the receipt: a block of its own.
+    /// Appends an entry in a block of its own and waits for the receipt.
     pub(crate) fn publish(&mut self, slot: TopicSlot, body: &[u8]) -> Position {
         let appended = self.append(slot, body).unwrap();
         self.settle();
@@ -156,16 +156,16 @@ impl World {
         appended.position
     }
 
-    /// Bodies of all live ready entries from `from` on, read from disk where need be.
+    /// Returns the bodies of the ready entries from `from` on, reading from disk if necessary.
     pub(crate) fn bodies(&mut self, slot: TopicSlot, from: u64) -> Vec<Vec<u8>> {
         let mut bodies = Vec::new();
         let mut next = from.max(self.log.first(slot));
         while next < self.log.ready_end(slot) {
-            if let Some((block, first, count)) = self.log.run(slot, next, 64) {
+            if let Some((buf, first, count)) = self.log.run(slot, next, 64) {
                 for at in first..first + count {
                     let expected = self.log.position(slot, next);
-                    assert_eq!(Some(block.meta(at).position), expected);
-                    bodies.push(block.body(at).to_vec());
+                    assert_eq!(Some(buf.meta(at).position), expected);
+                    bodies.push(buf.body(at).to_vec());
                     next += 1;
                 }
                 continue;
@@ -186,7 +186,7 @@ impl World {
         bodies
     }
 
-    /// A power cut: what was not synced is kept or lost by chance.
+    /// Simulates a power loss, which keeps or drops unsynced data at random.
     pub(crate) fn crash(mut self, rng: &mut Rng) -> Disk {
         while let Some(in_flight) = self.in_flight.pop_front() {
             self.disk.crash_in_flight(in_flight, rng);
@@ -212,24 +212,23 @@ impl World {
         self.disk.clone()
     }
 
-    /// The segment commits go to.
     pub(crate) fn active_segment(&self) -> SegmentId {
-        let store = self.log.store.as_ref().unwrap();
-        store.segments.get(store.active.as_ref().unwrap().slot).id
+        let segments = self.log.segments();
+        segments.id(segments.active().unwrap())
     }
 
-    /// Slot of the topic that was opened first.
+    /// Returns the slot of the first topic opened.
     pub(crate) fn topic_slot(&self) -> TopicSlot {
         TopicSlot(0)
     }
 
-    /// The process dies; the page cache lives.
+    /// Simulates a process crash, which preserves the page cache.
     pub(crate) fn kill(self) -> Disk {
         self.disk
     }
 }
 
-/// What makes something durable: one is in flight at a time.
+/// Returns whether the operation is a sync or a commit.
 pub(crate) fn is_sync(op: &InFlight) -> bool {
     matches!(
         op.op.kind,

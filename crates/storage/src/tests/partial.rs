@@ -35,7 +35,7 @@ fn reopen(world: World, options: &Options) -> (World, TopicSlot, CursorState) {
 }
 
 #[test]
-fn ack_set_words_survive_a_restart_and_go_with_a_whole_ack_a_mark_or_a_reset() {
+fn ack_set_words_survive_a_restart_until_a_full_ack_mark_delete_or_reset() {
     let mut world = World::new(small());
     let mut slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
@@ -65,7 +65,7 @@ fn ack_set_words_survive_a_restart_and_go_with_a_whole_ack_a_mark_or_a_reset() {
         assert_eq!(recovered, state);
         (world, slot) = (again, new_slot);
     }
-    // The same set again changes nothing; one for an acked or unknown entry neither.
+    // A repeated set changes nothing, nor does one for an acked or unknown entry.
     let before = world.log.stats().cursor_bytes_written;
     ack(&mut world, slot, at[0], &[u64::MAX]);
     ack(&mut world, slot, at[4], &[1]);
@@ -79,7 +79,7 @@ fn ack_set_words_survive_a_restart_and_go_with_a_whole_ack_a_mark_or_a_reset() {
         &[1],
     );
     assert_eq!(world.log.stats().cursor_bytes_written, before);
-    // Two sets with nothing in common are the whole entry, and the mark goes over both.
+    // Two disjoint sets ack the whole entry, so the mark advances past both entries.
     ack(&mut world, slot, at[1], &[1 << 63]);
     world
         .log
@@ -106,7 +106,7 @@ fn ack_set_words_survive_a_restart_and_go_with_a_whole_ack_a_mark_or_a_reset() {
 }
 
 #[test]
-fn the_longest_sets_are_checkpointed_in_pieces_smaller_than_they_are() {
+fn large_ack_sets_are_checkpointed_in_fragments() {
     let options = Options {
         block_bytes: 4096,
         ..small()
@@ -133,7 +133,7 @@ fn the_longest_sets_are_checkpointed_in_pieces_smaller_than_they_are() {
     let checkpoints = world.log.stats().checkpoints;
     let mut now = state.clone();
     for _ in 0..3 {
-        // Rolls, so that all that is left of the sets is their checkpoint.
+        // Roll until the sets exist only in a checkpoint.
         for _ in 0..60 {
             world.publish(slot, &[7; 9000]);
         }
@@ -152,7 +152,7 @@ fn the_longest_sets_are_checkpointed_in_pieces_smaller_than_they_are() {
     assert!(world.log.stats().checkpoints >= checkpoints + 2);
     let (mut world, recovered) = World::open(world.kill(), options.clone()).unwrap();
     assert_eq!(recovered.cursors, [now.clone()]);
-    // A checkpoint of a cursor that nobody opens is in pieces too.
+    // An unopened cursor is also checkpointed in fragments.
     let other = world.topic(2);
     let before = world.log.stats().checkpoints;
     for _ in 0..60 {
@@ -164,7 +164,7 @@ fn the_longest_sets_are_checkpointed_in_pieces_smaller_than_they_are() {
 }
 
 #[test]
-fn a_checkpoint_that_was_cut_short_takes_no_ack_and_no_set_back() {
+fn an_incomplete_checkpoint_loses_no_acks() {
     let options = Options {
         block_bytes: 4096,
         ack_delay_ns: 1_000,
@@ -195,8 +195,7 @@ fn a_checkpoint_that_was_cut_short_takes_no_ack_and_no_set_back() {
     }
     let state = world.log.cursor(slot, SUB).unwrap();
     assert_eq!(state.acked.len(), 20_000);
-    let store = world.log.store.as_mut().unwrap();
-    store.start_checkpoint();
+    world.log.start_checkpoint();
     let (mut cuts, done) = (0, world.log.stats().checkpoints);
     while world.log.stats().checkpoints == done {
         let (_, recovered) = World::open(world.clone_disk(), options.clone()).unwrap();
@@ -215,7 +214,7 @@ fn a_checkpoint_that_was_cut_short_takes_no_ack_and_no_set_back() {
 }
 
 #[test]
-fn a_checkpoint_between_an_ack_and_a_reset_mixes_no_two_states() {
+fn a_checkpoint_between_an_ack_and_a_reset_is_consistent() {
     let options = Options {
         block_bytes: 4096,
         ..small()
@@ -224,7 +223,7 @@ fn a_checkpoint_between_an_ack_and_a_reset_mixes_no_two_states() {
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
     let at: Vec<Position> = [1; 10].map(|one| batch(&mut world, slot, one)).to_vec();
-    world.log.store.as_mut().unwrap().start_checkpoint();
+    world.log.start_checkpoint();
     world
         .log
         .ack_record(slot, SUB, AckDelta::Ranges(&[(at[5], 1)]));

@@ -1,4 +1,4 @@
-//! Reads: what fails, what is served beside it, and who waits (`spec/runtime.md` 2.4 to 2.9).
+//! Reads: merging, failures and buffer limits.
 use super::disk::SECTOR;
 use super::{World, small};
 use crate::{Fetch, LogEvent, Options, Place, SegmentId, TopicSlot};
@@ -32,10 +32,10 @@ fn cold(count: usize, options: Options) -> (World, TopicSlot) {
 
 /// Segment and byte offset of an entry's stored header.
 fn place(world: &World, slot: TopicSlot, ordinal: u64) -> (SegmentId, usize) {
-    let live = world.log.live(slot).unwrap();
-    let spot = live.index.get(ordinal).unwrap();
-    let store = world.log.store.as_ref().unwrap();
-    (store.segments.get(spot.segment).id, spot.offset as usize)
+    let topic = world.log.topic_state(slot);
+    let location = topic.index().get(ordinal).unwrap();
+    let segments = world.log.segments();
+    (segments.id(location.segment), location.offset as usize)
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_backlog_is_read_in_order_and_merged_into_few_reads() {
 }
 
 #[test]
-fn short_reads_and_interrupts_are_repeated_and_the_bytes_are_right() {
+fn short_and_interrupted_reads_are_retried() {
     let (mut world, slot) = cold(100, small());
     world.disk.interrupts = 5;
     world.disk.short_reads = 2;
@@ -92,9 +92,9 @@ fn a_flipped_bit_fails_that_entry_alone_and_quarantines_its_segment() {
     assert_eq!(
         world.log.fetch(slot, 7, 1, 0),
         Fetch::NotNeeded,
-        "it is not read for ever"
+        "retries are bounded"
     );
-    // Never used again, though all of it is consumed.
+    // The segment is not recycled although it is consumed.
     let end = world.log.end(slot);
     world.log.trim(slot, end);
     world.log.commit_soon();
@@ -105,7 +105,7 @@ fn a_flipped_bit_fails_that_entry_alone_and_quarantines_its_segment() {
 }
 
 #[test]
-fn a_bad_sector_fails_what_is_in_it_and_its_neighbours_are_served() {
+fn a_bad_sector_does_not_fail_neighbouring_entries() {
     let (mut world, slot) = cold(100, small());
     let (segment, offset) = place(&world, slot, 31);
     world
@@ -117,14 +117,14 @@ fn a_bad_sector_fails_what_is_in_it_and_its_neighbours_are_served() {
         .filter(|&number| bodies[number] == b"FAILED")
         .collect();
     assert!(failed.contains(&31), "{failed:?}");
-    // A read is whole pages: whoever shares the sector's page shares its fate.
+    // Reads are page-aligned, so every entry in the sector's page fails.
     assert!(failed.len() <= 6, "{failed:?}");
     assert!((0..100).all(|number| failed.contains(&number) || bodies[number] == body(number)));
     let stats = world.log.stats();
     assert_eq!(
         (stats.entries_failed, stats.segments_quarantined),
         (0, 0),
-        "it is no damage"
+        "an I/O error is not damage"
     );
     world.disk.bad_sectors.clear();
     for number in failed {
@@ -135,7 +135,7 @@ fn a_bad_sector_fails_what_is_in_it_and_its_neighbours_are_served() {
 }
 
 #[test]
-fn without_a_free_buffer_the_reader_waits_and_is_told_when_to_try_again() {
+fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
     let options = Options {
         read_buffers: 1,
         read_buffer_bytes: 8 << 10,
@@ -148,13 +148,16 @@ fn without_a_free_buffer_the_reader_waits_and_is_told_when_to_try_again() {
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
     world.settle();
     world.events.clear();
-    // Read, but nobody has seen it yet.
+    // Read, but not accessed yet.
     world.turn();
     assert!(!world.events.contains(&LogEvent::Room));
-    assert!(world.log.next_deadline().is_some(), "nobody rings");
-    let (block, first, count) = world.log.run(slot, 0, 100).unwrap();
+    assert!(
+        world.log.next_deadline().is_some(),
+        "dropping a buffer does not wake the log"
+    );
+    let (buf, first, count) = world.log.run(slot, 0, 100).unwrap();
     assert!(count >= 1);
-    // It was seen, so its buffer may go, and another takes its place while a delivery holds it.
+    // Once accessed, the buffer is evicted and replaced even while a delivery holds it.
     world.turn();
     assert!(world.events.contains(&LogEvent::Room));
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);
@@ -164,12 +167,12 @@ fn without_a_free_buffer_the_reader_waits_and_is_told_when_to_try_again() {
         "one at a time"
     );
     world.settle();
-    assert_eq!(block.body(first), body(0), "what is lent stays as it was");
+    assert_eq!(buf.body(first), body(0), "a lent buffer is unchanged");
     assert!(matches!(world.log.locate(slot, 50), Place::Memory(..)));
 }
 
-/// A reader waits for the one buffer while half of what may be gathered is on its way to the disk.
-fn starved_beside_appends(fail: bool) -> World {
+/// Starves a reader of the only buffer while half of the unsynced limit is in use.
+fn starved_during_appends(fail: bool) -> World {
     let options = Options {
         read_buffers: 1,
         read_buffer_bytes: 8 << 10,
@@ -188,28 +191,34 @@ fn starved_beside_appends(fail: bool) -> World {
         world.complete(0);
     }
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
-    assert!(world.log.next_deadline().is_some(), "nobody rings");
-    assert!(world.log.run(slot, 0, 1).is_some(), "now it was seen");
+    assert!(
+        world.log.next_deadline().is_some(),
+        "dropping a buffer does not wake the log"
+    );
+    assert!(
+        world.log.run(slot, 0, 1).is_some(),
+        "the buffer was accessed"
+    );
     world.turn();
     world
 }
 
 #[test]
 fn a_reader_without_a_buffer_does_not_wait_for_appends() {
-    let world = starved_beside_appends(false);
+    let world = starved_during_appends(false);
     assert_eq!(world.in_flight_syncs(), 1);
     assert!(world.events.contains(&LogEvent::Room));
 }
 
 #[test]
-fn a_reader_without_a_buffer_goes_on_in_a_poisoned_log() {
-    let world = starved_beside_appends(true);
+fn a_reader_without_a_buffer_resumes_in_a_poisoned_log() {
+    let world = starved_during_appends(true);
     assert!(world.log.poisoned().is_some());
     assert!(world.events.contains(&LogEvent::Room));
 }
 
 #[test]
-fn blocks_of_the_tail_leave_memory_oldest_first_and_are_read_back() {
+fn the_tail_is_evicted_oldest_first_and_read_back() {
     let mut world = World::new(Options {
         tail_bytes: 20_000,
         ..small()
@@ -262,9 +271,9 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
     world.log.trim(slot, 5);
     world.settle();
     assert!(matches!(world.log.locate(slot, 4), Place::Gone));
-    let (block, first, _) = world.log.run(slot, 5, 1).unwrap();
-    assert_eq!(block.body(first), body(5));
-    drop(block);
+    let (buf, first, _) = world.log.run(slot, 5, 1).unwrap();
+    assert_eq!(buf.body(first), body(5));
+    drop(buf);
     let (mut world, slot) = cold(100, small());
     assert_eq!(world.log.fetch(slot, 0, 10, 0), Fetch::Started);
     world.turn();
@@ -277,12 +286,12 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
     assert_eq!(
         world.log.stats().read_buffers_out,
         0,
-        "every buffer came home"
+        "every buffer was recycled"
     );
 }
 
 #[test]
-fn reads_in_flight_are_bounded_in_bytes_and_one_always_goes() {
+fn the_limit_on_bytes_in_flight_always_admits_one_read() {
     let options = Options {
         reads_in_flight_bytes: 8 << 10,
         ..small()

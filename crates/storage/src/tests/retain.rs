@@ -51,7 +51,7 @@ fn segment_delete_panic_eager_trimming_and_restarts_keep_positions_rising() {
 }
 
 #[test]
-fn consumed_segments_are_recycled_and_beyond_the_spares_unlinked() {
+fn consumed_segments_are_recycled_and_surplus_ones_unlinked() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
@@ -92,22 +92,22 @@ fn consumed_segments_are_recycled_and_beyond_the_spares_unlinked() {
 }
 
 #[test]
-fn a_log_with_enough_spares_rests_although_the_last_one_could_not_be_made() {
+fn a_log_with_enough_spares_is_idle_after_a_failed_creation() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
-    let making = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
+    let is_create = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
     for _ in 0..100 {
         world.publish(slot, &[1; 4000]);
     }
-    while !world.in_flight.iter().any(making) {
+    while !world.in_flight.iter().any(is_create) {
         world.append(slot, &[1; 4000]).unwrap();
         world.turn();
-        while let Some(index) = world.in_flight.iter().position(|op| !making(op)) {
+        while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
             world.complete(index);
         }
     }
-    // Before it has failed, consumed segments are spares again.
+    // Consumed segments become spares before the creation fails.
     world.disk.files_max = Some(0);
     let last = world
         .log
@@ -118,7 +118,7 @@ fn a_log_with_enough_spares_rests_although_the_last_one_could_not_be_made() {
     for _ in 0..20 {
         world.log.commit_soon();
         world.turn();
-        while let Some(index) = world.in_flight.iter().position(|op| !making(op)) {
+        while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
             world.complete(index);
         }
     }
@@ -131,7 +131,7 @@ fn a_log_with_enough_spares_rests_although_the_last_one_could_not_be_made() {
 }
 
 #[test]
-fn a_full_disk_stops_publishing_and_acks_start_it_again_by_themselves() {
+fn a_full_disk_stops_publishing_until_acks_free_space() {
     let mut world = World::new(small());
     world.disk.files_max = Some(5);
     let slot = world.topic(1);
@@ -152,10 +152,10 @@ fn a_full_disk_stops_publishing_and_acks_start_it_again_by_themselves() {
     assert_eq!(
         world.log.ready_end(slot),
         count,
-        "all that was taken has its receipt"
+        "every accepted entry is receipted"
     );
-    assert_eq!(world.bodies(slot, 0).len() as u64, count, "reads go on");
-    // Acks go on: their records are committed with the disk full.
+    assert_eq!(world.bodies(slot, 0).len() as u64, count, "reads continue");
+    // Acks are still committed on a full disk.
     let half = world.log.position(slot, count / 2).unwrap();
     let ticket = world.log.ack_record(slot, SUB, AckDelta::MarkDelete(half));
     world.log.trim(slot, count / 2 + 1);
@@ -180,8 +180,8 @@ fn a_full_disk_stops_publishing_and_acks_start_it_again_by_themselves() {
 }
 
 #[test]
-fn a_log_that_cannot_make_its_first_segment_keeps_nobody_waiting() {
-    // Known before the first entry: refused until there is room.
+fn appends_fail_if_the_first_segment_cannot_be_created() {
+    // Detected before the first append: entries are refused until there is space.
     let mut world = World::new(small());
     world.disk.files_max = Some(0);
     let slot = world.topic(1);
@@ -193,7 +193,7 @@ fn a_log_that_cannot_make_its_first_segment_keeps_nobody_waiting() {
     world.settle();
     world.publish(slot, b"1");
 
-    // Found out with an entry taken: nobody knows when it could be written.
+    // Detected after an append: the entry could wait indefinitely, so the log is poisoned.
     let mut world = World::new(small());
     world.disk.files_max = Some(0);
     let slot = world.topic(1);
@@ -210,7 +210,7 @@ fn a_log_that_cannot_make_its_first_segment_keeps_nobody_waiting() {
     assert_eq!(world.bodies(slot, 0), [b"1"]);
 }
 
-/// Acks that come one by one need a page each, of which few are left.
+/// Individual acks take a page each, and few pages are left.
 #[test]
 fn a_full_disk_publishes_again_once_everything_is_acked_at_any_pace() {
     for pause_ns in [1_000_000, 300_000_000] {
@@ -227,7 +227,7 @@ fn a_full_disk_publishes_again_once_everything_is_acked_at_any_pace() {
                 world.settle();
             }
             let end = world.log.ready_end(slot);
-            assert_eq!(end, world.log.end(slot), "all has its receipt");
+            assert_eq!(end, world.log.end(slot), "every entry is receipted");
             for ordinal in world.log.first(slot)..end {
                 let at = world.log.position(slot, ordinal).unwrap();
                 world.log.ack_record(slot, SUB, AckDelta::MarkDelete(at));
@@ -264,15 +264,15 @@ fn a_disk_found_full_only_when_the_segment_is_used_up_still_takes_acks() {
         world.log.open_sub(slot, SUB, None);
         world.publish(slot, b"the first segment is there");
         world.disk.files_max = Some(files_max);
-        // Whether there is room for one more segment is known late.
-        let making = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
+        // Delay the result of creating the next segment.
+        let is_create = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
         for _ in 0..(files_max + 1) * 100 {
             if world.append(slot, &[3; 2000]).is_err() {
                 break;
             }
             world.now_ns += 200_000_000;
             world.turn();
-            while let Some(index) = world.in_flight.iter().position(|op| !making(op)) {
+            while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
                 world.complete(index);
             }
             if world.log.ready_end(slot) + 50 < world.log.end(slot) {
@@ -294,10 +294,10 @@ fn a_disk_found_full_only_when_the_segment_is_used_up_still_takes_acks() {
     }
 }
 
-/// A publisher far ahead of the disk leaves an ack in nearly every batch that waits, and the record that
-/// frees a segment behind all of them; one page for each would use up what is left.
+/// With a producer far ahead of the disk, nearly every waiting batch has an ack. A page for each
+/// would leave none for the record that frees a segment.
 #[test]
-fn a_full_disk_takes_the_records_of_all_that_waits_together() {
+fn a_full_disk_commits_waiting_records_together() {
     for files in 4..12 {
         let mut world = World::new(Options {
             segment_bytes: 256 << 10,
@@ -445,12 +445,12 @@ fn unacked_after_delete_a_lost_segment_is_named_and_can_be_accepted_as_lost() {
     let again = World::open(world.kill(), small()).unwrap().1;
     assert!(
         again.report.lost_segments.is_empty(),
-        "once accepted, it is not asked again"
+        "an accepted loss is not reported again"
     );
 }
 
 #[test]
-fn unacked_after_delete_trimming_what_nobody_acked_passes_every_cursor() {
+fn unacked_after_delete_trimming_advances_every_cursor() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
@@ -496,7 +496,7 @@ fn a_checkpoint_larger_than_a_segment_spans_several_and_keeps_them() {
 }
 
 #[test]
-fn a_cursor_without_its_topic_open_survives_checkpoints_until_it_is_forgotten() {
+fn an_unopened_cursor_survives_checkpoints_until_it_is_discarded() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
@@ -530,7 +530,7 @@ fn a_cursor_without_its_topic_open_survives_checkpoints_until_it_is_forgotten() 
 }
 
 #[test]
-fn a_reset_replaces_what_was_acked_before_it_and_not_what_comes_after() {
+fn a_reset_replaces_only_earlier_acks() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
@@ -555,7 +555,7 @@ fn a_reset_replaces_what_was_acked_before_it_and_not_what_comes_after() {
 }
 
 #[test]
-fn files_of_another_log_or_of_no_log_are_refused_and_left_alone() {
+fn foreign_files_are_rejected_and_unchanged() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"1");
@@ -590,7 +590,7 @@ fn files_of_another_log_or_of_no_log_are_refused_and_left_alone() {
 }
 
 #[test]
-fn a_topic_that_became_memory_leaves_its_stored_entries_to_be_forgotten() {
+fn a_topic_reopened_in_memory_discards_its_stored_entries() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"1");

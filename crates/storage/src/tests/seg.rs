@@ -1,10 +1,10 @@
-//! The cases SEG-*, with bytes of segment files edited.
+//! The SEG-* cases, which corrupt segment files.
 mod length;
 
 use super::disk::{Disk, File, Rng, Trace};
 use super::dump::{DumpItem, dump};
 use super::{World, recover, small};
-use crate::entry::ENTRY_HEADER_BYTES;
+use crate::format::entry::ENTRY_HEADER_BYTES;
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, Reader, SECTION_HEADER_BYTES, SegmentHeader, Trailer, pages,
     section,
@@ -16,7 +16,7 @@ use crate::{
 
 const FIRST: SegmentId = SegmentId(1);
 
-/// A log in which each body was published and receipted on its own, so it has a block of its own.
+/// Creates a log with one block per body.
 fn published(bodies: &[&[u8]]) -> World {
     let mut world = World::new(small());
     let slot = world.topic(1);
@@ -26,7 +26,7 @@ fn published(bodies: &[&[u8]]) -> World {
     world
 }
 
-/// Byte offset of the block that holds entry `index` of the only topic, and of the entry in it.
+/// Returns the byte offsets of entry `index`'s block and of the entry.
 fn block_of(disk: &Disk, index: usize) -> (usize, usize) {
     let bytes = &disk.files[&FIRST].cached;
     let mut seen = 0;
@@ -58,7 +58,7 @@ fn put(disk: &mut Disk, at: usize, value: &[u8]) {
     }
 }
 
-/// Makes all checksums and links of a segment right again, from the first block on.
+/// Recomputes the checksums and links of a segment's blocks.
 fn relink(disk: &mut Disk, id: SegmentId) {
     let file = disk.files.get_mut(&id).unwrap();
     let mut page = 1;
@@ -80,7 +80,7 @@ fn fix_entry_crc(disk: &mut Disk, at: usize, len: usize) {
     put(disk, at, &crc.to_le_bytes());
 }
 
-/// Opens, and gives the bodies of topic 1.
+/// Opens the log and returns the bodies of topic 1.
 fn open(disk: Disk) -> (World, Vec<Vec<u8>>) {
     let (mut world, _) = World::open(disk, small()).unwrap();
     let slot = world.topic(1);
@@ -136,10 +136,10 @@ fn seg_torn_tail_stale_record_1_a_bad_byte_in_a_receipted_block_is_damage() {
         DumpItem::Entry { body, .. } => shown.push(body[0]),
         DumpItem::Bad {
             offset,
-            stray_blocks,
+            orphan_blocks,
             ..
         } => {
-            assert_eq!((offset, stray_blocks), (block as u64, 1));
+            assert_eq!((offset, orphan_blocks), (block as u64, 1));
         }
         _ => {}
     })
@@ -147,8 +147,7 @@ fn seg_torn_tail_stale_record_1_a_bad_byte_in_a_receipted_block_is_damage() {
     assert_eq!(shown, [1, 2]);
 }
 
-/// 1 and 2 receipted; 3 and 4 written and not synced: by a topic whose blocks are written at the
-/// end of their turn, so that two are in flight.
+/// Returns a disk with entries 1 and 2 receipted, and 3 and 4 in separate unsynced blocks.
 fn two_in_flight(third: &[u8], fourth: &[u8]) -> Disk {
     let mut world = published(&[&[1; 64], &[2; 64]]);
     let slot = world.log.open_topic(TopicKey(2), Durability::Written);
@@ -193,7 +192,7 @@ fn seg_torn_tail_stale_record_2_both_torn_then_a_new_third_of_any_length() {
 }
 
 #[test]
-fn seg_torn_tail_stale_record_3_the_intact_fourth_behind_a_torn_third_never_appears() {
+fn seg_torn_tail_stale_record_3_an_intact_block_after_a_torn_one_is_discarded() {
     let mut disk = two_in_flight(&[3; 64], &[4; 64]);
     let (third, entry) = block_of(&disk, 2);
     edit(&mut disk, entry + ENTRY_HEADER_BYTES, |byte| !byte);
@@ -210,14 +209,13 @@ fn seg_torn_tail_stale_record_3_the_intact_fourth_behind_a_torn_third_never_appe
     let disk = world.kill();
     let (_, _, bodies) = open_both(disk.clone());
     assert_eq!(bodies, [[1; 64], [2; 64], [33; 64]]);
-    // The same with the new third where the first life's was: the mark of the second life lies
-    // there instead, so nothing of the first can follow it.
+    // The second epoch's barrier replaced the torn block, so no block of the first can follow it.
     let (_, _, bodies) = open_both(disk);
     assert_eq!(bodies, [[1; 64], [2; 64], [33; 64]]);
 }
 
 #[test]
-fn seg_torn_tail_stale_record_3_holds_without_the_zeros_too_for_the_epoch_differs() {
+fn seg_torn_tail_stale_record_3_the_epoch_rejects_stale_blocks_without_zeroing() {
     let mut disk = two_in_flight(&[3; 64], &[4; 64]);
     let (_, entry) = block_of(&disk, 2);
     edit(&mut disk, entry + ENTRY_HEADER_BYTES, |byte| !byte);
@@ -227,7 +225,7 @@ fn seg_torn_tail_stale_record_3_holds_without_the_zeros_too_for_the_epoch_differ
     world.append(second, &[33; 64]).unwrap();
     world.turn();
     let mut disk = world.kill();
-    // Put the old fourth back behind the new end, as if the zeros had never been written.
+    // Restore the old fourth block after the new end, as if it had never been zeroed.
     let end = first_free_page(&disk) * PAGE_BYTES;
     let old = stale[fourth..fourth + PAGE_BYTES].to_vec();
     let at = end.max(fourth);
@@ -236,7 +234,7 @@ fn seg_torn_tail_stale_record_3_holds_without_the_zeros_too_for_the_epoch_differ
     assert_eq!(bodies, [[1; 64], [2; 64], [33; 64]]);
 }
 
-/// The same disk with the third entry's block made good, to find the fourth behind it.
+/// Returns the disk with the third block repaired, so that the fourth can be located.
 fn disk_without_third(disk: &Disk) -> Disk {
     let mut disk = disk.clone();
     relink(&mut disk, FIRST);
@@ -253,14 +251,14 @@ fn first_free_page(disk: &Disk) -> usize {
 }
 
 #[test]
-fn seg_torn_tail_stale_record_4_blocks_of_a_former_life_never_follow_the_new_end() {
+fn seg_torn_tail_stale_record_4_blocks_from_before_recycling_are_ignored() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SubKey(1), None);
     let is_recycled = |event: &Trace| matches!(event, Trace::Recycled(..));
     let mut number = 0u64;
     let mut expected: Vec<Vec<u8>> = Vec::new();
-    // One page each, so old and new blocks stand on the same borders.
+    // One page each, so that old and new blocks have the same boundaries.
     for _ in 0..200 {
         number += 1;
         let mut body = vec![7; 64];
@@ -283,7 +281,11 @@ fn seg_torn_tail_stale_record_4_blocks_of_a_former_life_never_follow_the_new_end
             if stale > 0 {
                 let (_, bodies) = open(disk);
                 let kept = expected.len() - bodies.len();
-                assert_eq!(bodies, expected[kept..], "exactly what the new life wrote");
+                assert_eq!(
+                    bodies,
+                    expected[kept..],
+                    "only entries written after recycling"
+                );
             }
         }
         if number.is_multiple_of(10) {
@@ -327,7 +329,7 @@ fn seg_torn_tail_stale_record_5_a_file_cut_at_any_byte_gives_the_longest_valid_p
         let expected = ends.iter().filter(|&&end| end <= cut).count();
         let first = recover(&cut_disk, &small()).unwrap();
         assert_eq!(first.report.entries, expected as u64, "cut at {cut}");
-        // Near each border, and here and there, go on and open again.
+        // Near each boundary and at some other offsets, also append and reopen.
         let near = |&end: &usize| cut.abs_diff(end) < 2 || cut % PAGE_BYTES < 2;
         if ends.iter().any(near) || cut.is_multiple_of(509) {
             for repair in &first.repairs {
@@ -347,7 +349,7 @@ fn seg_torn_tail_stale_record_5_a_file_cut_at_any_byte_gives_the_longest_valid_p
 }
 
 #[test]
-fn seg_torn_tail_stale_record_6_index_data_of_a_former_life_gives_no_messages() {
+fn seg_torn_tail_stale_record_6_a_footer_from_before_recycling_is_ignored() {
     // A sealed segment gets a new header and name, as recycling does: old footer and trailer stay.
     let mut world = World::new(small());
     let slot = world.topic(1);
@@ -416,7 +418,7 @@ fn seg_zero_region_crc_1_a_segment_of_zeros_is_empty_and_used_again() {
 }
 
 #[test]
-fn seg_zero_region_crc_2_zeros_end_the_entries_and_the_next_block_goes_right_behind() {
+fn seg_zero_region_crc_2_appends_resume_where_the_zeros_start() {
     let disk = published(&[b"1", b"2", b"3"]).kill();
     let end = first_free_page(&disk);
     let (mut world, bodies) = open(disk);
@@ -432,7 +434,7 @@ fn seg_zero_region_crc_2_zeros_end_the_entries_and_the_next_block_goes_right_beh
     );
 }
 
-/// Four bytes that make `f`, a checksum as a function of them, zero. CRC32C is affine.
+/// Returns the four bytes for which the checksum `f` is zero. CRC32C is affine.
 fn force_zero(f: impl Fn([u8; 4]) -> u32) -> [u8; 4] {
     let zero = f([0; 4]);
     let mut rows: Vec<(u32, u32)> = (0..32)
@@ -460,7 +462,7 @@ fn force_zero(f: impl Fn([u8; 4]) -> u32) -> [u8; 4] {
 }
 
 #[test]
-fn seg_zero_region_crc_3_a_checksum_of_zero_ends_nothing() {
+fn seg_zero_region_crc_3_a_zero_checksum_is_valid() {
     let disk = published(&[&[1; 64], &[2; 64], &[3; 64]]).kill();
     let (block, entry) = block_of(&disk, 1);
     let len = ENTRY_HEADER_BYTES + 64;
@@ -481,7 +483,7 @@ fn seg_zero_region_crc_3_a_checksum_of_zero_ends_nothing() {
 }
 
 #[test]
-fn seg_zero_region_crc_4_files_of_nothing_header_only_and_a_zeroed_footer_open() {
+fn seg_zero_region_crc_4_empty_files_header_only_files_and_a_zeroed_footer() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     while world.log.stats().segments_sealed == 0 {
@@ -508,8 +510,8 @@ fn seg_zero_region_crc_4_files_of_nothing_header_only_and_a_zeroed_footer_open()
     let last = disk.files.get_mut(&FIRST).unwrap();
     let trailer = Trailer::decode(&last.cached[15 * PAGE_BYTES..]).unwrap();
     let footer = trailer.page as usize * PAGE_BYTES;
-    // The footer alone: its block was synced, so its loss is damage, though nothing of it is
-    // needed but the index, which is rebuilt when the rest is there.
+    // Without the trailer the index is rebuilt. The footer is a synced block, so losing it is
+    // damage.
     let whole = last.cached.clone();
     last.cached[15 * PAGE_BYTES..].fill(0);
     let recovered = recover(&disk, &small()).unwrap();
@@ -564,7 +566,7 @@ fn seg_failed_append_remnant_a_write_that_stops_twice_poisons_and_hides_nothing(
         10,
         "no receipt without reopening"
     );
-    assert_eq!(world.bodies(slot, 0), bodies[..10], "reads go on");
+    assert_eq!(world.bodies(slot, 0), bodies[..10], "reads continue");
     let (mut world, found) = open(world.kill());
     assert_eq!(found[..10], bodies[..10]);
     let slot = world.topic_slot();
@@ -595,7 +597,7 @@ fn seg_failed_append_remnant_one_short_write_is_continued() {
 }
 
 #[test]
-fn seg_failed_append_remnant_a_failed_sync_is_never_made_good_by_another() {
+fn seg_failed_append_remnant_a_failed_sync_is_never_retried() {
     let mut world = published(&[b"1"]);
     let slot = world.topic_slot();
     let appended = world.append(slot, b"2").unwrap();
@@ -622,7 +624,7 @@ fn seg_failed_append_remnant_a_failed_sync_is_never_made_good_by_another() {
     assert!(world.log.idle());
 }
 
-// SEG-LENGTH-CORRUPT
+// SEG-DIR-FSYNC
 
 #[test]
 fn seg_dir_fsync_a_new_segment_is_ready_and_the_old_one_synced_before_its_first_receipt() {
@@ -684,7 +686,7 @@ fn check_order_of_segments(inline: bool) {
             }
             Trace::CommitStart(id, ..) => {
                 assert!(made.contains(id), "written before it was ready");
-                assert_eq!(dirty, [], "a commit proves nothing written before it");
+                assert_eq!(dirty, [], "a commit does not sync earlier writes");
             }
             Trace::Synced(_) | Trace::Committed(_) | Trace::Prewritten(..) | Trace::Unlinked(_) => {
             }

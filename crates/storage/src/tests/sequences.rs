@@ -10,9 +10,9 @@ const SUB: SubKey = SubKey(1);
 struct Producers {
     world: World,
     slot: TopicSlot,
-    /// Numbered entries by producer and sequence: the commit that makes it durable.
+    /// The ticket of each numbered entry, by producer and sequence.
     appended: BTreeMap<(u64, u64), Ticket>,
-    /// Of entries that a sync proved, or that are known of another life.
+    /// Sequences that were synced or recovered.
     promised: BTreeMap<u64, u64>,
 }
 
@@ -64,19 +64,19 @@ impl Producers {
 
     fn note_promised(&mut self) {
         let done = self.world.log.done_through(crate::Durability::Synced);
-        let proven = self.appended.iter().filter(|(_, ticket)| **ticket <= done);
-        for (&(producer, sequence), _) in proven {
+        let confirmed = self.appended.iter().filter(|(_, ticket)| **ticket <= done);
+        for (&(producer, sequence), _) in confirmed {
             let promised = self.promised.entry(producer).or_default();
             *promised = sequence.max(*promised);
         }
     }
 
-    /// Producer and sequence of the entries that are there, in order.
+    /// Returns the producer and sequence of each stored entry, in order.
     fn stored(&mut self) -> impl Iterator<Item = (u64, u64)> {
         let bodies = self.world.bodies(self.slot, 0).into_iter();
         bodies.map(|body| {
-            let (producer, rest) = body.split_first_chunk().expect("as it was made");
-            let sequence = rest.first_chunk().expect("as it was made");
+            let (producer, rest) = body.split_first_chunk().expect("a well-formed body");
+            let sequence = rest.first_chunk().expect("a well-formed body");
             (u64::from_le_bytes(*producer), u64::from_le_bytes(*sequence))
         })
     }
@@ -93,7 +93,7 @@ fn a_sequence_outlives_its_entry_and_its_segment() {
         producers.append(5, sequence, true);
     }
     producers.append(5, 1_000, false);
-    // Segments come and go until nothing of them is left.
+    // Roll until the segments with those entries are recycled.
     for round in 0..60 {
         for at in 0..20 {
             producers.append(6, round * 20 + at, true);
@@ -127,7 +127,7 @@ fn after_a_power_cut_a_sequence_counts_if_and_only_if_its_entry_is_stored() {
         };
         let mut producers = Producers::open(World::new(options.clone()));
         let mut next = [0u64; 200];
-        for life in 0..6 {
+        for restart in 0..6 {
             for _ in 0..rng.below(400) {
                 match rng.below(10) {
                     0..6 => {
@@ -155,7 +155,7 @@ fn after_a_power_cut_a_sequence_counts_if_and_only_if_its_entry_is_stored() {
                 let expected = promised.max(stored.get(&producer).copied());
                 assert_eq!(
                     found, expected,
-                    "seed {seed}, life {life}, producer {producer}"
+                    "seed {seed}, restart {restart}, producer {producer}"
                 );
                 next[producer as usize] = found.map_or(0, |found| found + 1);
             }

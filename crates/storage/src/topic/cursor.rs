@@ -1,22 +1,25 @@
 //! Ack state of subscriptions: mark-delete position and a bitmap of what is acked above it.
+
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::entry::{SubKey, TopicKey};
-use crate::partial::{Piece, Recovering, merged};
-use crate::position::{LedgerList, Position};
+use crate::entry::{SubKey, Ticket, TopicKey};
+use crate::format::ack_set::{Fragment, RecoveredSet, merged};
+use crate::position::Position;
+use crate::topic::BatchSlot;
+use crate::topic::ledgers::LedgerList;
 
 /// A change of a subscription's ack state, as the broker reports it.
 #[derive(Clone, Copy, Debug)]
 pub enum AckDelta<'a> {
     /// Everything up to and including this position is acked. Never moves back.
     MarkDelete(Position),
-    /// Stretches of individually acked entries: first position and how many entries of that
-    /// ledger, 1 or more. Entries that do not exist are passed over.
+    /// Individually acked ranges, each a first position and a count (at least 1) within one ledger.
+    /// Entries that do not exist are ignored.
     Ranges(&'a [(Position, u64)]),
-    /// Entries acked in part, each with the words that say of which messages: bit 1 is a message
-    /// that is not acked, missing words are zeros. Merged by AND into what is kept; an entry of
-    /// which nothing is left is acked whole. Entries that do not exist or are acked are passed over,
-    /// and so are sets of more than 100,000 messages: such an entry comes again whole.
+    /// Partly acked entries with their ack sets, in which a set bit is an unacked message and
+    /// missing words are zero. Sets are intersected, and an empty result acks the entry. Unknown or
+    /// acked entries are ignored, as are sets of more than 100,000 messages, whose entry is
+    /// redelivered in full.
     Batch(&'a [(Position, &'a [u64])]),
     /// Seek: the state becomes "everything up to this position is acked, nothing above"; `None`
     /// means nothing at all is acked.
@@ -32,15 +35,14 @@ pub struct CursorState {
     pub sub: SubKey,
     /// Everything up to and including this is acked; `None` if nothing is.
     pub mark_delete: Option<Position>,
-    /// Acked stretches above it: first position, and entries of that ledger.
+    /// Acked ranges above it, each a first position and a count within one ledger.
     pub acked: Vec<(Position, u64)>,
-    /// Entries above it that are acked in part, and the words of what is not acked: bit 1 is a
-    /// message that is not, missing words are zeros.
+    /// Partly acked entries above it, with ack sets as in [`AckDelta::Batch`].
     pub partial: Vec<(Position, Vec<u64>)>,
 }
 
 impl CursorState {
-    /// Every position of the acked stretches, whether its entry still exists or not.
+    /// Returns every position in the acked ranges, including those of removed entries.
     pub fn acked_positions(&self) -> impl Iterator<Item = Position> {
         self.acked
             .iter()
@@ -48,98 +50,159 @@ impl CursorState {
     }
 }
 
-/// Subscriptions of one durable topic, sorted by key.
+/// The cursors of one durable topic, sorted by key.
 #[derive(Debug, Default)]
-pub(crate) struct Subs {
-    list: Vec<Sub>,
+pub(crate) struct Cursors {
+    list: Vec<Cursor>,
 }
 
-/// The log's own copy of one ack state: what a checkpoint writes, so the broker is never asked.
+/// The log's copy of a subscription's ack state, so that checkpoints do not involve the broker.
 ///
-/// Bits are by ordinal: alternating acks cost a bit per entry, not a range.
+/// The bitmap starts at the word that contains `mark`, and alternating acks cost one bit per entry.
 #[derive(Debug)]
-pub(crate) struct Sub {
-    pub(crate) key: SubKey,
-    pub(crate) mark_at: Option<Position>,
+pub(crate) struct Cursor {
+    key: SubKey,
+    mark_at: Option<Position>,
     /// Ordinals below are acked.
     mark: u64,
     /// Word `i` has the bits of ordinals `64 * (first_word + i)` and up.
     first_word: u64,
     words: VecDeque<u64>,
-    /// Ordinals of entries acked in part, and the words of what is not acked.
+    /// Ack sets of partly acked entries, by ordinal.
     partial: BTreeMap<u64, Box<[u64]>>,
-    /// Commit whose list of moved marks has this subscription already, and where in it.
-    pub(crate) listed: (u64, u32),
-    /// Commit of its last change.
-    pub(crate) ticket: u64,
-    /// The broker has asked for it; others are forgotten by `forget_unopened`.
-    pub(crate) opened: bool,
+    /// Its mark-delete record in the open batch.
+    batch_slot: BatchSlot,
+    /// The commit with its latest change.
+    ticket: Ticket,
+    /// False for a recovered cursor until the broker opens it.
+    opened: bool,
 }
 
-impl Subs {
-    pub(crate) fn get_mut(&mut self, key: SubKey) -> Option<&mut Sub> {
-        let index = self.list.binary_search_by_key(&key, |sub| sub.key).ok()?;
+impl Cursors {
+    pub(crate) fn get_mut(&mut self, key: SubKey) -> Option<&mut Cursor> {
+        let index = self
+            .list
+            .binary_search_by_key(&key, |cursor| cursor.key)
+            .ok()?;
         Some(&mut self.list[index])
     }
 
-    pub(crate) fn get(&self, key: SubKey) -> Option<&Sub> {
-        let index = self.list.binary_search_by_key(&key, |sub| sub.key).ok()?;
+    pub(crate) fn get(&self, key: SubKey) -> Option<&Cursor> {
+        let index = self
+            .list
+            .binary_search_by_key(&key, |cursor| cursor.key)
+            .ok()?;
         Some(&self.list[index])
     }
 
-    /// Adds a subscription that is not there.
-    pub(crate) fn insert(&mut self, sub: Sub) {
-        if let Err(at) = self.list.binary_search_by_key(&sub.key, |other| other.key) {
-            self.list.insert(at, sub);
+    pub(crate) fn keys(&self) -> impl Iterator<Item = SubKey> {
+        self.list.iter().map(Cursor::key)
+    }
+
+    /// Adds a cursor unless its key exists.
+    pub(crate) fn insert(&mut self, cursor: Cursor) {
+        if let Err(at) = self
+            .list
+            .binary_search_by_key(&cursor.key, |other| other.key)
+        {
+            self.list.insert(at, cursor);
         }
     }
 
     pub(crate) fn remove(&mut self, key: SubKey) {
-        if let Ok(at) = self.list.binary_search_by_key(&key, |sub| sub.key) {
+        if let Ok(at) = self.list.binary_search_by_key(&key, |cursor| cursor.key) {
             self.list.remove(at);
         }
     }
 
-    /// The topic is trimmed: what was stored up to `at` is passed by every subscription, acked or
-    /// expired. Noted while the position is still known.
-    pub(crate) fn pass(&mut self, at: Position, mark: u64) {
-        for sub in &mut self.list {
-            if mark > sub.mark {
-                sub.mark = mark;
-                sub.mark_at = sub.mark_at.max(Some(at));
-                sub.drop_passed();
+    /// Advances every cursor past trimmed entries, while the last position `at` is still known.
+    pub(crate) fn advance_to(&mut self, at: Position, mark: u64) {
+        for cursor in &mut self.list {
+            if mark > cursor.mark {
+                cursor.mark = mark;
+                cursor.mark_at = cursor.mark_at.max(Some(at));
+                cursor.drop_below_mark();
             }
         }
     }
 
-    /// Removes what the broker has not asked for.
+    /// Removes the recovered cursors that were not opened.
     pub(crate) fn retain_opened(&mut self) {
-        self.list.retain(|sub| sub.opened);
+        self.list.retain(|cursor| cursor.opened);
     }
 
-    /// The subscription with the smallest key above `after`; `None` starts at the first.
-    pub(crate) fn next_after(&self, after: Option<SubKey>) -> Option<&Sub> {
-        let at = after.map_or(0, |after| self.list.partition_point(|sub| sub.key <= after));
+    /// Returns the cursor with the smallest key above `after`, or the first for `None`.
+    pub(crate) fn next_after(&self, after: Option<SubKey>) -> Option<&Cursor> {
+        let at = after.map_or(0, |after| {
+            self.list.partition_point(|cursor| cursor.key <= after)
+        });
         self.list.get(at)
     }
 }
 
-impl Sub {
-    pub(crate) fn new(key: SubKey, mark_at: Option<Position>, mark: u64) -> Sub {
-        Sub {
+impl Cursor {
+    pub(crate) fn new(key: SubKey, mark_at: Option<Position>, mark: u64) -> Cursor {
+        Cursor {
             key,
             mark_at,
             mark,
             first_word: mark / 64,
             words: VecDeque::new(),
             partial: BTreeMap::new(),
-            listed: (0, 0),
-            ticket: 0,
+            batch_slot: BatchSlot::default(),
+            ticket: Ticket(0),
             opened: false,
         }
     }
 
-    /// Everything below `mark` is acked. False if that was known.
+    pub(crate) fn key(&self) -> SubKey {
+        self.key
+    }
+
+    pub(crate) fn mark_position(&self) -> Option<Position> {
+        self.mark_at
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+
+    /// Protects the cursor from [`Cursors::retain_opened`].
+    pub(super) fn open(&mut self) {
+        self.opened = true;
+    }
+
+    /// Records the commit that carries the latest change.
+    pub(crate) fn changed_in(&mut self, ticket: Ticket) {
+        self.ticket = ticket;
+    }
+
+    pub(crate) fn batch_slot(&mut self) -> &mut BatchSlot {
+        &mut self.batch_slot
+    }
+
+    /// Returns the ack state by position.
+    pub(super) fn snapshot(&self, topic: TopicKey, ledgers: &LedgerList) -> CursorState {
+        let (mut acked, mut next) = (Vec::new(), 0);
+        while let Some((first, count)) = self.next_acked(next, u64::MAX) {
+            next = first + count;
+            for (span, first, count) in ledgers.split(first, next) {
+                acked.push((span.position(first), count));
+            }
+        }
+        CursorState {
+            topic,
+            sub: self.key,
+            mark_delete: self.mark_at,
+            acked,
+            partial: self
+                .partial_from(0)
+                .filter_map(|(at, words)| Some((ledgers.position(at)?, words.to_vec())))
+                .collect(),
+        }
+    }
+
+    /// Acks everything below `mark`. Returns false if nothing changes.
     pub(crate) fn mark_delete(&mut self, at: Position, mark: u64) -> bool {
         if self.mark_at.is_some_and(|old| old >= at) {
             return false;
@@ -147,7 +210,7 @@ impl Sub {
         self.mark_at = Some(at);
         if mark > self.mark {
             self.mark = mark;
-            self.drop_passed();
+            self.drop_below_mark();
         }
         true
     }
@@ -160,8 +223,8 @@ impl Sub {
         self.first_word = mark / 64;
     }
 
-    /// Acks messages of one entry. Gives the words of what is not acked, none if that is nothing:
-    /// then the entry is to be acked whole. `None` if nothing changes.
+    /// Acks part of an entry and returns its new ack set, or `None` if nothing changes. If the set
+    /// is empty, the caller must ack the entry.
     pub(crate) fn ack_part(
         &mut self,
         ordinal: u64,
@@ -180,13 +243,13 @@ impl Sub {
         Some(self.partial.entry(ordinal).insert_entry(words).into_mut())
     }
 
-    /// Entries acked in part from `from` on.
+    /// Returns the partly acked entries from `from` on.
     pub(crate) fn partial_from(&self, from: u64) -> impl Iterator<Item = (u64, &[u64])> {
         let above = self.partial.range(from.max(self.mark)..);
         above.map(|(&ordinal, words)| (ordinal, &**words))
     }
 
-    /// Sets the bits of ordinals `from..to`; then the mark moves over what is acked without a gap.
+    /// Acks the ordinals `from..to` and advances the mark to the first gap.
     pub(crate) fn ack(&mut self, from: u64, to: u64, ledgers: &LedgerList) {
         let from = from.max(self.mark);
         if from >= to {
@@ -219,11 +282,11 @@ impl Sub {
         if mark > self.mark {
             self.mark = mark;
             self.mark_at = self.mark_at.max(ledgers.position(mark - 1));
-            self.drop_passed();
+            self.drop_below_mark();
         }
     }
 
-    fn drop_passed(&mut self) {
+    fn drop_below_mark(&mut self) {
         remove_range(&mut self.partial, 0, self.mark);
         while self.first_word < self.mark / 64 {
             self.first_word += 1;
@@ -239,9 +302,9 @@ impl Sub {
         }
     }
 
-    /// First acked ordinal at or above `from` (and above the mark), and how many follow it; at
-    /// most `most`.
-    pub(crate) fn next_acked(&self, from: u64, most: u64) -> Option<(u64, u64)> {
+    /// Returns the start and length (at most `limit`) of the first acked range from `from` on,
+    /// above the mark.
+    pub(crate) fn next_acked(&self, from: u64, limit: u64) -> Option<(u64, u64)> {
         let mut at = from.max(self.mark);
         let first = loop {
             let word = self
@@ -254,7 +317,7 @@ impl Sub {
             at = (at / 64 + 1) * 64;
         };
         let mut end = first;
-        while end - first < most
+        while end - first < limit
             && let Some(word) = self.words.get((end / 64 - self.first_word) as usize)
         {
             let ones = u64::from((word >> (end % 64)).trailing_ones());
@@ -263,10 +326,10 @@ impl Sub {
                 break;
             }
         }
-        Some((first, (end - first).min(most)))
+        Some((first, (end - first).min(limit)))
     }
 
-    /// The bits of 64 ordinals from `ordinal` on, which is not below the mark.
+    /// Returns the bits of 64 ordinals from `ordinal` on, which must not be below the mark.
     pub(crate) fn bits_at(&self, ordinal: u64) -> u64 {
         let at = (ordinal / 64 - self.first_word) as usize;
         let low = self.words.get(at).copied().unwrap_or(0) >> (ordinal % 64);
@@ -278,7 +341,6 @@ impl Sub {
         }
     }
 
-    /// Bytes of the bitmap.
     #[cfg(test)]
     pub(crate) fn bitmap_bytes(&self) -> usize {
         self.words.len() * 8
@@ -292,41 +354,45 @@ fn remove_range<K: Ord + Copy, V>(map: &mut BTreeMap<K, V>, from: K, to: K) {
     }
 }
 
-/// Ack state while the log is being recovered: by position, because ordinals do not exist yet.
+/// A cursor during recovery. It uses positions, because ordinals are not assigned yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Image {
-    pub(crate) mark: Option<Position>,
-    /// `(ledger, first entry)` to the entry behind the last; stretches neither overlap nor touch.
+pub(crate) struct RecoveredCursor {
+    mark: Option<Position>,
+    /// Maps `(ledger, first entry)` to the exclusive end. Ranges neither overlap nor touch.
     acked: BTreeMap<(u64, u64), u64>,
-    /// `(ledger, entry)` of what is acked in part.
-    partial: BTreeMap<(u64, u64), Recovering>,
+    /// Ack sets by `(ledger, entry)`.
+    partial: BTreeMap<(u64, u64), RecoveredSet>,
 }
 
-impl Image {
+impl RecoveredCursor {
+    pub(crate) fn mark_position(&self) -> Option<Position> {
+        self.mark
+    }
+
     pub(crate) fn reset(&mut self, mark: Option<Position>) {
         self.mark = mark;
         self.acked.clear();
         self.partial.clear();
     }
 
-    /// Takes a piece of what is not acked of an entry.
-    pub(crate) fn ack_part(&mut self, piece: &Piece<'_>) {
-        let Position { ledger, entry } = piece.at;
+    /// Merges a fragment of an ack set.
+    pub(crate) fn ack_part(&mut self, fragment: &Fragment<'_>) {
+        let Position { ledger, entry } = fragment.at;
         let below = self.acked.range(..=(ledger, entry)).next_back();
         let is_acked = below.is_some_and(|(&(same, _), &end)| same == ledger && entry < end);
-        if is_acked || self.mark >= Some(piece.at) {
+        if is_acked || self.mark >= Some(fragment.at) {
             return;
         }
         let set = self.partial.entry((ledger, entry));
-        let set = set.or_insert_with(|| Recovering::new(piece));
-        set.merge(piece);
+        let set = set.or_insert_with(|| RecoveredSet::new(fragment));
+        set.merge(fragment);
         if set.is_acked() {
-            self.ack(piece.at, 1);
+            self.ack(fragment.at, 1);
         }
     }
 
-    /// Entries acked in part from `(ledger, entry)` on, with the words of what is not acked.
-    /// `messages` gives those of an entry that exists.
+    /// Returns the ack sets from `(ledger, entry)` on. `messages` returns an entry's message count
+    /// if it exists.
     pub(crate) fn partial_from(
         &self,
         from: (u64, u64),
@@ -397,7 +463,7 @@ impl Image {
         self.acked_from((0, 0))
     }
 
-    /// Stretches that start at `(ledger, entry)` or behind it.
+    /// Returns the ranges that start at or after `(ledger, entry)`.
     pub(crate) fn acked_from(
         &self,
         from: (u64, u64),
@@ -413,11 +479,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::position::LedgerRun;
+    use crate::topic::ledgers::LedgerSpan;
 
     fn ledgers() -> LedgerList {
         let mut list = LedgerList::default();
-        list.push(LedgerRun {
+        list.push(LedgerSpan {
             ledger: 1,
             epoch: 1,
             first_entry: 0,
@@ -433,54 +499,54 @@ mod tests {
     #[test]
     fn alternating_acks_cost_a_bit_each_and_the_end_state_is_constant() {
         let ledgers = ledgers();
-        let mut sub = Sub::new(SubKey(1), None, 0);
+        let mut cursor = Cursor::new(SubKey(1), None, 0);
         let n = 1_000_000;
         for ordinal in (1..n).step_by(2) {
-            sub.ack(ordinal, ordinal + 1, &ledgers);
+            cursor.ack(ordinal, ordinal + 1, &ledgers);
         }
-        assert!(sub.bitmap_bytes() <= n as usize / 8 + 8);
+        assert!(cursor.bitmap_bytes() <= n as usize / 8 + 8);
         for ordinal in (0..n).step_by(2).collect::<Vec<_>>().into_iter().rev() {
-            sub.ack(ordinal, ordinal + 1, &ledgers);
+            cursor.ack(ordinal, ordinal + 1, &ledgers);
         }
-        assert_eq!(sub.mark_at, Some(at(n - 1)));
-        assert_eq!(sub.bitmap_bytes(), 0);
+        assert_eq!(cursor.mark_at, Some(at(n - 1)));
+        assert_eq!(cursor.bitmap_bytes(), 0);
     }
 
     proptest! {
         #[test]
-        fn bitmap_image_and_a_plain_set_agree(
+        fn cursor_and_recovered_cursor_match_a_plain_set(
             ops in prop::collection::vec((0..3u8, 0..300u64, 1..70u64), 1..60),
         ) {
             let ledgers = ledgers();
-            let (mut sub, mut image) = (Sub::new(SubKey(1), None, 0), Image::default());
+            let (mut cursor, mut recovered) = (Cursor::new(SubKey(1), None, 0), RecoveredCursor::default());
             let mut model = [false; 400];
             for (kind, first, count) in ops {
                 if kind == 0 {
-                    sub.mark_delete(at(first), first + 1);
-                    image.mark_delete(at(first));
+                    cursor.mark_delete(at(first), first + 1);
+                    recovered.mark_delete(at(first));
                     model[..=first as usize].fill(true);
                 } else {
-                    sub.ack(first, first + count, &ledgers);
-                    image.ack(at(first), count);
+                    cursor.ack(first, first + count, &ledgers);
+                    recovered.ack(at(first), count);
                     model[first as usize..(first + count) as usize].fill(true);
                 }
                 let mut from_sub = [false; 400];
-                from_sub[..sub.mark as usize].fill(true);
+                from_sub[..cursor.mark as usize].fill(true);
                 let mut next = 0;
-                while let Some((first, count)) = sub.next_acked(next, 40) {
+                while let Some((first, count)) = cursor.next_acked(next, 40) {
                     from_sub[first as usize..(first + count) as usize].fill(true);
                     next = first + count;
                 }
                 prop_assert_eq!(&from_sub[..], &model[..]);
-                let mut from_image = [false; 400];
-                let mark = image.mark.map_or(0, |mark| mark.entry + 1);
-                from_image[..mark as usize].fill(true);
-                for (first, count) in image.acked() {
+                let mut from_recovered = [false; 400];
+                let mark = recovered.mark.map_or(0, |mark| mark.entry + 1);
+                from_recovered[..mark as usize].fill(true);
+                for (first, count) in recovered.acked() {
                     let (first, end) = (first.entry as usize, (first.entry + count) as usize);
-                    prop_assert!(!from_image[first..end].contains(&true), "stretches overlap");
-                    from_image[first..end].fill(true);
+                    prop_assert!(!from_recovered[first..end].contains(&true), "ranges overlap");
+                    from_recovered[first..end].fill(true);
                 }
-                prop_assert_eq!(&from_image[..], &model[..]);
+                prop_assert_eq!(&from_recovered[..], &model[..]);
             }
         }
     }

@@ -1,19 +1,12 @@
-//! The highest sequence of each producer of a topic whose entries are numbered: how what was stored
-//! already is told from what is new, after a crash too (rule D141).
+//! The highest sequence of each producer, for deduplication.
 //!
-//! It is derived from the entries: each carries its producer and its sequence. A checkpoint has what
-//! the blocks before it said, recovery reads the blocks behind. So a sequence counts if and only if
-//! its entry is stored, whether that was trimmed since or not.
+//! Every entry stores its producer and sequence. A checkpoint covers the blocks before it and
+//! recovery scans those after it, so a sequence survives a crash exactly if its entry was stored,
+//! even if it has been trimmed since.
+
 use std::collections::BTreeMap;
-use std::ops::Range;
 
-use crate::checkpoint::Part;
-use crate::entry::{TopicKey, TopicSlot};
-use crate::format::{SECTION_HEADER_BYTES, push_section, section};
-use crate::log::Log;
-use crate::topic::Live;
-
-/// By the producer's durable number.
+/// The highest sequences of one topic, by producer id.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
     highest: BTreeMap<u64, Highest>,
@@ -22,7 +15,7 @@ pub(crate) struct Sequences {
 #[derive(Clone, Copy, Debug, Default)]
 struct Highest {
     appended: u64,
-    /// What a checkpoint may say: an entry that has it is in a block.
+    /// The highest sequence in a block. Only this one may be checkpointed.
     stored: Option<u64>,
 }
 
@@ -31,7 +24,7 @@ impl Sequences {
         self.highest.is_empty()
     }
 
-    /// Each producer and its highest sequence.
+    /// Returns each producer with its highest sequence.
     pub(crate) fn all(&self) -> impl Iterator<Item = (u64, u64)> {
         let highest = self.highest.iter();
         highest.map(|(&producer, highest)| (producer, highest.appended))
@@ -42,77 +35,25 @@ impl Sequences {
         highest.appended = highest.appended.max(sequence);
     }
 
-    /// Recovery came across it.
-    pub(crate) fn found(&mut self, producer: u64, sequence: u64) {
+    /// Records a sequence that was recovered or copied.
+    pub(crate) fn restore(&mut self, producer: u64, sequence: u64) {
         self.appended(producer, sequence);
         self.stored(producer, sequence);
     }
 
-    fn stored(&mut self, producer: u64, sequence: u64) {
+    pub(super) fn stored(&mut self, producer: u64, sequence: u64) {
         let highest = self.highest.entry(producer).or_default();
         highest.stored = highest.stored.max(Some(sequence));
     }
 
-    /// Appends a section of a checkpoint, from the producer `from` on; the error is the producer to go
-    /// on with when the room is used up.
-    pub(crate) fn put(
-        &self,
-        out: &mut Vec<u8>,
-        limit: usize,
-        topic: TopicKey,
-        from: u64,
-        part: &mut Part,
-    ) -> Result<(), u64> {
-        let stored = self.highest.range(from..);
-        let mut stored =
-            stored.filter_map(|(&producer, highest)| Some((producer, highest.stored?)));
-        let Some(mut next) = stored.next() else {
-            return Ok(());
-        };
-        let room = limit.saturating_sub(out.len() + SECTION_HEADER_BYTES + 8) / 16;
-        if room == 0 {
-            return Err(next.0);
-        }
-        let mut words = vec![topic.0];
-        let rest = loop {
-            words.extend([next.0, next.1]);
-            match stored.next() {
-                None => break Ok(()),
-                Some(more) if words.len() / 2 == room => break Err(more.0),
-                Some(more) => next = more,
-            }
-        };
-        push_section(out, section::SEQUENCES, &words);
-        part.sections += 1;
-        rest
+    pub(crate) fn last(&self, producer: u64) -> Option<u64> {
+        Some(self.highest.get(&producer)?.appended)
     }
-}
 
-impl Live {
-    /// These entries are in a block now.
-    pub(crate) fn store_sequences(&mut self, mut ordinals: Range<u64>) {
-        while let Some(index) = self.block_index(ordinals.start)
-            && !ordinals.is_empty()
-        {
-            let block = &self.blocks[index];
-            let skip = (ordinals.start - block.first) as usize;
-            let take = (ordinals.end.min(block.end()) - ordinals.start) as usize;
-            for meta in block.block.metas().iter().skip(skip).take(take) {
-                if meta.is_numbered {
-                    self.sequences.stored(meta.producer, meta.sequence);
-                }
-            }
-            ordinals.start += take as u64;
-        }
-    }
-}
-
-impl Log {
-    /// The highest sequence of the numbered entries of a producer. `None` if there never was one, or
-    /// the topic was deleted since.
-    #[must_use]
-    pub fn last_sequence(&self, slot: TopicSlot, producer: u64) -> Option<u64> {
-        let highest = self.live(slot)?.sequences.highest.get(&producer)?;
-        Some(highest.appended)
+    /// Returns the producers from `from` on, each with the highest sequence that is in a block.
+    pub(crate) fn stored_from(&self, from: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.highest
+            .range(from..)
+            .filter_map(|(&producer, highest)| Some((producer, highest.stored?)))
     }
 }

@@ -1,35 +1,34 @@
-//! The index of a durable topic: place, size and hints of each live entry, and sums over them.
+//! The index of a durable topic: location, size and hints of each live entry, and their sums.
+
 use std::collections::VecDeque;
-use std::ops::{AddAssign, Sub};
 
-use crate::entry::{ENTRY_HEADER_BYTES, Hints, times_bytes};
+use crate::entry::Hints;
+use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
+use crate::segment::table::{SegmentSlot, Segments};
 
-/// Where an entry is stored and what is known of it. 24 bytes per live entry.
+/// The index record of an entry, 24 bytes in size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spot {
-    /// Slot in the segment table; [`Spot::PENDING`] until its commit block is laid out.
-    pub(crate) segment: u32,
+pub(crate) struct Location {
+    /// [`SegmentSlot::PENDING`] until the entry is in a block.
+    pub(crate) segment: SegmentSlot,
     /// Byte offset of its stored header in the segment.
     pub(crate) offset: u32,
     /// Length of its properties and body.
     pub(crate) bytes: u32,
-    /// Messages in it.
     pub(crate) messages: u32,
     key_hash: u32,
-    /// Publish time after the base of its chunk, milliseconds; [`FAR`] if it is too far from it.
+    /// Publish time in milliseconds relative to the chunk's base, or [`FAR`] if out of range.
     published: i32,
 }
 
 /// The publish time is in [`Index::far`].
 const FAR: i32 = i32::MIN;
 
-impl Spot {
-    pub(crate) const PENDING: u32 = u32::MAX;
-
-    /// Its hints are set when it is pushed.
+impl Location {
+    /// Creates a location. [`Index::push`] fills in the hints.
     #[inline]
-    pub(crate) fn new(segment: u32, offset: u32, bytes: u32, messages: u32) -> Spot {
-        Spot {
+    pub(crate) fn new(segment: SegmentSlot, offset: u32, bytes: u32, messages: u32) -> Location {
+        Location {
             segment,
             offset,
             bytes,
@@ -40,7 +39,7 @@ impl Spot {
     }
 }
 
-/// Messages and payload bytes of a stretch of entries.
+/// The messages and payload bytes of a range of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) messages: u64,
@@ -55,14 +54,7 @@ impl Totals {
     }
 }
 
-impl AddAssign for Totals {
-    fn add_assign(&mut self, more: Totals) {
-        self.messages += more.messages;
-        self.bytes += more.bytes;
-    }
-}
-
-impl Sub for Totals {
+impl std::ops::Sub for Totals {
     type Output = Totals;
 
     fn sub(self, less: Totals) -> Totals {
@@ -73,20 +65,20 @@ impl Sub for Totals {
     }
 }
 
-/// What is kept once for the entries of `CHUNK` ordinals.
+/// A summary of `CHUNK` consecutive ordinals.
 #[derive(Clone, Copy, Debug)]
 struct Chunk {
     /// Totals of all entries before it, trimmed ones too.
     before: Totals,
     base_ms: u64,
-    /// No entry of it was published later.
+    /// The latest publish time.
     max_ms: u64,
 }
 
-/// Ordinals of a chunk: a sum or a search walks no more spots than this.
+/// Ordinals per chunk, which bounds the scan of a sum or search.
 const CHUNK: u64 = 256;
 
-/// The times of an entry that has some.
+/// An entry's delivery time and deadline.
 #[derive(Clone, Copy, Debug)]
 struct Timed {
     ordinal: u64,
@@ -94,15 +86,15 @@ struct Timed {
     deadline_ms: u64,
 }
 
-/// Spots of consecutive ordinals.
+/// The locations of consecutive ordinals from `first` on. Each is covered by a chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    spots: VecDeque<Spot>,
+    locations: VecDeque<Location>,
     first: u64,
     /// Chunk `i` covers the ordinals from `CHUNK * (first_chunk + i)` on.
     chunks: VecDeque<Chunk>,
     first_chunk: u64,
-    /// Of all entries ever pushed.
+    /// Totals of all entries, including trimmed ones.
     totals: Totals,
     /// Entries with times, in order; 24 bytes for each, none for others.
     timed: VecDeque<Timed>,
@@ -111,7 +103,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// An empty one whose first entry will have this ordinal.
+    /// Creates an empty index that starts at ordinal `first`.
     pub(crate) fn starting_at(first: u64) -> Index {
         Index {
             first,
@@ -121,24 +113,24 @@ impl Index {
     }
 
     #[inline(always)]
-    pub(crate) fn push(&mut self, spot: Spot, hints: &Hints) {
+    pub(crate) fn push(&mut self, location: Location, hints: &Hints) {
         let ordinal = self.end();
         if ordinal.is_multiple_of(CHUNK) || self.chunks.is_empty() {
             self.open_chunk(hints.publish_ms);
         }
-        let chunk = self.chunks.back_mut().expect("one was opened");
+        let chunk = self.chunks.back_mut().expect("a chunk is open");
         chunk.max_ms = chunk.max_ms.max(hints.publish_ms);
         let base_ms = chunk.base_ms;
         let published = match hints.publish_ms.checked_sub(base_ms) {
             Some(after) => i32::try_from(after).unwrap_or(FAR),
             None => i32::try_from(base_ms - hints.publish_ms).map_or(FAR, |before| -before),
         };
-        self.spots.push_back(Spot {
+        self.locations.push_back(Location {
             key_hash: hints.key_hash,
             published,
-            ..spot
+            ..location
         });
-        self.totals.count(spot.messages, spot.bytes);
+        self.totals.count(location.messages, location.bytes);
         if published == FAR || hints.is_timed() {
             self.push_rare(ordinal, published == FAR, hints);
         }
@@ -158,7 +150,6 @@ impl Index {
         }
     }
 
-    /// Ends the last chunk, and begins the next one.
     #[cold]
     fn open_chunk(&mut self, base_ms: u64) {
         if self.chunks.is_empty() {
@@ -171,25 +162,24 @@ impl Index {
         });
     }
 
-    /// One past the last ordinal.
     #[inline]
     pub(crate) fn end(&self) -> u64 {
-        self.first + self.spots.len() as u64
+        self.first + self.locations.len() as u64
     }
 
     #[inline]
-    pub(crate) fn get(&self, ordinal: u64) -> Option<&Spot> {
-        self.spots
+    pub(crate) fn get(&self, ordinal: u64) -> Option<&Location> {
+        self.locations
             .get(usize::try_from(ordinal.checked_sub(self.first)?).ok()?)
     }
 
-    /// Offset behind the stored bytes of an entry, whose spot is given.
-    pub(crate) fn stored_end(&self, ordinal: u64, spot: &Spot) -> u64 {
+    /// Returns the offset at which a stored entry ends.
+    pub(crate) fn stored_end(&self, ordinal: u64, location: &Location) -> u64 {
         let times = times_bytes(self.times(ordinal).is_some());
-        u64::from(spot.offset) + (ENTRY_HEADER_BYTES + times) as u64 + u64::from(spot.bytes)
+        u64::from(location.offset) + (ENTRY_HEADER_BYTES + times) as u64 + u64::from(location.bytes)
     }
 
-    /// What is known of an entry without reading it. Logarithmic in the entries with times.
+    /// Returns an entry's hints. Logarithmic in the number of timed entries.
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {
         let times = self.times(ordinal);
         Some(Hints {
@@ -200,7 +190,7 @@ impl Index {
         })
     }
 
-    /// Ordinals of the entries with times, in order.
+    /// Returns the ordinals of the timed entries, in order.
     pub(crate) fn timed(&self) -> impl Iterator<Item = u64> {
         self.timed.iter().map(|timed| timed.ordinal)
     }
@@ -224,19 +214,19 @@ impl Index {
         Some(chunk.base_ms.wrapping_add_signed(i64::from(published)))
     }
 
-    pub(crate) fn place(&mut self, ordinal: u64, segment: u32, offset: u32) {
+    pub(crate) fn place(&mut self, ordinal: u64, segment: SegmentSlot, offset: u32) {
         let at = usize::try_from(ordinal - self.first).expect("an index fits memory");
-        let spot = &mut self.spots[at];
-        spot.segment = segment;
-        spot.offset = offset;
+        let location = &mut self.locations[at];
+        location.segment = segment;
+        location.offset = offset;
     }
 
-    /// Removes the spots below `before`, giving each to `gone`.
-    pub(crate) fn trim(&mut self, before: u64, mut gone: impl FnMut(&Spot)) {
+    /// Removes the locations below `before`, passing each to `removed`.
+    fn trim(&mut self, before: u64, mut removed: impl FnMut(&Location)) {
         while self.first < before
-            && let Some(spot) = self.spots.pop_front()
+            && let Some(location) = self.locations.pop_front()
         {
-            gone(&spot);
+            removed(&location);
             self.first += 1;
         }
         while self.first_chunk < self.first / CHUNK && self.chunks.pop_front().is_some() {
@@ -246,7 +236,20 @@ impl Index {
         drop_below(&mut self.far, |&(ordinal, _)| ordinal < self.first);
     }
 
-    /// Totals of the entries from `ordinal` on. Walks one chunk at most.
+    /// Removes the entries below `before` and releases them from their segments.
+    pub(crate) fn release(&mut self, before: u64, segments: &mut Segments) {
+        let (mut segment, mut count) = (SegmentSlot::PENDING, 0);
+        self.trim(before, |location| {
+            if location.segment != segment {
+                segments.release(segment, count);
+                (segment, count) = (location.segment, 0);
+            }
+            count += 1;
+        });
+        segments.release(segment, count);
+    }
+
+    /// Sums the entries from `ordinal` on. Scans at most one chunk.
     pub(crate) fn totals_from(&self, ordinal: u64) -> Totals {
         let ordinal = ordinal.max(self.first);
         if ordinal >= self.end() {
@@ -257,20 +260,20 @@ impl Index {
             Some(chunk) => (next * CHUNK, self.totals - chunk.before),
             None => (self.end(), Totals::default()),
         };
-        for spot in (ordinal..end).filter_map(|ordinal| self.get(ordinal)) {
-            totals.count(spot.messages, spot.bytes);
+        for location in (ordinal..end).filter_map(|ordinal| self.get(ordinal)) {
+            totals.count(location.messages, location.bytes);
         }
         totals
     }
 
-    /// The first ordinal that was published at `since_ms` or later, else the end. Looks at one
-    /// number per chunk, and walks two chunks at most.
+    /// Returns the first ordinal published at or after `since_ms`, or the end. Checks each chunk's
+    /// maximum and scans at most two chunks.
     pub(crate) fn first_published_since(&self, since_ms: u64) -> u64 {
         for (number, chunk) in (self.first_chunk..).zip(&self.chunks) {
             if chunk.max_ms < since_ms {
                 continue;
             }
-            // The latest of the first chunk may be trimmed.
+            // The first chunk's latest entry may have been trimmed.
             let first = (number * CHUNK).max(self.first);
             let found = (first..self.end().min((number + 1) * CHUNK))
                 .find(|&ordinal| self.publish_ms(ordinal).is_some_and(|ms| ms >= since_ms));
@@ -281,17 +284,17 @@ impl Index {
         self.end()
     }
 
-    /// Bytes it holds for so many live entries.
+    /// Returns the memory used by the records.
     #[cfg(test)]
     pub(crate) fn state_bytes(&self) -> usize {
-        self.spots.len() * size_of::<Spot>()
+        self.locations.len() * size_of::<Location>()
             + self.chunks.len() * size_of::<Chunk>()
             + self.timed.len() * size_of::<Timed>()
             + self.far.len() * size_of::<(u64, u64)>()
     }
 }
 
-/// Removes from the front what is below; the memory goes with the last one.
+/// Removes a prefix, and frees the allocation if the list becomes empty.
 fn drop_below<T>(list: &mut VecDeque<T>, is_below: impl Fn(&T) -> bool) {
     if list.is_empty() {
         return;
@@ -305,8 +308,8 @@ fn drop_below<T>(list: &mut VecDeque<T>, is_below: impl Fn(&T) -> bool) {
 }
 
 const _: () = assert!(
-    size_of::<Spot>() == 24 && size_of::<Chunk>() == 32 && size_of::<Timed>() == 24,
-    "what the index costs per live entry is said above"
+    size_of::<Location>() == 24 && size_of::<Chunk>() == 32 && size_of::<Timed>() == 24,
+    "update the documented sizes"
 );
 
 #[cfg(test)]
@@ -333,23 +336,23 @@ mod tests {
                 1..900,
             ),
             trims in prop::collection::vec((0..900u64, 0..900u64), 0..6),
-            asked in prop::collection::vec((0..1_000u64, times()), 1..20),
+            queries in prop::collection::vec((0..1_000u64, times()), 1..20),
         ) {
             let mut index = Index::default();
             let mut first = 0;
             for (ordinal, &(publish_ms, key_hash, bytes, deadline_ms)) in (0..).zip(&entries) {
                 let hints = Hints { key_hash, publish_ms, deadline_ms, deliver_at_ms: deadline_ms / 2 };
-                index.push(Spot::new(1, 2, bytes, bytes % 7), &hints);
+                index.push(Location::new(SegmentSlot::FIRST, 2, bytes, bytes % 7), &hints);
                 for &(_, before) in trims.iter().filter(|trim| trim.0 == ordinal) {
-                    let mut gone = 0;
-                    index.trim(before, |_| gone += 1);
+                    let mut removed = 0;
+                    index.trim(before, |_| removed += 1);
                     let to = before.min(ordinal + 1).max(first);
-                    prop_assert_eq!(gone, to - first);
+                    prop_assert_eq!(removed, to - first);
                     first = to;
                 }
             }
             let live = || (0..).zip(&entries).skip(first as usize);
-            for (ordinal, since_ms) in asked {
+            for (ordinal, since_ms) in queries {
                 let hints = index.hints(ordinal);
                 let expected = live().find(|entry| entry.0 == ordinal).map(|(_, entry)| *entry);
                 prop_assert_eq!(
@@ -368,18 +371,18 @@ mod tests {
     }
 
     #[test]
-    fn a_seek_by_time_finds_its_entry_among_millions_that_cost_few_bytes_each() {
+    fn a_large_index_is_compact_and_searchable_by_time() {
         const N: u64 = 4_000_000;
         let mut index = Index::default();
         for ordinal in 0..N {
-            // Disordered by up to 10 s, and rising.
+            // Increasing, but out of order by up to 10 s.
             let publish_ms = 1_700_000_000_000 + ordinal + ordinal * 7919 % 10_000;
             let hints = Hints {
                 publish_ms,
                 key_hash: ordinal as u32,
                 ..Hints::default()
             };
-            index.push(Spot::new(0, 0, 100, 1), &hints);
+            index.push(Location::new(SegmentSlot::FIRST, 0, 100, 1), &hints);
         }
         let per_entry = index.state_bytes() as f64 / N as f64;
         let found = index.first_published_since(1_700_000_000_000 + N - 1);

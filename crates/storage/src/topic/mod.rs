@@ -1,125 +1,173 @@
-//! State of one topic in memory: a few words while it is idle, the rest made at its first append.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+//! Per-topic state: entries in memory, the index of stored entries, cursors and producer sequences.
 
-use crate::block::{Block, BlockKind, CLASS_GROW_MAX, class_for};
-use crate::cursor::Subs;
-use crate::entry::{Durability, EntryMeta, NewEntry, TopicKey};
-use crate::index::{Index, Spot, Totals};
-use crate::position::{LedgerList, LedgerRun, Position};
-use crate::retry::ReadFailure;
-use crate::segments::Segments;
-use crate::sequences::Sequences;
+mod buffers;
+pub(crate) mod cursor;
+pub(crate) mod dedup;
+pub(crate) mod index;
+pub(crate) mod ledgers;
+pub(crate) mod reads;
+pub(crate) mod recovered;
+pub(crate) mod table;
 
-/// A topic's place in the log's table. 100,000 idle ones must be cheap: nothing is behind `live`
-/// before the first append (or recovered entry, or subscription of a durable topic).
-#[derive(Debug)]
-pub(crate) struct Topic {
-    pub(crate) key: TopicKey,
-    pub(crate) durability: Durability,
-    /// Rises when the slot is given to another topic, so that late commits and reads miss.
-    pub(crate) generation: u32,
-    pub(crate) live: Option<Box<Live>>,
+use std::ops::Range;
+
+use crate::cache::{Cache, FrozenBuf};
+use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket};
+use crate::position::Position;
+use crate::segment::table::{SegmentSlot, Segments};
+use crate::topic::buffers::Buffers;
+use crate::topic::cursor::{Cursor, Cursors};
+use crate::topic::dedup::Sequences;
+use crate::topic::index::{Index, Totals};
+use crate::topic::ledgers::{LedgerList, LedgerSpan};
+use crate::topic::reads::ReadState;
+
+/// Remembers an item's index in a batch, so that it can be updated without a search.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchSlot {
+    ticket: Ticket,
+    index: u32,
 }
 
-impl Topic {
-    #[inline(always)]
-    pub(crate) fn open_live(&mut self) -> &mut Live {
-        #[cold]
-        fn first_use() -> Box<Live> {
-            Box::default()
-        }
-        match &mut self.live {
-            Some(live) => live,
-            none => none.insert(first_use()),
-        }
+impl BatchSlot {
+    pub(crate) fn new(ticket: Ticket, index: usize) -> BatchSlot {
+        let index = index as u32;
+        BatchSlot { ticket, index }
+    }
+
+    /// Returns the index if it refers to the batch with this ticket.
+    #[inline]
+    pub(crate) fn index_in(self, ticket: Ticket) -> Option<usize> {
+        (self.ticket == ticket).then_some(self.index as usize)
     }
 }
 
-/// A frozen block of a topic and the ordinals it covers.
-#[derive(Debug)]
-pub(crate) struct BlockRef {
-    pub(crate) first: u64,
-    pub(crate) count: u32,
-    /// Totals of what a memory topic had before it.
-    pub(crate) before: Totals,
-    /// Node in the eviction list; `NO_NODE` for memory topics.
-    pub(crate) node: u32,
-    pub(crate) kind: BlockKind,
-    pub(crate) block: Arc<Block>,
-}
-
-pub(crate) const NO_NODE: u32 = u32::MAX;
-
-impl BlockRef {
-    pub(crate) fn end(&self) -> u64 {
-        self.first.wrapping_add(self.count.into())
-    }
-}
-
-/// What a topic needs once it has entries.
+/// The state of a topic that has been used.
+///
+/// The live entries are the ordinals `first..end`. In a durable topic `first <= ready <= end`, the
+/// index covers the live entries, and those from `ready` on stay in memory. A memory topic has no
+/// index or cursors and keeps all live entries in `buffers`.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
-    pub(crate) ledgers: LedgerList,
-    /// Live entries are the ordinals `first..end`; those below `ready` may be dispatched.
-    pub(crate) first: u64,
-    pub(crate) end: u64,
-    pub(crate) ready: u64,
-    /// Where the next entry goes; ledger 0 while none is open.
-    pub(crate) next: Position,
-    /// The open block by value, so that an append touches no atomic; its shell waits beside it.
-    pub(crate) open: Block,
-    pub(crate) shell: Option<Arc<Block>>,
-    pub(crate) open_first: u64,
-    pub(crate) open_before: Totals,
-    pub(crate) open_class: u8,
-    /// Class the next open block is made of: follows what a turn brings.
-    pub(crate) class: u8,
-    /// Frozen blocks in order of their ordinals; durable topics may have holes.
-    pub(crate) blocks: VecDeque<BlockRef>,
-    /// Of all entries appended in this life.
-    pub(crate) totals: Totals,
-    /// Durable topics only.
-    pub(crate) index: Index,
-    pub(crate) subs: Subs,
-    /// Of producers whose sequences count.
-    pub(crate) sequences: Sequences,
-    /// Ordinals that are damaged.
-    pub(crate) failed: BTreeSet<u64>,
-    /// Entries whose last read failed, by ordinal.
-    pub(crate) read_failures: BTreeMap<u64, ReadFailure>,
-    /// Entries of one fetch, for a while after a failed read.
-    pub(crate) fetch_entries_max: Option<u32>,
-    /// Stretches being read: first ordinal and count.
-    pub(crate) reading: Vec<(u64, u32)>,
-    /// Entries in all stretches so far.
-    pub(crate) entries_read: u64,
-    /// Trimming that waits for the commit of the entries it concerns.
-    pub(crate) trim_wanted: u64,
-    /// A `Ready` event waits to be polled.
-    pub(crate) ready_said: bool,
-    /// Group of this topic in the open commit: its ticket and index.
-    pub(crate) group: (u64, u32),
+pub(crate) struct TopicState {
+    first: u64,
+    /// End of the entries that have reached the topic's durability.
+    ready: u64,
+    end: u64,
+    /// Position of the next entry. Its ledger is 0 while none is open.
+    next: Position,
+    /// Sums over the entries appended since the log was opened.
+    totals: Totals,
+    ledgers: LedgerList,
+    buffers: Buffers,
+    index: Index,
+    cursors: Cursors,
+    sequences: Sequences,
+    reads: ReadState,
+    /// The highest trim requested, which is applied as entries become ready.
+    trim_target: u64,
+    /// True while a `Ready` event is queued, so that commits are reported once.
+    ready_queued: bool,
+    /// The topic's group in the open batch.
+    batch_slot: BatchSlot,
 }
 
-impl Live {
-    /// Room in the open block for a payload of this length.
-    #[inline]
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.shell.is_some() && self.open.has_room(bytes)
+impl TopicState {
+    /// Creates an empty topic that continues at ordinal `first`, after position `before`.
+    pub(crate) fn starting_at(first: u64, before: Option<Position>, totals: Totals) -> TopicState {
+        TopicState {
+            first,
+            ready: first,
+            end: first,
+            totals,
+            ledgers: LedgerList::after(before),
+            index: Index::starting_at(first),
+            ..TopicState::default()
+        }
     }
 
-    /// The class of the next open block, which is to take a payload of this length.
     #[inline]
-    pub(crate) fn next_class(&self, bytes: usize) -> u8 {
-        self.class.max(class_for(bytes))
+    pub(crate) fn first(&self) -> u64 {
+        self.first
     }
 
-    /// Copies the entry into the open block. The caller has seen to room and ledger.
+    #[inline]
+    pub(crate) fn ready(&self) -> u64 {
+        self.ready
+    }
+
+    #[inline]
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, ordinal: u64) -> bool {
+        (self.first..self.end).contains(&ordinal)
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    #[inline]
+    pub(crate) fn ledgers(&self) -> &LedgerList {
+        &self.ledgers
+    }
+
+    pub(crate) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(crate) fn cursors(&self) -> &Cursors {
+        &self.cursors
+    }
+
+    pub(crate) fn sequences(&self) -> &Sequences {
+        &self.sequences
+    }
+
+    pub(crate) fn reads(&self) -> &ReadState {
+        &self.reads
+    }
+
+    pub(crate) fn reads_mut(&mut self) -> &mut ReadState {
+        &mut self.reads
+    }
+
+    /// Returns the metadata of an entry that is in memory.
+    pub(crate) fn meta(&self, ordinal: u64) -> Option<&EntryMeta> {
+        self.buffers.meta(ordinal)
+    }
+
+    /// Returns the live entries that are in memory, with their ordinals.
+    pub(crate) fn metas(&self) -> impl Iterator<Item = (u64, &EntryMeta)> {
+        self.buffers
+            .metas()
+            .skip_while(|entry| entry.0 < self.first)
+    }
+
+    /// Returns the bytes that a memory topic counts against the backlog limit.
+    pub(crate) fn backlog_charge(&self) -> u64 {
+        self.buffers.backlog_charge()
+    }
+
+    /// Returns the end of the range from `ordinal` on that can and must be read from disk.
+    pub(crate) fn unread_end(&self, ordinal: u64) -> u64 {
+        let cached = self.buffers.next_cached(ordinal).unwrap_or(u64::MAX);
+        let end = cached.min(self.ready).max(ordinal);
+        self.reads.readable_end(ordinal, end)
+    }
+
+    /// Adds entries that were read from disk.
+    pub(crate) fn insert_read(&mut self, buf: FrozenBuf) {
+        self.buffers.insert(buf);
+    }
+
+    /// Copies the entry into the open buffer, which must have room. A ledger must be open.
     #[inline(always)]
-    pub(crate) fn push(&mut self, entry: &NewEntry<'_>, now_ns: u64) -> (u64, Position) {
+    fn push(&mut self, entry: &NewEntry<'_>, now_ns: u64) -> (u64, Position) {
         let (ordinal, position) = (self.end, self.next);
-        self.open.push(entry, position, now_ns);
+        self.buffers.push(entry, position, now_ns);
         self.totals
             .count(entry.messages, entry.payload_bytes() as u32);
         self.next.entry = position.entry.wrapping_add(1);
@@ -130,176 +178,121 @@ impl Live {
         (ordinal, position)
     }
 
+    /// Starts a ledger span at the position `next`.
     #[cold]
-    pub(crate) fn open_ledger(&mut self, ledger: u64, epoch: u32) {
-        self.next = Position { ledger, entry: 0 };
-        self.ledgers.push(LedgerRun {
-            ledger,
-            epoch,
-            first_entry: 0,
-            first_ordinal: self.end,
-        });
-    }
-
-    /// The next entry has this position, of a ledger that another log began.
-    pub(crate) fn continue_at(&mut self, next: Position, epoch: u32) {
+    fn start_span(&mut self, next: Position, epoch: u32) {
         self.next = next;
-        self.ledgers.push(LedgerRun {
+        self.ledgers.push(LedgerSpan {
             ledger: next.ledger,
             epoch,
             first_entry: next.entry,
             first_ordinal: self.end,
         });
-        // Entries side by side in a commit are of one run.
-        self.group = (0, 0);
     }
 
-    /// Takes an empty block as the open one; gives back the old one, which must be empty, with its
-    /// class.
-    #[inline(always)]
-    pub(crate) fn set_open(
-        &mut self,
-        mut shell: Arc<Block>,
-        class: u8,
-    ) -> Option<(Arc<Block>, u8)> {
-        let old = self.take_open();
-        let inner = Arc::get_mut(&mut shell).expect("a block of the pool is not shared");
-        inner.swap(&mut self.open);
-        self.shell = Some(shell);
-        self.open_first = self.end;
-        self.open_before = self.totals;
-        self.open_class = class;
-        old
+    /// Makes the next append open a new ledger, because a ledger has only one writer.
+    fn close_ledger(&mut self) {
+        self.next.ledger = 0;
     }
 
-    /// Takes the open block away, with whatever it holds.
-    #[inline(always)]
-    pub(crate) fn take_open(&mut self) -> Option<(Arc<Block>, u8)> {
-        let mut shell = self.shell.take()?;
-        let inner = Arc::get_mut(&mut shell).expect("the open block's shell is not shared");
-        inner.swap(&mut self.open);
-        Some((shell, self.open_class))
-    }
-
-    /// True if the ordinal is within a stretch being read.
-    pub(crate) fn is_reading(&self, ordinal: u64) -> bool {
-        self.reading
-            .iter()
-            .any(|&(first, count)| first <= ordinal && ordinal < first + u64::from(count))
-    }
-
-    /// Ends the open block; gives it as a shared one, or `None` if there is none or it is empty.
-    /// The next block's class follows what this one held: twice its bytes if a reader ended it,
-    /// one class more if it was full.
-    #[inline(always)]
-    pub(crate) fn freeze(&mut self, full: bool) -> Option<(Arc<Block>, u64, u8)> {
-        if self.open.is_empty() {
-            return None;
-        }
-        let mut shell = self.shell.take()?;
-        let wanted = class_for(self.open.data_bytes().saturating_mul(2)).min(CLASS_GROW_MAX);
-        self.class = if full {
-            (self.open_class + 1).min(CLASS_GROW_MAX)
-        } else {
-            wanted.max(self.open_class.min(CLASS_GROW_MAX).saturating_sub(1))
-        };
-        let inner = Arc::get_mut(&mut shell).expect("the open block's shell is not shared");
-        inner.swap(&mut self.open);
-        Some((shell, self.open_first, self.open_class))
-    }
-
-    /// Index in `blocks` of the one that holds `ordinal`.
-    #[inline(always)]
-    pub(crate) fn block_index(&self, ordinal: u64) -> Option<usize> {
-        let last = self.blocks.len().checked_sub(1)?;
-        if self.blocks[last].first <= ordinal {
-            return (ordinal < self.blocks[last].end()).then_some(last);
-        }
-        if ordinal < self.blocks[0].end() {
-            return (self.blocks[0].first <= ordinal).then_some(0);
-        }
-        let index = self
-            .blocks
-            .partition_point(|block| block.first <= ordinal)
-            .checked_sub(1)?;
-        (ordinal < self.blocks[index].end()).then_some(index)
-    }
-
-    /// Puts a block where its ordinals belong.
-    pub(crate) fn insert_block(&mut self, block: BlockRef) {
-        let at = self
-            .blocks
-            .partition_point(|other| other.first < block.first);
-        if at == self.blocks.len() {
-            self.blocks.push_back(block);
-        } else {
-            self.blocks.insert(at, block);
+    /// Completes a copy by adopting the totals and producer sequences of the original.
+    pub(crate) fn finish_copy(&mut self, totals: Totals, sequences: &[(u64, u64)]) {
+        self.close_ledger();
+        self.totals = totals;
+        for &(producer, sequence) in sequences {
+            self.sequences.restore(producer, sequence);
         }
     }
 
-    /// True if the ordinal is in the open block.
+    /// Passes frozen entries to `write`, and indexes each at the offset in `segment` that it
+    /// returns.
     #[inline]
-    pub(crate) fn in_open(&self, ordinal: u64) -> bool {
-        self.shell.is_some() && ordinal >= self.open_first && ordinal < self.end
-    }
-
-    /// One past the stretch from `ordinal` on that is ready, not in memory, not being read and not
-    /// known to be unreadable; `ordinal` itself if it is not such.
-    pub(crate) fn unread_end(&self, ordinal: u64) -> u64 {
-        if self.block_index(ordinal).is_some()
-            || self.is_reading(ordinal)
-            || self.failed.contains(&ordinal)
-            || self.rests(ordinal)
-        {
-            return ordinal;
-        }
-        let after = self.blocks.partition_point(|block| block.first <= ordinal);
-        let mut end = self
-            .blocks
-            .get(after)
-            .map_or(self.ready, |block| block.first);
-        if self.shell.is_some() && !self.open.is_empty() {
-            end = end.min(self.open_first);
-        }
-        for &(first, _) in self.reading.iter().filter(|&&(first, _)| first > ordinal) {
-            end = end.min(first);
-        }
-        if let Some(&failed) = self.failed.range(ordinal..).next() {
-            end = end.min(failed);
-        }
-        if let Some((&failed, _)) = self.read_failures.range(ordinal..).next() {
-            end = end.min(failed.max(ordinal + 1)); // it is read alone, and fails alone
-        }
-        end.min(self.ready).max(ordinal)
-    }
-
-    /// The index lets go of entries below `before`, and their segments with it.
-    pub(crate) fn forget_stored(&mut self, before: u64, segments: &mut Segments) {
-        let mut run = (Spot::PENDING, 0);
-        self.index.trim(before, |spot| {
-            if spot.segment != run.0 {
-                if run.0 != Spot::PENDING {
-                    segments.consumed(run.0, run.1);
-                }
-                run = (spot.segment, 0);
+    pub(crate) fn store(
+        &mut self,
+        mut ordinals: Range<u64>,
+        segment: SegmentSlot,
+        mut write: impl FnMut(&EntryMeta, &[u8]) -> u32,
+    ) {
+        while !ordinals.is_empty() {
+            let buf = self.buffers.get(ordinals.start);
+            let buf = buf.expect("unwritten entries stay in memory");
+            let (entries, stop) = (&**buf.entries(), buf.end().min(ordinals.end));
+            let metas = &entries.metas()
+                [(ordinals.start - buf.first()) as usize..(stop - buf.first()) as usize];
+            for (ordinal, meta) in (ordinals.start..stop).zip(metas) {
+                let offset = write(meta, entries.payload(meta));
+                self.index.place(ordinal, segment, offset);
             }
-            run.1 += 1;
-        });
-        if run.0 != Spot::PENDING {
-            segments.consumed(run.0, run.1);
-        }
-        if !(self.failed.is_empty() && self.read_failures.is_empty()) {
-            self.failed = self.failed.split_off(&before);
-            self.read_failures = self.read_failures.split_off(&before);
+            if !self.sequences.is_empty() {
+                for meta in metas.iter().filter(|meta| meta.is_numbered) {
+                    self.sequences.stored(meta.producer, meta.sequence);
+                }
+            }
+            ordinals.start = stop;
         }
     }
 
-    /// Meta of an entry in memory.
-    pub(crate) fn meta(&self, ordinal: u64) -> Option<&EntryMeta> {
-        if self.in_open(ordinal) {
-            return Some(self.open.meta((ordinal - self.open_first) as u32));
+    /// Opens a cursor, creating it if necessary. Returns the ticket of an existing one.
+    pub(crate) fn open_cursor(
+        &mut self,
+        sub: SubKey,
+        mark_delete: Option<Position>,
+    ) -> Option<Ticket> {
+        if let Some(cursor) = self.cursors.get_mut(sub) {
+            cursor.open();
+            return Some(cursor.ticket());
         }
-        let block = &self.blocks[self.block_index(ordinal)?];
-        Some(block.block.meta((ordinal - block.first) as u32))
+        let mark = mark_delete.map_or(self.first, |at| self.ordinal_after(at));
+        let mut cursor = Cursor::new(sub, mark_delete, mark);
+        cursor.open();
+        self.cursors.insert(cursor);
+        None
+    }
+
+    pub(crate) fn remove_cursor(&mut self, sub: SubKey) {
+        self.cursors.remove(sub);
+    }
+
+    /// Returns a cursor together with the tables that resolve positions for it.
+    #[inline]
+    pub(crate) fn cursor_mut(&mut self, sub: SubKey) -> Option<(&mut Cursor, &LedgerList, &Index)> {
+        Some((self.cursors.get_mut(sub)?, &self.ledgers, &self.index))
+    }
+
+    /// Returns the first live ordinal after a position, or `end`.
+    pub(crate) fn ordinal_after(&self, at: Position) -> u64 {
+        self.ledgers
+            .ordinal_after(at, self.first, self.end)
+            .max(self.first)
+    }
+
+    /// Advances `first` and releases the buffers below it.
+    #[inline(always)]
+    fn trim_memory(&mut self, before: u64, cache: &mut Cache) {
+        if before <= self.first {
+            return;
+        }
+        self.first = before;
+        self.buffers.trim(before, cache);
+        if before == self.end {
+            self.buffers.clear_open(before, &self.totals);
+        }
+        self.ledgers.trim(before);
+    }
+
+    /// Trims a durable topic as far as its entries are ready, and defers the rest.
+    #[inline(never)]
+    fn trim_stored(&mut self, before: u64, cache: &mut Cache, segments: &mut Segments) {
+        self.trim_target = self.trim_target.max(before);
+        let before = before.min(self.ready);
+        if before <= self.first {
+            return;
+        }
+        if let Some(at) = self.ledgers.position(before - 1) {
+            self.cursors.advance_to(at, before);
+        }
+        self.index.release(before, segments);
+        self.reads.trim(before);
+        self.trim_memory(before, cache);
     }
 }

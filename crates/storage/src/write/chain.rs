@@ -1,215 +1,267 @@
-//! Lays a batch out as a commit block, and a footer with its trailer. One copy, two checksums.
-use crate::commit::Chain;
-use crate::entry::encode_entry;
-use crate::footer::{FooterBuilder, GroupHead};
-use crate::format::{
-    BLOCK_HEADER_BYTES, BlockHeader, BlockKind, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES,
-    Trailer, pages, put_u32, put_u64, section,
-};
-use crate::gather::{Batch, Group};
+//! Encodes blocks and links them into the checksum chain.
+
+use crate::entry::TopicKey;
+use crate::format::builder::BlockBuilder;
+use crate::format::entry::encode_entry;
+use crate::format::footer::{FooterBuilder, GroupHead};
+use crate::format::{BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Trailer, pages, section};
 use crate::op::SegmentId;
 use crate::page::{PAGE_BYTES, PageBuf};
-use crate::topic::Topic;
+use crate::segment::Io;
+use crate::segment::table::{SegmentSlot, SegmentState, Segments};
+use crate::topic::TopicState;
+use crate::topic::table::Topics;
+use crate::write::batch::{Batch, Group};
+use crate::write::snapshot::Part;
 
-/// Where the block goes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BlockPlan {
-    pub(crate) chain: Chain,
-    pub(crate) segment: SegmentId,
-    pub(crate) segment_slot: u32,
-    pub(crate) page: u32,
-    pub(crate) next_ledger: u64,
-    /// Sections that are ready-made: a part of a checkpoint, or a footer's.
-    pub(crate) part_sections: u32,
+/// Space in the active segment that is reserved for records while there is no spare.
+const RESERVE_BYTES: u64 = 1 << 20;
+
+/// The space that a block needs in its segment and in the footer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BlockSize {
+    pub(super) pages: usize,
+    pub(super) groups: usize,
+    pub(super) entries: usize,
 }
 
-impl BlockPlan {
-    fn header(&self, kind: BlockKind, used: usize, sections: u32) -> BlockHeader {
-        BlockHeader {
-            kind,
-            crc: 0,
-            used: used as u32,
-            pages: pages(used) as u32,
-            epoch: self.chain.epoch,
-            log_id: self.chain.log_id,
-            segment: self.segment.0,
-            seq: self.chain.next_seq,
-            synced_through: self.chain.synced_seq,
-            next_ledger: self.next_ledger,
-            prev_crc: self.chain.prev_crc,
-            page: self.page,
-            sections,
+impl BlockSize {
+    pub(super) fn of(batch: &Batch) -> BlockSize {
+        BlockSize {
+            pages: pages(batch.encoded_bytes()),
+            groups: batch.groups().len(),
+            entries: batch.groups().iter().map(|it| it.count as usize).sum(),
         }
     }
 }
 
-/// What a block came to.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Laid {
-    /// Length of the block, whole pages.
-    pub(crate) bytes: usize,
-    pub(crate) entries: u64,
-    pub(crate) body_bytes: u64,
-    pub(crate) crc: u32,
+/// A block that is encoded but not synced.
+#[derive(Debug)]
+pub(super) struct PendingBlock {
+    pub(super) seq: u64,
+    pub(super) segment: SegmentSlot,
+    pub(super) offset: u64,
+    pub(super) bytes: usize,
+    pub(super) needs_sync: bool,
+    /// `None` for a footer.
+    pub(super) batch: Option<Batch>,
 }
 
-/// Lays out `batch`: records, then a part of a checkpoint, then entries. The entries' blocks are
-/// frozen. Their spots are set, and the footer learns of them. `block` is long enough; the result
-/// says how much of it is used.
-pub(crate) fn encode_block(
-    block: &mut [u8],
-    plan: &BlockPlan,
-    batch: &Batch,
-    topics: &mut [Topic],
-    segment_id: impl Fn(u32) -> u64,
-    part: &[u8],
-    footer: &mut FooterBuilder,
-) -> Laid {
-    let mut out = Out {
-        bytes: block,
-        at: BLOCK_HEADER_BYTES,
-    };
-    let mut sections = batch.cursor_sections + plan.part_sections;
-    out.put(&batch.cursor);
-    let marks = batch.marks.iter().filter_map(|mark| Some((mark, mark.at?)));
-    let count = marks.clone().count();
-    if count > 0 {
-        sections += 1;
-        out.put_section(section::MARKS, count * 32);
-        for (mark, at) in marks {
-            for word in [mark.topic, mark.sub, at.ledger, at.entry] {
-                out.put(&word.to_le_bytes());
+/// The end of the block chain.
+///
+/// Each block has the next sequence number and its predecessor's checksum. The active segment
+/// always has room left for its footer and trailer.
+#[derive(Debug)]
+pub(crate) struct Chain {
+    log_id: u128,
+    epoch: u32,
+    next_seq: u64,
+    prev_crc: u32,
+    synced_seq: u64,
+    /// Where the next block starts in the active segment.
+    page: u32,
+    footer: FooterBuilder,
+}
+
+impl Chain {
+    /// Continues after `last`, which must be synced before the next block is written.
+    pub(crate) fn new(log_id: u128, epoch: u32, last: Option<BlockHeader>) -> Chain {
+        let (seq, prev_crc) = last.map_or((0, 0), |last| (last.seq, last.crc));
+        Chain {
+            log_id,
+            epoch,
+            next_seq: seq + 1,
+            prev_crc,
+            synced_seq: seq,
+            page: 1,
+            footer: FooterBuilder::default(),
+        }
+    }
+
+    /// Continues in a partly written segment.
+    pub(crate) fn resume(&mut self, page: u32, footer: FooterBuilder) {
+        (self.page, self.footer) = (page, footer);
+    }
+
+    pub(crate) fn page(&self) -> u32 {
+        self.page
+    }
+
+    pub(super) fn synced_seq(&self) -> u64 {
+        self.synced_seq
+    }
+
+    pub(super) fn on_synced(&mut self, seq: u64) {
+        self.synced_seq = seq;
+    }
+
+    /// Returns whether a block fits the active segment and leaves `reserve` pages free.
+    pub(super) fn fits(&self, size: BlockSize, reserve: usize, segments: &Segments) -> bool {
+        let footer = BLOCK_HEADER_BYTES + self.footer.bytes_with(size.groups, size.entries);
+        let needed = self.page as usize + size.pages + pages(footer) + 1 + reserve;
+        segments
+            .active()
+            .is_some_and(|slot| needed as u64 * PAGE_BYTES as u64 <= segments.bytes(slot))
+    }
+
+    /// Encodes the batch's records, the checkpoint part and the batch's entries into `buffer`, and
+    /// indexes the entries. They must be frozen.
+    pub(super) fn append(
+        &mut self,
+        buffer: &mut [u8],
+        batch: Batch,
+        part: &Part,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) -> PendingBlock {
+        let segment = io.segments.active().expect("the block fits a segment");
+        let mut out = BlockBuilder::new(buffer);
+        batch.encode_records(&mut out, &io.segments);
+        part.encode(&mut out, &mut self.footer);
+        let mut entries = 0;
+        for group in batch.groups() {
+            let key = topics.key(group.topic.slot());
+            // Skipping a removed topic leaves a gap in a ledger that is never read again.
+            if let Some(topic) = topics.resolve(group.topic) {
+                entries += u64::from(group.count);
+                io.stats.body_bytes_written += self.put_group(&mut out, group, key, topic, segment);
             }
         }
-    }
-    if !batch.freed.is_empty() {
-        sections += 1;
-        out.put_section(section::FREED, batch.freed.len() * 8);
-        for &slot in &batch.freed {
-            out.put(&segment_id(slot).to_le_bytes());
+        self.footer.note_block(self.next_seq, self.prev_crc);
+        let id = io.segments.id(segment);
+        let header = self.link(out, BlockKind::Commit, id, topics.next_ledger());
+        io.segments.extend(segment, header.seq, entries);
+        for &freed in batch.freed() {
+            io.segments.on_freed(freed, header.seq);
+        }
+        io.stats.entries_written += entries;
+        io.stats.cursor_bytes_written += (part.len() + batch.record_bytes()) as u64;
+        PendingBlock {
+            seq: header.seq,
+            segment,
+            offset: u64::from(header.page) * PAGE_BYTES as u64,
+            bytes: header.pages as usize * PAGE_BYTES,
+            needs_sync: batch.needs_sync() || part.len() > 0,
+            batch: Some(batch),
         }
     }
-    out.put(part);
-    let mut laid = Laid::default();
-    for group in &batch.groups {
-        let topic = &mut topics[group.slot.0 as usize];
-        // A topic dropped meanwhile leaves a gap in its ledger that nobody will ask for.
-        if topic.generation == group.generation {
-            sections += 1;
-            put_group(&mut out, plan, group, topic, footer, &mut laid);
+
+    /// Encodes one group and returns its payload bytes.
+    fn put_group(
+        &mut self,
+        out: &mut BlockBuilder<'_>,
+        group: &Group,
+        key: TopicKey,
+        topic: &mut TopicState,
+        segment: SegmentSlot,
+    ) -> u64 {
+        let span = topic.ledgers().span_of(group.first);
+        let span = *span.expect("an unwritten entry has a ledger");
+        let first_entry = span.position(group.first).entry;
+        let (base, footer) = (self.page as usize * PAGE_BYTES, &mut self.footer);
+        let mut payload_bytes = 0;
+        out.section(section::ENTRIES, |out| {
+            let epoch_and_count = u64::from(span.epoch) | u64::from(group.count) << 32;
+            out.put_words([key.0, span.ledger, first_entry, epoch_and_count]);
+            footer.begin_group(&GroupHead {
+                topic: key.0,
+                ledger: span.ledger,
+                first_entry,
+                offset: (base + out.offset()) as u32,
+                count: group.count,
+                epoch: span.epoch,
+            });
+            topic.store(group.first..group.end(), segment, |meta, payload| {
+                let offset = (base + out.offset()) as u32;
+                encode_entry(out.reserve(meta.stored_bytes()), meta, span.epoch, payload);
+                footer.entry(meta.payload_bytes(), meta.messages, &meta.hints());
+                payload_bytes += payload.len() as u64;
+                offset
+            });
+            footer.end_group();
+        });
+        payload_bytes
+    }
+
+    /// Encodes the footer and trailer of the active segment, and activates `next`.
+    pub(super) fn seal(
+        &mut self,
+        next: SegmentSlot,
+        next_ledger: u64,
+        footer: &mut PageBuf,
+        trailer: &mut PageBuf,
+        io: &mut Io,
+    ) -> PendingBlock {
+        let segment = io.segments.active().expect("a segment is active");
+        let id = io.segments.id(segment);
+        footer.set_len(pages(BLOCK_HEADER_BYTES + self.footer.bytes_with(0, 0)) * PAGE_BYTES);
+        let mut out = BlockBuilder::new(footer.as_mut_slice());
+        self.footer.encode(io.segments.id(next).0, &mut out);
+        let header = self.link(out, BlockKind::Footer, id, next_ledger);
+        footer.set_len(header.pages as usize * PAGE_BYTES);
+        Trailer {
+            log_id: self.log_id,
+            segment: id.0,
+            page: header.page,
+            pages: header.pages,
+            crc: header.crc,
+            seq: header.seq,
+        }
+        .encode(trailer.as_mut_slice());
+        io.segments.extend(segment, header.seq, 0);
+        io.segments.activate(next);
+        io.stats.segments_sealed += 1;
+        self.page = 1;
+        self.footer.clear();
+        PendingBlock {
+            seq: header.seq,
+            segment,
+            offset: u64::from(header.page) * PAGE_BYTES as u64,
+            bytes: footer.len() + PAGE_BYTES,
+            // Blocks of the next segment only count as synced once this one is.
+            needs_sync: true,
+            batch: None,
         }
     }
-    let used = out.at;
-    laid.bytes = pages(used) * PAGE_BYTES;
-    let header = plan.header(BlockKind::Commit, used, sections);
-    laid.crc = header.seal(&mut block[..laid.bytes]);
-    laid
+
+    /// Writes the block's header and advances the chain past it.
+    fn link(
+        &mut self,
+        block: BlockBuilder<'_>,
+        kind: BlockKind,
+        segment: SegmentId,
+        next_ledger: u64,
+    ) -> BlockHeader {
+        let mut header = BlockHeader {
+            kind,
+            epoch: self.epoch,
+            log_id: self.log_id,
+            segment: segment.0,
+            seq: self.next_seq,
+            synced_through: self.synced_seq,
+            next_ledger,
+            prev_crc: self.prev_crc,
+            page: self.page,
+            crc: 0,
+            used: 0,
+            pages: 0,
+            sections: 0,
+        };
+        block.finish(&mut header);
+        self.next_seq += 1;
+        self.prev_crc = header.crc;
+        self.page += header.pages;
+        header
+    }
 }
 
-fn put_group(
-    out: &mut Out<'_>,
-    plan: &BlockPlan,
-    group: &Group,
-    topic: &mut Topic,
-    footer: &mut FooterBuilder,
-    laid: &mut Laid,
-) {
-    let Some(live) = topic.live.as_deref_mut() else {
-        return;
-    };
-    let run = *live
-        .ledgers
-        .run_of(group.first)
-        .expect("a gathered entry has a ledger");
-    let first_entry = run.position(group.first).entry;
-    let section_at = out.at;
-    out.put_section(section::ENTRIES, 0);
-    for word in [topic.key.0, run.ledger, first_entry] {
-        out.put(&word.to_le_bytes());
-    }
-    out.put(&run.epoch.to_le_bytes());
-    out.put(&group.count.to_le_bytes());
-    let base = plan.page as usize * PAGE_BYTES;
-    footer.begin_group(&GroupHead {
-        topic: topic.key.0,
-        ledger: run.ledger,
-        first_entry,
-        offset: (base + out.at) as u32,
-        count: group.count,
-        epoch: run.epoch,
-    });
-    let end = group.first + u64::from(group.count);
-    let mut ordinal = group.first;
-    while ordinal < end {
-        let index = live
-            .block_index(ordinal)
-            .expect("gathered entries stay in memory");
-        let frozen = &live.blocks[index];
-        let stop = frozen.end().min(end);
-        for at in ordinal..stop {
-            let slot = (at - frozen.first) as u32;
-            let (meta, payload) = (frozen.block.meta(slot), frozen.block.payload(slot));
-            live.index
-                .place(at, plan.segment_slot, (base + out.at) as u32);
-            encode_entry(out.take(meta.stored_bytes()), meta, run.epoch, payload);
-            footer.entry(meta.payload_bytes(), meta.messages, &meta.hints());
-            laid.body_bytes += payload.len() as u64;
+/// Returns the pages of the active segment that entries must leave to records. The reserve applies
+/// whenever no spare is ready, because a creation in flight may still fail.
+pub(super) fn reserve_pages(segments: &Segments) -> usize {
+    match segments.active() {
+        Some(slot) if segments.count(SegmentState::Ready) == 0 => {
+            RESERVE_BYTES.min(segments.bytes(slot) / 4) as usize / PAGE_BYTES
         }
-        ordinal = stop;
-    }
-    footer.end_group();
-    if !live.sequences.is_empty() {
-        live.store_sequences(group.first..end);
-    }
-    laid.entries += u64::from(group.count);
-    let payload = out.at - section_at - SECTION_HEADER_BYTES;
-    debug_assert!(payload >= ENTRIES_HEADER_BYTES);
-    put_u32(out.bytes, section_at + 4, payload as u32);
-}
-
-/// Lays out the footer block and the trailer page of the segment in `plan`; gives the footer's
-/// checksum.
-pub(crate) fn encode_seal(
-    footer: &mut PageBuf,
-    trailer: &mut PageBuf,
-    plan: &BlockPlan,
-    sections: &[u8],
-) -> u32 {
-    let used = BLOCK_HEADER_BYTES + sections.len();
-    footer.as_mut_slice()[BLOCK_HEADER_BYTES..used].copy_from_slice(sections);
-    let header = plan.header(BlockKind::Footer, used, plan.part_sections);
-    let crc = header.seal(footer.as_mut_slice());
-    Trailer {
-        log_id: plan.chain.log_id,
-        segment: plan.segment.0,
-        page: plan.page,
-        pages: header.pages,
-        crc,
-        seq: header.seq,
-    }
-    .encode(trailer.as_mut_slice());
-    crc
-}
-
-/// Bytes being filled from the front.
-struct Out<'a> {
-    bytes: &'a mut [u8],
-    at: usize,
-}
-
-impl Out<'_> {
-    fn take(&mut self, count: usize) -> &mut [u8] {
-        let at = self.at;
-        self.at += count;
-        &mut self.bytes[at..at + count]
-    }
-
-    fn put(&mut self, bytes: &[u8]) {
-        self.take(bytes.len()).copy_from_slice(bytes);
-    }
-
-    fn put_section(&mut self, kind: u32, payload: usize) {
-        let head = self.take(SECTION_HEADER_BYTES);
-        put_u64(head, 0, u64::from(kind) | (payload as u64) << 32);
+        _ => 0,
     }
 }

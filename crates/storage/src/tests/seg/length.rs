@@ -109,7 +109,7 @@ fn seg_length_corrupt_huge_counts_under_right_checksums_are_refused_before_alloc
             let _ = recover(&bad, &small());
         }
     }
-    // A footer: the segment is read block by block instead.
+    // With a bad footer, the segment is scanned instead.
     let mut world = World::new(small());
     let slot = world.topic(1);
     while world.log.stats().segments_sealed == 0 {
@@ -122,5 +122,3 @@ fn seg_length_corrupt_huge_counts_under_right_checksums_are_refused_before_alloc
         damaged(&bad);
     }
 }
-
-// SEG-DIR-FSYNC

@@ -1,0 +1,212 @@
+//! Entries in memory, shared with deliveries.
+
+use std::fmt;
+
+use crate::entry::{EntryMeta, NewEntry};
+use crate::page::PageBuf;
+use crate::position::Position;
+
+/// Entries per buffer. With 64-byte bodies that is 32 KiB of data and 48 KiB of metadata, which
+/// stays in a core's private cache between producer and consumer.
+pub(super) const SLOTS_MAX: usize = 512;
+/// With fewer entries, either their copies already fetch many cache lines at once or there is too
+/// little to gain.
+const RECLAIM_ENTRIES_MIN: usize = 16;
+
+/// Consecutive entries of one topic in memory, shared through an `Arc` once frozen.
+///
+/// A delivery holds the buffer and a slot in it. The log recycles the buffer after the last
+/// delivery drops it, so nothing is allocated per message or freed on another thread.
+#[derive(Default)]
+pub struct EntryBuf {
+    data: Vec<u8>,
+    metas: Vec<EntryMeta>,
+    pages: Option<Pages>,
+}
+
+/// The aligned window of a read buffer within `data`.
+#[derive(Clone, Copy, Debug)]
+struct Pages {
+    start: usize,
+    len: usize,
+}
+
+impl EntryBuf {
+    pub(super) fn with_capacity(bytes: usize) -> EntryBuf {
+        EntryBuf {
+            data: Vec::with_capacity(bytes),
+            metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
+            pages: None,
+        }
+    }
+
+    pub(super) fn capacity(&self) -> usize {
+        self.data.capacity()
+    }
+
+    /// Returns the number of entries. Their slots are `0..len()`.
+    #[must_use]
+    pub fn len(&self) -> u32 {
+        self.metas.len() as u32
+    }
+
+    /// Returns whether the buffer was read from disk.
+    #[must_use]
+    pub fn was_read(&self) -> bool {
+        self.pages.is_some()
+    }
+
+    /// Returns whether the buffer has no entries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.metas.is_empty()
+    }
+
+    /// Returns the metadata of the entry in `slot`.
+    ///
+    /// # Panics
+    /// If `slot >= len()`.
+    #[must_use]
+    #[inline]
+    pub fn meta(&self, slot: u32) -> &EntryMeta {
+        &self.metas[slot as usize]
+    }
+
+    /// Returns the metadata of all entries, in order.
+    #[must_use]
+    #[inline]
+    pub fn metas(&self) -> &[EntryMeta] {
+        &self.metas
+    }
+
+    /// Returns the body of the entry in `slot`.
+    ///
+    /// # Panics
+    /// If `slot >= len()`.
+    #[must_use]
+    #[inline]
+    pub fn body(&self, slot: u32) -> &[u8] {
+        let meta = &self.metas[slot as usize];
+        let start = meta.offset as usize;
+        &self.data[start..start + meta.bytes as usize]
+    }
+
+    /// Returns the encoded properties of the entry in `slot`.
+    ///
+    /// # Panics
+    /// If `slot >= len()`.
+    #[must_use]
+    pub fn properties(&self, slot: u32) -> &[u8] {
+        let meta = &self.metas[slot as usize];
+        let end = meta.offset as usize;
+        &self.data[end - meta.properties_bytes as usize..end]
+    }
+
+    /// Returns an entry's properties followed by its body.
+    #[inline]
+    pub(crate) fn payload(&self, meta: &EntryMeta) -> &[u8] {
+        let body = meta.offset as usize;
+        &self.data[body - meta.properties_bytes as usize..body + meta.bytes as usize]
+    }
+
+    /// Returns whether a payload of `bytes` fits without reallocation.
+    #[inline]
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        self.metas.len() < SLOTS_MAX && self.data.capacity() - self.data.len() >= bytes
+    }
+
+    #[inline(always)]
+    pub(crate) fn push(&mut self, entry: &NewEntry<'_>, position: Position, appended_ns: u64) {
+        if !entry.properties.is_empty() {
+            self.data.extend_from_slice(entry.properties);
+        }
+        let offset = self.data.len() as u32;
+        self.data.extend_from_slice(entry.body);
+        self.metas.push(EntryMeta {
+            position,
+            offset,
+            bytes: entry.body.len() as u32,
+            messages: entry.messages,
+            key_hash: entry.key_hash,
+            producer: entry.producer,
+            sequence: entry.sequence,
+            publish_ms: entry.publish_ms,
+            arrived_ns: entry.arrived_ns,
+            appended_ns,
+            deliver_at_ms: entry.deliver_at_ms,
+            deadline_ms: entry.deadline_ms,
+            properties_bytes: entry.properties.len() as u32,
+            is_numbered: entry.is_numbered,
+        });
+    }
+
+    /// Swaps contents with `other`. Neither may hold a read buffer.
+    #[inline(always)]
+    pub(crate) fn swap(&mut self, other: &mut EntryBuf) {
+        std::mem::swap(&mut self.data, &mut other.data);
+        std::mem::swap(&mut self.metas, &mut other.metas);
+    }
+
+    /// Overwrites consumed entries to take their cache lines back from the consumer's core in bulk.
+    /// Appends would otherwise stall on them one by one.
+    #[inline]
+    pub(super) fn reclaim_lines(&mut self) {
+        if self.metas.len() >= RECLAIM_ENTRIES_MIN {
+            self.metas.fill(EntryMeta::default());
+            self.data.fill(0);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.data.clear();
+        self.metas.clear();
+    }
+
+    /// Returns the total size of the payloads.
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.data.len()
+    }
+
+    /// Takes ownership of a read buffer. `self` must be empty.
+    pub(crate) fn install(&mut self, buffer: PageBuf) {
+        let (data, start, len) = buffer.into_parts();
+        self.metas.clear();
+        self.data = data;
+        self.pages = Some(Pages { start, len });
+    }
+
+    /// Adds an entry whose body is at `meta.offset` within the read buffer.
+    pub(crate) fn push_read(&mut self, mut meta: EntryMeta) {
+        let start = self.pages.map_or(0, |pages| pages.start);
+        meta.offset += start as u32;
+        self.metas.push(meta);
+    }
+
+    /// Adds a copy of an entry that was read.
+    pub(crate) fn push_copy(&mut self, meta: EntryMeta, payload: &[u8]) {
+        let offset = self.data.len() as u32 + meta.properties_bytes;
+        self.data.extend_from_slice(payload);
+        self.metas.push(EntryMeta { offset, ..meta });
+    }
+
+    /// Removes and returns the read buffer.
+    pub(crate) fn uninstall(&mut self) -> Option<PageBuf> {
+        let pages = self.pages.take()?;
+        self.metas.clear();
+        Some(PageBuf::from_parts(
+            std::mem::take(&mut self.data),
+            pages.start,
+            pages.len,
+        ))
+    }
+}
+
+impl fmt::Debug for EntryBuf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EntryBuf")
+            .field("entries", &self.metas.len())
+            .field("bytes", &self.data.len())
+            .field("first", &self.metas.first().map(|meta| meta.position))
+            .finish()
+    }
+}

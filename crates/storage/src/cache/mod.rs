@@ -1,0 +1,270 @@
+//! Memory for entries: allocation, accounting and eviction order.
+
+pub(crate) mod buffer;
+pub(crate) mod eviction;
+pub(crate) mod pool;
+
+use std::sync::Arc;
+
+use crate::cache::buffer::EntryBuf;
+use crate::cache::eviction::{BufKey, EvictionList, NodeId};
+use crate::cache::pool::{BufKind, BufPool, class_charge, class_for};
+use crate::entry::EntryMeta;
+use crate::event::{Events, LogEvent, Refused};
+use crate::page::PageBuf;
+use crate::stats::LogStats;
+
+/// Time after which a read buffer that was never accessed may be evicted.
+const UNUSED_READ_NS: u64 = 1_000_000_000;
+
+/// An immutable entry buffer, which must be returned with [`Cache::release`].
+#[derive(Debug)]
+pub(crate) struct FrozenBuf {
+    first: u64,
+    count: u32,
+    /// `None` for memory topics, whose buffers cannot be evicted.
+    node: Option<NodeId>,
+    kind: BufKind,
+    entries: Arc<EntryBuf>,
+}
+
+impl FrozenBuf {
+    /// Returns the ordinal of the first entry.
+    #[inline]
+    pub(crate) fn first(&self) -> u64 {
+        self.first
+    }
+
+    #[inline]
+    pub(crate) fn end(&self) -> u64 {
+        self.first.wrapping_add(self.count.into())
+    }
+
+    #[inline]
+    pub(crate) fn entries(&self) -> &Arc<EntryBuf> {
+        &self.entries
+    }
+
+    /// Returns the bytes counted against the memory backlog.
+    pub(crate) fn backlog_charge(&self) -> u64 {
+        match self.kind {
+            BufKind::Memory(class) => class_charge(class),
+            BufKind::Tail(_) | BufKind::Read => 0,
+        }
+    }
+}
+
+/// The entry memory of one log.
+///
+/// A memory topic's buffer counts in `backlog_bytes` until the last delivery drops it. A durable
+/// topic's buffer is in the eviction list from `freeze` until `release`.
+#[derive(Debug)]
+pub(crate) struct Cache {
+    pool: BufPool,
+    eviction: EvictionList,
+    tail_bytes_max: u64,
+    backlog_bytes: u64,
+    backlog_bytes_max: u64,
+    /// An append was refused and waits for a `Room` event.
+    starved: bool,
+}
+
+impl Cache {
+    pub(crate) fn new(pool: BufPool, tail_bytes_max: u64, backlog_bytes_max: u64) -> Cache {
+        Cache {
+            pool,
+            eviction: EvictionList::default(),
+            tail_bytes_max,
+            backlog_bytes: 0,
+            backlog_bytes_max,
+            starved: false,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn pool(&self) -> &BufPool {
+        &self.pool
+    }
+
+    #[inline]
+    pub(crate) fn pool_mut(&mut self) -> &mut BufPool {
+        &mut self.pool
+    }
+
+    /// Registers a buffer of appended entries.
+    #[inline(always)]
+    pub(crate) fn freeze(
+        &mut self,
+        key: BufKey,
+        entries: Arc<EntryBuf>,
+        kind: BufKind,
+    ) -> FrozenBuf {
+        let node = match kind {
+            BufKind::Tail(class) => {
+                Some(self.eviction.push(key.slot, key.first, class_charge(class)))
+            }
+            _ => None,
+        };
+        FrozenBuf {
+            first: key.first,
+            count: entries.len(),
+            node,
+            kind,
+            entries,
+        }
+    }
+
+    /// Wraps a read buffer, which `metas` describe, without copying it.
+    pub(crate) fn adopt_read(
+        &mut self,
+        key: BufKey,
+        buffer: PageBuf,
+        metas: &[EntryMeta],
+        now_ns: u64,
+    ) -> FrozenBuf {
+        let mut entries = self.pool.take_shell();
+        let inner = unshared(&mut entries);
+        inner.install(buffer);
+        for &meta in metas {
+            inner.push_read(meta);
+        }
+        self.freeze_read(key, entries, BufKind::Read, now_ns)
+    }
+
+    /// Copies the entries that `metas` describe out of a read buffer.
+    pub(crate) fn copy_read(
+        &mut self,
+        key: BufKey,
+        bytes: &[u8],
+        metas: &[EntryMeta],
+        now_ns: u64,
+    ) -> FrozenBuf {
+        let total = metas.iter().map(|meta| meta.payload_bytes() as usize).sum();
+        let (mut entries, class) = self.pool.take(class_for(total));
+        let inner = unshared(&mut entries);
+        for meta in metas {
+            let start = (meta.offset - meta.properties_bytes) as usize;
+            inner.push_copy(*meta, &bytes[start..][..meta.payload_bytes() as usize]);
+        }
+        self.freeze_read(key, entries, BufKind::Tail(class), now_ns)
+    }
+
+    fn freeze_read(
+        &mut self,
+        key: BufKey,
+        entries: Arc<EntryBuf>,
+        kind: BufKind,
+        now_ns: u64,
+    ) -> FrozenBuf {
+        FrozenBuf {
+            first: key.first,
+            count: entries.len(),
+            node: Some(self.eviction.push_read(key.slot, key.first, now_ns)),
+            kind,
+            entries,
+        }
+    }
+
+    /// Records an access, after which a buffer read from disk may be evicted.
+    #[inline(always)]
+    pub(crate) fn touch(&mut self, buf: &FrozenBuf) {
+        if let Some(node) = buf.node {
+            self.eviction.touch(node);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn release(&mut self, buf: FrozenBuf) {
+        if let Some(node) = buf.node {
+            self.eviction.remove(node);
+        }
+        self.pool.put(buf.entries, buf.kind);
+    }
+
+    /// Returns the oldest appended buffer if the tail exceeds its limit.
+    pub(crate) fn tail_victim(&self) -> Option<BufKey> {
+        if self.eviction.tail_bytes() <= self.tail_bytes_max {
+            return None;
+        }
+        self.eviction.oldest_tail()
+    }
+
+    /// Returns the buffer to evict when a read needs one.
+    pub(crate) fn read_victim(&self, now_ns: u64) -> Option<BufKey> {
+        self.eviction
+            .oldest_read(now_ns.saturating_sub(UNUSED_READ_NS))
+    }
+
+    #[inline]
+    pub(crate) fn backlog_has_room(&self, bytes: u64) -> bool {
+        self.backlog_bytes.saturating_add(bytes) <= self.backlog_bytes_max
+    }
+
+    /// Reclaims dropped buffers and checks for room. After a refusal, a `Room` event follows.
+    pub(crate) fn make_backlog_room(
+        &mut self,
+        bytes: u64,
+        events: &mut Events,
+    ) -> Result<(), Refused> {
+        self.pool.poll_lent();
+        self.settle(events);
+        if self.backlog_has_room(bytes) {
+            return Ok(());
+        }
+        self.starved = true;
+        Err(Refused::NoMemory)
+    }
+
+    pub(crate) fn charge_backlog(&mut self, bytes: u64) {
+        self.backlog_bytes += bytes;
+    }
+
+    /// Stops counting buffers that move to another log.
+    pub(crate) fn credit_backlog(&mut self, bytes: u64) {
+        self.backlog_bytes -= bytes;
+    }
+
+    /// Credits recycled buffers, and emits `Room` once an eighth of the backlog limit is free.
+    #[inline]
+    pub(crate) fn settle(&mut self, events: &mut Events) {
+        self.backlog_bytes -= self.pool.take_recycled_backlog();
+        if self.starved && self.backlog_bytes < self.backlog_bytes_max / 8 * 7 {
+            self.starved = false;
+            events.push_back(LogEvent::Room);
+        }
+    }
+
+    pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
+        stats.tail_bytes = self.eviction.tail_bytes();
+        stats.memory_bytes = self.backlog_bytes;
+        stats.lent_bytes = self.pool.lent_bytes();
+        stats.read_buffers_out = u64::from(self.pool.read_out());
+    }
+}
+
+/// Returns mutable access to a buffer that has not been frozen since it left the pool.
+#[inline(always)]
+pub(crate) fn unshared(buf: &mut Arc<EntryBuf>) -> &mut EntryBuf {
+    Arc::get_mut(buf).expect("only frozen buffers are shared")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_is_reported_once_when_an_eighth_is_free() {
+        let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800);
+        let mut events = Events::new();
+        cache.charge_backlog(800);
+        assert_eq!(
+            cache.make_backlog_room(1, &mut events),
+            Err(Refused::NoMemory)
+        );
+        for (freed, reported) in [(100, 0), (1, 1), (100, 1)] {
+            cache.credit_backlog(freed);
+            cache.settle(&mut events);
+            assert_eq!(events.len(), reported);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Encoders for blocks and for the sections that both batches and checkpoints write.
+
+use crate::entry::{SubKey, TopicKey};
+use crate::format::{
+    BLOCK_HEADER_BYTES, BlockHeader, SECTION_HEADER_BYTES, pages, push_section, put_u32, section,
+};
+use crate::page::PAGE_BYTES;
+use crate::position::Position;
+
+/// Identifies a cursor within the log.
+pub(crate) type CursorKey = (TopicKey, SubKey);
+
+/// Size of a section written by [`push_cursor_section`].
+pub(crate) const CURSOR_SECTION_BYTES: usize = SECTION_HEADER_BYTES + 40;
+/// Size of a section written by [`push_acked_section`].
+pub(crate) const ACKED_SECTION_BYTES: usize = SECTION_HEADER_BYTES + 48;
+
+/// Appends a `reset` section, or a `cursor` section without bitmaps. They share a layout.
+pub(crate) fn push_cursor_section(
+    out: &mut Vec<u8>,
+    kind: u32,
+    (topic, sub): CursorKey,
+    mark: Option<Position>,
+) {
+    let (has_mark, at) = (u64::from(mark.is_some()), mark.unwrap_or_default());
+    push_section(out, kind, &[topic.0, sub.0, has_mark, at.ledger, at.entry]);
+}
+
+/// Appends an `acked` section with one range.
+pub(crate) fn push_acked_section(
+    out: &mut Vec<u8>,
+    (topic, sub): CursorKey,
+    first: Position,
+    count: u32,
+) {
+    let range = u64::from(count) << 32;
+    let words = [topic.0, sub.0, first.ledger, first.entry, 1, range];
+    push_section(out, section::ACKED, &words);
+}
+
+/// Appends a `sequences` section of `(producer, sequence)` pairs.
+pub(crate) fn push_sequences_section(
+    out: &mut Vec<u8>,
+    topic: TopicKey,
+    sequences: impl Iterator<Item = (u64, u64)>,
+) {
+    let mut words = vec![topic.0];
+    words.extend(sequences.flat_map(<[u64; 2]>::from));
+    push_section(out, section::SEQUENCES, &words);
+}
+
+/// Fills a buffer, which must be large enough, with the sections of a block.
+pub(crate) struct BlockBuilder<'a> {
+    bytes: &'a mut [u8],
+    len: usize,
+    sections: u32,
+}
+
+impl<'a> BlockBuilder<'a> {
+    pub(crate) fn new(bytes: &'a mut [u8]) -> BlockBuilder<'a> {
+        BlockBuilder {
+            bytes,
+            len: BLOCK_HEADER_BYTES,
+            sections: 0,
+        }
+    }
+
+    /// Returns the offset of the next byte in the block.
+    pub(crate) fn offset(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the next `count` bytes for the caller to fill.
+    pub(crate) fn reserve(&mut self, count: usize) -> &mut [u8] {
+        let at = self.len;
+        self.len += count;
+        &mut self.bytes[at..self.len]
+    }
+
+    pub(crate) fn put_words<const N: usize>(&mut self, words: [u64; N]) {
+        self.reserve(N * 8)
+            .copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+    }
+
+    /// Appends `count` sections that are already encoded.
+    pub(crate) fn put_sections(&mut self, bytes: &[u8], count: u32) {
+        self.reserve(bytes.len()).copy_from_slice(bytes);
+        self.sections += count;
+    }
+
+    /// Appends a section whose payload is written by `fill`.
+    #[inline]
+    pub(crate) fn section(&mut self, kind: u32, fill: impl FnOnce(&mut Self)) {
+        let at = self.len;
+        put_u32(self.reserve(SECTION_HEADER_BYTES), 0, kind);
+        fill(self);
+        let payload = self.len - at - SECTION_HEADER_BYTES;
+        put_u32(self.bytes, at + 4, payload as u32);
+        self.sections += 1;
+    }
+
+    /// Sets the lengths, section count and checksum of `header`, and writes it.
+    pub(crate) fn finish(self, header: &mut BlockHeader) {
+        let pages = pages(self.len);
+        (header.used, header.pages) = (self.len as u32, pages as u32);
+        header.sections = self.sections;
+        header.crc = header.seal(&mut self.bytes[..pages * PAGE_BYTES]);
+    }
+}

@@ -1,0 +1,52 @@
+//! Persists the ack state of subscriptions.
+
+use crate::entry::{SubKey, Ticket, TopicSlot};
+use crate::log::Log;
+use crate::position::Position;
+use crate::topic::cursor::{AckDelta, CursorState};
+
+impl Log {
+    /// Opens a subscription's cursor and returns the ticket that makes it durable.
+    ///
+    /// An existing cursor is unchanged. A new one has acked everything up to `mark_delete`. Memory
+    /// topics have no cursors in the log and get ticket 0.
+    pub fn open_sub(
+        &mut self,
+        slot: TopicSlot,
+        sub: SubKey,
+        mark_delete: Option<Position>,
+    ) -> Ticket {
+        if !self.topics.durability(slot).is_stored() || self.store.is_none() {
+            return Ticket(0);
+        }
+        let topic = self.topics.get_or_default(slot);
+        match topic.open_cursor(sub, mark_delete) {
+            Some(ticket) => ticket,
+            None if mark_delete.is_none() => Ticket(0),
+            None => self.ack_record(slot, sub, AckDelta::Reset(mark_delete)),
+        }
+    }
+
+    /// Removes a subscription's cursor.
+    pub fn drop_sub(&mut self, slot: TopicSlot, sub: SubKey) {
+        if let Some(topic) = self.topics.get_mut(slot) {
+            topic.remove_cursor(sub);
+        }
+    }
+
+    /// Returns the ack state of a subscription of a durable topic.
+    #[must_use]
+    pub fn cursor(&self, slot: TopicSlot, sub: SubKey) -> Option<CursorState> {
+        self.topics.cursor_snapshot(slot, sub)
+    }
+
+    /// Records acks and returns the ticket that makes them durable. They are committed with the
+    /// next entries, after `ack_delay_ns`, or after [`Log::commit_soon`].
+    pub fn ack_record(&mut self, slot: TopicSlot, sub: SubKey, delta: AckDelta<'_>) -> Ticket {
+        let key = (self.topics.key(slot), sub);
+        let (Some(topic), Some(store)) = (self.topics.get_mut(slot), &mut self.store) else {
+            return Ticket(0);
+        };
+        store.ack(key, topic, delta).unwrap_or_default()
+    }
+}

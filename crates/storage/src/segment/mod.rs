@@ -1,0 +1,19 @@
+//! Segment files: their life cycle, creation and reuse.
+
+pub(crate) mod allocator;
+mod prezero;
+pub(crate) mod table;
+
+use crate::queue::OpQueue;
+use crate::segment::table::Segments;
+use crate::stats::LogStats;
+
+/// The context in which the allocator, writer and fetcher issue disk operations.
+#[derive(Debug, Default)]
+pub(crate) struct Io {
+    pub(crate) segments: Segments,
+    pub(crate) ops: OpQueue,
+    pub(crate) stats: LogStats,
+    /// Monotonic time of the current turn.
+    pub(crate) now_ns: u64,
+}

@@ -1,0 +1,293 @@
+//! The durable half of a log: admits appends, drives the parts each turn and routes completions.
+
+use crate::entry::{Durability, NewEntry, Ticket, TopicSlot};
+use crate::event::{Appended, Events, Fetch, LogEvent, Refused};
+use crate::format::builder::CursorKey;
+use crate::format::{BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES};
+use crate::op::{DiskDone, DiskError, DiskOp, SegmentId};
+use crate::options::Options;
+use crate::queue::{OpClass, OpId};
+use crate::read::Fetcher;
+use crate::read::plan::Demand;
+use crate::segment::Io;
+use crate::segment::allocator::{Allocator, block_bytes_max};
+use crate::segment::table::Segments;
+use crate::stats::LogStats;
+use crate::topic::TopicState;
+use crate::topic::cursor::AckDelta;
+use crate::topic::table::Topics;
+use crate::write::Writer;
+
+/// How often a starved log checks whether other threads have dropped buffers.
+const STARVED_POLL_NS: u64 = 1_000_000;
+
+/// Limits on appends. Every refusal for lack of memory or space is followed by one event when it
+/// ends.
+#[derive(Debug)]
+struct Admission {
+    block_bytes_max: usize,
+    unsynced_bytes_max: u64,
+    /// An append was refused with `NoMemory`.
+    starved: bool,
+    /// The value of the last `DiskFull` event.
+    disk_full: bool,
+}
+
+impl Admission {
+    fn report_disk_full(&mut self, full: bool, events: &mut Events) {
+        if std::mem::replace(&mut self.disk_full, full) != full {
+            events.push_back(LogEvent::DiskFull(full));
+        }
+    }
+
+    /// Returns true once when a refused append can be retried.
+    fn poll_room(&mut self, unsynced_bytes: u64) -> bool {
+        self.starved
+            && unsynced_bytes < self.unsynced_bytes_max / 2
+            && std::mem::take(&mut self.starved)
+    }
+}
+
+/// The parts of a log that use the disk. Once it is poisoned, no block is written but reads
+/// continue.
+#[derive(Debug)]
+pub(crate) struct Store {
+    io: Io,
+    allocator: Allocator,
+    writer: Writer,
+    fetcher: Fetcher,
+    admission: Admission,
+}
+
+impl Store {
+    pub(crate) fn new(
+        options: &Options,
+        log_id: u128,
+        segments: Segments,
+        writer: Writer,
+    ) -> Store {
+        Store {
+            io: Io {
+                segments,
+                ..Io::default()
+            },
+            allocator: Allocator::new(options, log_id),
+            writer,
+            fetcher: Fetcher::new(options),
+            admission: Admission {
+                block_bytes_max: block_bytes_max(options),
+                unsynced_bytes_max: options.gather_bytes_max,
+                starved: false,
+                disk_full: false,
+            },
+        }
+    }
+
+    pub(crate) fn segments(&self) -> &Segments {
+        &self.io.segments
+    }
+
+    #[inline]
+    pub(crate) fn segments_mut(&mut self) -> &mut Segments {
+        &mut self.io.segments
+    }
+
+    pub(crate) fn writer(&self) -> &Writer {
+        &self.writer
+    }
+
+    pub(crate) fn writer_mut(&mut self) -> &mut Writer {
+        &mut self.writer
+    }
+
+    pub(crate) fn fetcher(&self) -> &Fetcher {
+        &self.fetcher
+    }
+
+    pub(crate) fn error(&self) -> Option<&DiskError> {
+        self.io.ops.error()
+    }
+
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.allocator.is_full()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        if self.io.ops.is_poisoned() {
+            return self.io.ops.is_idle();
+        }
+        self.writer.is_idle() && self.fetcher.in_flight() == 0
+    }
+
+    pub(crate) fn on_topic_opened(&mut self, durability: Durability) {
+        if durability.is_stored() {
+            self.allocator.enable();
+        }
+        if durability == Durability::Written {
+            self.writer.use_page_cache();
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn append(
+        &mut self,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+        topics: &mut Topics,
+        events: &mut Events,
+    ) -> Result<Appended, Refused> {
+        if self.io.ops.is_poisoned() {
+            return Err(Refused::Poisoned);
+        }
+        let bytes = entry.stored_bytes();
+        let block_bytes = BLOCK_HEADER_BYTES + SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES + bytes;
+        if block_bytes > self.admission.block_bytes_max {
+            return Err(Refused::TooLarge);
+        }
+        let unsynced = self.writer.unsynced_bytes();
+        if unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max {
+            self.admission.starved = true;
+            self.io.stats.held_appends += 1;
+            return Err(Refused::NoMemory);
+        }
+        if self.allocator.is_full() && !self.writer.has_room_for(block_bytes, &self.io.segments) {
+            self.admission.report_disk_full(true, events);
+            return Err(Refused::DiskFull);
+        }
+        Ok(self.writer.append(topics, slot, entry, now_ns))
+    }
+
+    /// Records an ack. Returns `None` if there is no such cursor.
+    #[inline]
+    pub(crate) fn ack(
+        &mut self,
+        key: CursorKey,
+        topic: &mut TopicState,
+        delta: AckDelta<'_>,
+    ) -> Option<Ticket> {
+        if self.io.ops.is_poisoned() {
+            // This ticket never completes.
+            return topic
+                .cursors()
+                .get(key.1)
+                .map(|_| self.writer.next_ticket());
+        }
+        self.writer.ack(key, topic, delta)
+    }
+
+    pub(crate) fn fetch(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        demand: Demand,
+        topics: &mut Topics,
+    ) -> Fetch {
+        self.fetcher
+            .fetch(slot, ordinal, demand, topics, &mut self.io)
+    }
+
+    #[inline]
+    pub(crate) fn poll_op(&mut self) -> Option<DiskOp> {
+        self.io.ops.pop()
+    }
+
+    pub(crate) fn poll_damage(&mut self) -> Option<(TopicSlot, SegmentId, u32)> {
+        self.fetcher.poll_damage()
+    }
+
+    #[inline(never)]
+    pub(crate) fn flush(&mut self, now_ns: u64, topics: &mut Topics, events: &mut Events) {
+        let (io, allocator, writer) = (&mut self.io, &mut self.allocator, &mut self.writer);
+        io.now_ns = now_ns;
+        if !io.ops.is_poisoned() {
+            writer.free_consumed(allocator, io);
+            allocator.replenish(io);
+            if writer.is_open() {
+                allocator.zero_ahead(io);
+            }
+            let disk_full = writer.flush(allocator, topics, io, events);
+            if disk_full {
+                self.admission.report_disk_full(true, events);
+            }
+        }
+        if self.admission.disk_full
+            && (!allocator.is_full() || writer.has_room_for_batch(&io.segments))
+        {
+            self.admission.report_disk_full(false, events);
+        }
+        // Reads must not wait for appends: on a full disk, only acks of what is read free space.
+        let can_append = self.admission.poll_room(writer.unsynced_bytes());
+        let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
+        if can_append || can_read {
+            events.push_back(LogEvent::Room);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        let poll_ns = self.io.now_ns.saturating_add(STARVED_POLL_NS);
+        if self.io.ops.is_poisoned() {
+            return self.fetcher.is_starved().then_some(poll_ns);
+        }
+        let mut deadline = self.writer.next_deadline(&self.allocator, &self.io);
+        let mut wake_by = |ns: u64| deadline = Some(deadline.map_or(ns, |old| old.min(ns)));
+        if let Some(retry_ns) = self.allocator.next_deadline(&self.io.segments) {
+            wake_by(retry_ns);
+        }
+        if self.admission.starved || self.fetcher.is_starved() {
+            wake_by(poll_ns);
+        }
+        deadline
+    }
+
+    pub(crate) fn on_done(&mut self, done: DiskDone, topics: &mut Topics, events: &mut Events) {
+        let Some(class) = self.io.ops.complete(OpId(done.id)) else {
+            return;
+        };
+        self.writer.unstall();
+        if let Err(error) = self.route(class, done, topics, events) {
+            self.io.ops.poison(error, events);
+        }
+    }
+
+    /// Passes a completion to its handler. An error poisons the log.
+    fn route(
+        &mut self,
+        class: OpClass,
+        done: DiskDone,
+        topics: &mut Topics,
+        events: &mut Events,
+    ) -> Result<(), DiskError> {
+        let io = &mut self.io;
+        match class {
+            OpClass::Write if io.ops.is_poisoned() => {}
+            OpClass::Write => self.writer.on_written(done, topics, io, events)?,
+            OpClass::Commit | OpClass::Sync => {
+                self.writer.on_synced(done, topics, io, events)?;
+                self.allocator.reclaim(self.writer.synced_seq(), io);
+            }
+            OpClass::Read => self.fetcher.on_done(done, topics, io, events),
+            OpClass::Allocation => {
+                let result = self.allocator.on_done(done, io);
+                // Without any segment, accepted entries could wait indefinitely.
+                if self.writer.unsynced_bytes() > 0 {
+                    result?;
+                }
+            }
+            OpClass::Advice => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn stats(&self) -> LogStats {
+        let mut stats = LogStats {
+            gathered_bytes: self.writer.unsynced_bytes(),
+            reads_in_flight: self.fetcher.in_flight() as u64,
+            disk_full: self.admission.disk_full.into(),
+            poisoned: self.io.ops.is_poisoned().into(),
+            ..self.io.stats
+        };
+        self.io.segments.fill_stats(&mut stats);
+        stats
+    }
+}

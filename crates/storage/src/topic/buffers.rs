@@ -1,0 +1,238 @@
+//! The entries of one topic that are in memory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::cache::buffer::EntryBuf;
+use crate::cache::eviction::BufKey;
+use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, class_charge, class_for};
+use crate::cache::{Cache, FrozenBuf, unshared};
+use crate::entry::{EntryMeta, NewEntry, TopicSlot};
+use crate::position::Position;
+use crate::topic::index::Totals;
+
+#[derive(Debug)]
+struct Frozen {
+    buf: FrozenBuf,
+    /// The topic's totals before the first entry. Only used for memory topics.
+    before: Totals,
+}
+
+/// One open buffer that takes appends, preceded by frozen buffers that deliveries share.
+///
+/// Buffers are sorted by ordinal and do not overlap. Only durable topics have gaps. `open` is empty
+/// unless there is a `shell`.
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    /// Held by value, so that an append touches no atomic.
+    open: EntryBuf,
+    /// The allocation that `open` moves into when it is frozen.
+    shell: Option<Arc<EntryBuf>>,
+    open_first: u64,
+    open_before: Totals,
+    open_class: u8,
+    /// Size class of the next buffer, adapted to the traffic per turn.
+    next_class: u8,
+    frozen: VecDeque<Frozen>,
+}
+
+impl Buffers {
+    #[inline]
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        self.shell.is_some() && self.open.has_room(bytes)
+    }
+
+    /// Returns the size class for a new buffer that must hold `bytes`.
+    #[inline]
+    pub(super) fn next_class(&self, bytes: usize) -> u8 {
+        self.next_class.max(class_for(bytes))
+    }
+
+    #[inline(always)]
+    pub(super) fn push(&mut self, entry: &NewEntry<'_>, position: Position, now_ns: u64) {
+        self.open.push(entry, position, now_ns);
+    }
+
+    /// Opens a buffer of at least `class` for the ordinals from `first` on, and returns its class.
+    /// The previous one must be frozen or empty.
+    #[inline(always)]
+    pub(super) fn open(
+        &mut self,
+        class: u8,
+        first: u64,
+        before: Totals,
+        durable: bool,
+        pool: &mut BufPool,
+    ) -> u8 {
+        let (mut shell, class) = pool.take(class);
+        self.discard_open(durable, pool);
+        unshared(&mut shell).swap(&mut self.open);
+        self.shell = Some(shell);
+        (self.open_first, self.open_before, self.open_class) = (first, before, class);
+        class
+    }
+
+    /// Returns the open buffer to the pool, dropping its entries.
+    #[inline(always)]
+    pub(super) fn discard_open(&mut self, durable: bool, pool: &mut BufPool) {
+        if let Some(mut shell) = self.shell.take() {
+            unshared(&mut shell).swap(&mut self.open);
+            pool.put(shell, self.open_kind(durable));
+        }
+    }
+
+    /// Returns a memory topic's open buffer to the pool if it is empty.
+    pub(super) fn shrink(&mut self, pool: &mut BufPool) {
+        if self.open.is_empty() {
+            self.discard_open(false, pool);
+        }
+    }
+
+    /// Freezes the open buffer unless it is empty. The next one is a class larger if this one was
+    /// `full`, and otherwise sized for twice its contents.
+    #[inline(always)]
+    pub(super) fn freeze(&mut self, slot: TopicSlot, durable: bool, full: bool, cache: &mut Cache) {
+        if self.open.is_empty() {
+            return;
+        }
+        let Some(mut shell) = self.shell.take() else {
+            return;
+        };
+        self.next_class = if full {
+            (self.open_class + 1).min(CLASS_GROW_MAX)
+        } else {
+            let wanted = class_for(self.open.data_bytes().saturating_mul(2)).min(CLASS_GROW_MAX);
+            wanted.max(self.open_class.min(CLASS_GROW_MAX).saturating_sub(1))
+        };
+        unshared(&mut shell).swap(&mut self.open);
+        let (first, before) = (self.open_first, self.open_before);
+        let buf = cache.freeze(BufKey { slot, first }, shell, self.open_kind(durable));
+        self.frozen.push_back(Frozen { buf, before });
+    }
+
+    #[inline(always)]
+    fn open_kind(&self, durable: bool) -> BufKind {
+        if durable {
+            BufKind::Tail(self.open_class)
+        } else {
+            BufKind::Memory(self.open_class)
+        }
+    }
+
+    /// Returns whether `ordinal`, which must be below the topic's end, is in the open buffer.
+    #[inline]
+    pub(super) fn is_open(&self, ordinal: u64) -> bool {
+        self.shell.is_some() && ordinal >= self.open_first
+    }
+
+    /// Returns the frozen buffer that holds `ordinal`.
+    #[inline(always)]
+    pub(super) fn get(&self, ordinal: u64) -> Option<&FrozenBuf> {
+        Some(self.find(ordinal)?.1)
+    }
+
+    #[inline(always)]
+    fn find(&self, ordinal: u64) -> Option<(usize, &FrozenBuf)> {
+        // Most readers are at one of the two ends.
+        let last = self.frozen.len().checked_sub(1)?;
+        let buf = &self.frozen[last].buf;
+        if buf.first() <= ordinal {
+            return (ordinal < buf.end()).then_some((last, buf));
+        }
+        let buf = &self.frozen[0].buf;
+        if ordinal < buf.end() {
+            return (buf.first() <= ordinal).then_some((0, buf));
+        }
+        let index = self.index_after(ordinal).checked_sub(1)?;
+        let buf = &self.frozen[index].buf;
+        (ordinal < buf.end()).then_some((index, buf))
+    }
+
+    fn index_after(&self, ordinal: u64) -> usize {
+        self.frozen.partition_point(|it| it.buf.first() <= ordinal)
+    }
+
+    pub(super) fn meta(&self, ordinal: u64) -> Option<&EntryMeta> {
+        if self.is_open(ordinal) {
+            return self.open.metas().get((ordinal - self.open_first) as usize);
+        }
+        let buf = self.get(ordinal)?;
+        Some(buf.entries().meta((ordinal - buf.first()) as u32))
+    }
+
+    /// Returns all entries with their ordinals, including trimmed ones that are still buffered.
+    pub(super) fn metas(&self) -> impl Iterator<Item = (u64, &EntryMeta)> {
+        self.frozen
+            .iter()
+            .flat_map(|it| (it.buf.first()..).zip(it.buf.entries().metas()))
+            .chain((self.open_first..).zip(self.open.metas()))
+    }
+
+    /// Returns the first ordinal from `ordinal` on that is in memory.
+    pub(super) fn next_cached(&self, ordinal: u64) -> Option<u64> {
+        if self.get(ordinal).is_some() {
+            return Some(ordinal);
+        }
+        let frozen = self.frozen.get(self.index_after(ordinal));
+        let open = (!self.open.is_empty()).then_some(self.open_first.max(ordinal));
+        frozen.map(|it| it.buf.first()).or(open)
+    }
+
+    /// Adds a buffer that was read from disk.
+    pub(super) fn insert(&mut self, buf: FrozenBuf) {
+        let index = self
+            .frozen
+            .partition_point(|it| it.buf.first() < buf.first());
+        let before = Totals::default();
+        self.frozen.insert(index, Frozen { buf, before });
+    }
+
+    /// Removes the buffer that holds `ordinal`, unless it extends past `limit`.
+    pub(super) fn remove(&mut self, ordinal: u64, limit: u64) -> Option<FrozenBuf> {
+        let (index, _) = self.find(ordinal).filter(|(_, buf)| buf.end() <= limit)?;
+        Some(self.frozen.remove(index)?.buf)
+    }
+
+    /// Releases the frozen buffers that lie below `before`.
+    #[inline(always)]
+    pub(super) fn trim(&mut self, before: u64, cache: &mut Cache) {
+        while let Some(frozen) = self.frozen.pop_front_if(|it| it.buf.end() <= before) {
+            cache.release(frozen.buf);
+        }
+    }
+
+    /// Empties the open buffer, which then continues at ordinal `first`.
+    #[inline(always)]
+    pub(super) fn clear_open(&mut self, first: u64, before: &Totals) {
+        if !self.open.is_empty() {
+            self.open.clear();
+            (self.open_first, self.open_before) = (first, *before);
+        }
+    }
+
+    /// Sums a memory topic's entries from the live `ordinal` on, given the totals of `all` entries.
+    pub(super) fn totals_from(&self, ordinal: u64, all: Totals) -> Totals {
+        let (first, entries, through) = match self.find(ordinal) {
+            Some((index, buf)) => {
+                let through = match self.frozen.get(index + 1) {
+                    Some(next) => next.before,
+                    None if self.open.is_empty() => all,
+                    None => self.open_before,
+                };
+                (buf.first(), &**buf.entries(), through)
+            }
+            None => (self.open_first, &self.open, all),
+        };
+        let mut totals = all - through;
+        for meta in &entries.metas()[(ordinal - first) as usize..] {
+            totals.count(meta.messages, meta.payload_bytes());
+        }
+        totals
+    }
+
+    pub(super) fn backlog_charge(&self) -> u64 {
+        let frozen = self.frozen.iter().map(|it| it.buf.backlog_charge());
+        let open = self.shell.as_ref().map(|_| class_charge(self.open_class));
+        frozen.chain(open).sum()
+    }
+}

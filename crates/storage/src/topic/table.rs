@@ -1,0 +1,499 @@
+//! The topics of a log, and the operations that allocate their memory and ledgers.
+
+use crate::cache::eviction::BufKey;
+use crate::cache::pool::{BufPool, class_charge, class_for};
+use crate::cache::{Cache, FrozenBuf};
+use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
+use crate::event::{Events, LogEvent, Refused};
+use crate::options::Options;
+use crate::page::PageBuf;
+use crate::position::Position;
+use crate::segment::table::{SegmentSlot, Segments};
+use crate::topic::cursor::CursorState;
+use crate::topic::index::{Location, Totals};
+use crate::topic::reads::Place;
+use crate::topic::recovered::RecoveredTopics;
+use crate::topic::{BatchSlot, TopicState};
+
+/// Lower bound on the bytes of free buffers that the pool may keep.
+const POOL_BYTES_MIN: u64 = 8 << 20;
+
+/// A reference to a topic that becomes stale when the topic is removed, even if its slot is reused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TopicRef {
+    slot: TopicSlot,
+    generation: u32,
+}
+
+impl TopicRef {
+    pub(crate) fn slot(self) -> TopicSlot {
+        self.slot
+    }
+}
+
+/// A table row. The state is allocated on first use, so that idle topics cost a few words.
+#[derive(Debug)]
+pub(crate) struct Topic {
+    key: TopicKey,
+    durability: Durability,
+    generation: u32,
+    state: Option<Box<TopicState>>,
+}
+
+impl Topic {
+    #[inline(always)]
+    fn state_or_default(&mut self) -> &mut TopicState {
+        #[cold]
+        fn allocate() -> Box<TopicState> {
+            Box::default()
+        }
+        match &mut self.state {
+            Some(state) => state,
+            none => none.insert(allocate()),
+        }
+    }
+}
+
+/// All topics of a log and the cache they share.
+///
+/// Every buffer in the cache's eviction list belongs to a topic in `rows`, and `next_ledger` is
+/// above every ledger in use.
+#[derive(Debug)]
+pub(crate) struct Topics {
+    /// Not a slab: a vacant row keeps its generation and reads as an empty topic.
+    rows: Vec<Topic>,
+    vacant: Vec<TopicSlot>,
+    unopened: RecoveredTopics,
+    cache: Cache,
+    next_ledger: u64,
+    epoch: u32,
+    memory_entry_bytes_max: usize,
+}
+
+impl Topics {
+    pub(crate) fn new(
+        options: &Options,
+        unopened: RecoveredTopics,
+        next_ledger: u64,
+        epoch: u32,
+    ) -> Topics {
+        let pool = BufPool::new(
+            options.tail_bytes.max(POOL_BYTES_MIN),
+            options.read_buffers,
+            options.read_buffer_bytes,
+        );
+        Topics {
+            rows: Vec::new(),
+            vacant: Vec::new(),
+            unopened,
+            cache: Cache::new(pool, options.tail_bytes, options.memory_backlog_bytes),
+            next_ledger,
+            epoch,
+            memory_entry_bytes_max: options.memory_entry_bytes_max(),
+        }
+    }
+
+    /// Opens a topic. A durable one takes over what recovery found under its key.
+    pub(crate) fn open(&mut self, key: TopicKey, durability: Durability) -> TopicSlot {
+        let mut topic = Topic {
+            key,
+            durability,
+            generation: 0,
+            state: None,
+        };
+        if durability.is_stored() {
+            topic.state = self.unopened.remove(&key).map(|it| Box::new(it.open()));
+        }
+        let Some(slot) = self.vacant.pop() else {
+            self.rows.push(topic);
+            return TopicSlot(self.rows.len() as u32 - 1);
+        };
+        topic.generation = self.row(slot).generation;
+        self.rows[slot.0 as usize] = topic;
+        slot
+    }
+
+    /// Removes a topic and releases its memory and segments.
+    pub(crate) fn remove(
+        &mut self,
+        slot: TopicSlot,
+        segments: Option<&mut Segments>,
+        events: &mut Events,
+    ) {
+        let durable = self.durability(slot).is_stored();
+        if let Some(mut state) = self.vacate(slot) {
+            if let Some(segments) = segments {
+                state.index.release(state.end, segments);
+            }
+            state.trim_memory(state.end, &mut self.cache);
+            state.buffers.discard_open(durable, self.cache.pool_mut());
+        }
+        self.cache.settle(events);
+    }
+
+    /// Removes a memory topic and returns its state, to be imported by another log.
+    pub(crate) fn export(&mut self, slot: TopicSlot, events: &mut Events) -> Box<TopicState> {
+        let mut state = self.vacate(slot).unwrap_or_default();
+        state.buffers.freeze(slot, false, false, &mut self.cache);
+        state.buffers.shrink(self.cache.pool_mut());
+        state.close_ledger();
+        self.cache.credit_backlog(state.backlog_charge());
+        self.cache.settle(events);
+        state
+    }
+
+    /// Gives a newly opened topic the state that it had in another log.
+    pub(crate) fn import(&mut self, slot: TopicSlot, state: Box<TopicState>) {
+        self.cache.charge_backlog(state.backlog_charge());
+        if let Some(last) = state.ledgers.last() {
+            self.skip_ledgers_below(last.ledger + 1);
+        }
+        self.rows[slot.0 as usize].state = Some(state);
+    }
+
+    fn vacate(&mut self, slot: TopicSlot) -> Option<Box<TopicState>> {
+        self.vacant.push(slot);
+        let topic = &mut self.rows[slot.0 as usize];
+        topic.generation = topic.generation.wrapping_add(1);
+        topic.state.take()
+    }
+
+    pub(crate) fn unopened(&self) -> &RecoveredTopics {
+        &self.unopened
+    }
+
+    /// Discards the recovered topics and cursors that were not opened.
+    pub(crate) fn discard_unopened(&mut self, segments: &mut Segments) {
+        for topic in std::mem::take(&mut self.unopened).into_values() {
+            topic.discard(segments);
+        }
+        for state in self.rows.iter_mut().filter_map(|it| it.state.as_mut()) {
+            state.cursors.retain_opened();
+        }
+    }
+
+    #[inline]
+    fn row(&self, slot: TopicSlot) -> &Topic {
+        &self.rows[slot.0 as usize]
+    }
+
+    pub(crate) fn key(&self, slot: TopicSlot) -> TopicKey {
+        self.row(slot).key
+    }
+
+    #[inline]
+    pub(crate) fn durability(&self, slot: TopicSlot) -> Durability {
+        self.row(slot).durability
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, slot: TopicSlot) -> Option<&TopicState> {
+        self.row(slot).state.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, slot: TopicSlot) -> Option<&mut TopicState> {
+        self.rows[slot.0 as usize].state.as_deref_mut()
+    }
+
+    #[inline(always)]
+    pub(crate) fn get_or_default(&mut self, slot: TopicSlot) -> &mut TopicState {
+        self.rows[slot.0 as usize].state_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn reference(&self, slot: TopicSlot) -> TopicRef {
+        let generation = self.row(slot).generation;
+        TopicRef { slot, generation }
+    }
+
+    /// Returns the topic's state, unless the reference is stale.
+    pub(crate) fn resolve(&mut self, topic: TopicRef) -> Option<&mut TopicState> {
+        let row = &mut self.rows[topic.slot.0 as usize];
+        row.state
+            .as_deref_mut()
+            .filter(|_| row.generation == topic.generation)
+    }
+
+    /// Returns the topics that have state, from slot `from` on.
+    pub(crate) fn iter_from(
+        &self,
+        from: TopicSlot,
+    ) -> impl Iterator<Item = (TopicSlot, TopicKey, &TopicState)> {
+        let rows = self.rows.iter().enumerate().skip(from.0 as usize);
+        rows.filter_map(|(slot, it)| Some((TopicSlot(slot as u32), it.key, it.state.as_deref()?)))
+    }
+
+    #[inline]
+    pub(crate) fn cache(&self) -> &Cache {
+        &self.cache
+    }
+
+    #[inline]
+    pub(crate) fn cache_mut(&mut self) -> &mut Cache {
+        &mut self.cache
+    }
+
+    pub(crate) fn next_ledger(&self) -> u64 {
+        self.next_ledger
+    }
+
+    pub(crate) fn skip_ledgers_below(&mut self, ledger: u64) {
+        self.next_ledger = self.next_ledger.max(ledger);
+    }
+
+    /// Gives the topic's next entry the position that it has in another log.
+    pub(crate) fn continue_at(&mut self, slot: TopicSlot, next: Position) {
+        let state = self.rows[slot.0 as usize].state_or_default();
+        if state.next != next {
+            state.start_span(next, self.epoch);
+            // A group cannot cross ledger spans.
+            state.batch_slot = BatchSlot::default();
+            self.skip_ledgers_below(next.ledger + 1);
+        }
+    }
+
+    /// Appends to a memory topic and returns the entry's ordinal and position.
+    #[inline(always)]
+    pub(crate) fn append_memory(
+        &mut self,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+        events: &mut Events,
+    ) -> Result<(u64, Position), Refused> {
+        let bytes = entry.payload_bytes();
+        let state = match self.get_mut(slot) {
+            Some(state) if state.buffers.has_room(bytes) => state,
+            _ => self.grow_memory(slot, bytes, events)?,
+        };
+        Ok(state.push(entry, now_ns))
+    }
+
+    /// Appends to a durable topic. The caller must add the entry to a batch.
+    #[inline(always)]
+    pub(crate) fn append_stored(
+        &mut self,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> (u64, Position, &mut BatchSlot) {
+        let bytes = entry.payload_bytes();
+        if !self.get_or_default(slot).buffers.has_room(bytes) {
+            self.grow_tail(slot, bytes);
+        }
+        let state = self.with_ledger(slot);
+        let (ordinal, position) = state.push(entry, now_ns);
+        let location = Location::new(SegmentSlot::PENDING, 0, bytes as u32, entry.messages);
+        state.index.push(location, &entry.hints());
+        (ordinal, position, &mut state.batch_slot)
+    }
+
+    /// Opens a buffer with room for `bytes` within the backlog limit.
+    #[inline(never)]
+    fn grow_memory(
+        &mut self,
+        slot: TopicSlot,
+        bytes: usize,
+        events: &mut Events,
+    ) -> Result<&mut TopicState, Refused> {
+        if bytes > self.memory_entry_bytes_max {
+            return Err(Refused::TooLarge);
+        }
+        let state = self.rows[slot.0 as usize].state_or_default();
+        let (buffers, cache) = (&mut state.buffers, &mut self.cache);
+        let mut class = buffers.next_class(bytes);
+        if !cache.backlog_has_room(class_charge(class)) {
+            // Fall back to the smallest buffer that holds the entry.
+            class = class_for(bytes);
+            buffers.shrink(cache.pool_mut());
+            cache.make_backlog_room(class_charge(class), events)?;
+        }
+        buffers.freeze(slot, false, true, cache);
+        let class = buffers.open(class, state.end, state.totals, false, cache.pool_mut());
+        cache.charge_backlog(class_charge(class));
+        Ok(self.with_ledger(slot))
+    }
+
+    /// Opens a buffer with room for `bytes`, after evicting the tail down to its limit.
+    #[inline(never)]
+    fn grow_tail(&mut self, slot: TopicSlot, bytes: usize) {
+        let buffers = &mut self.rows[slot.0 as usize].state_or_default().buffers;
+        let class = buffers.next_class(bytes);
+        buffers.freeze(slot, true, true, &mut self.cache);
+        while self.cache.tail_victim().is_some_and(|key| self.evict(key)) {}
+        let state = self.rows[slot.0 as usize].state_or_default();
+        state
+            .buffers
+            .open(class, state.end, state.totals, true, self.cache.pool_mut());
+    }
+
+    #[inline(always)]
+    fn with_ledger(&mut self, slot: TopicSlot) -> &mut TopicState {
+        let state = self.rows[slot.0 as usize].state_or_default();
+        if state.next.ledger == 0 {
+            let ledger = self.next_ledger;
+            self.next_ledger += 1;
+            state.start_span(Position { ledger, entry: 0 }, self.epoch);
+        }
+        state
+    }
+
+    /// Evicts a buffer. Returns false if some of its entries are not ready yet.
+    fn evict(&mut self, key: BufKey) -> bool {
+        let state = self.get_mut(key.slot);
+        let buf = state.and_then(|state| state.buffers.remove(key.first, state.ready));
+        buf.map(|buf| self.cache.release(buf)).is_some()
+    }
+
+    /// Returns a read buffer, evicting earlier reads if necessary.
+    pub(crate) fn take_read_buffer(&mut self, len: usize, now_ns: u64) -> Option<PageBuf> {
+        loop {
+            let buffer = self.cache.pool_mut().take_read(len);
+            if buffer.is_some() || !self.evict(self.cache.read_victim(now_ns)?) {
+                return buffer;
+            }
+        }
+    }
+
+    /// Ensures that a durable topic's entries up to and including `ordinal` are frozen.
+    pub(crate) fn freeze_through(&mut self, topic: TopicRef, ordinal: u64) {
+        let row = &mut self.rows[topic.slot.0 as usize];
+        if row.generation == topic.generation
+            && let Some(state) = &mut row.state
+            && state.buffers.is_open(ordinal)
+        {
+            state
+                .buffers
+                .freeze(topic.slot, true, false, &mut self.cache);
+        }
+    }
+
+    /// Returns the buffer that holds `ordinal`, freezing it if necessary. The ordinal must be below
+    /// the topic's end.
+    #[inline(always)]
+    pub(crate) fn share(&mut self, slot: TopicSlot, ordinal: u64) -> Option<&FrozenBuf> {
+        let row = &mut self.rows[slot.0 as usize];
+        let state = row.state.as_deref_mut()?;
+        if state.buffers.is_open(ordinal) {
+            let durable = row.durability.is_stored();
+            state.buffers.freeze(slot, durable, false, &mut self.cache);
+        }
+        let buf = state.buffers.get(ordinal)?;
+        if ordinal < state.first {
+            return None;
+        }
+        self.cache.touch(buf);
+        Some(buf)
+    }
+
+    pub(crate) fn locate(&mut self, slot: TopicSlot, ordinal: u64) -> Place<'_> {
+        let row = &mut self.rows[slot.0 as usize];
+        let Some(state) = row.state.as_deref_mut().filter(|it| ordinal < it.end) else {
+            return Place::Gone;
+        };
+        if state.buffers.is_open(ordinal) {
+            let durable = row.durability.is_stored();
+            state.buffers.freeze(slot, durable, false, &mut self.cache);
+        }
+        if ordinal < state.first {
+            return Place::Gone;
+        }
+        let Some(buf) = state.buffers.get(ordinal) else {
+            return state.reads.place(ordinal);
+        };
+        self.cache.touch(buf);
+        Place::Memory(buf.entries(), (ordinal - buf.first()) as u32)
+    }
+
+    /// Sums the live entries from `ordinal` on.
+    pub(crate) fn totals_from(&self, slot: TopicSlot, ordinal: u64) -> Totals {
+        let Some(state) = self.get(slot) else {
+            return Totals::default();
+        };
+        let ordinal = ordinal.max(state.first);
+        if ordinal >= state.end {
+            Totals::default()
+        } else if self.durability(slot).is_stored() {
+            state.index.totals_from(ordinal)
+        } else {
+            state.buffers.totals_from(ordinal, state.totals)
+        }
+    }
+
+    pub(crate) fn cursor_snapshot(&self, slot: TopicSlot, sub: SubKey) -> Option<CursorState> {
+        let state = self.get(slot)?;
+        Some(
+            state
+                .cursors
+                .get(sub)?
+                .snapshot(self.key(slot), &state.ledgers),
+        )
+    }
+
+    #[inline(always)]
+    pub(crate) fn trim(
+        &mut self,
+        slot: TopicSlot,
+        before: u64,
+        segments: Option<&mut Segments>,
+        events: &mut Events,
+    ) {
+        let row = &mut self.rows[slot.0 as usize];
+        let Some(state) = &mut row.state else { return };
+        let before = before.min(state.end);
+        if !row.durability.is_stored() {
+            state.trim_memory(before, &mut self.cache);
+            self.cache.settle(events);
+        } else if let Some(segments) = segments {
+            state.trim_stored(before, &mut self.cache, segments);
+        }
+    }
+
+    /// Makes the entries below `end` ready if `reached` is the topic's durability.
+    pub(crate) fn advance_ready(
+        &mut self,
+        topic: TopicRef,
+        end: u64,
+        reached: Durability,
+        segments: &mut Segments,
+        events: &mut Events,
+    ) {
+        let row = &mut self.rows[topic.slot.0 as usize];
+        if row.generation != topic.generation || row.durability != reached {
+            return;
+        }
+        let Some(state) = &mut row.state else { return };
+        state.ready = end;
+        if !std::mem::replace(&mut state.ready_queued, true) {
+            events.push_back(LogEvent::Ready(topic.slot));
+        }
+        if state.trim_target > state.first {
+            state.trim_stored(state.trim_target, &mut self.cache, segments);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_ready_polled(&mut self, slot: TopicSlot) {
+        if let Some(state) = self.get_mut(slot) {
+            state.ready_queued = false;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reference_does_not_resolve_to_the_next_topic_in_its_slot() {
+        let mut topics = Topics::new(&Options::default(), RecoveredTopics::new(), 1, 0);
+        let slot = topics.open(TopicKey(1), Durability::Synced);
+        let stale = topics.reference(slot);
+        topics.remove(slot, None, &mut Events::new());
+        assert_eq!(topics.open(TopicKey(2), Durability::Synced), slot);
+        topics.append_stored(slot, &NewEntry::default(), 0);
+        assert!(topics.resolve(stale).is_none());
+        assert!(topics.resolve(topics.reference(slot)).is_some());
+    }
+}

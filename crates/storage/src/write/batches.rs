@@ -1,0 +1,262 @@
+//! Collects appends and acks into batches.
+
+use std::collections::VecDeque;
+
+use crate::entry::{NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::event::Appended;
+use crate::format::SECTION_HEADER_BYTES;
+use crate::format::ack_set::PARTIAL_HEAD_BYTES;
+use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey};
+use crate::topic::TopicState;
+use crate::topic::cursor::AckDelta;
+use crate::topic::table::Topics;
+use crate::write::batch::{Batch, GROUP_OVERHEAD_BYTES};
+
+/// Producers per `sequences` section.
+const SEQUENCES_MAX: usize = 1_000;
+
+/// The open batch and the closed ones that wait to be encoded.
+///
+/// Tickets increase from batch to batch, except for hoisted records, whose batch may have ticket 0.
+/// An entry counts in `unsynced_bytes` from its append until its batch is recycled.
+#[derive(Debug)]
+pub(super) struct Batches {
+    open: Batch,
+    closed: VecDeque<Batch>,
+    spare: Vec<Batch>,
+    /// Size at which a batch is closed. A larger entry gets a batch of its own.
+    bytes_max: usize,
+    unsynced_bytes: u64,
+    /// The open batch is committed without waiting for entries or the ack delay.
+    urgent: bool,
+}
+
+impl Batches {
+    pub(super) fn new(bytes_max: usize) -> Batches {
+        let mut open = Batch::default();
+        open.assign(Ticket(1), false);
+        Batches {
+            open,
+            closed: VecDeque::new(),
+            spare: Vec::new(),
+            bytes_max,
+            unsynced_bytes: 0,
+            urgent: false,
+        }
+    }
+
+    pub(super) fn open(&self) -> &Batch {
+        &self.open
+    }
+
+    /// Returns the oldest closed batch.
+    pub(super) fn front(&self) -> Option<&Batch> {
+        self.closed.front()
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Batch> {
+        self.closed.pop_front()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Batch> {
+        self.closed.iter().chain([&self.open])
+    }
+
+    pub(super) fn has_closed(&self) -> bool {
+        !self.closed.is_empty()
+    }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    pub(super) fn limit_bytes(&mut self, bytes_max: usize) {
+        self.bytes_max = self.bytes_max.min(bytes_max);
+    }
+
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.urgent
+    }
+
+    pub(super) fn expedite(&mut self) {
+        self.urgent |= !self.open.is_empty();
+    }
+
+    pub(super) fn close(&mut self) {
+        let mut next = self.spare.pop().unwrap_or_default();
+        next.assign(Ticket(self.open.ticket().0 + 1), false);
+        self.closed
+            .push_back(std::mem::replace(&mut self.open, next));
+        self.urgent = false;
+    }
+
+    /// Takes back a batch whose block is synced.
+    pub(super) fn recycle(&mut self, mut batch: Batch) {
+        self.unsynced_bytes -= batch.entry_bytes() as u64;
+        batch.clear();
+        self.spare.push(batch);
+    }
+
+    /// Returns the open batch, after starting a new one if `bytes` more would not fit.
+    #[inline(always)]
+    pub(super) fn reserve(&mut self, bytes: usize) -> &mut Batch {
+        if !self.open.is_empty() && self.open.encoded_bytes() + bytes > self.bytes_max {
+            self.close();
+        }
+        &mut self.open
+    }
+
+    #[inline(always)]
+    pub(super) fn append(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> Appended {
+        let bytes = entry.stored_bytes();
+        let batch = self.reserve(bytes + GROUP_OVERHEAD_BYTES);
+        let (topic, durability) = (topics.reference(slot), topics.durability(slot));
+        let (ordinal, position, group) = topics.append_stored(slot, entry, now_ns);
+        let bytes = batch.push_entry(topic, group, ordinal, bytes, durability);
+        self.unsynced_bytes += bytes as u64;
+        Appended {
+            ordinal,
+            position,
+            ticket: self.open.ticket(),
+        }
+    }
+
+    /// Applies an ack to its cursor and records it. Returns `None` if there is no such cursor.
+    pub(super) fn ack(
+        &mut self,
+        key: CursorKey,
+        topic: &mut TopicState,
+        delta: AckDelta<'_>,
+    ) -> Option<Ticket> {
+        let (first, end) = (topic.first(), topic.end());
+        let (cursor, ledgers, index) = topic.cursor_mut(key.1)?;
+        let batch = self.reserve(ACKED_SECTION_BYTES);
+        let mut changed = true;
+        match delta {
+            AckDelta::MarkDelete(at) => {
+                changed = cursor.mark_delete(at, ledgers.ordinal_after(at, first, end));
+                if changed {
+                    batch.push_mark(key, cursor.batch_slot(), at);
+                }
+            }
+            AckDelta::Ranges(ranges) => {
+                for &(at, count) in ranges {
+                    let from = ledgers.ordinal_at_or_after(at, first, end);
+                    let to = ledgers.ordinal_after(at.last_of(count), first, end);
+                    cursor.ack(from, to, ledgers);
+                    let count = u32::try_from(count).unwrap_or(u32::MAX);
+                    self.reserve(ACKED_SECTION_BYTES).push_acked(key, at, count);
+                }
+            }
+            AckDelta::Batch(sets) => {
+                changed = false;
+                for &(at, given) in sets {
+                    if let Some(ordinal) = ledgers.ordinal(at, end)
+                        && let Some(location) = index.get(ordinal)
+                        && let Some(words) = cursor.ack_part(ordinal, given, location.messages)
+                    {
+                        changed = true;
+                        let batch = self.reserve(PARTIAL_HEAD_BYTES + words.len() * 8);
+                        if words.is_empty() {
+                            cursor.ack(ordinal, ordinal + 1, ledgers);
+                            batch.push_acked(key, at, 1);
+                        } else {
+                            batch.push_partial(key, at, words);
+                        }
+                    }
+                }
+            }
+            AckDelta::Reset(to) => {
+                let mark = to.map_or(first, |at| ledgers.ordinal_after(at, first, end));
+                cursor.reset(to, mark);
+                batch.push_reset(key, cursor.batch_slot(), to);
+            }
+        }
+        if changed {
+            cursor.changed_in(self.open.ticket());
+        }
+        Some(cursor.ticket())
+    }
+
+    /// Records producer sequences. Even an empty list is recorded, so that the ticket is always
+    /// synced.
+    pub(super) fn push_sequences(&mut self, topic: TopicKey, all: &[(u64, u64)]) -> Ticket {
+        let empty = all.is_empty().then_some(all);
+        for chunk in all.chunks(SEQUENCES_MAX).chain(empty) {
+            self.reserve(SECTION_HEADER_BYTES + 8 + 16 * chunk.len())
+                .push_sequences(topic, chunk);
+        }
+        self.open.ticket()
+    }
+
+    /// Moves waiting records into one batch ahead of all entries, so that acks can free space on a
+    /// full disk. Returns false if they were already there.
+    ///
+    /// Written batch by batch, they could use up the remaining pages before the record that frees a
+    /// segment. A batch left empty is dropped, and its ticket completes with another batch.
+    pub(super) fn hoist_records(&mut self) -> bool {
+        if self.open.has_records() {
+            // This invalidates the cursors' batch slots before their records move.
+            self.close();
+        }
+        let closed = &mut self.closed;
+        let were_first = closed
+            .front()
+            .is_some_and(|it| !it.has_entries() && it.has_records());
+        let (mut ahead, mut moved) = (Batch::default(), 0);
+        for batch in closed.iter_mut().filter(|batch| batch.has_records()) {
+            if !batch.move_records(&mut ahead, self.bytes_max) {
+                break;
+            }
+            moved += 1;
+        }
+        let Some(last) = closed.back().filter(|_| moved > 0) else {
+            return false;
+        };
+        let (ticket, waiting) = (last.ticket(), closed.len());
+        closed.retain(|batch| !batch.is_empty());
+        // The tickets of dropped batches promise a sync.
+        let dropped = closed.len() < waiting;
+        closed
+            .back_mut()
+            .unwrap_or(&mut ahead)
+            .assign(ticket, dropped);
+        closed.push_front(ahead);
+        moved > usize::from(were_first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::Durability;
+    use crate::options::Options;
+    use crate::topic::recovered::RecoveredTopics;
+
+    #[test]
+    fn hoisted_records_do_not_complete_the_tickets_of_waiting_entries() {
+        let mut topics = Topics::new(&Options::default(), RecoveredTopics::new(), 1, 1);
+        let slot = topics.open(TopicKey(1), Durability::Written);
+        let mut batches = Batches::new(4096);
+        batches.append(&mut topics, slot, &NewEntry::default(), 0);
+        batches.close();
+        let ticket = batches.push_sequences(TopicKey(1), &[]);
+        assert!(batches.hoist_records());
+        assert!(!batches.hoist_records());
+        let (records, entries) = (batches.pop().unwrap(), batches.pop().unwrap());
+        assert_eq!((records.ticket(), entries.ticket()), (Ticket(0), ticket));
+        assert!(records.has_records() && entries.needs_sync());
+        batches.recycle(entries);
+        assert_eq!(batches.unsynced_bytes(), 0);
+    }
+}

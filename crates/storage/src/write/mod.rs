@@ -1,0 +1,551 @@
+//! Group commit.
+//!
+//! ```text
+//! append, ack -> Batches -> Chain -+-> DirectWriter ---+-> SyncTracker -> entries are ready
+//!             Checkpoint ----^     +-> BufferedWriter -+
+//! ```
+//!
+//! Blocks normally bypass the page cache, which costs less CPU and latency than a buffered write
+//! and a sync. The receipts of `Written` topics refer to the page cache, so once such a topic is
+//! opened all blocks are buffered.
+
+mod batch;
+mod batches;
+mod buffered;
+pub(crate) mod chain;
+pub(crate) mod checkpoint;
+mod direct;
+mod snapshot;
+mod sync;
+
+use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::event::{Appended, Events};
+use crate::format::builder::CursorKey;
+use crate::format::{SECTION_HEADER_BYTES, pages};
+use crate::op::{DiskDone, DiskError};
+use crate::options::Options;
+use crate::page::PAGE_BYTES;
+use crate::segment::Io;
+use crate::segment::allocator::{Allocator, block_bytes_max};
+use crate::segment::table::{SegmentSlot, SegmentState, Segments};
+use crate::topic::TopicState;
+use crate::topic::cursor::AckDelta;
+use crate::topic::table::Topics;
+use crate::write::batch::Batch;
+use crate::write::batches::Batches;
+use crate::write::buffered::BufferedWriter;
+use crate::write::chain::{BlockSize, Chain, reserve_pages};
+use crate::write::checkpoint::Checkpoint;
+use crate::write::direct::DirectWriter;
+use crate::write::snapshot::Part;
+use crate::write::sync::SyncTracker;
+
+/// Bytes to encode per turn: more than a turn receives, but few enough to keep it short.
+const ENCODE_BYTES_PER_TURN: usize = 512 << 10;
+/// The least space worth starting a checkpoint part in.
+const PART_BYTES_MIN: usize = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lifecycle {
+    Open,
+    /// Committing what is left before the final barrier.
+    Draining,
+    /// The final barrier is due or written, and nothing may follow it.
+    Closed,
+}
+
+/// The state that decides when the next block is written.
+#[derive(Debug)]
+struct Schedule {
+    lifecycle: Lifecycle,
+    /// A barrier is due: a block that is written even if it is empty. The one at open persists the
+    /// epoch, and the one at close records that everything before it is synced.
+    barrier: bool,
+    /// The next block waits for an operation in flight.
+    stalled: bool,
+    /// The next block waits for a spare segment.
+    needs_segment: bool,
+    last_block_ns: u64,
+    ack_delay_ns: u64,
+    /// Unsynced bytes above which a sync starts although no block requires one.
+    sync_bytes: u64,
+}
+
+impl Schedule {
+    fn ack_delay_elapsed(&self, now_ns: u64) -> bool {
+        now_ns.saturating_sub(self.last_block_ns) >= self.ack_delay_ns
+    }
+}
+
+/// Turns appends and acks into durable blocks.
+///
+/// Blocks are submitted in chain order: `direct` and `buffered` never hold blocks at the same time.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    batches: Batches,
+    chain: Chain,
+    checkpoint: Checkpoint,
+    /// The checkpoint part of the block being encoded.
+    part: Part,
+    direct: DirectWriter,
+    buffered: BufferedWriter,
+    uses_page_cache: bool,
+    syncs: SyncTracker,
+    schedule: Schedule,
+}
+
+impl Writer {
+    pub(crate) fn new(options: &Options, chain: Chain, checkpoint: Checkpoint) -> Writer {
+        // A batch of many small groups needs a footer of up to four fifths of its own size.
+        let batch_bytes = (options.block_bytes as usize).min(block_bytes_max(options) / 2);
+        Writer {
+            batches: Batches::new(batch_bytes),
+            chain,
+            checkpoint,
+            part: Part::default(),
+            direct: DirectWriter::new(options.commit_bytes as usize),
+            buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
+            uses_page_cache: false,
+            syncs: SyncTracker::default(),
+            schedule: Schedule {
+                lifecycle: Lifecycle::Open,
+                barrier: false,
+                stalled: false,
+                needs_segment: false,
+                last_block_ns: 0,
+                ack_delay_ns: options.ack_delay_ns,
+                sync_bytes: options.gather_bytes_max / 4,
+            },
+        }
+    }
+
+    /// Writes all further blocks through the page cache.
+    pub(crate) fn use_page_cache(&mut self) {
+        self.uses_page_cache = true;
+        self.batches.limit_bytes(self.buffered.limit_to_slices());
+    }
+
+    pub(crate) fn request_barrier(&mut self) {
+        self.schedule.barrier = true;
+    }
+
+    pub(crate) fn start_checkpoint(&mut self) {
+        self.checkpoint.start();
+    }
+
+    pub(crate) fn commit_soon(&mut self) {
+        self.batches.expedite();
+    }
+
+    pub(crate) fn begin_close(&mut self) {
+        if self.is_open() {
+            self.schedule.lifecycle = Lifecycle::Draining;
+            self.schedule.sync_bytes = 0;
+        }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.schedule.lifecycle == Lifecycle::Open
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_work() && self.schedule.lifecycle != Lifecycle::Draining && self.syncs.is_idle()
+    }
+
+    pub(crate) fn synced_seq(&self) -> u64 {
+        self.chain.synced_seq()
+    }
+
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.batches.unsynced_bytes()
+    }
+
+    /// Returns the ticket of the open batch.
+    pub(crate) fn next_ticket(&self) -> Ticket {
+        self.batches.open().ticket()
+    }
+
+    pub(crate) fn done_through(&self, durability: Durability) -> Ticket {
+        match durability {
+            Durability::NonPersistent | Durability::Memory => self.next_ticket(),
+            Durability::Written => self.syncs.written(),
+            Durability::Synced => self.syncs.synced(),
+        }
+    }
+
+    /// Returns whether the waiting batches and another block of `bytes` fit the existing segments
+    /// without using the reserve.
+    pub(crate) fn has_room_for(&self, bytes: usize, segments: &Segments) -> bool {
+        let waiting = self.batches.iter().map(|it| pages(it.encoded_bytes()));
+        let needed = waiting.sum::<usize>() + pages(bytes) + 1;
+        let size = BlockSize {
+            // Allow for the largest possible footer.
+            pages: needed + needed * 4 / 5,
+            ..BlockSize::default()
+        };
+        segments.count(SegmentState::Ready) >= 2
+            || self.chain.fits(size, reserve_pages(segments), segments)
+    }
+
+    pub(crate) fn has_room_for_batch(&self, segments: &Segments) -> bool {
+        self.has_room_for(self.batches.bytes_max(), segments)
+    }
+
+    #[inline(always)]
+    pub(crate) fn append(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> Appended {
+        self.batches.append(topics, slot, entry, now_ns)
+    }
+
+    #[inline]
+    pub(crate) fn ack(
+        &mut self,
+        key: CursorKey,
+        topic: &mut TopicState,
+        delta: AckDelta<'_>,
+    ) -> Option<Ticket> {
+        self.batches.ack(key, topic, delta)
+    }
+
+    pub(crate) fn record_sequences(&mut self, topic: TopicKey, all: &[(u64, u64)]) -> Ticket {
+        self.batches.push_sequences(topic, all)
+    }
+
+    /// Records consumed segments as freed. The allocator reclaims them once the record is synced.
+    pub(crate) fn free_consumed(&mut self, allocator: &mut Allocator, io: &mut Io) {
+        if !io.segments.needs_scan() || self.schedule.lifecycle == Lifecycle::Closed {
+            return;
+        }
+        allocator.reclaim(self.synced_seq(), io);
+        while let Some(slot) = io.segments.free_next(self.checkpoint.floor_seq()) {
+            self.batches
+                .reserve(SECTION_HEADER_BYTES + 8)
+                .push_freed(slot);
+        }
+        if allocator.is_low(&io.segments) {
+            if !self.batches.open().freed().is_empty() {
+                self.batches.expedite();
+            }
+            if let Some(seq) = io.segments.last_consumed_seq() {
+                self.checkpoint.start_after(seq);
+            }
+        }
+    }
+
+    /// Encodes the batches that are due, then submits at most one slice and one sync or commit.
+    /// Returns true if a block found the disk full.
+    pub(crate) fn flush(
+        &mut self,
+        allocator: &mut Allocator,
+        topics: &mut Topics,
+        io: &mut Io,
+        events: &mut Events,
+    ) -> bool {
+        self.close_if_due(io);
+        self.schedule.stalled = false;
+        let mut disk_full = false;
+        let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
+        let mut more =
+            self.buffered.is_idle() && (self.batches.has_closed() || self.needs_empty_block());
+        while more {
+            more = match self.make_space(allocator, topics, io) {
+                Ok(size) => {
+                    self.encode_block(size, allocator, topics, io);
+                    self.buffered.is_idle()
+                        && self.batches.has_closed()
+                        && self.direct.staged_bytes() < limit
+                }
+                Err(Wait::Seal) => false,
+                Err(Wait::Completion) => {
+                    self.schedule.stalled = true;
+                    false
+                }
+                Err(Wait::Segment) if allocator.is_full() => {
+                    (self.schedule.needs_segment, disk_full) = (true, true);
+                    (self.schedule.ack_delay_elapsed(io.now_ns) || self.batches.is_urgent())
+                        && self.batches.hoist_records()
+                }
+                Err(Wait::Segment) => {
+                    self.schedule.needs_segment = true;
+                    allocator.allocate_now(io, events);
+                    false
+                }
+            };
+        }
+        self.buffered.submit(io);
+        // A block that is about to be complete can share the next sync.
+        if !self.buffered.is_finishing() {
+            self.syncs.submit(self.schedule.sync_bytes, io);
+        }
+        if self.syncs.is_all_synced()
+            && self.buffered.is_idle()
+            && let Some(through) = self.direct.submit(io)
+        {
+            self.syncs.on_commit_submitted(through);
+        }
+        disk_full
+    }
+
+    /// Returns when `flush` has work to do even if nothing else happens.
+    pub(crate) fn next_deadline(&self, allocator: &Allocator, io: &Io) -> Option<u64> {
+        let schedule = &self.schedule;
+        if schedule.needs_segment && (allocator.is_full() || io.segments.next_spare().is_none()) {
+            let can_hoist = allocator.is_full() && self.batches.iter().any(Batch::has_records);
+            return can_hoist.then(|| io.now_ns.saturating_add(schedule.ack_delay_ns));
+        }
+        if self.buffered.is_in_flight() || schedule.stalled {
+            return None;
+        }
+        let awaits_sync =
+            self.direct.staged_bytes() > 0 || schedule.lifecycle == Lifecycle::Draining;
+        if !self.buffered.is_idle()
+            || self.batches.has_closed()
+            || self.needs_empty_block()
+            || awaits_sync && !self.syncs.is_in_flight()
+            || self.is_batch_due()
+        {
+            return Some(io.now_ns);
+        }
+        let open = self.batches.open();
+        (open.has_records() && !open.has_entries())
+            .then(|| schedule.last_block_ns.saturating_add(schedule.ack_delay_ns))
+    }
+
+    /// Lets a stalled block try again, after any operation has completed.
+    pub(crate) fn unstall(&mut self) {
+        self.schedule.stalled = false;
+    }
+
+    /// Handles the completion of a buffered write.
+    pub(crate) fn on_written(
+        &mut self,
+        done: DiskDone,
+        topics: &mut Topics,
+        io: &mut Io,
+        events: &mut Events,
+    ) -> Result<(), DiskError> {
+        if let Some(block) = self.buffered.on_done(done, io)? {
+            if block.batch.is_none() && self.schedule.lifecycle != Lifecycle::Closed {
+                self.checkpoint.on_roll();
+            }
+            io.stats.blocks_written += 1;
+            self.syncs.on_written(block, topics, io, events);
+            self.syncs.submit(self.schedule.sync_bytes, io);
+        }
+        Ok(())
+    }
+
+    /// Handles the completion of a sync or commit.
+    pub(crate) fn on_synced(
+        &mut self,
+        done: DiskDone,
+        topics: &mut Topics,
+        io: &mut Io,
+        events: &mut Events,
+    ) -> Result<(), DiskError> {
+        // A failed sync may have dropped the dirty pages, so a retry could falsely succeed.
+        done.result?;
+        if let Some(buffer) = done.buffer {
+            self.direct.recycle(buffer);
+        }
+        while let Some(block) = self.direct.pop_completed() {
+            io.stats.blocks_written += 1;
+            io.stats.bytes_written += block.bytes as u64;
+            self.syncs.on_written(block, topics, io, events);
+        }
+        let through = self.syncs.on_synced(&mut self.batches, topics, io, events);
+        io.stats.syncs += 1;
+        self.chain.on_synced(through);
+        if self.checkpoint.on_synced(through) {
+            io.stats.checkpoints += 1;
+            io.segments.request_scan();
+        }
+        Ok(())
+    }
+
+    fn has_work(&self) -> bool {
+        !self.batches.open().is_empty()
+            || self.batches.has_closed()
+            || !self.buffered.is_idle()
+            || !self.direct.is_idle()
+            || self.checkpoint.is_active()
+            || self.schedule.barrier
+    }
+
+    /// Returns whether a checkpoint part or barrier should be written without waiting for a batch.
+    fn needs_empty_block(&self) -> bool {
+        (self.checkpoint.is_active() || self.schedule.barrier)
+            && (self.uses_page_cache || !self.syncs.is_in_flight())
+    }
+
+    /// Returns whether the open batch should be closed before the ack delay elapses. Entries
+    /// accumulate while a sync is in flight, and records alone wait for entries.
+    fn is_batch_due(&self) -> bool {
+        let open = self.batches.open();
+        if open.has_entries() {
+            return !self.syncs.is_in_flight() || open.has_written();
+        }
+        open.has_records() && (self.batches.is_urgent() || !self.is_open())
+    }
+
+    fn close_if_due(&mut self, io: &Io) {
+        if self.batches.has_closed() || !self.buffered.is_idle() {
+            return;
+        }
+        if self.is_batch_due()
+            || self.batches.open().has_records() && self.schedule.ack_delay_elapsed(io.now_ns)
+        {
+            self.batches.close();
+        }
+        if self.schedule.lifecycle == Lifecycle::Draining
+            && !self.has_work()
+            && self.syncs.is_all_synced()
+        {
+            self.schedule.lifecycle = Lifecycle::Closed;
+            self.schedule.barrier = io.segments.active().is_some();
+        }
+    }
+
+    /// Finds space for the next batch, rolling to a new segment if necessary.
+    fn make_space(
+        &mut self,
+        allocator: &mut Allocator,
+        topics: &Topics,
+        io: &mut Io,
+    ) -> Result<BlockSize, Wait> {
+        if !self.batches.has_closed() {
+            self.batches.close();
+        }
+        let batch = self.batches.front().expect("a batch is closed");
+        let size = BlockSize::of(batch);
+        if !self.can_stage(size.pages * PAGE_BYTES) {
+            return Err(Wait::Completion);
+        }
+        // Acks may use only half of the reserve. Arriving one by one, they would otherwise leave no
+        // room for the records and checkpoints that free a segment.
+        let reserve = if batch.has_entries() {
+            reserve_pages(&io.segments)
+        } else if batch.freed().is_empty() && !self.checkpoint.is_active() {
+            reserve_pages(&io.segments) / 2
+        } else {
+            0
+        };
+        if io.segments.active().is_none() {
+            let spare = allocator.spare_for(batch.has_entries(), &io.segments);
+            io.segments.activate(spare.ok_or(Wait::Segment)?);
+            self.checkpoint.on_roll();
+        }
+        let fits = self.chain.fits(size, reserve, &io.segments);
+        let overtakes_zeroing = !fits || size.pages > allocator.writable_pages(self.chain.page());
+        if overtakes_zeroing && !allocator.stop_zeroing() {
+            return Err(Wait::Completion);
+        }
+        if fits {
+            return Ok(size);
+        }
+        // The footer is buffered, so the commits before it must complete first.
+        if !self.direct.is_idle() {
+            return Err(Wait::Completion);
+        }
+        let spare = allocator.spare_for(batch.has_entries(), &io.segments);
+        self.seal(spare.ok_or(Wait::Segment)?, topics.next_ledger(), io);
+        Err(Wait::Seal)
+    }
+
+    fn can_stage(&self, bytes: usize) -> bool {
+        if self.uses_page_cache {
+            self.direct.is_idle()
+        } else if self.checkpoint.is_active() {
+            // A checkpoint part fills the rest of the block.
+            self.direct.has_room(bytes.max(self.batches.bytes_max()))
+        } else {
+            self.direct.has_room(bytes)
+        }
+    }
+
+    fn seal(&mut self, next: SegmentSlot, next_ledger: u64, io: &mut Io) {
+        let [mut footer, mut trailer] = [(); 2].map(|()| self.buffered.take_buffer(PAGE_BYTES));
+        let block = self
+            .chain
+            .seal(next, next_ledger, &mut footer, &mut trailer, io);
+        self.checkpoint
+            .on_block(block.seq, block.bytes, &Part::default());
+        (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
+        self.buffered
+            .start_seal(block, footer, trailer, &io.segments);
+    }
+
+    fn encode_block(
+        &mut self,
+        size: BlockSize,
+        allocator: &Allocator,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) {
+        let batch = self.batches.pop().expect("a batch is closed");
+        for group in batch.groups() {
+            topics.freeze_through(group.topic, group.end() - 1);
+        }
+        let bytes = batch.encoded_bytes();
+        self.part.reset(0);
+        if self.checkpoint.is_active() {
+            self.fill_part(size, bytes, allocator, topics, &io.segments);
+        }
+        (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
+        let force_sync =
+            std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
+        let len = pages(bytes + self.part.len()) * PAGE_BYTES;
+        let encode = |buffer: &mut [u8]| {
+            let mut block = self.chain.append(buffer, batch, &self.part, topics, io);
+            self.checkpoint.on_block(block.seq, block.bytes, &self.part);
+            block.needs_sync |= force_sync;
+            block
+        };
+        if self.uses_page_cache {
+            let mut buffer = self.buffered.take_buffer(len);
+            self.buffered.start(encode(buffer.as_mut_slice()), buffer);
+        } else {
+            self.direct.stage(len, encode);
+        }
+    }
+
+    /// Fills the space that a batch of `bytes` leaves in its block with a checkpoint part.
+    fn fill_part(
+        &mut self,
+        mut size: BlockSize,
+        bytes: usize,
+        allocator: &Allocator,
+        topics: &Topics,
+        segments: &Segments,
+    ) {
+        size.pages =
+            pages(self.batches.bytes_max()).min(allocator.writable_pages(self.chain.page()));
+        while size.pages > pages(bytes) && !self.chain.fits(size, 0, segments) {
+            size.pages -= 1;
+        }
+        let budget = (size.pages * PAGE_BYTES).saturating_sub(bytes);
+        if budget >= PART_BYTES_MIN && self.chain.fits(size, 0, segments) {
+            let resets: Vec<_> = self
+                .batches
+                .iter()
+                .flat_map(Batch::resets)
+                .copied()
+                .collect();
+            self.part.reset(budget);
+            self.checkpoint
+                .fill(&mut self.part, topics, segments, &resets);
+        }
+    }
+}
+
+/// The event that the next block has to wait for.
+enum Wait {
+    Completion,
+    Seal,
+    Segment,
+}

@@ -1,0 +1,363 @@
+//! Encodes the contents of a checkpoint incrementally: live segments, cursors and producer
+//! sequences.
+
+use crate::entry::{SubKey, TopicKey, TopicSlot};
+use crate::format::ack_set::{PARTIAL_HEAD_BYTES, push_fragment};
+use crate::format::builder::{
+    ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, push_acked_section,
+    push_cursor_section, push_sequences_section,
+};
+use crate::format::footer::FooterBuilder;
+use crate::format::{SECTION_HEADER_BYTES, push_section, put_u32, section};
+use crate::position::Position;
+use crate::segment::table::Segments;
+use crate::topic::TopicState;
+use crate::topic::cursor::{Cursor, RecoveredCursor};
+use crate::topic::dedup::Sequences;
+use crate::topic::recovered::RecoveredTopic;
+use crate::topic::table::Topics;
+
+const BITMAP_HEADER_BYTES: usize = 24;
+
+/// The sections of a checkpoint that go into one block. They never exceed `limit` bytes.
+#[derive(Debug, Default)]
+pub(super) struct Part {
+    bytes: Vec<u8>,
+    limit: usize,
+    sections: u32,
+    number: u64,
+    is_first: bool,
+    is_last: bool,
+}
+
+impl Part {
+    pub(super) fn reset(&mut self, limit: usize) {
+        self.bytes.clear();
+        (self.limit, self.sections) = (limit, 0);
+        (self.is_first, self.is_last) = (false, false);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn is_first(&self) -> bool {
+        self.is_first
+    }
+
+    pub(super) fn is_last(&self) -> bool {
+        self.is_last
+    }
+
+    pub(super) fn encode(&self, out: &mut BlockBuilder<'_>, footer: &mut FooterBuilder) {
+        if self.sections > 0 {
+            out.put_sections(&self.bytes, self.sections);
+            footer.note_checkpoint(self.number, self.is_first, self.is_last);
+        }
+    }
+
+    fn room(&self) -> usize {
+        self.limit.saturating_sub(self.bytes.len())
+    }
+
+    /// Returns the buffer to append one section to, if there is room for `bytes`.
+    fn section(&mut self, bytes: usize) -> Result<&mut Vec<u8>, Suspended> {
+        if bytes > self.room() {
+            return Err(Suspended);
+        }
+        self.sections += 1;
+        Ok(&mut self.bytes)
+    }
+
+    /// Writes the sequences from `producer` on. Sets it to where to resume, or to 0 when done.
+    fn put_sequences(
+        &mut self,
+        topic: TopicKey,
+        sequences: &Sequences,
+        producer: &mut u64,
+    ) -> Result<(), Suspended> {
+        let mut stored = sequences.stored_from(*producer).peekable();
+        while let Some(&(next, _)) = stored.peek() {
+            *producer = next;
+            let count = self.room().saturating_sub(SECTION_HEADER_BYTES + 8) / 16;
+            let out = self.section(SECTION_HEADER_BYTES + 8 + 16)?;
+            push_sequences_section(out, topic, stored.by_ref().take(count));
+        }
+        *producer = 0;
+        Ok(())
+    }
+
+    /// Writes the mark-delete position and the acks from ordinal `from` on. Returns the ordinal to
+    /// resume at if they do not all fit.
+    fn put_bitmaps(
+        &mut self,
+        key: CursorKey,
+        cursor: &Cursor,
+        topic: &TopicState,
+        from: u64,
+    ) -> Option<u64> {
+        let at = self.len();
+        let Ok(out) = self.section(CURSOR_SECTION_BYTES + BITMAP_HEADER_BYTES + 8) else {
+            return Some(from);
+        };
+        push_cursor_section(out, section::CURSOR, key, cursor.mark_position());
+        let (mut next, mut bitmaps) = (from, 0);
+        let rest = loop {
+            let Some((first, _)) = cursor.next_acked(next, 1) else {
+                break None;
+            };
+            if self.room() < BITMAP_HEADER_BYTES + 8 {
+                break Some(next);
+            }
+            let Some((span, first, count)) = topic.ledgers().split(first, topic.end()).next()
+            else {
+                break None;
+            };
+            next = first + self.put_bitmap(cursor, span.position(first), first, count);
+            bitmaps += 1;
+        };
+        let payload = self.len() - at - SECTION_HEADER_BYTES;
+        put_u32(&mut self.bytes, at + 4, payload as u32);
+        put_u32(&mut self.bytes, at + SECTION_HEADER_BYTES + 20, bitmaps);
+        rest
+    }
+
+    /// Writes a bitmap of up to `count` ordinals, stopping after two empty words. Returns the
+    /// number of ordinals covered.
+    fn put_bitmap(&mut self, cursor: &Cursor, at: Position, first: u64, count: u64) -> u64 {
+        let room = (self.room() - BITMAP_HEADER_BYTES) / 8;
+        let out = &mut self.bytes;
+        let head = out.len();
+        for word in [at.ledger, at.entry, 0] {
+            out.extend_from_slice(&word.to_le_bytes());
+        }
+        let mut words = 0u64;
+        let mut empty = 0;
+        while words < room as u64 && words * 64 < count && empty < 2 {
+            let left = count - words * 64;
+            let mask = if left >= 64 {
+                u64::MAX
+            } else {
+                (1 << left) - 1
+            };
+            let bits = cursor.bits_at(first + words * 64) & mask;
+            empty = if bits == 0 { empty + 1 } else { 0 };
+            out.extend_from_slice(&bits.to_le_bytes());
+            words += 1;
+        }
+        put_u32(out, head + 16, words as u32);
+        (words * 64).min(count)
+    }
+}
+
+/// The checkpoint has to continue in a later block.
+#[derive(Debug)]
+pub(super) struct Suspended;
+
+/// `(0, ordinal)` in an open topic, or `(ledger, entry)` in an unopened one.
+type EntryKey = (u64, u64);
+
+/// Where to continue within a cursor.
+#[derive(Clone, Copy, Debug)]
+enum Resume {
+    Acked(EntryKey),
+    /// At this word of the entry's ack set.
+    Partial(EntryKey, usize),
+}
+
+/// The stages of a checkpoint, each with the last cursor written or the next producer to write.
+#[derive(Debug)]
+enum Phase {
+    Start,
+    LiveSegments(Vec<u64>),
+    UnopenedCursors(Option<CursorKey>),
+    UnopenedSequences(TopicKey, u64),
+    OpenCursors(TopicSlot, Option<SubKey>),
+    OpenSequences(TopicSlot, u64),
+}
+
+/// The progress of one checkpoint.
+///
+/// Unopened topics are written first, so a topic that is opened meanwhile is not missed.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    number: u64,
+    phase: Phase,
+    cursors: CursorEncoder,
+}
+
+impl Snapshot {
+    pub(super) fn new(number: u64) -> Snapshot {
+        Snapshot {
+            number,
+            phase: Phase::Start,
+            cursors: CursorEncoder::default(),
+        }
+    }
+
+    /// Fills `part`, and returns `Ok` if it completes the checkpoint.
+    ///
+    /// Suspends at a cursor in `resets`, whose reset is in a later block: recovery would merge its
+    /// new state with the acks from before the reset.
+    pub(super) fn fill(
+        &mut self,
+        part: &mut Part,
+        topics: &Topics,
+        segments: &Segments,
+        resets: &[CursorKey],
+    ) -> Result<(), Suspended> {
+        part.number = self.number;
+        loop {
+            self.phase = match &mut self.phase {
+                Phase::Start => {
+                    let out = part.section(SECTION_HEADER_BYTES + 8)?;
+                    push_section(out, section::CHECKPOINT_START, &[self.number]);
+                    part.is_first = true;
+                    // Segments sealed later are found by following the chain.
+                    Phase::LiveSegments(segments.live_ids().collect())
+                }
+                Phase::LiveSegments(ids) => {
+                    while !ids.is_empty() {
+                        let room = part.room().saturating_sub(SECTION_HEADER_BYTES) / 8;
+                        let out = part.section(SECTION_HEADER_BYTES + 8)?;
+                        let ids = ids.drain(..room.min(ids.len()));
+                        push_section(out, section::LIVE_SEGMENTS, ids.as_slice());
+                    }
+                    Phase::UnopenedCursors(None)
+                }
+                Phase::UnopenedCursors(last) => {
+                    for (&key, topic) in topics.unopened().range(last.unwrap_or_default().0..) {
+                        for (&sub, cursor) in topic.cursors() {
+                            if Some((key, sub)) > *last {
+                                self.cursors.put_unopened(part, (key, sub), cursor, topic)?;
+                                *last = Some((key, sub));
+                            }
+                        }
+                    }
+                    self.cursors = CursorEncoder::default();
+                    Phase::UnopenedSequences(TopicKey(0), 0)
+                }
+                Phase::UnopenedSequences(from, producer) => {
+                    for (&key, topic) in topics.unopened().range(*from..) {
+                        *from = key;
+                        part.put_sequences(key, topic.sequences(), producer)?;
+                    }
+                    Phase::OpenCursors(TopicSlot(0), None)
+                }
+                Phase::OpenCursors(from, last) => {
+                    for (slot, key, topic) in topics.iter_from(*from) {
+                        if slot != *from {
+                            (*from, *last) = (slot, None);
+                        }
+                        while let Some(cursor) = topic.cursors().next_after(*last) {
+                            let key = (key, cursor.key());
+                            if resets.contains(&key) {
+                                return Err(Suspended);
+                            }
+                            self.cursors.put_open(part, key, cursor, topic)?;
+                            *last = Some(key.1);
+                        }
+                    }
+                    Phase::OpenSequences(TopicSlot(0), 0)
+                }
+                Phase::OpenSequences(from, producer) => {
+                    for (slot, key, topic) in topics.iter_from(*from) {
+                        if slot != *from {
+                            (*from, *producer) = (slot, 0);
+                        }
+                        part.put_sequences(key, topic.sequences(), producer)?;
+                        from.0 += 1;
+                    }
+                    let out = part.section(SECTION_HEADER_BYTES + 8)?;
+                    push_section(out, section::CHECKPOINT_END, &[self.number]);
+                    part.is_last = true;
+                    return Ok(());
+                }
+            };
+        }
+    }
+}
+
+/// Writes cursors, and remembers where it stopped in one that did not fit.
+#[derive(Debug, Default)]
+struct CursorEncoder {
+    resume: Option<(CursorKey, Resume)>,
+}
+
+impl CursorEncoder {
+    fn resume_of(&self, key: CursorKey) -> Option<Resume> {
+        Some(self.resume.filter(|resume| resume.0 == key)?.1)
+    }
+
+    fn put_unopened(
+        &mut self,
+        part: &mut Part,
+        key: CursorKey,
+        cursor: &RecoveredCursor,
+        topic: &RecoveredTopic,
+    ) -> Result<(), Suspended> {
+        let resume = self.resume_of(key);
+        if resume.is_none() {
+            let out = part.section(CURSOR_SECTION_BYTES)?;
+            push_cursor_section(out, section::CURSOR, key, cursor.mark_position());
+        }
+        let (from, word) = match resume.unwrap_or(Resume::Acked((0, 0))) {
+            Resume::Partial(from, word) => (from, word),
+            Resume::Acked(from) => {
+                for (first, count) in cursor.acked_from(from) {
+                    self.resume = Some((key, Resume::Acked((first.ledger, first.entry))));
+                    let count = u32::try_from(count).unwrap_or(u32::MAX);
+                    push_acked_section(part.section(ACKED_SECTION_BYTES)?, key, first, count);
+                }
+                ((0, 0), 0)
+            }
+        };
+        let sets = cursor.partial_from(from, |at| topic.messages(at));
+        let sets = sets.map(|(at, words)| ((at.ledger, at.entry), at, words));
+        self.put_sets(part, key, sets, word)
+    }
+
+    fn put_open(
+        &mut self,
+        part: &mut Part,
+        key: CursorKey,
+        cursor: &Cursor,
+        topic: &TopicState,
+    ) -> Result<(), Suspended> {
+        let (from, word) = match self.resume_of(key).unwrap_or(Resume::Acked((0, 0))) {
+            Resume::Partial((_, from), word) => (from, word),
+            Resume::Acked((_, from)) => {
+                if let Some(rest) = part.put_bitmaps(key, cursor, topic, from) {
+                    self.resume = Some((key, Resume::Acked((0, rest))));
+                    return Err(Suspended);
+                }
+                (0, 0)
+            }
+        };
+        let sets = cursor.partial_from(from).filter_map(|(ordinal, words)| {
+            Some(((0, ordinal), topic.ledgers().position(ordinal)?, words))
+        });
+        self.put_sets(part, key, sets, word)
+    }
+
+    /// Writes ack sets, starting at `word` of the first.
+    fn put_sets<W: AsRef<[u64]>>(
+        &mut self,
+        part: &mut Part,
+        (topic, sub): CursorKey,
+        sets: impl Iterator<Item = (EntryKey, Position, W)>,
+        mut word: usize,
+    ) -> Result<(), Suspended> {
+        for (entry, at, words) in sets {
+            while word < words.as_ref().len() {
+                self.resume = Some(((topic, sub), Resume::Partial(entry, word)));
+                let room = part.room();
+                let out = part.section(PARTIAL_HEAD_BYTES + 8)?;
+                word += push_fragment(out, (topic.0, sub.0), at, words.as_ref(), word, room);
+            }
+            word = 0;
+        }
+        self.resume = None;
+        Ok(())
+    }
+}

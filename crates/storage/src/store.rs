@@ -31,6 +31,8 @@ struct Admission {
     starved: bool,
     /// The value of the last `DiskFull` event.
     disk_full: bool,
+    /// The largest block refused since the disk became full.
+    refused_bytes: usize,
 }
 
 impl Admission {
@@ -79,6 +81,7 @@ impl Store {
                 unsynced_bytes_max: options.gather_bytes_max,
                 starved: false,
                 disk_full: false,
+                refused_bytes: 0,
             },
         }
     }
@@ -152,6 +155,7 @@ impl Store {
             return Err(Refused::NoMemory);
         }
         if self.allocator.is_full() && !self.writer.has_room_for(block_bytes, &self.io.segments) {
+            self.admission.refused_bytes = self.admission.refused_bytes.max(block_bytes);
             self.admission.report_disk_full(true, events);
             return Err(Refused::DiskFull);
         }
@@ -211,16 +215,29 @@ impl Store {
                 self.admission.report_disk_full(true, events);
             }
         }
-        if self.admission.disk_full
-            && (!allocator.is_full() || writer.has_room_for_batch(&io.segments))
-        {
-            self.admission.report_disk_full(false, events);
+        if self.admission.disk_full {
+            self.recover_space(topics, events);
         }
         // Reads must not wait for appends: on a full disk, only acks of what is read free space.
-        let can_append = self.admission.poll_room(writer.unsynced_bytes());
+        let can_append = self.admission.poll_room(self.writer.unsynced_bytes());
         let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
         if can_append || can_read {
             events.push_back(LogEvent::Room);
+        }
+    }
+
+    /// Ends the disk-full state once the refused entries fit, or else tries to free space for them.
+    #[cold]
+    fn recover_space(&mut self, topics: &Topics, events: &mut Events) {
+        let (writer, segments) = (&mut self.writer, &self.io.segments);
+        // An entry that no ack can make room for must not keep smaller ones out forever.
+        let awaits_room = !writer.has_room_for(self.admission.refused_bytes, segments)
+            && (segments.can_free_space() || !writer.is_idle());
+        if !self.allocator.is_full() || writer.has_room_for_batch(segments) && !awaits_room {
+            self.admission.refused_bytes = 0;
+            self.admission.report_disk_full(false, events);
+        } else if !self.io.ops.is_poisoned() {
+            writer.roll_if_consumed(&mut self.allocator, topics, &mut self.io);
         }
     }
 

@@ -41,6 +41,8 @@ struct Segment {
     bytes: u64,
     state: SegmentState,
     live_entries: u64,
+    /// Has stored entries, whether live or trimmed.
+    has_entries: bool,
     reads_in_flight: u32,
     /// Has damaged entries, so it is never reused.
     quarantined: bool,
@@ -81,6 +83,7 @@ impl Segments {
             bytes,
             state,
             live_entries: 0,
+            has_entries: false,
             reads_in_flight: 0,
             quarantined: false,
             synced: false,
@@ -166,6 +169,7 @@ impl Segments {
         let segment = self.get_mut(slot);
         segment.last_seq = seq;
         segment.live_entries += entries;
+        segment.has_entries |= entries > 0;
     }
 
     pub(crate) fn on_synced(&mut self, slot: SegmentSlot) {
@@ -219,6 +223,23 @@ impl Segments {
             None => self.needs_scan = false,
         }
         found
+    }
+
+    /// Returns whether sealing the active segment would free the space of its entries.
+    pub(crate) fn is_active_consumed(&self) -> bool {
+        let active = self.active.map(|slot| self.get(slot));
+        active.is_some_and(|it| it.has_entries && it.live_entries == 0 && !it.quarantined)
+    }
+
+    /// Returns whether acks, or reclamation that is under way, can still free space.
+    pub(crate) fn can_free_space(&self) -> bool {
+        self.iter().any(|(_, segment)| match segment.state {
+            SegmentState::Preparing | SegmentState::Ready => false,
+            SegmentState::Active => {
+                segment.live_entries > 0 || self.is_active_consumed() && self.next_spare().is_some()
+            }
+            _ => !segment.quarantined,
+        })
     }
 
     /// Returns the last block of any consumed segment that has not been freed.

@@ -179,6 +179,77 @@ fn a_full_disk_stops_publishing_until_acks_free_space() {
     assert_eq!(bodies.iter().filter(|body| *body == b"again").count(), 5);
 }
 
+/// Fills a disk of `files` segments with entries that are much larger than a batch.
+fn filled_with_large_entries(files: usize) -> (World, TopicSlot) {
+    let mut world = World::new(Options {
+        segment_bytes: 256 << 10,
+        block_bytes: 4096,
+        ..small()
+    });
+    world.disk.files_max = Some(files);
+    let slot = world.topic(1);
+    world.log.open_sub(slot, SUB, None);
+    world.settle();
+    fill_with_large_entries(&mut world, slot);
+    (world, slot)
+}
+
+fn fill_with_large_entries(world: &mut World, slot: TopicSlot) {
+    world.events.clear();
+    world.publish(slot, &[1; 60_000]);
+    while world.append(slot, &[1; 60_000]).is_ok() {
+        world.settle();
+    }
+    for _ in 0..3 {
+        assert_eq!(world.append(slot, &[1; 60_000]), Err(Refused::DiskFull));
+        world.now_ns += 2_000_000_000;
+        world.settle();
+    }
+    assert_eq!(disk_full_events(world), [true]);
+}
+
+fn disk_full_events(world: &World) -> Vec<bool> {
+    let states = world.events.iter().filter_map(|event| match event {
+        LogEvent::DiskFull(full) => Some(*full),
+        _ => None,
+    });
+    states.collect()
+}
+
+#[test]
+fn the_disk_stays_full_until_acks_make_room_for_the_refused_entry() {
+    for files in 2..=4 {
+        let (mut world, slot) = filled_with_large_entries(files);
+        for _ in 0..3 {
+            consume(&mut world, slot);
+            assert_eq!(disk_full_events(&world), [true, false], "{files} files");
+            fill_with_large_entries(&mut world, slot);
+        }
+        let live = world.bodies(slot, 0);
+        let (mut world, _) = World::open(world.clone_disk(), world.options).unwrap();
+        let slot = world.topic(1);
+        assert!(world.bodies(slot, 0).ends_with(&live));
+    }
+}
+
+#[test]
+fn the_disk_stays_full_until_space_returns() {
+    let (mut world, slot) = filled_with_large_entries(2);
+    world.disk.files_max = None;
+    world.now_ns += 2_000_000_000;
+    world.settle();
+    assert_eq!(disk_full_events(&world), [true, false]);
+    world.publish(slot, &[1; 60_000]);
+}
+
+#[test]
+fn an_entry_that_can_never_fit_does_not_keep_the_disk_full_after_all_acks() {
+    let (mut world, slot) = filled_with_large_entries(1);
+    consume(&mut world, slot);
+    assert_eq!(disk_full_events(&world), [true, false]);
+    world.publish(slot, b"small");
+}
+
 #[test]
 fn appends_fail_if_the_first_segment_cannot_be_created() {
     // Detected before the first append: entries are refused until there is space.

@@ -237,6 +237,24 @@ impl Writer {
         }
     }
 
+    /// Seals the active segment early if its entries are all consumed. On a full disk entries may
+    /// not use the last spare, so nothing else would roll the log and free that segment.
+    pub(crate) fn roll_if_consumed(
+        &mut self,
+        allocator: &mut Allocator,
+        topics: &Topics,
+        io: &mut Io,
+    ) {
+        if self.is_open()
+            && self.is_idle()
+            && io.segments.is_active_consumed()
+            && let Some(spare) = io.segments.next_spare()
+            && allocator.stop_zeroing()
+        {
+            self.seal(spare, topics.next_ledger(), io);
+        }
+    }
+
     /// Encodes the batches that are due, then submits at most one slice and one sync or commit.
     /// Returns true if a block found the disk full.
     pub(crate) fn flush(

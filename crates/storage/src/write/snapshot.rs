@@ -69,7 +69,7 @@ impl Part {
         Ok(&mut self.bytes)
     }
 
-    /// Writes the sequences from `producer` on. Sets it to where to resume, or to 0 when done.
+    /// Writes the sequences from `producer` on. If suspended, sets it to where to resume.
     fn put_sequences(
         &mut self,
         topic: TopicKey,
@@ -83,7 +83,6 @@ impl Part {
             let out = self.section(SECTION_HEADER_BYTES + 8 + 16)?;
             push_sequences_section(out, topic, stored.by_ref().take(count));
         }
-        *producer = 0;
         Ok(())
     }
 
@@ -239,7 +238,9 @@ impl Snapshot {
                 }
                 Phase::UnopenedSequences(from, producer) => {
                     for (&key, topic) in topics.unopened().range(*from..) {
-                        *from = key;
+                        if key != *from {
+                            (*from, *producer) = (key, 0);
+                        }
                         part.put_sequences(key, topic.sequences(), producer)?;
                     }
                     Phase::OpenCursors(TopicSlot(0), None)
@@ -266,7 +267,7 @@ impl Snapshot {
                             (*from, *producer) = (slot, 0);
                         }
                         part.put_sequences(key, topic.sequences(), producer)?;
-                        from.0 += 1;
+                        (*from, *producer) = (TopicSlot(slot.0 + 1), 0);
                     }
                     let out = part.section(SECTION_HEADER_BYTES + 8)?;
                     push_section(out, section::CHECKPOINT_END, &[self.number]);
@@ -314,7 +315,7 @@ impl CursorEncoder {
         };
         let sets = cursor.partial_from(from, |at| topic.messages(at));
         let sets = sets.map(|(at, words)| ((at.ledger, at.entry), at, words));
-        self.put_sets(part, key, sets, word)
+        self.put_sets(part, key, sets, (from, word))
     }
 
     fn put_open(
@@ -337,27 +338,81 @@ impl CursorEncoder {
         let sets = cursor.partial_from(from).filter_map(|(ordinal, words)| {
             Some(((0, ordinal), topic.ledgers().position(ordinal)?, words))
         });
-        self.put_sets(part, key, sets, word)
+        self.put_sets(part, key, sets, ((0, from), word))
     }
 
-    /// Writes ack sets, starting at `word` of the first.
+    /// Writes ack sets, continuing that of `resumed` unless it was fully acked meanwhile.
     fn put_sets<W: AsRef<[u64]>>(
         &mut self,
         part: &mut Part,
         (topic, sub): CursorKey,
         sets: impl Iterator<Item = (EntryKey, Position, W)>,
-        mut word: usize,
+        (resumed, first_word): (EntryKey, usize),
     ) -> Result<(), Suspended> {
         for (entry, at, words) in sets {
+            let mut word = if entry == resumed { first_word } else { 0 };
             while word < words.as_ref().len() {
                 self.resume = Some(((topic, sub), Resume::Partial(entry, word)));
                 let room = part.room();
                 let out = part.section(PARTIAL_HEAD_BYTES + 8)?;
                 word += push_fragment(out, (topic.0, sub.0), at, words.as_ref(), word, room);
             }
-            word = 0;
         }
         self.resume = None;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::{Durability, NewEntry};
+    use crate::options::Options;
+    use crate::topic::recovered::RecoveredTopics;
+
+    const NEEDLE: u64 = 0x1234_5678_9abc_def1;
+
+    /// Returns whether a checkpoint has `NEEDLE` if the topics change after its first part.
+    fn writes_needle(mut topics: Topics, change: impl FnOnce(&mut Topics)) -> bool {
+        let (mut snapshot, mut part) = (Snapshot::new(1), Part::default());
+        let segments = Segments::default();
+        part.reset(1024);
+        assert!(snapshot.fill(&mut part, &topics, &segments, &[]).is_err());
+        change(&mut topics);
+        part.reset(1 << 20);
+        snapshot.fill(&mut part, &topics, &segments, &[]).unwrap();
+        part.bytes.windows(8).any(|it| it == NEEDLE.to_le_bytes())
+    }
+
+    #[test]
+    fn acking_a_half_written_set_does_not_skip_the_next() {
+        let mut topics = Topics::new(&Options::default(), RecoveredTopics::new(), 1, 1);
+        let slot = topics.open(TopicKey(1), Durability::Synced);
+        for _ in 0..2 {
+            topics.append_stored(slot, &NewEntry::default(), 0);
+        }
+        let topic = topics.get_or_default(slot);
+        topic.open_cursor(SubKey(1), None);
+        let (cursor, ..) = topic.cursor_mut(SubKey(1)).unwrap();
+        cursor.ack_part(0, &[1; 200], 200 * 64);
+        cursor.ack_part(1, &[NEEDLE], 64);
+        assert!(writes_needle(topics, |topics| {
+            let (cursor, ledgers, _) = topics.get_or_default(slot).cursor_mut(SubKey(1)).unwrap();
+            cursor.ack(0, 1, ledgers);
+        }));
+    }
+
+    #[test]
+    fn opening_a_half_written_topic_does_not_skip_producers_of_the_next() {
+        let (mut first, mut second) = (RecoveredTopic::default(), RecoveredTopic::default());
+        for producer in 0..100 {
+            first.restore_sequence(producer, 1);
+        }
+        second.restore_sequence(0, NEEDLE);
+        let found = [(TopicKey(1), first), (TopicKey(2), second)].into();
+        let topics = Topics::new(&Options::default(), found, 1, 1);
+        assert!(writes_needle(topics, |topics| {
+            topics.open(TopicKey(1), Durability::Synced);
+        }));
     }
 }

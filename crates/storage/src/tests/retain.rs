@@ -189,7 +189,7 @@ fn filled_with_large_entries(files: usize) -> (World, TopicSlot) {
     world.disk.files_max = Some(files);
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
-    world.settle();
+    world.publish(slot, b"activates the first segment");
     fill_with_large_entries(&mut world, slot);
     (world, slot)
 }

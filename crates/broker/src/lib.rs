@@ -7,70 +7,111 @@
 //! Read `event.rs` and `request.rs` first (the contract), then `broker.rs` (routes), then `dispatch.rs`.
 #![forbid(unsafe_code)]
 
+#[path = "api/event.rs"]
 mod event;
+#[path = "api/request.rs"]
 mod request;
 
+#[path = "topic/access.rs"]
 mod access;
+#[path = "api/ack_set.rs"]
 mod ack_set;
 mod acked_tail;
+#[path = "subscription/acks.rs"]
 mod acks;
 mod activity;
 mod alarms;
+#[path = "broker/mod.rs"]
 mod broker;
+#[path = "broker/migration.rs"]
 mod carry;
 mod change;
+#[path = "api/chunk_progress.rs"]
 mod chunk_progress;
+#[path = "subscription/chunks.rs"]
 mod chunks;
 mod copy;
 mod damage;
 mod dead_letter;
+#[path = "subscription/dispatch.rs"]
 mod dispatch;
 mod election;
 mod entry_format;
+#[path = "topic/expiry.rs"]
 mod expiry;
+#[path = "subscription/explain.rs"]
 mod explain;
+#[path = "subscription/fetch.rs"]
 mod fetch;
 mod holds;
+#[path = "subscription/key_shared.rs"]
 mod keyed;
 pub mod keys;
+#[path = "rate_limit/shared.rs"]
 mod leases;
 mod letters;
+#[path = "rate_limit/mod.rs"]
 mod limits;
+#[path = "topic/load.rs"]
 mod load;
+#[path = "api/records.rs"]
 mod meta;
+#[path = "api/name.rs"]
 mod name;
 mod non_durable;
+#[path = "subscription/non_persistent.rs"]
 mod non_persistent;
 mod operate;
+#[path = "api/policy.rs"]
 mod policy;
+#[path = "topic/publish.rs"]
 mod producers;
+#[path = "api/properties.rs"]
 mod properties;
+#[path = "topic/quota.rs"]
 mod quota;
+#[path = "topic/receipts.rs"]
 mod receipts;
+#[path = "subscription/redelivery.rs"]
 mod redelivery;
+#[path = "topic/refusals.rs"]
 mod refusals;
+#[path = "subscription/replay.rs"]
 mod replay;
+#[path = "topic/retention.rs"]
 mod retention;
+#[path = "selector/rotation.rs"]
 mod rotation;
 mod scan;
+#[path = "subscription/seek.rs"]
 mod seek;
+#[path = "selector/mod.rs"]
 mod selector;
+#[path = "subscription/stages.rs"]
 mod stages;
+#[path = "api/stats.rs"]
 mod stats;
+#[path = "subscription/mod.rs"]
 mod subscription;
 mod tally;
 mod terminate;
 mod throttled;
+#[path = "topic/time_index.rs"]
 mod time_index;
+#[path = "scheduler/due_queue.rs"]
 mod timers;
 mod times;
+#[path = "topic/mod.rs"]
 mod topic;
 mod unacked;
 mod unreadable;
+#[path = "subscription/waits.rs"]
 mod waits;
 mod watchdog;
 mod whole;
+#[path = "api/reason.rs"]
 mod why;
+#[path = "subscription/window.rs"]
 mod window;
 
 #[cfg(test)]

@@ -1,363 +1,223 @@
-//! Dead letters: entries that go to another topic instead of coming again (rules D116 to D121).
+//! The outbox of entries that are being copied to a dead-letter topic.
 //!
-//! The entry leaves its holder, a copy is appended to the dead-letter topic, and once that copy is
-//! durable the original is acked. That topic may live on another shard, so the copy leaves as an
-//! [`Effect::DeadLetter`], and what became of it comes back as an event. Until then the entry is
-//! neither sent nor acked: a crash leaves a second copy at worst.
+//! That topic may be on another shard, so each copy leaves as an effect and its result returns as
+//! an event. The original is acked only once the copy is durable: a crash can duplicate a dead
+//! letter but cannot lose it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use pelton_metrics::Counter;
-use pelton_storage::{Block, Durability, Place};
 
-use crate::broker::SubIndex;
-use crate::name::NAME_BYTES_MAX;
-use crate::properties::push_property;
-use crate::timers::Timers;
-use crate::topic::Topic;
-use crate::window::State;
-use crate::{Broker, DeadLetter, Effect, Policy, Why};
+use crate::api::Policy;
+use crate::ids::SubId;
+use crate::scheduler::DueQueue;
 
-/// Copies on their way at a time; the others wait.
+/// The maximum number of copies in flight.
 const SENT_MAX: usize = 64;
-/// Bytes of copies on their way, unless one alone is larger.
+/// No further copy is sent while this many bytes are in flight.
 const SENT_BYTES_MAX: u64 = 8 << 20;
-/// Wait after the first failed append; it doubles up to the second.
+/// The delay after the first failed append. It doubles up to `RETRY_MAX_NS`.
 const RETRY_FIRST_NS: u64 = 100_000_000;
 const RETRY_MAX_NS: u64 = 10_000_000_000;
 
-/// A copy of an entry for a dead-letter topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Letter {
-    /// The dead-letter topic; made if it does not exist.
-    pub topic: String,
-    /// What it is made with: that of the entry's own topic.
-    pub durability: Durability,
-    /// Made, at the first entry, before anything is appended, so that nothing is lost before
-    /// somebody reads it (rule D118).
-    pub initial_subscription: String,
-    /// Messages in `body`, acked ones of a batch too.
-    pub messages: u32,
-    /// Hash of the entry's key, 0 without one.
-    pub key_hash: u32,
-    /// The entry's own, and those of rule D121: see [`crate::Properties`].
-    pub properties: Vec<u8>,
-    /// As it was published.
-    pub body: Vec<u8>,
-}
-
-/// Why an entry is dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum DeadReason {
     MaxRedeliveries,
     MaxDeliveries,
     Rejected,
     Deadline,
 }
 
-impl Reason {
-    fn counter(self) -> Counter {
+impl DeadReason {
+    pub(crate) fn counter(self) -> Counter {
         match self {
-            Reason::MaxRedeliveries => Counter::DeadOfRedeliveries,
-            Reason::MaxDeliveries => Counter::DeadOfDeliveries,
-            Reason::Rejected => Counter::DeadRejected,
-            Reason::Deadline => Counter::DeadOfDeadline,
+            Self::MaxRedeliveries => Counter::DeadOfRedeliveries,
+            Self::MaxDeliveries => Counter::DeadOfDeliveries,
+            Self::Rejected => Counter::DeadRejected,
+            Self::Deadline => Counter::DeadOfDeadline,
         }
     }
 
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Reason::MaxRedeliveries => "max_redeliveries",
-            Reason::MaxDeliveries => "max_deliveries",
-            Reason::Rejected => "rejected",
-            Reason::Deadline => "deadline",
+            Self::MaxRedeliveries => "max_redeliveries",
+            Self::MaxDeliveries => "max_deliveries",
+            Self::Rejected => "rejected",
+            Self::Deadline => "deadline",
         }
     }
 }
 
-/// Entries in [`State::DeadLettering`], by a token that names one of them until it is done.
-#[derive(Debug, Default)]
-pub(crate) struct DeadLetters {
-    jobs: BTreeMap<u64, Job>,
-    next_token: u64,
-    /// Tokens of those to send, in their order.
-    unsent: VecDeque<u64>,
-    /// Tokens of those that were sent and not answered, with their bytes.
-    sent: BTreeMap<u64, u64>,
-    /// Tokens of those whose append failed, by the monotonic nanosecond of the next attempt.
-    retries: Timers,
+/// An entry to copy.
+#[derive(Clone, Debug)]
+pub(crate) struct DeadEntry {
+    pub(crate) sub: SubId,
+    pub(crate) ordinal: u64,
+    pub(crate) reason: DeadReason,
+    /// The policy at the time, used if the dead-letter policy is removed before the copy is stored.
+    pub(crate) policy: Arc<Policy>,
+}
+
+/// The failed attempts to append one copy. Times are monotonic.
+#[derive(Debug)]
+pub(crate) struct AppendFailure {
+    pub(crate) attempts: u32,
+    pub(crate) error: String,
+    pub(crate) since_ns: u64,
+    pub(crate) retry_ns: u64,
 }
 
 #[derive(Debug)]
 struct Job {
-    index: SubIndex,
-    ordinal: u64,
-    reason: Reason,
-    /// The one that it died under.
-    policy: Arc<Policy>,
-    failures: u32,
-    /// What the last one was.
-    error: String,
-    /// Of the first failure and of the next attempt, monotonic nanoseconds.
-    failed_ns: u64,
-    retry_ns: u64,
+    entry: DeadEntry,
+    failure: Option<AppendFailure>,
 }
 
-/// How far the writing of a copy came.
-enum Written {
+/// The result of trying to send a copy.
+pub(crate) enum SendOutcome {
+    /// This many bytes were sent.
     Sent(u64),
-    /// The entry is being read; its completion brings the next turn.
-    Awaited,
-    /// Its read failed: others go first until this monotonic nanosecond.
-    Later(u64),
-    /// It is not to be sent as the policy stands.
+    /// The entry is being read. The completion causes another turn.
+    Reading,
+    /// The read failed. Other entries go first until this monotonic time.
+    RetryAt(u64),
+    /// The current policy does not allow the copy.
     Refused(&'static str),
-    /// There is nothing to copy any more.
-    Gone,
+    /// There is nothing left to copy.
+    Obsolete,
 }
 
-impl Job {
-    /// A changed policy may name a better topic; one that is taken back does not undo a death.
-    fn goes_by<'a>(&'a self, topic: &'a Topic) -> &'a DeadLetter {
-        let (now, then) = (&topic.policy.dead_letter, &self.policy.dead_letter);
-        now.as_ref().or(then.as_ref()).expect("it died under one")
-    }
+/// Pending copies by token. Each job's token is in exactly one of `unsent`, `sent` and `retries`.
+/// Tokens are never reused, so late results for cancelled jobs are ignored.
+#[derive(Debug, Default)]
+pub(crate) struct DeadLetters {
+    jobs: BTreeMap<u64, Job>,
+    next_token: u64,
+    unsent: VecDeque<u64>,
+    /// Bytes in flight, by token.
+    sent: BTreeMap<u64, u64>,
+    retries: DueQueue,
 }
 
 impl DeadLetters {
-    /// When a failed one is tried again, monotonic nanoseconds.
-    pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.retries.next_due()
-    }
-
-    /// How many entries of the subscription are on their way.
-    pub(crate) fn count_of(&self, index: SubIndex) -> u64 {
-        let of = self.jobs.values().filter(|job| job.index == index);
-        of.count() as u64
-    }
-
-    /// Whether an entry of one of these subscriptions was refused, and is tried again.
-    pub(crate) fn any_failed(&self, subs: &[SubIndex]) -> bool {
-        self.jobs
-            .values()
-            .any(|job| job.failures > 0 && subs.contains(&job.index))
-    }
-
-    /// The subscription goes on somewhere else, or ends. Answers that still come find nothing.
-    pub(crate) fn forget(&mut self, index: SubIndex) {
-        self.jobs.retain(|_, job| job.index != index);
-    }
-
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
     }
 
-    fn may_send(&self) -> bool {
-        let bytes: u64 = self.sent.values().sum();
-        self.sent.len() < SENT_MAX && bytes < SENT_BYTES_MAX
+    #[inline]
+    pub(crate) fn next_retry_ns(&self) -> Option<u64> {
+        self.retries.next_due()
     }
-}
 
-impl Broker {
-    /// An entry that nobody holds is dead: it is copied, or, without a policy that says where to,
-    /// acked and counted (rule D117).
-    pub(crate) fn bury(&mut self, index: SubIndex, ordinal: u64, reason: Reason) {
-        let sub = self.subs[index.0 as usize].as_mut().expect("in use");
-        let topic = self.topics[sub.topic as usize].as_ref().expect("in use");
-        if topic.policy.dead_letter.is_none() {
-            return match reason {
-                Reason::Deadline => self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.late),
-                _ => self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.rejected),
-            };
-        }
-        match sub.window.get(ordinal) {
-            State::Replay => sub.end_replay(&self.log, ordinal),
-            State::Delayed => sub.end_delay(&self.log, ordinal),
-            State::Later => sub.end_later(&self.log, ordinal),
-            State::Unread => {}
-            State::Acked | State::DeadLettering | State::Damaged | State::Held(_) => return,
-        }
-        sub.window.set(ordinal, State::DeadLettering, 0);
-        let letters = &mut self.dead_letters;
-        let token = letters.next_token;
-        letters.next_token += 1;
-        letters.unsent.push_back(token);
-        letters.jobs.insert(
-            token,
+    pub(crate) fn push(&mut self, entry: DeadEntry) {
+        self.unsent.push_back(self.next_token);
+        self.jobs.insert(
+            self.next_token,
             Job {
-                index,
-                ordinal,
-                reason,
-                policy: Arc::clone(&topic.policy),
-                failures: 0,
-                error: String::new(),
-                failed_ns: 0,
-                retry_ns: 0,
+                entry,
+                failure: None,
             },
         );
-        self.want(index); // what stood behind it may go
+        self.next_token += 1;
     }
 
-    /// Once per turn: sends what can be sent.
-    pub(crate) fn send_letters(&mut self) {
-        while let Some(token) = self.dead_letters.retries.pop_due(self.now.mono_ns) {
-            self.dead_letters.unsent.push_back(token);
+    /// Returns the pending copies of a subscription, oldest first.
+    pub(crate) fn pending(
+        &self,
+        sub: SubId,
+    ) -> impl Iterator<Item = (&DeadEntry, Option<&AppendFailure>)> {
+        let jobs = self.jobs.values().filter(move |job| job.entry.sub == sub);
+        jobs.map(|job| (&job.entry, job.failure.as_ref()))
+    }
+
+    pub(crate) fn cancel(&mut self, sub: SubId) {
+        self.jobs.retain(|_, job| job.entry.sub != sub);
+    }
+
+    pub(crate) fn requeue_due(&mut self, now_ns: u64) {
+        while let Some(token) = self.retries.pop_due(now_ns) {
+            self.unsent.push_back(token);
         }
-        while self.dead_letters.may_send()
-            && let Some(&token) = self.dead_letters.unsent.front()
-        {
-            match self.write_letter(token) {
-                Written::Sent(bytes) => {
-                    self.dead_letters.sent.insert(token, bytes);
-                }
-                Written::Gone => {
-                    self.dead_letters.jobs.remove(&token);
-                }
-                Written::Later(at_ns) => self.dead_letters.retries.arm(at_ns, token),
-                Written::Refused(why) => self.dead_lettered(token, Err(why.to_owned())),
-                Written::Awaited => return,
+    }
+
+    /// Returns the next copy to send, if the in-flight limits allow one.
+    pub(crate) fn peek(&mut self) -> Option<(u64, DeadEntry)> {
+        while self.sent.len() < SENT_MAX && self.sent.values().sum::<u64>() < SENT_BYTES_MAX {
+            let token = *self.unsent.front()?;
+            if let Some(job) = self.jobs.get(&token) {
+                return Some((token, job.entry.clone()));
             }
-            self.dead_letters.unsent.pop_front();
+            self.unsent.pop_front();
         }
+        None
     }
 
-    fn write_letter(&mut self, token: u64) -> Written {
-        let Some(&Job { index, ordinal, .. }) = self.dead_letters.jobs.get(&token) else {
-            return Written::Gone;
-        };
-        let sub = self.subs[index.0 as usize].as_mut().expect("it has a job");
-        if sub.window.get(ordinal) != State::DeadLettering {
-            return Written::Gone; // acked meanwhile
-        }
-        let Some((block, at, _)) = self.log.run(sub.slot, ordinal, 1) else {
-            match self.log.locate(sub.slot, ordinal) {
-                Place::Gone => return Written::Gone,
-                Place::Failed => {
-                    sub.mark_damaged(ordinal, self.now.mono_ns);
-                    self.skip_damaged(index);
-                    return Written::Gone;
-                }
-                Place::Resting => {
-                    let failure = self.log.read_failure(sub.slot, ordinal);
-                    return Written::Later(failure.map_or(0, |failure| failure.retry_ns));
-                }
-                Place::OnDisk => {
-                    self.log.fetch(sub.slot, ordinal, 1, 0);
-                }
-                Place::Reading | Place::Memory(..) => {}
+    /// Records the outcome for the copy from [`Self::peek`]. Returns false if the queue has to
+    /// wait.
+    pub(crate) fn advance(&mut self, token: u64, outcome: SendOutcome, now_ns: u64) -> bool {
+        match outcome {
+            SendOutcome::Sent(bytes) => {
+                self.sent.insert(token, bytes);
             }
-            return Written::Awaited;
-        };
-        let letter = self.letter(&self.dead_letters.jobs[&token], (&block, at));
-        if letter.topic == *self.topic_at(self.sub(index).topic).name {
-            return Written::Refused(
-                "it is the entry's own topic, where it would die again: name another",
-            );
+            SendOutcome::Obsolete => {
+                self.jobs.remove(&token);
+            }
+            SendOutcome::RetryAt(at_ns) => self.retries.arm(at_ns, token),
+            SendOutcome::Refused(why) => self.fail(token, why.to_owned(), now_ns),
+            SendOutcome::Reading => return false,
         }
-        let bytes = (letter.body.len() + letter.properties.len()) as u64;
-        let letter = Box::new(letter);
-        self.effects.push_back(Effect::DeadLetter { token, letter });
-        Written::Sent(bytes)
+        self.unsent.pop_front();
+        true
     }
 
-    /// The copy with the properties of rule D121.
-    fn letter(&self, job: &Job, (block, at): (&Block, u32)) -> Letter {
-        let (index, ordinal, reason) = (job.index, job.ordinal, job.reason);
-        let (sub, meta) = (self.sub(index), block.meta(at));
-        let topic = self.topic_at(sub.topic);
-        let policy = job.goes_by(topic);
-        let mut properties = block.properties(at).to_vec();
-        let mut add = |name, value: &str| push_property(&mut properties, name, value);
-        add("REAL_TOPIC", &topic.name);
-        add("REAL_SUBSCRIPTION", &sub.name);
-        let partition = topic.partition().map_or(-1, i64::from);
-        let origin = format!(
-            "{}:{}:{partition}",
-            meta.position.ledger, meta.position.entry
-        );
-        add("ORIGIN_MESSAGE_ID", &origin);
-        add("PELTON_REASON", reason.name());
-        let count = sub.count_of(ordinal).to_string();
-        add("PELTON_REDELIVERY_COUNT", &count);
-        if let Some(set) = sub.partial.get(&ordinal) {
-            let words = set.words().iter().map(|word| format!("{word:016x}"));
-            add("PELTON_ACK_SET", &words.collect::<Vec<_>>().join(","));
-        }
-        Letter {
-            topic: policy
-                .topic
-                .clone()
-                .unwrap_or_else(|| default_name(topic, &sub.name)),
-            durability: topic.durability,
-            initial_subscription: policy.initial_subscription.clone(),
-            messages: meta.messages,
-            key_hash: meta.key_hash,
-            properties,
-            body: block.body(at).to_vec(),
-        }
+    /// Removes the job of a copy that is durable.
+    pub(crate) fn complete(&mut self, token: u64) -> Option<DeadEntry> {
+        self.sent.remove(&token);
+        Some(self.jobs.remove(&token)?.entry)
     }
 
-    /// The oldest copy of a subscription that could not be read or appended.
-    pub(crate) fn letter_blocked(&self, index: SubIndex) -> Option<crate::Reason> {
-        let sub = self.sub(index);
-        let topic = self.topic_at(sub.topic);
-        let waits =
-            |job: &&Job| job.index == index && sub.window.get(job.ordinal) == State::DeadLettering;
-        self.dead_letters
-            .jobs
-            .values()
-            .filter(waits)
-            .find_map(|job| {
-                if job.failures == 0 {
-                    return self.read_failed(sub, job.ordinal);
-                }
-                let name = &job.goes_by(topic).topic;
-                let why = Why::DeadLetterBlocked {
-                    topic: name
-                        .clone()
-                        .unwrap_or_else(|| default_name(topic, &sub.name)),
-                    error: job.error.clone(),
-                    attempt: job.failures,
-                    retry_in_ms: self.ms_until(job.retry_ns),
-                };
-                Some(self.since(job.failed_ns, why))
-            })
-    }
-
-    /// What became of a copy. Durable: the original is done; else it is tried again (rule D120).
-    pub(crate) fn dead_lettered(&mut self, token: u64, stored: Result<(), String>) {
-        let letters = &mut self.dead_letters;
-        letters.sent.remove(&token);
-        let Some(job) = letters.jobs.get_mut(&token) else {
+    /// Schedules a retry with exponential backoff.
+    pub(crate) fn fail(&mut self, token: u64, error: String, now_ns: u64) {
+        self.sent.remove(&token);
+        let Some(job) = self.jobs.get_mut(&token) else {
             return;
         };
-        if let Err(error) = stored {
-            job.error = error;
-            let doublings = job.failures.min(16);
-            if job.failures == 0 {
-                job.failed_ns = self.now.mono_ns;
-            }
-            job.failures += 1;
-            let wait_ns = (RETRY_FIRST_NS << doublings).min(RETRY_MAX_NS);
-            job.retry_ns = self.now.mono_ns + wait_ns;
-            letters.retries.arm(self.now.mono_ns + wait_ns, token);
-            return;
-        }
-        let (index, ordinal) = (job.index, job.ordinal);
-        self.tally.count(job.reason.counter());
-        letters.jobs.remove(&token);
-        if self.sub(index).window.get(ordinal) == State::DeadLettering {
-            self.remove(index, ordinal..ordinal + 1, |gone| &mut gone.dead_lettered);
-        }
+        let earlier = job.failure.as_ref();
+        let (attempts, since_ns) = earlier.map_or((0, now_ns), |it| (it.attempts, it.since_ns));
+        let retry_ns = now_ns + (RETRY_FIRST_NS << attempts.min(16)).min(RETRY_MAX_NS);
+        job.failure = Some(AppendFailure {
+            attempts: attempts + 1,
+            error,
+            since_ns,
+            retry_ns,
+        });
+        self.retries.arm(retry_ns, token);
     }
 }
 
-/// Rule D118, as far as that gives a name that clients can use: no further `/`, and not too long.
-fn default_name(topic: &Topic, subscription: &str) -> String {
-    let subscription = subscription.replace('/', "_");
-    let name = format!("{}-{subscription}", topic.parent().unwrap_or(&topic.name));
-    let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
-    format!("{}-DLQ", &name[..fits])
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_back_off_until_the_job_is_cancelled() {
+        let (mut outbox, sub) = (DeadLetters::default(), SubId(0));
+        outbox.push(DeadEntry {
+            sub,
+            ordinal: 3,
+            reason: DeadReason::Rejected,
+            policy: Arc::default(),
+        });
+        for factor in [1, 2, 4] {
+            let (token, _) = outbox.peek().unwrap();
+            outbox.advance(token, SendOutcome::Refused("full"), 0);
+            assert!(outbox.peek().is_none());
+            assert_eq!(outbox.next_retry_ns(), Some(factor * RETRY_FIRST_NS));
+            outbox.requeue_due(u64::MAX);
+        }
+        outbox.cancel(sub);
+        assert!(outbox.peek().is_none() && outbox.complete(0).is_none());
+    }
 }

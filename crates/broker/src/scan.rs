@@ -1,22 +1,26 @@
-//! Requests that have to read entry bodies before they can be carried out.
+//! Requests that have to read entry bodies before they can be executed.
 //!
-//! Producers' clocks may be skewed in any way, so a seek by their time scans the topic in log order,
-//! a bounded number of entries per turn, and then continues as a seek by position. The topic is
-//! served meanwhile; only later seeks of the same subscription wait.
+//! Producers' clocks may be skewed in any way, so a seek by their time scans the topic in log
+//! order, a bounded number of entries per turn, and then continues as a seek by position. The topic
+//! is served meanwhile; only later seeks of the same subscription wait.
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Fetch, Place, TopicSlot};
+use pelton_storage::{Fetch, Log, Place};
 
-use crate::{Broker, InitialPosition, Request, RequestError, RequestId, SeekTo, TopicId};
+use crate::api::{EntryFormat, InitialPosition, Request, RequestError, RequestId, SeekTo, TopicId};
+use crate::context::Ctx;
+use crate::subscription::Subscriptions;
+use crate::topic::{Topic, Topics};
 
 /// Entries that all scans together look at in one turn.
-const STEPS_PER_TURN: u32 = 512;
+pub(crate) const STEPS_PER_TURN: u32 = 512;
 const READ_AHEAD_BYTES: u64 = 1 << 20;
 
 /// The scans of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
+    format: EntryFormat,
     runnable: VecDeque<Scan>,
     /// Waiting for a read or a read buffer.
     blocked: VecDeque<Scan>,
@@ -49,6 +53,13 @@ enum Progress {
 }
 
 impl Scans {
+    pub(crate) fn new(format: EntryFormat) -> Self {
+        Self {
+            format,
+            ..Self::default()
+        }
+    }
+
     #[inline]
     pub(crate) fn is_runnable(&self) -> bool {
         !self.runnable.is_empty()
@@ -72,100 +83,131 @@ impl Scans {
         let mut scans = self.runnable.iter_mut().chain(&mut self.blocked);
         scans.find(|scan| sought_subscription(&scan.request) == Some(sought))
     }
-}
 
-impl Broker {
-    /// Takes a request, and defers it if it depends on a scan.
-    pub(crate) fn scan_or_request(&mut self, id: RequestId, mut request: Request) {
-        if let Some(scan) = self.scans.ahead_of(&request) {
-            return scan.followers.push((id, request));
+    /// Takes a request that depends on a scan. Returns any other request.
+    pub(crate) fn defer(
+        &mut self,
+        id: RequestId,
+        mut request: Request,
+        topics: &Topics,
+        subs: &Subscriptions,
+        log: &Log,
+    ) -> Option<Request> {
+        if let Some(scan) = self.ahead_of(&request) {
+            scan.followers.push((id, request));
+            return None;
         }
-        match request.topic().zip(self.goal_of(&mut request)) {
-            Some((topic, (goal, next))) => self.scans.runnable.push_back(Scan {
-                id,
-                request,
-                topic,
-                goal,
-                next,
-                followers: Vec::new(),
-            }),
-            None => self.request(id, request),
-        }
+        let Some((topic, (goal, next))) =
+            request
+                .topic()
+                .zip(self.goal_of(&mut request, topics, subs, log))
+        else {
+            return Some(request);
+        };
+        self.runnable.push_back(Scan {
+            id,
+            request,
+            topic,
+            goal,
+            next,
+            followers: Vec::new(),
+        });
+        None
     }
 
-    /// The scan that a request needs, and the ordinal at which it starts.
-    fn goal_of(&self, request: &mut Request) -> Option<(Goal, u64)> {
-        let format = self.options.format;
+    /// Returns the scan that a request needs, and the ordinal at which it starts.
+    fn goal_of(
+        &self,
+        request: &mut Request,
+        topics: &Topics,
+        subs: &Subscriptions,
+        log: &Log,
+    ) -> Option<(Goal, u64)> {
+        let format = self.format;
         match (*start_mut(request)?, request) {
             (InitialPosition::Since(ms), _) if format.publish_time.is_some() => {
                 Some((Goal::PublishedSince(ms), 0))
             }
-            (initial, Request::Subscribe(asked)) if format.check_on_subscribe => {
-                let first = match self.find_sub(asked.topic, &asked.subscription).ok()? {
-                    Some(index) => self.sub(index).window.floor(),
-                    None => self.initial_ordinal(asked.topic, initial),
+            (initial, Request::Subscribe(request)) if format.check_on_subscribe => {
+                let topic = topics.find(request.topic).ok()?;
+                let first = match topic.find_sub(&request.subscription, subs) {
+                    Some(id) => subs[id].floor(),
+                    None => topic.initial_ordinal(initial, log),
                 };
-                let may_be_foreign = self.topic_at(asked.topic.0).format.covers(first);
+                let may_be_foreign = topic.may_be_foreign(first);
                 may_be_foreign.then_some((Goal::CheckFormat, first))
             }
             _ => None,
         }
     }
 
-    /// Advances the scans, round robin from one turn to the next.
-    #[cold]
-    pub(crate) fn run_scans(&mut self) {
-        let mut steps = STEPS_PER_TURN;
-        while steps > 0
-            && let Some(mut scan) = self.scans.runnable.pop_front()
-        {
+    /// Advances the scans round robin, until one finishes or `steps` are used up.
+    pub(crate) fn poll(
+        &mut self,
+        steps: &mut u32,
+        topics: &mut Topics,
+        log: &mut Log,
+    ) -> Option<Scanned> {
+        while *steps > 0 {
+            let mut scan = self.runnable.pop_front()?;
             let progress = loop {
-                steps -= 1;
-                match self.step_scan(&mut scan) {
-                    Ok(Progress::Runnable) if steps > 0 => {}
+                *steps -= 1;
+                let topic = topics.find_mut(scan.topic);
+                match topic.and_then(|topic| scan.step(self.format, topic, log)) {
+                    Ok(Progress::Runnable) if *steps > 0 => {}
                     progress => break progress,
                 }
             };
             match progress {
-                Ok(Progress::Runnable) => self.scans.runnable.push_back(scan),
-                Ok(Progress::Blocked) => self.scans.blocked.push_back(scan),
-                Ok(Progress::Done) => self.finish_scan(scan, Ok(())),
-                Err(error) => self.finish_scan(scan, Err(error)),
+                Ok(Progress::Runnable) => self.runnable.push_back(scan),
+                Ok(Progress::Blocked) => self.blocked.push_back(scan),
+                Ok(Progress::Done) | Err(_) => {
+                    return Some(Scanned {
+                        id: scan.id,
+                        request: progress.map(|_| scan.request),
+                        followers: scan.followers,
+                    });
+                }
             }
         }
+        None
     }
 
     /// Refuses the deferred requests at shutdown: nothing may be appended once the log is closed.
-    pub(crate) fn cancel_scans(&mut self) {
-        let Scans { runnable, blocked } = std::mem::take(&mut self.scans);
-        for scan in runnable.into_iter().chain(blocked) {
-            self.answer(scan.id, Err(RequestError::ShuttingDown));
+    pub(crate) fn cancel(&mut self, cx: &mut Ctx) {
+        for scan in self.runnable.drain(..).chain(self.blocked.drain(..)) {
+            cx.respond(scan.id, Err(RequestError::ShuttingDown));
             for (id, _) in scan.followers {
-                self.answer(id, Err(RequestError::ShuttingDown));
+                cx.respond(id, Err(RequestError::ShuttingDown));
             }
         }
     }
+}
 
-    fn finish_scan(&mut self, scan: Scan, result: Result<(), RequestError>) {
-        match result {
-            Ok(()) => self.request(scan.id, scan.request),
-            Err(error) => self.answer(scan.id, Err(error)),
-        }
-        for (id, request) in scan.followers {
-            self.scan_or_request(id, request);
-        }
-    }
+/// A request whose scan has finished, and the requests that waited behind it.
+pub(crate) struct Scanned {
+    pub(crate) id: RequestId,
+    pub(crate) request: Result<Request, RequestError>,
+    pub(crate) followers: Vec<(RequestId, Request)>,
+}
 
-    fn step_scan(&mut self, scan: &mut Scan) -> Result<Progress, RequestError> {
-        let slot = self.find_topic(scan.topic)?.slot;
-        let Goal::PublishedSince(since_ms) = scan.goal else {
-            return self.check_first_entry(scan, slot);
+impl Scan {
+    fn step(
+        &mut self,
+        format: EntryFormat,
+        topic: &mut Topic,
+        log: &mut Log,
+    ) -> Result<Progress, RequestError> {
+        let slot = topic.info().slot;
+        let Goal::PublishedSince(since_ms) = self.goal else {
+            return self.check_first_entry(format, topic, log);
         };
-        let progress = self.step_time_scan(scan, since_ms)?;
-        if let (Progress::Done, Some(start)) = (&progress, start_mut(&mut scan.request)) {
-            // Not `Latest` at the end: entries may arrive while the request waits for a metadata write.
-            let position = self.log.position(slot, scan.next).or_else(|| {
-                let last = self.log.position_before(slot, scan.next)?;
+        let progress = self.step_by_time(since_ms, format, topic, log)?;
+        if let (Progress::Done, Some(start)) = (&progress, start_mut(&mut self.request)) {
+            // Not `Latest` at the end: entries may arrive while the request waits for a metadata
+            // write.
+            let position = log.position(slot, self.next).or_else(|| {
+                let last = log.position_before(slot, self.next)?;
                 Some(last.nth(1))
             });
             *start = position.map_or(InitialPosition::Earliest, InitialPosition::At);
@@ -173,60 +215,67 @@ impl Broker {
         Ok(progress)
     }
 
-    fn step_time_scan(&mut self, scan: &mut Scan, since_ms: u64) -> Result<Progress, RequestError> {
-        let topic = self.topics[scan.topic.0 as usize].as_mut().expect("found");
-        let (slot, index) = (topic.slot, topic.time_index.get_or_insert_default());
-        let first = self.log.first(slot);
+    fn step_by_time(
+        &mut self,
+        since_ms: u64,
+        format: EntryFormat,
+        topic: &mut Topic,
+        log: &mut Log,
+    ) -> Result<Progress, RequestError> {
+        let (slot, index) = (topic.info().slot, topic.time_index());
+        let first = log.first(slot);
         index.trim(first);
-        let ordinal = scan.next.max(first);
-        scan.next = index.skip(ordinal, since_ms);
-        if scan.next >= self.log.ready_end(slot) {
+        let ordinal = self.next.max(first);
+        self.next = index.skip(ordinal, since_ms);
+        if self.next >= log.ready_end(slot) {
             return Ok(Progress::Done);
         }
-        if scan.next > ordinal {
+        if self.next > ordinal {
             return Ok(Progress::Runnable);
         }
-        let publish_time = self.options.format.publish_time;
-        let produced_ms = match self.log.locate(slot, ordinal) {
+        let publish_time = format.publish_time;
+        let produced_ms = match log.locate(slot, ordinal) {
             Place::Memory(block, at) => publish_time.and_then(|read| read(block.body(at))),
             Place::Failed | Place::Gone => None,
             Place::OnDisk | Place::Reading => {
-                self.log.fetch(slot, ordinal, 1, READ_AHEAD_BYTES);
+                log.fetch(slot, ordinal, 1, READ_AHEAD_BYTES);
                 return Ok(Progress::Blocked);
             }
             Place::Resting => {
-                let failure = self.log.read_failure(slot, ordinal);
+                let failure = log.read_failure(slot, ordinal);
                 return Err(RequestError::ReadFailed {
-                    topic: topic.name.to_string(),
+                    topic: topic.info().name.to_string(),
                     error: failure.map(|it| it.error.clone()).unwrap_or_default(),
                 });
             }
         };
         // Damaged and foreign entries have only the time at which they were stored.
-        let stored_ms = || self.log.hints(slot, ordinal).map_or(0, |it| it.publish_ms);
+        let stored_ms = || log.hints(slot, ordinal).map_or(0, |it| it.publish_ms);
         let publish_ms = produced_ms.unwrap_or_else(stored_ms);
         index.record(ordinal, publish_ms);
         if publish_ms >= since_ms {
             return Ok(Progress::Done);
         }
-        scan.next += 1;
+        self.next += 1;
         Ok(Progress::Runnable)
     }
 
-    /// An entry that cannot be read now does not hold up the consumer, since dispatch checks it too.
+    /// An entry that cannot be read now does not hold up the consumer, since dispatch checks it
+    /// too.
     fn check_first_entry(
-        &mut self,
-        scan: &Scan,
-        slot: TopicSlot,
+        &self,
+        format: EntryFormat,
+        topic: &Topic,
+        log: &mut Log,
     ) -> Result<Progress, RequestError> {
-        if let Place::Memory(block, at) = self.log.locate(slot, scan.next)
-            && !(self.options.format.accepts)(block.body(at))
+        if let Place::Memory(block, at) = log.locate(topic.info().slot, self.next)
+            && !(format.accepts)(block.body(at))
         {
             let position = block.meta(at).position;
-            let topic = self.topic_at(scan.topic.0).name.to_string();
+            let topic = topic.info().name.to_string();
             return Err(RequestError::ForeignEntry { topic, position });
         }
-        Ok(match self.log.fetch(slot, scan.next, 1, 0) {
+        Ok(match log.fetch(topic.info().slot, self.next, 1, 0) {
             Fetch::Started | Fetch::AlreadyReading => Progress::Blocked,
             Fetch::NoBuffer | Fetch::NotNeeded => Progress::Done,
         })
@@ -235,7 +284,7 @@ impl Broker {
 
 fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
     match request {
-        Request::Subscribe(asked) => Some(&mut asked.initial),
+        Request::Subscribe(request) => Some(&mut request.initial),
         Request::Seek {
             to: SeekTo::Start(start),
             ..

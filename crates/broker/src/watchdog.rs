@@ -1,29 +1,29 @@
-//! What must never happen is looked for all the same, and counted: a backlog that stands still for no
-//! reason (rule D145), and permits that do not add up (rule D13).
+//! Detects and counts defects: subscriptions that are stuck without a reason, and permits that do
+//! not add up.
 //!
-//! The watchdog has no timer until it suspects something. The shell calls it in turns that it takes
-//! anyway, so an idle engine sleeps, and is looked at when anything wakes it, a request for statistics
-//! too. The simulator never calls it: there a lost wake-up stays lost, and fails the run.
+//! The watchdog sets no timer until it has a suspect. The shard runs it in turns that happen
+//! anyway, so an idle engine sleeps. The simulator never runs it, so that a lost wake-up fails the
+//! run.
 
-use pelton_storage::SubKey;
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::rate_limit::RateLimits;
+use crate::scheduler::Timer;
+use crate::subscription::{Subscription, Subscriptions};
 
-use crate::alarms::Alarm;
-use crate::broker::SubIndex;
-use crate::{Broker, MESSAGES_PER_ENTRY_MAX, Now};
-
-/// From one round to the next, and from a suspicion to the rescue: a grant may be on its way.
+/// The interval between rounds, and between suspicion and rescue, since a grant may be in transit.
 const ROUND_NS: u64 = 1_000_000_000;
-/// Nobody is suspected who was given something within this time.
-const STILL_NS: u64 = 100_000_000;
-/// Subscriptions that one call looks at: a turn stays short however many there are.
-const LOOKED_AT_MAX: usize = 1_024;
+/// A subscription with a delivery this recent is not suspected.
+const IDLE_NS: u64 = 100_000_000;
+/// Subscriptions checked per call, to keep the turn short.
+const BATCH: u32 = 1_024;
 
-/// What went wrong since [`Broker::take_faults`] was last called.
+/// The defects detected since the last [`crate::Broker::take_faults`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Ends of attachments at which permits did not add up; a defect.
+    /// Attachments whose permits did not add up when they ended.
     pub permit_violations: u64,
-    /// Subscriptions that the watchdog had to wake; a defect.
+    /// Subscriptions that the watchdog had to wake.
     pub rescues: u64,
     /// `topic/subscription` of the last of them.
     pub last_rescued: Option<String>,
@@ -31,106 +31,83 @@ pub struct Faults {
 
 #[derive(Debug, Default)]
 pub(crate) struct Watchdog {
-    /// Where the round goes on; 0 between two rounds.
-    next: usize,
+    /// The id at which the round continues; 0 between rounds.
+    next: u32,
     next_round_ns: u64,
     faults: Faults,
 }
 
-/// A subscription that had no reason to stand still, and how far it was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Suspect {
-    index: SubIndex,
-    key: SubKey,
-    delivered_messages: u64,
-}
+impl Watchdog {
+    pub(crate) fn take_faults(&mut self) -> Faults {
+        std::mem::take(&mut self.faults)
+    }
 
-impl Broker {
-    /// Looks at some subscriptions. To be called about ten times a second while the shard is awake,
-    /// before a tick.
-    #[cold]
-    pub fn patrol(&mut self, now: Now) {
-        self.now = now;
-        self.arm_census();
-        let first = self.watchdog.next;
+    pub(crate) fn count_permit_violations(&mut self, count: u64) {
+        self.faults.permit_violations += count;
+    }
+
+    /// Checks the next batch of subscriptions.
+    pub(crate) fn patrol(&mut self, limits: &RateLimits, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let (first, next_round_ns) = (self.next, cx.now.mono_ns + ROUND_NS);
         if first == 0 {
-            if now.mono_ns < self.watchdog.next_round_ns {
+            if cx.now.mono_ns < self.next_round_ns {
                 return;
             }
-            self.watchdog.next_round_ns = now.mono_ns + ROUND_NS;
+            self.next_round_ns = next_round_ns;
         }
-        let end = self.subs.len().min(first + LOOKED_AT_MAX);
-        self.watchdog.next = if end < self.subs.len() { end } else { 0 };
-        for at in first..end {
-            let index = SubIndex(at as u32);
-            if self.subs[at].is_some() {
-                self.look_at_ranges(index);
+        let end = subs.id_bound().min(first + BATCH);
+        self.next = if end < subs.id_bound() { end } else { 0 };
+        for id in (first..end).map(SubId) {
+            if let Some(sub) = subs.get_mut(id) {
+                sub.check_ack_ranges(cx);
+                if let Some(timer) = suspect(sub, limits, cx) {
+                    cx.scheduler.timers.insert(timer, next_round_ns);
+                }
             }
-            if let Some(suspect) = self.suspect(index) {
-                self.alarm_in(ROUND_NS, Alarm::Suspect(suspect));
-            }
         }
     }
 
-    /// `topic/subscription` of one that has entries to send, no pass queued, and no reason.
-    #[must_use]
-    pub fn unexplained(&self) -> Option<String> {
-        let subs = self.topics.iter().flatten().flat_map(|topic| &topic.subs);
-        let index = subs.copied().find(|&index| self.lacks_reason(index))?;
-        Some(self.full_name(index))
-    }
-
-    /// What went wrong since the last call.
-    pub fn take_faults(&mut self) -> Faults {
-        std::mem::take(&mut self.watchdog.faults)
-    }
-
-    fn suspect(&self, index: SubIndex) -> Option<Suspect> {
-        let sub = self.subs[index.0 as usize].as_ref()?;
-        let is_stuck = self.now.mono_ns > sub.moved_ns + STILL_NS
-            && self.lacks_reason(index)
-            && self
-                .topic_at(sub.topic)
-                .policy
-                .unblock_stuck_subscription_enabled;
-        is_stuck.then_some(Suspect {
-            index,
-            key: sub.key,
-            delivered_messages: sub.delivered_messages,
-        })
-    }
-
-    /// Wakes a suspect that has not moved since, with all its consumers.
-    pub(crate) fn rescue(&mut self, suspect: Suspect) {
-        let index = suspect.index;
-        if self.suspect(index) != Some(suspect) {
-            return;
-        }
-        self.watchdog.faults.rescues += 1;
-        self.watchdog.faults.last_rescued = Some(self.full_name(index));
-        for slot in self.sub(index).consumers.clone() {
-            self.offer(index, slot);
+    /// Wakes a suspect and all its consumers, if it has made no progress since `timer` was set.
+    pub(crate) fn rescue(
+        &mut self,
+        timer: Timer,
+        sub: &mut Subscription,
+        limits: &RateLimits,
+        cx: &mut Ctx,
+    ) {
+        if suspect(sub, limits, cx) == Some(timer) {
+            self.faults.rescues += 1;
+            self.faults.last_rescued = Some(full_name(sub));
+            sub.wake_consumers(cx);
         }
     }
 
-    /// An attachment ends. Its debt is less than an entry; and once the last one has gone, all of them
-    /// together were debited what the subscription handed over.
-    pub(crate) fn settle_account(&mut self, index: SubIndex, slot: u32) {
-        let sub = self.subs[index.0 as usize].as_mut().expect("attached");
-        let consumer = self.consumers[slot as usize].as_ref().expect("attached");
-        sub.history.inherit(consumer);
-        let account = &consumer.account;
-        sub.debited_messages += account.delivered();
-        let mut adds_up = account.available() > -i64::from(MESSAGES_PER_ENTRY_MAX);
-        if sub.consumers.is_empty() {
-            adds_up &= sub.debited_messages == sub.delivered_messages;
-            sub.debited_messages = sub.delivered_messages;
-        }
-        self.watchdog.faults.permit_violations += u64::from(!adds_up);
+    /// Returns the name of a subscription that is stuck right now.
+    pub(crate) fn find_stuck(
+        limits: &RateLimits,
+        subs: &Subscriptions,
+        cx: &Ctx,
+    ) -> Option<String> {
+        subs.iter()
+            .find(|sub| is_stuck(sub, limits, cx))
+            .map(full_name)
     }
+}
 
-    fn full_name(&self, index: SubIndex) -> String {
-        let sub = self.sub(index);
-        format!("{}/{}", self.topic_at(sub.topic).name, sub.name)
-    }
+/// True means a lost wake-up, or a reason that is missing from the explanations.
+fn is_stuck(sub: &Subscription, limits: &RateLimits, cx: &Ctx) -> bool {
+    sub.looks_stuck(cx) && limits.reasons(sub, cx.now).is_empty()
+}
+
+/// Returns the timer for the second check, if the subscription is a suspect.
+fn suspect(sub: &Subscription, limits: &RateLimits, cx: &Ctx) -> Option<Timer> {
+    let is_suspect = cx.now.mono_ns > sub.last_sent_ns() + IDLE_NS
+        && is_stuck(sub, limits, cx)
+        && sub.policy().unblock_stuck_subscription_enabled;
+    let (_, messages, _) = sub.delivered();
+    is_suspect.then_some(Timer::Watchdog(sub.info().id, sub.info().key, messages.0))
+}
+
+fn full_name(sub: &Subscription) -> String {
+    format!("{}/{}", sub.info().topic.name, sub.info().name)
 }

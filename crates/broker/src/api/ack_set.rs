@@ -1,16 +1,15 @@
-//! Which messages of an entry are not acked yet (rules D95 to D97).
+//! The unacked messages of a batch.
 //!
-//! On the wire it is a list of 64-bit words: bit i of word w stands for message 64 w + i, 1 means
-//! "not acked". Words that are left out are 0, bits beyond the batch mean nothing.
+//! On the wire this is a list of 64-bit words. Bit i of word w is 1 if message 64w + i is unacked.
+//! Missing words are 0, and bits beyond the batch are ignored.
 
 const WORD_BITS: u32 = u64::BITS;
 
-/// The messages of one entry that are not acked. A batch of up to 64 takes no memory of its own, a
-/// larger one a single allocation.
+/// The unacked messages of one entry. Only batches of more than 64 messages allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AckSet {
     words: Words,
-    /// Bits that are 1.
+    /// The number of set bits.
     left: u32,
 }
 
@@ -21,7 +20,7 @@ enum Words {
 }
 
 impl AckSet {
-    /// Nothing of a batch of `batch` messages is acked.
+    /// Creates the set for a batch in which no message is acked.
     #[must_use]
     pub fn full(batch: u32) -> Self {
         let words = if batch <= WORD_BITS {
@@ -33,7 +32,7 @@ impl AckSet {
         Self { words, left: batch }
     }
 
-    /// What `words` say of a batch of `batch` messages.
+    /// Creates the set from its wire form.
     #[must_use]
     pub fn of(batch: u32, words: &[u64]) -> Self {
         let mut set = Self::full(batch);
@@ -41,33 +40,31 @@ impl AckSet {
         set
     }
 
-    /// Acks what `words` call acked, and nothing else is undone. Gives the messages that were newly
-    /// acked.
+    /// Intersects the set with `words`. Returns the number of newly acked messages.
     pub fn merge(&mut self, words: &[u64]) -> u32 {
         self.keep(|word| words.get(word).copied().unwrap_or(0))
     }
 
-    /// Acks the messages up to and including `index`, as a cumulative ack does. Gives the messages
-    /// that were newly acked.
+    /// Acks the messages up to and including `index`. Returns the number of newly acked messages.
     pub fn ack_through(&mut self, index: u32) -> u32 {
         let acked = index.saturating_add(1);
         self.keep(|word| !mask(acked, word as u32))
     }
 
-    /// Messages that are not acked; 0 means the whole entry is.
+    /// Returns the number of unacked messages.
     #[must_use]
     pub fn left(&self) -> u32 {
         self.left
     }
 
-    /// Whether message `index` is not acked.
+    /// Returns whether message `index` is unacked.
     #[must_use]
     pub fn contains(&self, index: u32) -> bool {
         let word = self.words().get((index / WORD_BITS) as usize);
         word.is_some_and(|word| word >> (index % WORD_BITS) & 1 == 1)
     }
 
-    /// All words of the batch, as a delivery carries them.
+    /// Returns the wire form.
     #[must_use]
     pub fn words(&self) -> &[u64] {
         match &self.words {
@@ -90,7 +87,7 @@ impl AckSet {
     }
 }
 
-/// The bits of word `word` that stand for messages below `batch`.
+/// Returns the bits of word `word` that belong to messages below `batch`.
 fn mask(batch: u32, word: u32) -> u64 {
     let below = batch.saturating_sub(word.saturating_mul(WORD_BITS));
     match below {
@@ -107,9 +104,9 @@ mod tests {
 
     const ALL: u64 = u64::MAX;
 
-    /// T43 and case ACK-SET-WORDS, 1, 2, 4 and 5.
+    /// Case ACK-SET-WORDS.
     #[test]
-    fn t43_words_are_intersected_and_missing_ones_are_acked() {
+    fn words_are_intersected_and_missing_ones_are_acked() {
         let mut set = AckSet::full(130);
         assert_eq!(set.merge(&[ALL]), 66);
         assert_eq!((set.merge(&[ALL - 1, ALL, 0x3]), set.left()), (1, 63));
@@ -136,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn t44_a_cumulative_ack_within_a_batch() {
+    fn a_cumulative_ack_within_a_batch() {
         let mut set = AckSet::of(10, &[0x3f0]);
         assert_eq!(
             (set.left(), set.contains(3), set.contains(4)),
@@ -148,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn t13_what_is_left_goes_out_with_the_next_delivery() {
+    fn words_contain_the_unacked_messages() {
         let mut set = AckSet::full(100);
         for index in 0..2 {
             set.ack_through(index);
@@ -167,7 +164,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_list_of_flags(
+        fn matches_a_list_of_flags(
             batch in prop_oneof![1u32..140, Just(100_000)],
             ops in prop::collection::vec(
                 prop_oneof![

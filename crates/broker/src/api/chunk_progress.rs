@@ -8,8 +8,7 @@
 //! sequence. Each producer has two such records, so that resending a complete message does not
 //! overwrite the progress of the incomplete one behind it.
 
-use crate::Chunk;
-use crate::producers::fnv1a;
+use super::{Chunk, fnv1a};
 
 const SERIAL_BITS: u32 = 10;
 const NAME_BITS: u32 = 20;

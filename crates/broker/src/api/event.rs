@@ -1,7 +1,7 @@
-//! The contract of the core on one page: everything that can start work, everything it can ask for.
+//! The inputs and outputs of the core.
 //!
-//! The shard calls [`crate::Broker::handle`] with an [`Event`] and the time, then takes
-//! [`Effect`]s until there are none. Nothing else crosses but permit counters.
+//! The shard passes each [`Event`] to [`crate::Broker::handle`], then drains the [`Effect`]s.
+//! Permit counters are the only other shared state.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -10,172 +10,170 @@ use pelton_flow::Granter;
 use pelton_metrics::StageTimes;
 use pelton_storage::{Block, DiskDone, DiskOp, Position};
 
-use crate::{Letter, LimitNews, Reply, Request, RequestError};
+use super::{Letter, LimitNews, Reason, Reply, Request, RequestError, Why};
 
-/// The time of one turn: one clock read, handed to everything the turn does.
+/// The time of a turn, read once and used throughout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic nanoseconds: every duration and deadline.
+    /// Monotonic nanoseconds, for durations and deadlines.
     pub mono_ns: u64,
-    /// Unix milliseconds, which may step: publish times, and what is measured against them.
+    /// Unix milliseconds, for publish times and limits based on them. May step in either direction.
     pub wall_ms: u64,
 }
 
-/// A topic open on this shard. Never reused within a run of the engine.
+/// Identifies a topic on this shard. The id of a deleted topic is not reused within a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(pub u32);
 
-/// A producer attached to a topic. `slot` is dense and reused; `serial` tells its lives apart.
+/// Identifies an attached producer. Slots are reused, and `serial` distinguishes their users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerId {
-    /// Dense index, as the shell chose it: its ready bit and port.
+    /// The index of its port and ready bit, assigned by the shard.
     pub slot: u32,
-    /// Rises with every attachment of the shard.
+    /// Increases with every attachment on the shard.
     pub serial: u32,
 }
 
-/// A consumer attached to a subscription: one attachment, named as [`ProducerId`] is.
+/// Identifies an attached consumer, in the same way as [`ProducerId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Serialize)]
 pub struct ConsumerId {
-    /// Dense index, as the shell chose it.
+    /// The index of its port, assigned by the shard.
     pub slot: u32,
-    /// Rises with every attachment of the shard.
+    /// Increases with every attachment on the shard.
     pub serial: u32,
 }
 
-/// Names a request until its [`Effect::Reply`]; chosen by the shell.
+/// Matches a request with its [`Effect::Reply`]. Assigned by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What can start work in the core.
+/// An input to the core.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A control request; answered by one [`Effect::Reply`] with the same id.
+    /// A control request. Produces exactly one [`Effect::Reply`].
     Request {
-        /// Comes back in the reply.
+        /// Returned in the reply.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
     /// One entry from a producer. May be held: see [`Handled`].
     Publish {
-        /// The attachment that publishes.
+        /// The producer.
         producer: ProducerId,
         /// The entry.
         entry: &'a Publish<'a>,
     },
-    /// The consumer is done with this entry.
+    /// Acks an entry.
     Ack {
-        /// Who says so; the entry may be pending elsewhere, the position decides.
+        /// The sender, which need not be the consumer that holds the entry.
         consumer: ConsumerId,
         /// The entry.
         position: Position,
     },
-    /// The consumer is done with consecutive entries of one ledger.
+    /// Acks consecutive entries of one ledger.
     AckRun {
-        /// Who says so.
+        /// The sender.
         consumer: ConsumerId,
         /// The first entry.
         first: Position,
-        /// How many, 1 or more.
+        /// The number of entries, at least 1.
         entries: u32,
     },
-    /// Some messages of an entry are done (rule D95).
+    /// Acks some messages of a batch.
     AckBatch {
-        /// Who says so.
+        /// The sender.
         consumer: ConsumerId,
         /// The entry.
         position: Position,
-        /// 64 messages a word, bit 1: not yet done. Missing words are 0.
+        /// A bit set of the messages that remain unacked. Missing words are 0.
         still: &'a [u64],
     },
-    /// Everything of the subscription before this entry is done, and of it what `still` has not
-    /// (Exclusive and Failover only, rule D97).
+    /// Acks everything up to and including an entry, except for its messages in `still`. Exclusive
+    /// and Failover only.
     AckCumulative {
-        /// Who says so.
+        /// The sender.
         consumer: ConsumerId,
-        /// The last entry meant.
+        /// The last entry.
         position: Position,
-        /// As in [`Event::AckBatch`]; empty: the whole entry.
+        /// As in [`Event::AckBatch`]. Empty to ack the whole entry.
         still: &'a [u64],
     },
-    /// Deliver this entry again; its count rises. An Exclusive or Failover subscription is rewound
-    /// to its first unacked entry instead (rule D66).
+    /// Redelivers an entry and raises its redelivery count. An Exclusive or Failover subscription
+    /// is rewound to its first unacked entry instead.
     Nack {
-        /// Who holds it.
+        /// The consumer that holds the entry.
         consumer: ConsumerId,
         /// The entry.
         position: Position,
-        /// Not before so long from now, in nanoseconds; `None`: as the topic's policy says.
+        /// The redelivery delay, or `None` for the policy's backoff.
         delay_ns: Option<u64>,
     },
-    /// The entry goes back as if it had not been handed over; its count stays (rule D115).
+    /// Redelivers an entry without raising its redelivery count.
     Release {
-        /// Who holds it.
+        /// The consumer that holds the entry.
         consumer: ConsumerId,
         /// The entry.
         position: Position,
     },
-    /// The entry is dead at once: it goes to the dead-letter topic of the topic's policy or, if that
-    /// has none, is acked and counted (rule D117).
+    /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
     Reject {
-        /// Who holds it.
+        /// The consumer that holds the entry.
         consumer: ConsumerId,
         /// The entry.
         position: Position,
     },
-    /// Deliver again everything that the consumer holds; counts rise (rule D108).
+    /// Nacks everything that a consumer holds.
     NackAll {
-        /// Who.
+        /// The consumer.
         consumer: ConsumerId,
     },
-    /// A consumer whose dispatcher was parked has granted permits.
+    /// A parked consumer has granted permits.
     Granted {
-        /// The attachment.
+        /// The consumer.
         consumer: ConsumerId,
     },
-    /// The way to a consumer is full, or has room again (rule D79): meanwhile it gets nothing and
-    /// nobody waits for it.
+    /// A consumer's ring or socket is full, or has room again. Dispatch skips unwritable consumers.
     Writable {
-        /// The attachment.
+        /// The consumer.
         consumer: ConsumerId,
         /// Whether there is room.
         writable: bool,
     },
-    /// The shell carried out a [`DiskOp`].
+    /// A [`DiskOp`] completed.
     Disk(DiskDone),
-    /// The shell carried out a [`MetaOp`].
+    /// A [`MetaOp`] completed.
     Meta(MetaDone),
-    /// The shard that owns a dead-letter topic has answered [`Request::DeadLetter`].
+    /// The shard that owns a dead-letter topic replied to [`Request::DeadLetter`].
     DeadLettered {
-        /// Of the [`Effect::DeadLetter`].
+        /// The token from [`Effect::DeadLetter`].
         token: u64,
-        /// The copy is durable, or why it is not.
+        /// `Ok` if the copy is durable.
         stored: Result<(), String>,
     },
-    /// Another shard answers, or asks, about a limit that spans shards: [`Effect::Limit`].
+    /// Another shard's [`Effect::Limit`] arrived.
     Limit {
-        /// Which.
+        /// The target shard.
         from: u32,
-        /// What it says.
+        /// The message.
         news: LimitNews,
     },
-    /// End of a turn: due deadlines, one dispatch pass per dispatcher, commit, trim.
+    /// Ends a turn: fires timers, dispatches, trims and commits.
     Tick,
 }
 
-/// Whether the core took an event.
+/// Whether the core accepted an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a held publish stays with its producer"]
 pub enum Handled {
-    /// Done; the event's memory is free.
+    /// The event was consumed, and its memory can be reused.
     Taken,
-    /// There is no room for this publish now: keep it, and everything behind it from the same
-    /// producer, and offer it again in a later turn.
+    /// There is no room for this publish. Retry it in a later turn, before any later entry of the
+    /// same producer.
     Held,
 }
 
-/// One entry as a producer gives it.
+/// An entry to publish.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Publish<'a> {
     /// The framed messages.
@@ -184,40 +182,39 @@ pub struct Publish<'a> {
     pub messages: u32,
     /// Hash of the entry's key, 0 without one.
     pub key_hash: u32,
-    /// The producer's own number for this entry; rises by one.
+    /// The producer's counter for receipts, incremented for each entry.
     pub sequence: u64,
-    /// Its numbers among all that producers of this name publish, if it has some.
+    /// The sequence ids for deduplication, if any.
     pub numbered: Option<Numbered>,
-    /// When the producer handed it over, monotonic nanoseconds.
+    /// When the producer submitted it, in monotonic nanoseconds.
     pub arrived_ns: u64,
-    /// Not to be handed over before this Unix millisecond (Shared and KeyShared, rule D122); 0: at
-    /// once.
+    /// The earliest delivery time in Unix milliseconds, or 0. Applies to Shared and KeyShared.
     pub deliver_at_ms: u64,
-    /// Not to be handed over from this Unix millisecond on (rule D130); 0: no end.
+    /// The delivery deadline in Unix milliseconds, or 0 for none.
     pub deadline_ms: u64,
-    /// Which part of a message it is, if that came in several.
+    /// Set if the entry is a chunk of a larger message.
     pub chunk: Option<Chunk>,
 }
 
-/// One of the entries that a message too large for one was cut into. On a Shared subscription all of
-/// them go to one consumer (rule D139).
+/// One part of a message that is too large for one entry. A Shared subscription delivers all parts
+/// to the same consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Names the message: the same for all its chunks, and for those of no other.
+    /// Uniquely identifies the message.
     pub message: u64,
-    /// From 0.
+    /// The zero-based index of this chunk.
     pub id: u32,
-    /// Chunks of the message.
+    /// The number of chunks in the message.
     pub count: NonZeroU32,
 }
 
-/// Sequences of an entry, which count for all producers of one name if the topic's policy says so
-/// (rule D141): an entry whose first one is not higher than the highest so far is not stored.
+/// The sequence ids of an entry, scoped to the producer name. With deduplication, an entry is
+/// stored only if `first` exceeds the highest stored id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbered {
-    /// Of its first message.
+    /// The id of the first message.
     pub first: u64,
-    /// Of its last message, `first` or higher.
+    /// The id of the last message, at least `first`.
     pub last: u64,
     /// One past the highest [`Publish::sequence`] whose failure the application had seen when it
     /// sent this entry; 0 if it had seen none.
@@ -240,96 +237,95 @@ impl Numbered {
     }
 }
 
-/// Most messages in one entry (rule D2).
+/// The maximum number of messages in an entry.
 pub const MESSAGES_PER_ENTRY_MAX: u32 = 100_000;
 
-/// What the core asks of the shell.
+/// An action for the shard to execute.
 #[derive(Debug)]
 pub enum Effect {
-    /// Give this run to the consumer's ring or handler. It counts as delivered.
+    /// Passes a run to the consumer's ring or handler. It already counts as delivered.
     HandOver {
-        /// To whom.
+        /// The recipient.
         consumer: ConsumerId,
-        /// What.
+        /// The entries.
         run: Run,
     },
-    /// A seek has ended this attachment, which goes on as a new one: it holds nothing and was granted
-    /// nothing. What was handed over before it is gone, acks that name the old one change nothing.
+    /// A seek replaced this attachment with one that has no permits or unacked messages. Earlier
+    /// deliveries are void, and acks with the old id are ignored.
     Reset {
-        /// The attachment that ended.
+        /// The old id.
         consumer: ConsumerId,
-        /// The new one, in the same port.
+        /// The new id, with the same port.
         becomes: ConsumerId,
         /// The consumer's side of its permits.
         granter: Granter,
     },
-    /// The topic is terminated and the consumer's subscription has no backlog: nothing more will come,
-    /// unless it seeks. Once for each attachment.
+    /// The topic is terminated and the subscription has no backlog. Sent once per attachment.
     EndOfTopic {
-        /// Whom to tell.
+        /// The recipient.
         consumer: ConsumerId,
     },
-    /// Dispatch has stopped at an entry that [`crate::EntryFormat::accepts`] rejects. This holds until
-    /// the next hand-over or seek, and may be repeated.
+    /// Dispatch has stopped at an entry that [`crate::EntryFormat::accepts`] rejects. This holds
+    /// until the next delivery or seek, and may be repeated.
     ForeignEntry {
-        /// Port slot of the consumer to tell.
+        /// The recipient's port slot.
         slot: u32,
         /// The entry.
         position: Position,
     },
     /// The topic of this producer was terminated: its publishes are refused.
     Terminated {
-        /// Whom to tell.
+        /// The recipient.
         producer: ProducerId,
     },
-    /// Another producer has taken the topic for itself: publishes of this one are refused. It is to be
-    /// closed as usual.
+    /// Another producer took exclusive access, so this one's publishes are refused. It must still
+    /// be closed.
     Fenced {
-        /// Whom to tell.
+        /// The recipient.
         producer: ProducerId,
     },
-    /// Answers for consecutive sequences of one producer, in order.
+    /// Receipts for consecutive publishes of one producer, in order.
     Receipts(Receipts),
-    /// Answers one [`Event::Request`].
+    /// The reply to an [`Event::Request`].
     Reply {
-        /// Of the request.
+        /// The request's id.
         id: RequestId,
-        /// The answer.
+        /// The result.
         reply: Result<Reply, RequestError>,
     },
-    /// Carry this out and answer with [`Event::Disk`].
+    /// Execute this and report with [`Event::Disk`].
     Disk(DiskOp),
-    /// Carry this out, after all earlier ones, and answer with [`Event::Meta`].
+    /// Execute this after all earlier ones, and report with [`Event::Meta`].
     Meta(MetaOp),
-    /// Ask the shard that owns the letter's topic for [`Request::DeadLetter`], and answer with
-    /// [`Event::DeadLettered`]. An answer that never comes leaves the entry unacked.
+    /// Send [`Request::DeadLetter`] to the shard that owns the letter's topic, and report with
+    /// [`Event::DeadLettered`]. The entry stays unacked until then.
     DeadLetter {
-        /// Comes back in the answer.
+        /// Returned with the result.
         token: u64,
-        /// What to append.
+        /// The copy to append.
         letter: Box<Letter>,
     },
-    /// Hand this to another shard, as [`Event::Limit`], in order.
+    /// Deliver this to another shard as [`Event::Limit`], in order.
     Limit {
-        /// Which.
+        /// The target shard.
         to: u32,
-        /// What to say.
+        /// The message.
         news: LimitNews,
     },
-    /// Failover: this consumer is the active one from now on, or is not (rule D75).
+    /// A Failover consumer became active or inactive.
     Active {
-        /// Whom to tell.
+        /// The recipient.
         consumer: ConsumerId,
-        /// Whether it is.
+        /// The new state.
         active: bool,
     },
-    /// Whether publishes to the log are taken changed; for every durable producer of the shard.
+    /// The log's state changed. Affects all producers of durable topics on the shard.
     LogState(LogState),
-    /// An entry of the sample was acked: record where its time went (rule D153).
+    /// The latency breakdown of a sampled entry that was acked.
     Stages {
-        /// Adds up to the time from its arrival until now.
+        /// The time in each stage, adding up to the total latency.
         spent_ns: StageTimes,
-        /// How many it stands for, 1 or more.
+        /// The sample's weight, at least 1.
         samples: u32,
     },
 }
@@ -337,45 +333,43 @@ pub enum Effect {
 /// Consecutive entries of one block for one consumer.
 #[derive(Debug)]
 pub struct Run {
-    /// Holds the entries; shared, frozen.
+    /// The immutable block that contains the entries.
     pub block: Arc<Block>,
-    /// First slot of the block.
+    /// The slot of the first entry in the block.
     pub first_slot: u32,
-    /// Slots, 1 or more.
+    /// The number of entries, at least 1.
     pub count: u32,
-    /// Messages in them all: what the permits were debited with.
+    /// The number of messages, which was debited from the permits.
     pub messages: u32,
-    /// How often these entries were asked to be delivered again.
+    /// The redelivery count of every entry in the run.
     pub redeliveries: u32,
-    /// Of a partly acked entry, which is a run of its own: the messages that are not acked, as in
-    /// [`Event::AckBatch`].
+    /// The unacked messages, as in [`Event::AckBatch`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
 }
 
 /// Outcome of `count` sequences from `first_sequence` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipts {
-    /// Whose.
+    /// The producer.
     pub producer: ProducerId,
-    /// First sequence answered.
+    /// The first sequence covered.
     pub first_sequence: u64,
-    /// Sequences answered, 1 or more.
+    /// The number of sequences, at least 1.
     pub count: u32,
-    /// The same for all.
+    /// Their common outcome.
     pub outcome: Outcome,
 }
 
-/// How an append ended.
+/// The outcome of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Stored with the topic's durability; entries are consecutive from this position on.
     Stored(Position),
-    /// The topic stores nothing: each entry went to whoever could take it (rule D138).
+    /// The topic is non-persistent. Each entry is delivered to the consumers that are ready.
     Unstored,
-    /// Not stored again: the topic has this sequence of the producer's name, or a higher one, as
-    /// durable as it promises (rule D141).
+    /// A duplicate: this sequence id or a higher one is already stored with the topic's durability.
     Duplicate,
-    /// Not stored, for sure.
+    /// Definitely not stored.
     Refused(Refusal),
     /// The log failed before the outcome was known: it may or may not be there after a reopen.
     Unknown,
@@ -386,42 +380,43 @@ pub enum Outcome {
 pub enum Refusal {
     /// The disk is full.
     DiskFull,
-    /// The log can make no segment, though not for want of space. Said by the shell, which knows why;
-    /// the core says `DiskFull`.
+    /// The log cannot create a segment, for a reason other than space. The core reports `DiskFull`,
+    /// and the shard substitutes this.
     NoSegment,
     /// The log is poisoned by an earlier failure.
     Poisoned,
-    /// The entry is larger than the engine takes, or its message count is out of range.
+    /// The entry is too large, or its message count is out of range.
     Invalid,
-    /// The entry has neither messages nor a body: the shell's placeholder for one it could not decode.
+    /// The entry has neither messages nor a body: the shard's placeholder for one it could not
+    /// decode.
     Malformed,
     /// The producer is not attached any more, or an earlier refusal stopped it.
     Closed,
     /// The topic was terminated.
     Terminated,
-    /// Another producer has taken the topic for itself.
+    /// Another producer took exclusive access.
     Fenced,
-    /// It is to be delivered later than the topic's policy allows (rule D123).
+    /// The delivery delay exceeds the policy's maximum.
     DelayTooLong,
-    /// The topic's backlog is as large as its policy allows (rule D128).
+    /// The backlog quota is exceeded.
     BacklogQuota,
 }
 
-/// Whether the log takes publishes.
+/// Whether the log accepts publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogState {
-    /// As usual.
+    /// Publishes are accepted.
     Open,
-    /// Publishes are refused until acks free a segment or space is made.
+    /// Publishes are refused until acks free a segment or disk space is freed.
     DiskFull,
-    /// A write or sync failed; nothing more is taken until the engine is opened again.
+    /// A write or sync failed. Publishes are refused until the engine is reopened.
     Poisoned(String),
 }
 
 /// Writes of one metadata transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaOp {
-    /// Comes back in [`MetaDone`].
+    /// Returned in [`MetaDone`].
     pub token: u64,
     /// Key and value; `None` deletes.
     pub writes: Vec<(String, Option<Vec<u8>>)>,
@@ -430,8 +425,46 @@ pub struct MetaOp {
 /// Outcome of a [`MetaOp`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaDone {
-    /// Of the operation.
+    /// The operation's token.
     pub token: u64,
-    /// The store's own words on failure.
+    /// The store's error message on failure.
     pub result: Result<(), String>,
+}
+
+impl Now {
+    pub(crate) fn us_since(self, mono_ns: u64) -> u64 {
+        self.mono_ns.saturating_sub(mono_ns) / 1_000
+    }
+
+    pub(crate) fn ms_until(self, mono_ns: u64) -> u64 {
+        mono_ns.saturating_sub(self.mono_ns).div_ceil(1_000_000)
+    }
+
+    /// Converts a monotonic instant to Unix milliseconds, using the current offset between the
+    /// clocks.
+    pub(crate) fn wall_ms_at(self, mono_ns: u64) -> u64 {
+        match mono_ns.checked_sub(self.mono_ns) {
+            Some(ahead_ns) => self.wall_ms.saturating_add(ahead_ns.div_ceil(1_000_000)),
+            None => self
+                .wall_ms
+                .saturating_sub((self.mono_ns - mono_ns + 500_000) / 1_000_000),
+        }
+    }
+
+    /// Like [`Now::wall_ms_at`], but maps 0 ("never") to 0.
+    pub(crate) fn unix_ms(self, mono_ns: u64) -> u64 {
+        match mono_ns {
+            0 => 0,
+            _ => self.wall_ms_at(mono_ns),
+        }
+    }
+
+    /// Returns a reason that has applied since `mono_ns`.
+    pub(crate) fn reason(self, mono_ns: u64, why: Why) -> Reason {
+        Reason {
+            since_unix_ms: self.wall_ms_at(mono_ns),
+            consumer: None,
+            why,
+        }
+    }
 }

@@ -1,23 +1,24 @@
-//! What a topic or subscription may be called.
+//! Validates and hashes names.
 
-use crate::RequestError;
+use super::RequestError;
 
-/// Longest name in bytes: it is a metadata key and a label in metrics.
+/// Names are limited because they are used as metadata keys and metric labels.
 pub(crate) const NAME_BYTES_MAX: usize = 512;
 
-/// Checks a topic or subscription name: 1 to 512 bytes, no control characters, no blanks around it.
+/// Checks a topic or subscription name: 1 to 512 bytes, without control characters or surrounding
+/// whitespace.
 ///
 /// # Errors
-/// [`RequestError::InvalidName`], which says what is wrong.
+/// [`RequestError::InvalidName`].
 pub fn check_name(what: &'static str, name: &str) -> Result<(), RequestError> {
     let why = if name.is_empty() {
         "is empty: use 1 to 512 bytes"
     } else if name.len() > NAME_BYTES_MAX {
         "is too long: use 1 to 512 bytes"
     } else if name.chars().any(char::is_control) {
-        "holds a control character: use printable characters"
+        "contains a control character: use printable characters"
     } else if name.trim() != name {
-        "starts or ends with a blank: remove it"
+        "starts or ends with whitespace: remove it"
     } else {
         return Ok(());
     };
@@ -28,12 +29,24 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), RequestError> {
     })
 }
 
+/// Returns the number that identifies a producer in the log: the 64-bit FNV-1a hash of its name.
+#[must_use]
+pub fn producer_number(name: &str) -> u64 {
+    fnv1a(name.as_bytes())
+}
+
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::check_name;
 
     #[test]
-    fn names_of_pulsar_are_fine_and_odd_ones_are_not() {
+    fn accepts_pulsar_names_and_rejects_invalid_ones() {
         for good in [
             "a",
             "persistent://public/default/orders",

@@ -1,184 +1,187 @@
-//! What the subscriptions of a topic go by: limits and habits, with the names operators know.
+//! Topic policies, named after the corresponding Pulsar settings.
 
 use pelton_flow::DispatchRate;
 use serde::{Deserialize, Serialize};
 
-/// No wait is longer than a year: nanoseconds do not overflow.
+/// Delays are limited to a year, so that nanoseconds do not overflow.
 const WAIT_MS_MAX: u64 = 365 * 86_400_000;
 
-/// Policy of a topic. It can change at any time and takes effect with the next event.
-///
-/// Defaults are those of section 22 of the dispatch specification, but twice as much is read ahead.
+/// The policy of a topic. It can be changed at any time and takes effect immediately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Policy {
-    /// Messages one consumer may hold unacked (Shared, KeyShared); 0: any number.
+    /// Messages one consumer may hold unacked (Shared, KeyShared); 0 means unlimited.
     pub max_unacked_messages_per_consumer: u64,
-    /// Messages all consumers of a subscription may hold unacked; 0: any number.
+    /// Messages all consumers of a subscription may hold unacked; 0 means unlimited.
     pub max_unacked_messages_per_subscription: u64,
-    /// A consumer or subscription at its cap goes on once this part of the cap is left.
+    /// A blocked consumer or subscription resumes when its unacked messages fall to this fraction
+    /// of the cap.
     pub max_unacked_messages_unblock_ratio: f64,
-    /// Consumers that one subscription may have; 0: any number. Those who are attached stay.
+    /// The maximum number of consumers per subscription; 0 means unlimited. Lowering it closes
+    /// none.
     pub max_consumers_per_subscription: u32,
-    /// With so many holes between its acks a subscription is given nothing new until one is filled;
-    /// 0: any number. A batch that is acked in part is one. Compared about once a second; no ack is ever
-    /// lost (rule D101).
+    /// A subscription with this many ack holes receives no new entries until one is filled; 0 means
+    /// unlimited. A partially acked batch counts as a hole. Checked about once a second. Acks are
+    /// never dropped.
     pub managed_ledger_max_unacked_ranges_to_persist: u64,
-    /// Whether the engine acks a damaged entry; else it stays in the backlog (rule D6).
+    /// Whether the engine acks damaged entries. Otherwise they stay in the backlog.
     pub auto_skip_non_recoverable_data: bool,
-    /// Whether a subscription that stands still for no reason is woken and counted (rule D145).
+    /// Whether the watchdog wakes and counts subscriptions that are stuck without a reason.
     pub unblock_stuck_subscription_enabled: bool,
-    /// No subscription is given anything, nor one that is made meanwhile; publishes and acks go on.
+    /// Pauses dispatch for all current and future subscriptions. Publishes and acks continue.
     pub dispatch_paused: bool,
-    /// How fast all subscriptions together are given entries.
+    /// The rate limit for all subscriptions together.
     pub dispatch_rate: DispatchRate,
-    /// How fast each subscription is that has no rate of its own.
+    /// The rate limit for each subscription that has none of its own.
     pub subscription_dispatch_rate: DispatchRate,
-    /// Whether rate limits hold for a subscription that has caught up: one whose backlog is not above
-    /// `managed_ledger_cursor_backlogged_threshold` (rule D47). If not, it asks for no tokens; one that
-    /// waits for some notices with the next one.
+    /// Whether rate limits apply to subscriptions whose backlog is at most
+    /// `managed_ledger_cursor_backlogged_threshold`. One that is already throttled notices its
+    /// exemption with the next token.
     pub dispatch_throttling_on_non_backlog_consumer_enabled: bool,
-    /// Entries of backlog up to which a subscription has caught up.
+    /// The backlog, in entries, up to which a subscription counts as caught up.
     pub managed_ledger_cursor_backlogged_threshold: u64,
-    /// Whether rate limits count an entry as one message, however many it has.
+    /// Whether rate limits count a batch as one message.
     pub dispatch_throttling_on_batch_message_enabled: bool,
     /// Entries a consumer gets before the next one's turn.
     pub dispatcher_max_round_robin_batch_size: u32,
-    /// Entries that a subscription is given in one pass, before others have theirs; 1 or more.
+    /// The maximum entries per dispatch pass, at least 1.
     pub dispatcher_max_read_batch_size: u32,
-    /// Stored bytes with which a pass ends; 1 or more.
+    /// The stored bytes at which a dispatch pass ends, at least 1.
     pub dispatcher_max_read_size_bytes: u64,
-    /// Bytes of a backlog on disk that are read at a time while consumers want more than one pass.
+    /// The bytes to read ahead while consumers have permits for more than one pass.
     pub dispatcher_read_ahead_bytes: u64,
-    /// How long a subscription that is not durable waits after a seek for its consumer to come back.
+    /// How long a non-durable subscription waits for its consumer to reconnect after a seek.
     pub non_durable_seek_grace_ms: u64,
-    /// Whether deliveries say how often they were asked for again; else they say 0. Backoff and dead
-    /// letters of the engine go by the count either way.
+    /// Whether deliveries report their redelivery count, rather than 0. Backoff and dead-lettering
+    /// use the count either way.
     pub subscription_redelivery_tracker_enabled: bool,
-    /// Whether the messages of a batch can be acked one by one (rule D96).
+    /// Whether the messages of a batch can be acked one by one.
     pub acknowledgment_at_batch_index_level_enabled: bool,
     /// How long a nacked entry waits.
     pub redelivery_backoff: Backoff,
-    /// Whether a time to deliver at is heeded (Shared, KeyShared); else entries go at once.
+    /// Whether Shared and KeyShared subscriptions honor delivery times.
     pub delayed_delivery_enabled: bool,
-    /// How far in the future a time to deliver at may be; 0: any. A publish beyond it is refused.
+    /// The maximum delivery delay; 0 means unlimited. Publishes beyond it are refused.
     pub delayed_delivery_max_delay_in_millis: u64,
-    /// Entries that may wait for their time; while so many do, unread ones stay where they are.
+    /// The capacity of the delayed index. While it is full, reading stops at the next delayed
+    /// entry.
     pub delayed_delivery_max_entries_per_subscription: u64,
-    /// Whether an entry is stored once only, by its producer's name and sequence (rule D141). What
-    /// came while it was off is not known.
+    /// Whether to deduplicate by producer name and sequence id. Entries published while this was
+    /// off are not tracked.
     pub deduplication_enabled: bool,
-    /// Messages are acked so long after they were published, handed over or not; 0: never.
+    /// The age at which messages are removed, even if delivered; 0 means never.
     #[serde(rename = "messageTTL")]
     pub message_ttl_seconds: u64,
-    /// Messages that nobody was given so long after they were published are given to nobody; 0: no
-    /// such deadline. The earlier one counts if they have one of their own (rule D130).
+    /// The age after which messages are no longer delivered; 0 means never. If a message has its
+    /// own deadline, the earlier one applies.
     pub max_delivery_lag_millis: u64,
-    /// What becomes of messages whose deadline has passed.
+    /// The action for messages past their deadline.
     pub deadline_action: DeadlineAction,
-    /// How long entries are kept that every subscription has acked.
+    /// The retention of entries that every subscription has acked.
     pub retention: Retention,
-    /// How much may wait to be acked, and what happens to more.
+    /// The backlog limits and the action on reaching them.
     pub backlog_quota: BacklogQuota,
-    /// Where messages go that cannot be handled; none: nowhere.
+    /// The dead-letter policy, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
-    /// KeyShared: whether keys are shared out by consistent hashing, else by halving ranges.
+    /// KeyShared: whether keys are assigned by consistent hashing, rather than by splitting ranges.
     pub subscription_key_shared_use_consistent_hashing: bool,
     /// Points of each consumer on the hash ring.
     pub subscription_key_shared_consistent_hashing_replica_points: u32,
-    /// KeyShared: entries put aside, per consumer, before unread ones have to wait; 0: no such limit.
+    /// KeyShared: the entries per consumer that may wait in replay before reading stops; 0 disables
+    /// this limit.
     pub key_shared_look_ahead_msg_in_replay_threshold_per_consumer: u64,
-    /// The same for the subscription.
+    /// KeyShared: the same limit for the whole subscription.
     pub key_shared_look_ahead_msg_in_replay_threshold_per_subscription: u64,
-    /// Failover: a new active consumer waits so long for what the old one holds.
+    /// Failover: how long a new active consumer waits for the previous one's acks.
     pub active_consumer_failover_delay_time_millis: u64,
-    /// Failover on partitions: no consumer came or went for so long before an equal one takes over.
+    /// Failover on partitions: how long membership must be stable before a consumer of equal
+    /// priority takes over.
     pub failover_rebalance_quiet_millis: u64,
 }
 
-/// Delay of an entry that is nacked for the n-th time (rule D112).
+/// Exponential backoff for nacked entries.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Backoff {
-    /// After the first nack; 0: none at all.
+    /// The delay after the first nack; 0 disables the backoff.
     #[serde(rename = "initialMillis", alias = "initialMs")]
     pub initial_ms: u64,
-    /// Each nack waits so many times longer.
+    /// The factor applied for each further nack.
     pub multiplier: f64,
-    /// The longest wait.
+    /// The maximum delay.
     #[serde(rename = "maxMillis", alias = "maxMs")]
     pub max_ms: u64,
 }
 
-/// What becomes of an entry that nobody was given before its deadline (rule D131).
+/// The action for an entry that was not delivered before its deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DeadlineAction {
-    /// It is acked and counted.
+    /// Discard and count it.
     #[default]
     Drop,
-    /// It goes to the dead-letter topic, if the policy has one.
+    /// Send it to the dead-letter topic, if there is one.
     DeadLetter,
 }
 
-/// How long entries are kept that every durable subscription has acked, for readers, seeks and
-/// subscriptions to come (rule D127). They go once they are too old, or the topic is too large.
+/// Retains entries that every durable subscription has acked, for readers, seeks and future
+/// subscriptions. They are removed once either limit is exceeded.
 ///
-/// What is in memory alone is kept as long as that memory is not wanted for new entries.
+/// In-memory topics retain entries only until the memory is needed for new ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Retention {
-    /// Minutes since they were published; 0: not kept at all, -1: however old they are.
+    /// The maximum age; 0 disables retention and -1 means unlimited.
     pub retention_time_in_minutes: i64,
-    /// MiB of properties and bodies of all entries of the topic, those that are not acked as well; 0:
-    /// not kept at all, -1: however many.
+    /// The maximum size in MiB of all the topic's properties and bodies, including the backlog; 0
+    /// disables retention and -1 means unlimited.
     #[serde(rename = "retentionSizeInMB")]
     pub retention_size_in_mb: i64,
 }
 
-/// How large the backlog of a topic may become: that of its slowest durable subscription (rules D128
-/// and D129).
+/// Limits the backlog of a topic's slowest durable subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct BacklogQuota {
-    /// Bytes of properties and bodies from the first entry on that is not acked; -1: any number. An
-    /// entry is taken while they are fewer.
+    /// Bytes of properties and bodies from the first unacked entry on; -1 means unlimited. An entry
+    /// is accepted while the backlog is below this.
     pub limit_size: i64,
-    /// Seconds since the first entry that is not acked was published; -1: any number.
+    /// The age in seconds of the first unacked entry; -1 means unlimited.
     pub limit_time: i64,
-    /// What happens to more.
+    /// The action on reaching a limit.
     pub policy: BacklogPolicy,
 }
 
-/// What happens when a backlog is as large as it may be.
+/// The action on reaching a backlog quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BacklogPolicy {
-    /// No entry is taken until there is room: producers wait. New ones are refused meanwhile.
+    /// Producers wait until there is room, and new producers are refused.
     #[default]
     ProducerRequestHold,
     /// Entries and new producers are refused until there is room.
     ProducerException,
-    /// The oldest entries of the slowest subscriptions are acked, handed over or not.
+    /// The oldest entries of the slowest subscriptions are acked, delivered or not.
     ConsumerBacklogEviction,
 }
 
-/// When an entry is dead, and where its copy goes (rules D116 to D118). The counts decide for Shared
-/// and KeyShared subscriptions; a rejected entry is dead on any.
+/// When and where to dead-letter entries. The counts apply to Shared and KeyShared subscriptions;
+/// rejected entries are dead-lettered on all types.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeadLetter {
-    /// Dead when redelivery is asked for and its count is this already; 0: never.
+    /// Dead-letters an entry that is nacked with this redelivery count; 0 means never.
     pub max_redeliver_count: u32,
-    /// Dead when it comes back for any reason after so many hand-overs: what kills its consumers
-    /// ends too. Counted while this is not 0; 0: never.
+    /// Dead-letters an entry that returns for any reason after this many deliveries, which also
+    /// catches messages that crash their consumers. With 0, deliveries are not counted.
     pub max_deliveries: u32,
-    /// Name of the topic, which gets the durability of the entry's own; none:
-    /// `<topic without -partition-N>-<subscription>-DLQ`.
+    /// The dead-letter topic, by default `<topic without -partition-N>-<subscription>-DLQ`. It is
+    /// created with the source topic's durability.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Made with the topic, at its first entry, so that nothing is lost before somebody reads it.
+    /// A subscription created on that topic at the earliest position, so that dead letters are
+    /// retained.
     pub initial_subscription: String,
 }
 
@@ -222,7 +225,8 @@ impl Default for Policy {
             dispatcher_max_round_robin_batch_size: 20,
             dispatcher_max_read_batch_size: 100,
             dispatcher_max_read_size_bytes: 5 << 20,
-            // Eight reads of 256 KiB keep a device busy: O_DIRECT reads reach their bandwidth at four.
+            // Eight reads of 256 KiB keep a device busy: O_DIRECT reads reach their bandwidth at
+            // four.
             dispatcher_read_ahead_bytes: 2 << 20,
             non_durable_seek_grace_ms: 10_000,
             subscription_redelivery_tracker_enabled: true,
@@ -259,10 +263,10 @@ impl Default for Backoff {
 }
 
 impl Policy {
-    /// Whether it can be gone by.
+    /// Validates the policy.
     ///
     /// # Errors
-    /// Which part cannot, and what would be valid.
+    /// Names the invalid setting and its valid range.
     pub fn check(&self) -> Result<(), &'static str> {
         let Retention {
             retention_time_in_minutes: minutes,
@@ -270,29 +274,33 @@ impl Policy {
         } = self.retention;
         if minutes < -1 || mb < -1 || (minutes == 0) != (mb == 0) {
             return Err(
-                "retention: time and size are both 0 (nothing is kept), or each is a limit above 0 or -1 (none)",
+                "retention: time and size must both be 0 (disabled), or each be positive or -1 (unlimited)",
             );
         }
         let quota = &self.backlog_quota;
         if quota.limit_size < -1 || quota.limit_time < -1 {
-            return Err("backlogQuota: a limit is 0 or more, or -1 (none)");
+            return Err("backlogQuota: limits must be at least 0, or -1 (unlimited)");
         }
         if !(0.0..=1.0).contains(&self.max_unacked_messages_unblock_ratio) {
-            return Err("maxUnackedMessagesUnblockRatio: it is from 0 to 1");
+            return Err("maxUnackedMessagesUnblockRatio: must be from 0 to 1");
         }
         if self.subscription_key_shared_consistent_hashing_replica_points > 10_000 {
             return Err("subscriptionKeySharedConsistentHashingReplicaPoints: at most 10000");
         }
         let backoff = &self.redelivery_backoff;
         if !(1.0..f64::INFINITY).contains(&backoff.multiplier) || backoff.max_ms > WAIT_MS_MAX {
-            return Err("redeliveryBackoff: multiplier is 1 or more, maxMillis a year at most");
+            return Err(
+                "redeliveryBackoff: multiplier must be at least 1, and maxMillis at most a year",
+            );
         }
         let takeover_ms = self.active_consumer_failover_delay_time_millis;
         if takeover_ms.max(self.failover_rebalance_quiet_millis) > WAIT_MS_MAX {
-            return Err("the waits of Failover are a year at most");
+            return Err("Failover delays must be at most a year");
         }
         if self.dispatcher_max_read_batch_size == 0 || self.dispatcher_max_read_size_bytes == 0 {
-            return Err("dispatcherMaxReadBatchSize and dispatcherMaxReadSizeBytes are 1 or more");
+            return Err(
+                "dispatcherMaxReadBatchSize and dispatcherMaxReadSizeBytes must be at least 1",
+            );
         }
         self.dispatch_rate.check()?;
         self.subscription_dispatch_rate.check()
@@ -300,17 +308,17 @@ impl Policy {
 }
 
 impl Retention {
-    /// Entries that are acked are kept for a while.
+    /// Returns whether retention is enabled.
     pub(crate) fn keeps(&self) -> bool {
         self.retention_time_in_minutes != 0
     }
 
-    /// An entry published before this Unix millisecond is too old.
+    /// Returns the earliest publish time that is retained.
     pub(crate) fn oldest_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.age_max_ms())
     }
 
-    /// Milliseconds; `u64::MAX`: any age.
+    /// Returns `u64::MAX` if unlimited.
     pub(crate) fn age_max_ms(&self) -> u64 {
         let minutes = u64::try_from(self.retention_time_in_minutes);
         minutes.map_or(u64::MAX, |minutes| minutes.saturating_mul(60_000))
@@ -331,7 +339,7 @@ impl BacklogQuota {
         u64::try_from(self.limit_size).unwrap_or(u64::MAX)
     }
 
-    /// Milliseconds; `u64::MAX`: any age.
+    /// Returns `u64::MAX` if unlimited.
     pub(crate) fn age_max_ms(&self) -> u64 {
         let seconds = u64::try_from(self.limit_time);
         seconds.map_or(u64::MAX, |seconds| seconds.saturating_mul(1_000))
@@ -339,7 +347,7 @@ impl BacklogQuota {
 }
 
 impl Backoff {
-    /// The wait after the nack that made the count `count`, 1 or more; nanoseconds.
+    /// Returns the delay in nanoseconds after the `count`-th nack, counting from 1.
     #[must_use]
     pub fn delay_ns(&self, count: u32) -> u64 {
         if self.initial_ms == 0 {
@@ -359,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_backoff_doubles_up_to_its_longest() {
+    fn backoff_doubles_up_to_the_maximum() {
         let backoff = Backoff {
             initial_ms: 100,
             multiplier: 2.0,
@@ -371,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_of_an_older_version_has_defaults_for_what_it_lacks() {
+    fn missing_fields_get_defaults() {
         let read: Policy = serde_json::from_str("{\"maxUnackedMessagesPerConsumer\":7}").unwrap();
         let expected = Policy {
             max_unacked_messages_per_consumer: 7,

@@ -4,7 +4,7 @@
 //! u32 length of the name | name | u32 length of the value | value        for each, little endian
 //! ```
 
-/// Adds a property behind those that are there.
+/// Appends a property.
 pub fn push_property(to: &mut Vec<u8>, name: &str, value: &str) {
     for text in [name, value] {
         let length = u32::try_from(text.len()).expect("a property is shorter than 4 GiB");
@@ -13,21 +13,21 @@ pub fn push_property(to: &mut Vec<u8>, name: &str, value: &str) {
     }
 }
 
-/// The properties of an entry, in their order; a name may come more than once. Any bytes are safe to
-/// give: it ends early where they stop making sense.
+/// Iterates over an entry's properties in order. Names may repeat. Iteration stops at malformed
+/// input.
 #[derive(Clone, Debug)]
 pub struct Properties<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Properties<'a> {
-    /// Reads what [`push_property`] wrote.
+    /// Parses the output of [`push_property`].
     #[must_use]
     pub fn of(bytes: &'a [u8]) -> Properties<'a> {
         Properties { rest: bytes }
     }
 
-    /// The value of the last property of this name: what was added last holds.
+    /// Returns the value of the last property with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&'a str> {
         let named = self.clone().filter(|(found, _)| *found == name);
@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_pushed_comes_back_and_any_cut_ends_early(
+        fn round_trips_and_stops_at_truncation(
             pairs in prop::collection::vec((".{0,9}", ".{0,9}"), 0..6),
             cut in any::<prop::sample::Index>(),
         ) {

@@ -1,5 +1,4 @@
-//! The reasons for which a subscription gets nothing, and how each is said (section 19 of the dispatch
-//! specification). `explain.rs` finds those that hold.
+//! The reasons why a subscription or consumer receives nothing.
 
 use std::fmt;
 
@@ -7,10 +6,9 @@ use pelton_flow::{ScopeKind, Unit};
 use pelton_storage::Position;
 use serde::{Serialize, Serializer};
 
-use crate::throttled::name_of;
-use crate::{ConsumerId, SubscriptionKind};
+use super::{ConsumerId, SubscriptionKind};
 
-/// A subscription that is not moving, or of which a consumer is not, and why.
+/// Why a subscription, or one of its consumers, is stalled.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
@@ -18,29 +16,28 @@ pub struct Explanation {
     pub topic: String,
     /// Subscription name.
     pub subscription: String,
-    /// How its consumers share its entries.
+    /// The subscription type.
     #[serde(rename = "type")]
     pub kind: SubscriptionKind,
-    /// All that holds, what stops the subscription as a whole first.
+    /// Every reason that applies, those for the whole subscription first.
     pub reasons: Vec<Reason>,
 }
 
-/// One thing that holds entries up.
+/// A cause of a stall, with its start time.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Reason {
-    /// Since when without a break, Unix milliseconds.
+    /// Since when it has applied continuously.
     #[serde(rename = "sinceUnixMs")]
     pub since_unix_ms: u64,
-    /// The consumer that it holds up, if not all: [`crate::ConsumerStats::id`].
+    /// The [`crate::ConsumerStats::id`] of the affected consumer, or `None` if it affects all.
     #[serde(skip)]
     pub consumer: Option<ConsumerId>,
-    /// What it is.
+    /// The cause.
     #[serde(flatten)]
     pub why: Why,
 }
 
-/// What holds entries up. The list is that of section 19 of the dispatch specification; each has a
-/// wake that ends it.
+/// A cause of a stall. Each has an event or timer that ends it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(
     tag = "kind",
@@ -49,89 +46,89 @@ pub struct Reason {
 )]
 #[non_exhaustive]
 pub enum Why {
-    /// Everything that is durable was handed over. Ends with the next durable entry.
+    /// Everything that is durable was delivered. Ends with the next durable entry.
     CaughtUp {
         /// The last entry that can be delivered, if one is known.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
     },
-    /// Nobody is attached.
+    /// No consumer is attached.
     NoConsumer,
-    /// It is paused. Ends when it is resumed.
+    /// The subscription is paused.
     Paused {
-        /// The operator, if both have.
+        /// The source of the pause. The operator takes precedence.
         by: PausedBy,
     },
-    /// The consumer has not taken what it was given. Ends when its ring or socket has room.
+    /// The consumer's ring or socket is full.
     Unwritable {
-        /// Its name.
+        /// The consumer's name.
         consumer: String,
-        /// Bytes that wait for its socket, if it has one; a handle's ring is full by its places.
+        /// Bytes queued for its socket. `None` for library consumers, whose rings are limited by
+        /// slots.
         queued_bytes: Option<u64>,
-        /// From so many on its connection takes no more.
+        /// The queue size at which the connection becomes unwritable.
         high_water_mark: Option<u64>,
     },
-    /// The consumer has asked for no more than it got. Ends with its next grant.
+    /// The consumer has no permits. Ends with its next grant.
     NoPermits {
-        /// Its name.
+        /// The consumer's name.
         consumer: String,
         /// Permits in messages; below zero is debt.
         available: i64,
-        /// All it ever asked for, messages.
+        /// Total permits granted.
         granted: u64,
-        /// All it ever got, messages.
+        /// Total messages delivered.
         delivered: u64,
-        /// Messages it must ask for before it gets an entry.
+        /// Permits needed before the next delivery.
         owed: i64,
-        /// Since its last grant, milliseconds; none if it never made one.
+        /// The time since the last grant, if there was one.
         last_flow_ago_ms: Option<u64>,
     },
-    /// Too much is not acked. Ends with acks, or with a change of the limit.
+    /// An unacked-message cap is reached. Ends with acks or a higher limit.
     UnackedCap {
-        /// Whose cap it is.
+        /// The scope of the cap.
         scope: CapScope,
-        /// Messages handed over and not acked.
+        /// Messages delivered and not acked.
         unacked: u64,
-        /// The cap, messages.
+        /// The cap in messages.
         limit: u64,
-        /// It goes on once so many are left.
+        /// The count at which dispatch resumes.
         resume_at: u64,
     },
-    /// A rate limit has no token for the next entry, or it is the turn of others that want some.
-    /// Ends by itself, or with a change of the limit.
+    /// A rate limit has no tokens, or other subscriptions are ahead in its queue.
     RateLimited {
-        /// Whose limit it is.
+        /// The scope of the limit.
         scope: ScopeKind,
-        /// What it counts.
+        /// The unit of the limit.
         unit: Unit,
-        /// Whole tokens in hand; below zero is debt.
+        /// Whole tokens available; negative for debt.
         level: i64,
-        /// Tokens a second.
+        /// Tokens per second.
         rate: f64,
-        /// When the entry may go, if nobody else wants tokens; microseconds from now.
+        /// The time until the next token, ignoring other subscriptions.
         next_token_in_us: u64,
     },
-    /// A limit spans shards, and this one waits for its next tokens.
+    /// The shard waits for a lease on a limit that spans shards.
     LeaseWait {
-        /// What the limit counts.
+        /// The unit of the limit.
         unit: Unit,
-        /// Dispatchers of this shard that want tokens.
+        /// Subscriptions on this shard that need tokens.
         asked: u32,
-        /// Since shard 0 was asked, microseconds.
+        /// The time since the request to shard 0.
         waited_us: u64,
     },
     /// The key has moved to another consumer, and the old one still holds messages of it.
     KeyDraining {
         /// The key's hash.
         hash: u16,
-        /// Who holds them.
+        /// The consumer that holds them.
         old_owner: String,
-        /// Who waits, if anybody owns the key.
+        /// The key's current owner, if any.
         new_owner: Option<String>,
         /// Messages held.
         left: u64,
     },
-    /// The owner of the key may not get entries, for reasons of its own.
+    /// The key's owner is blocked.
     KeyBlocked {
         /// The key's hash.
         hash: u16,
@@ -143,39 +140,39 @@ pub enum Why {
         /// `no_permits`, `unacked_cap` or `unwritable`: listed for the owner as well.
         owner_reason: &'static str,
     },
-    /// So many entries were put aside for keys that may not go that no further ones are looked at.
+    /// Reading has stopped because too many entries wait for blocked keys.
     KeyLookAheadFull {
-        /// Entries put aside.
+        /// Entries waiting in replay.
         in_replay: u64,
-        /// How many may be.
+        /// The limit.
         limit: u64,
-        /// The hash with most of them.
+        /// The hash with the most waiting entries.
         hottest_hash: Option<u16>,
-        /// Its part of them, 0 to 1.
+        /// Its share of them, from 0 to 1.
         hottest_share: f64,
     },
-    /// No consumer has asked for this key (sticky ranges). Ends when one attaches.
+    /// No consumer's sticky ranges cover this key.
     KeyNoOwner {
         /// The key's hash.
         hash: u16,
     },
-    /// The new active consumer waits for what the old one holds.
+    /// The new active consumer waits for the previous one's acks.
     FailoverWait {
-        /// The old one, if it is still attached.
+        /// The previous active consumer, if still attached.
         old: Option<String>,
-        /// The new one.
+        /// The new active consumer.
         new: String,
         /// When the wait ends at the latest, Unix milliseconds.
         until_unix_ms: u64,
-        /// Messages the old one holds.
+        /// The previous consumer's unacked messages.
         old_unacked: u64,
     },
-    /// The next entry has not the topic's durability yet. Ends with a commit.
+    /// The next entry is not durable yet. Ends with a commit.
     AwaitDurable {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
-        /// Since it was appended, microseconds.
+        /// The time since the append.
         age_us: u64,
     },
     /// The next entry is being read.
@@ -183,112 +180,111 @@ pub enum Why {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
-        /// Since it is waited for, microseconds.
+        /// The time waited so far.
         age_us: u64,
         /// Reads of the topic in flight.
         reads: u32,
     },
-    /// The disk refused to read an entry. Ends when a later attempt succeeds, or the entry is acked.
+    /// A read failed. Ends when a retry succeeds or the entry is acked.
     ReadFailed {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
-        /// What the disk said.
+        /// The I/O error.
         error: String,
-        /// Failures in a row.
+        /// Consecutive failures.
         attempt: u32,
-        /// Until the next attempt, milliseconds.
+        /// The time until the next attempt.
         retry_in_ms: u64,
     },
-    /// The next entry was written by the server and is read by the library, or the reverse. Ends with a
-    /// skip or a seek.
+    /// The next entry was written by the server and is read by the library, or the reverse. Ends
+    /// with a skip or a seek.
     ForeignEntry {
         /// The entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
     },
-    /// The dead-letter topic did not take a copy. Ends when a later attempt succeeds.
+    /// The dead-letter topic refused a copy. Ends when a retry succeeds.
     DeadLetterBlocked {
-        /// That topic.
+        /// The dead-letter topic.
         topic: String,
-        /// Why not, the last time.
+        /// The latest error.
         error: String,
-        /// Failures in a row.
+        /// Consecutive failures.
         attempt: u32,
-        /// Until the next attempt, milliseconds.
+        /// The time until the next attempt.
         retry_in_ms: u64,
     },
     /// The next entry must be read, and no read buffer is free.
     ReadMemoryFull {
         /// Bytes of the shard's read buffers in use.
         in_flight_bytes: u64,
-        /// How many there may be.
+        /// The limit.
         limit: u64,
     },
-    /// Entries that cannot be read were passed over; they stay unacked. Ends with their acks, a skip
-    /// or a seek.
+    /// Damaged entries were skipped and remain unacked. Ends with their acks, a skip or a seek.
     Damaged {
-        /// The first one.
+        /// The first damaged entry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
-        /// How many.
+        /// The number of damaged entries.
         entries: u64,
     },
-    /// All that is left is to be delivered later, as its publisher said.
+    /// Entries wait for their delivery time.
     Delayed {
         /// Entries that wait.
         entries: u64,
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
     },
-    /// All that is left was nacked and waits for its delay to pass.
+    /// Nacked entries wait for their redelivery delay.
     RedeliveryDelay {
         /// Entries that wait.
         entries: u64,
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
     },
-    /// So many entries wait for their time that the next one cannot. Ends when one is due or acked.
+    /// The delayed index is full. Ends when one of its entries is due or acked.
     DelayedIndexFull {
         /// Entries that wait.
         entries: u64,
-        /// How many may.
+        /// The limit.
         limit: u64,
     },
     /// There are too many holes between the acks. Ends with acks that fill some.
     AckRangesFull {
-        /// Runs of acked entries behind the first one that is not.
+        /// Acked ranges after the first unacked entry.
         ranges: u64,
-        /// How many there may be.
+        /// The limit.
         limit: u64,
     },
-    /// The topic is on its way to another shard.
+    /// The topic is migrating to another shard.
     Moving {
-        /// That shard.
+        /// The target shard.
         to: u32,
-        /// `asking`, `copying`, `draining`, or `storing`, in which nothing is handed over.
+        /// `asking`, `copying`, `draining`, or `storing`, in which nothing is delivered.
         phase: &'static str,
-        /// Since the move was asked for, microseconds.
+        /// The time since the migration was requested.
         age_us: u64,
     },
     /// The last turn of the shard was long, and publishes or acks wait in its lanes.
     ShardBehind {
-        /// That turn, microseconds.
+        /// The duration of that turn.
         turn_us: u64,
         /// Items that wait.
         lane_depth: u64,
     },
-    /// The topic alone keeps its shard busy, and no move to another shard helps. Ends when it has less
-    /// to do, or is split.
+    /// The topic saturates its shard, so migrating it would not help. Ends when its load falls or
+    /// it is partitioned.
     HotTopic {
         /// Its load in percent of one shard.
         load: f64,
-        /// By how much its shard is over the least busy one, in the same unit.
+        /// The shard's load minus that of the least busy shard, in percentage points.
         gap: f64,
     },
     /// A seek is not durable yet.
     Seeking {
-        /// The entry that it will go on with; none: the end.
+        /// The target entry, or `None` for the end of the topic.
         #[serde(serialize_with = "as_text")]
         target: Option<Position>,
     },
@@ -299,7 +295,7 @@ pub enum Why {
     },
 }
 
-/// Who has paused a subscription.
+/// The source of a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PausedBy {
@@ -309,27 +305,27 @@ pub enum PausedBy {
     Operator,
 }
 
-/// Whose cap on unacked messages it is.
+/// The scope of an unacked-message cap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CapScope {
-    /// That of the consumer of this name.
+    /// The consumer with this name.
     Consumer(String),
-    /// That of the subscription.
+    /// The subscription.
     Subscription,
-    /// That of the engine, of which the subscription holds a large part.
+    /// The engine. The subscription holds a large share of its limit.
     Broker,
 }
 
 impl Explanation {
-    /// The first reason: what stops the subscription as a whole, if it is stopped.
+    /// Returns the first reason, which concerns the whole subscription if any does.
     #[must_use]
     pub fn first(&self) -> Option<&Reason> {
         self.reasons.first()
     }
 }
 
-/// One line: which subscription, and each reason.
+/// Formats the subscription and all reasons on one line.
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{} ({:?})", self.topic, self.subscription, self.kind)?;
@@ -344,11 +340,10 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// What it is and what ends it, without the time.
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::CaughtUp { .. } => f.write_str("everything was handed over"),
+            Why::CaughtUp { .. } => f.write_str("all messages were delivered"),
             Why::NoConsumer => f.write_str("no consumer is attached"),
             Why::NoPermits { consumer, owed, .. } => {
                 write!(
@@ -369,7 +364,7 @@ impl fmt::Display for Why {
                 }
                 write!(
                     f,
-                    " {unacked} unacked messages of at most {limit}, and goes on at {resume_at}"
+                    " {unacked} unacked messages of at most {limit}; dispatch resumes at {resume_at}"
                 )
             }
             Why::RateLimited {
@@ -385,7 +380,7 @@ impl fmt::Display for Why {
                 };
                 write!(
                     f,
-                    "the rate limit of the {whose} on {} gives the next token in {:.3} s",
+                    "the {whose} rate limit on {} has its next token in {:.3} s",
                     name_of(*unit),
                     *next_token_in_us as f64 / 1e6
                 )
@@ -395,7 +390,7 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "a rate limit on {} that spans shards has had no tokens for this one for {waited_us} us",
+                    "the shard has waited {waited_us} us for a lease on a shared rate limit on {}",
                     name_of(*unit)
                 )
             }
@@ -426,10 +421,10 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "{in_replay} entries wait for their keys, and at most {limit} may"
+                    "{in_replay} entries wait for their keys (look-ahead limit {limit})"
                 )
             }
-            Why::KeyNoOwner { hash } => write!(f, "nobody has asked for key hash {hash}"),
+            Why::KeyNoOwner { hash } => write!(f, "no consumer owns key hash {hash}"),
             Why::FailoverWait {
                 new, old_unacked, ..
             } => {
@@ -442,7 +437,7 @@ impl fmt::Display for Why {
             Why::AwaitDisk { .. } => f.write_str("the next entry is being read"),
             Why::ReadMemoryFull { .. } => f.write_str("no read buffer is free"),
             Why::Damaged { entries, .. } => {
-                write!(f, "{entries} entries cannot be read and were passed over")
+                write!(f, "{entries} entries cannot be read and were skipped")
             }
             Why::RedeliveryDelay { entries, .. } => {
                 write!(f, "{entries} nacked entries wait for their delay to pass")
@@ -458,18 +453,18 @@ impl fmt::Display for Why {
                 )
             }
             Why::Paused { by } => f.write_str(match by {
-                PausedBy::Policy => "it is paused by the policy of its topic",
-                PausedBy::Operator => "it is paused",
+                PausedBy::Policy => "paused by the topic's policy",
+                PausedBy::Operator => "paused by an operator",
             }),
             Why::Unwritable { consumer, .. } => {
-                write!(f, "consumer {consumer} has not taken what it was given")
+                write!(f, "consumer {consumer} is not reading its messages")
             }
             Why::ReadFailed {
                 error, retry_in_ms, ..
             } => {
                 write!(
                     f,
-                    "a read failed and is tried again in {retry_in_ms} ms: {error}"
+                    "a read failed and will be retried in {retry_in_ms} ms: {error}"
                 )
             }
             Why::ForeignEntry { .. } => f.write_str(
@@ -489,13 +484,13 @@ impl fmt::Display for Why {
             Why::DelayedIndexFull { entries, limit } => {
                 write!(
                     f,
-                    "{entries} entries wait for their time, and at most {limit} may"
+                    "{entries} entries wait for their delivery time (index limit {limit})"
                 )
             }
             Why::AckRangesFull { ranges, limit } => {
                 write!(
                     f,
-                    "its acks have {ranges} holes, and it goes on below {limit}"
+                    "its acks have {ranges} holes; dispatch resumes below {limit}"
                 )
             }
             Why::Moving { to, phase, .. } => write!(f, "the topic moves to shard {to} ({phase})"),
@@ -516,12 +511,19 @@ impl fmt::Display for Why {
     }
 }
 
-/// `ledger:entry`, as operators write it.
+/// Serializes as `ledger:entry`.
 fn as_text<S: Serializer>(position: &Option<Position>, serializer: S) -> Result<S::Ok, S::Error> {
     match position {
         Some(position) => {
             serializer.collect_str(&format_args!("{}:{}", position.ledger, position.entry))
         }
         None => serializer.serialize_none(),
+    }
+}
+
+fn name_of(unit: Unit) -> &'static str {
+    match unit {
+        Unit::Messages => "messages",
+        Unit::Bytes => "bytes",
     }
 }

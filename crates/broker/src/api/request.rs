@@ -1,27 +1,28 @@
-//! Requests: what clients ask of a shard's control lane, and what they are answered.
+//! Control requests, replies and errors.
 
 use std::collections::BTreeSet;
 
 use pelton_flow::{Account, DispatchRate};
 use pelton_storage::{Durability, Position};
 
+use super::{
+    BacklogPolicy, BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyEnd, CopyHead, CopyId,
+    Explanation, Letter, Policy, ProducerId, TopicId,
+};
 use crate::keys::{AssignError, KeyRange};
-use crate::{BacklogPolicy, BrokerStats, ConsumerStats, Explanation, FoundTopic, Letter, Policy};
-use crate::{ConsumerId, ProducerId, TopicId};
-use crate::{CopyEnd, CopyHead, CopyId};
 
-/// What a client can ask of a shard's control lane.
+/// A control request to a shard.
 #[derive(Debug)]
 pub enum Request {
-    /// Opens a topic, made if it does not exist.
+    /// Opens a topic, creating it if necessary.
     OpenTopic {
         /// Topic name, checked by [`crate::check_name`].
         name: String,
-        /// Must match the durability an existing topic was made with.
+        /// Must match the durability of an existing topic.
         durability: Durability,
     },
-    /// Like [`Request::OpenTopic`], but a new topic is created together with its subscriptions in one
-    /// metadata write, so neither a publish nor a crash can come between them.
+    /// Like [`Request::OpenTopic`], but a new topic is created together with its subscriptions in
+    /// one metadata write, so neither a publish nor a crash can come between them.
     CreateTopic {
         /// Topic name, checked by [`crate::check_name`].
         name: String,
@@ -30,7 +31,7 @@ pub enum Request {
         /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
         subscriptions: BTreeSet<String>,
     },
-    /// A topic that exists; none is made.
+    /// Looks up a topic without creating it.
     FindTopic {
         /// Topic name.
         name: String,
@@ -40,45 +41,45 @@ pub enum Request {
         /// Topic name.
         name: String,
     },
-    /// Attaches a producer, or has it wait for its turn: then the answer comes with that.
+    /// Attaches a producer. If it waits for exclusive access, the reply is deferred until it has
+    /// it.
     OpenProducer(Box<OpenProducer>),
-    /// Detaches a producer. What it published stays.
+    /// Detaches a producer.
     CloseProducer {
-        /// The attachment.
+        /// The id of the attachment.
         producer: ProducerId,
     },
-    /// Producers of that name wait for their turn no more: their requests are refused. Those that are
-    /// attached stay.
+    /// Refuses the producers with this name that wait for exclusive access. Attached ones are
+    /// unaffected.
     CancelProducer {
         /// From [`Reply::Topic`].
         topic: TopicId,
-        /// Theirs.
+        /// Producer name.
         name: String,
     },
-    /// Attaches a consumer to a subscription, made if it does not exist.
+    /// Attaches a consumer, creating the subscription if necessary.
     Subscribe(Box<Subscribe>),
-    /// Detaches a consumer; what it held is delivered again to others.
+    /// Detaches a consumer and redelivers its unacked entries.
     CloseConsumer {
-        /// The attachment.
+        /// The id of the attachment.
         consumer: ConsumerId,
     },
-    /// Answers when every ack that the consumer gave before is as durable as its topic.
+    /// Replies once the consumer's earlier acks are as durable as the topic.
     FlushAcks {
-        /// The attachment.
+        /// The id of the attachment.
         consumer: ConsumerId,
     },
-    /// Acks of an attachment that may have ended; answered as [`Request::FlushAcks`] is, or with why one of
-    /// them does not count (rules D98 and D99).
+    /// Applies and flushes acks from a consumer that may have closed. Fails if any is invalid.
     Ack(Box<Acks>),
-    /// Counts of one consumer, with every ack that it gave before.
+    /// Returns a consumer's statistics, including its earlier acks.
     ConsumerStats {
-        /// The attachment.
+        /// The id of the attachment.
         consumer: ConsumerId,
     },
-    /// As [`crate::Event::NackAll`], answered with the consumer's counts: they tell what was handed over
-    /// before from what is after.
+    /// Like [`crate::Event::NackAll`], and returns the consumer's statistics, which separate
+    /// earlier deliveries from later ones.
     NackAll {
-        /// The attachment.
+        /// The id of the attachment.
         consumer: ConsumerId,
     },
     /// Deletes a subscription that has no consumers.
@@ -88,24 +89,23 @@ pub enum Request {
         /// Subscription name.
         subscription: String,
     },
-    /// Moves a subscription, back or forth; answered when that is as durable as the topic. Every
-    /// attachment ends and, of handles in this process, goes on as a new one: [`crate::Effect::Reset`].
-    /// Several of them are carried out in order (rules D133 and D134).
+    /// Moves a cursor, and replies once that is as durable as the topic. Every consumer gets a
+    /// [`crate::Effect::Reset`]. Seeks are applied in order.
     Seek {
         /// From [`Reply::Topic`].
         topic: TopicId,
         /// Subscription name.
         subscription: String,
-        /// Where it goes on.
+        /// The target.
         to: SeekTo,
     },
-    /// Acks the lowest entries of a subscription, up to 10,000 at once, whoever holds them.
+    /// Acks up to 10,000 of a subscription's oldest entries, even if consumers hold them.
     Skip {
         /// From [`Reply::Topic`].
         topic: TopicId,
         /// Subscription name.
         subscription: String,
-        /// How far.
+        /// The end of the skip.
         to: SkipTo,
     },
     /// Finds the last entry that a skip would ack, without changing anything.
@@ -114,7 +114,7 @@ pub enum Request {
         topic: TopicId,
         /// Subscription name.
         subscription: String,
-        /// How far.
+        /// The end of the skip.
         to: SkipTo,
         /// The `last` entry of the [`Reply::SkipPlan`] that this request continues.
         after: Option<Position>,
@@ -126,23 +126,23 @@ pub enum Request {
         /// Subscription name.
         subscription: String,
     },
-    /// Where a topic ends, and how far a subscription is.
+    /// Returns the end of a topic and a subscription's mark-delete position.
     LastPosition {
         /// From [`Reply::Topic`].
         topic: TopicId,
         /// Subscription name.
         subscription: String,
     },
-    /// Ends a topic: it takes no publish any more and serves what it has (rule D132).
+    /// Terminates a topic: publishes are refused, and the backlog is still delivered.
     Terminate {
         /// From [`Reply::Topic`].
         topic: TopicId,
     },
-    /// Changes what a topic's subscriptions go by, from now on.
+    /// Replaces a topic's policy.
     SetPolicy {
         /// From [`Reply::Topic`].
         topic: TopicId,
-        /// All of it.
+        /// The complete policy.
         policy: Box<Policy>,
     },
     /// Gives the backlog an age limit whose action differs from that of the policy's size limit. It
@@ -153,16 +153,16 @@ pub enum Request {
         /// Replaces the policy's age limit; `limit_size` is unused. `None` removes the override.
         quota: Option<crate::BacklogQuota>,
     },
-    /// Gives one subscription a rate limit of its own instead of that of its topic's policy.
+    /// Overrides the policy's rate limit for one subscription.
     SetSubscriptionRate {
         /// From [`Reply::Topic`].
         topic: TopicId,
         /// Subscription name.
         subscription: String,
-        /// `None`: that of the policy again.
+        /// `None` removes the override.
         rate: Option<DispatchRate>,
     },
-    /// Pauses a subscription, or resumes it: while it is paused, its consumers get nothing.
+    /// Pauses or resumes dispatch for a subscription.
     SetPaused {
         /// From [`Reply::Topic`].
         topic: TopicId,
@@ -171,26 +171,26 @@ pub enum Request {
         /// False resumes.
         paused: bool,
     },
-    /// Makes a place for a durable topic of another shard, whose entries follow.
+    /// Prepares to receive a copy of another shard's durable topic.
     BeginCopy(Box<CopyHead>),
-    /// All of them are there, and this is the rest: answered when the topic is this shard's.
+    /// Completes a copy. Replies once the metadata assigns the topic to this shard.
     EndCopy(CopyId, Box<CopyEnd>),
-    /// Changes the rate limit of the engine; asked of shard 0, which tells the others.
+    /// Changes the engine's rate limit. Send it to shard 0, which notifies the others.
     SetDispatchRate {
-        /// All subscriptions of all shards together.
+        /// The limit for all subscriptions on all shards together.
         rate: DispatchRate,
     },
-    /// Changes [`crate::Options::max_unacked_messages`] for this run; asked of every shard.
+    /// Changes [`crate::Options::max_unacked_messages`] for this run. Send it to every shard.
     SetUnackedLimit {
-        /// 0: any number.
+        /// 0 means unlimited.
         messages: u64,
     },
-    /// Appends a dead letter to a topic of this shard, made if it does not exist; answered when that
-    /// is as durable as the topic.
+    /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
+    /// topic.
     DeadLetter(Box<Letter>),
-    /// Counts of every topic and subscription.
+    /// Returns the statistics of every topic and subscription.
     Stats,
-    /// Why subscriptions and consumers get nothing, of one topic or of all (rule D144).
+    /// Explains the stalled subscriptions of one topic, or of all.
     Explain {
         /// From [`Reply::Topic`].
         topic: Option<TopicId>,
@@ -198,13 +198,13 @@ pub enum Request {
 }
 
 impl Request {
-    /// The topic that it names by its id.
+    /// Returns the topic id in the request, if it has one.
     #[must_use]
     pub fn topic(&self) -> Option<TopicId> {
         match self {
-            Request::OpenProducer(asked) => Some(asked.topic),
-            Request::Subscribe(asked) => Some(asked.topic),
-            Request::Ack(asked) => Some(asked.topic),
+            Request::OpenProducer(request) => Some(request.topic),
+            Request::Subscribe(request) => Some(request.topic),
+            Request::Ack(request) => Some(request.topic),
             Request::CancelProducer { topic, .. }
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
@@ -236,12 +236,12 @@ impl Request {
         }
     }
 
-    /// The same by another id: a topic has one in each core that it has been in.
+    /// Replaces the topic id, which differs on each shard that the topic migrates to.
     pub fn set_topic(&mut self, id: TopicId) {
         match self {
-            Request::OpenProducer(asked) => asked.topic = id,
-            Request::Subscribe(asked) => asked.topic = id,
-            Request::Ack(asked) => asked.topic = id,
+            Request::OpenProducer(request) => request.topic = id,
+            Request::Subscribe(request) => request.topic = id,
+            Request::Ack(request) => request.topic = id,
             Request::CancelProducer { topic, .. }
             | Request::Unsubscribe { topic, .. }
             | Request::Seek { topic, .. }
@@ -260,18 +260,18 @@ impl Request {
     }
 }
 
-/// Acks that name their subscription.
+/// Acks addressed by subscription name.
 #[derive(Debug)]
 pub struct Acks {
     /// From [`Reply::Topic`].
     pub topic: TopicId,
     /// Subscription name.
     pub subscription: String,
-    /// The attachment that gives them.
+    /// The sender.
     pub consumer: ConsumerId,
-    /// Whether all before an entry is acked with it.
+    /// Whether the acks are cumulative.
     pub cumulative: bool,
-    /// Each with what is left of it, as in [`crate::Event::AckBatch`].
+    /// Each entry with its unacked messages, as in [`crate::Event::AckBatch`].
     pub entries: Vec<(Position, Box<[u64]>)>,
 }
 
@@ -280,24 +280,24 @@ pub struct Acks {
 pub struct OpenProducer {
     /// From [`Reply::Topic`].
     pub topic: TopicId,
-    /// Stored with its entries by hash; sequences count for each name. Need not be unique.
+    /// The name that scopes its sequence ids. Need not be unique.
     pub name: String,
-    /// Whether it shares the topic with others.
+    /// The access mode.
     pub access: ProducerAccess,
-    /// The topic's epoch when it was attached before: it is refused if others had the topic for
-    /// themselves since. `None`: it never was.
+    /// The epoch of its previous attachment, if any. It is refused if another producer has had
+    /// exclusive access since.
     pub topic_epoch: Option<u64>,
     /// The refusals that stop it.
     pub stop_on: StopOn,
-    /// The port the shell keeps for it.
+    /// The port slot assigned by the shard.
     pub slot: u32,
 }
 
-/// The refusals after which all entries of a producer are refused as [`crate::Refusal::Closed`]. Its
-/// client then opens a new producer and resends what has no receipt, in order.
+/// The refusals after which all entries of a producer are refused as [`crate::Refusal::Closed`].
+/// Its client then opens a new producer and resends what has no receipt, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopOn {
-    /// None.
+    /// No refusal stops it.
     Never,
     /// An exceeded backlog quota, even if the policy is to hold producers.
     Quota,
@@ -306,7 +306,7 @@ pub enum StopOn {
 }
 
 impl OpenProducer {
-    /// One that shares the topic; the shell has yet to choose its port.
+    /// Creates a request for shared access. The shard assigns the port later.
     #[must_use]
     pub fn shared(topic: TopicId, name: impl Into<String>) -> OpenProducer {
         OpenProducer {
@@ -321,33 +321,33 @@ impl OpenProducer {
 }
 
 impl From<OpenProducer> for Request {
-    fn from(asked: OpenProducer) -> Request {
-        Request::OpenProducer(Box::new(asked))
+    fn from(request: OpenProducer) -> Request {
+        Request::OpenProducer(Box::new(request))
     }
 }
 
-/// Whether a producer shares its topic with others (rule D142).
+/// The access mode of a producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub enum ProducerAccess {
-    /// With any number of others that share it too.
+    /// Shares the topic with any number of other shared producers.
     #[default]
     Shared,
-    /// With nobody; refused while there is another producer.
+    /// Exclusive access. Fails if there is another producer.
     Exclusive,
-    /// With nobody; waits until there is no other producer.
+    /// Exclusive access. Waits until there is no other producer.
     WaitForExclusive,
-    /// With nobody; the others are detached, whoever waits is refused.
+    /// Exclusive access. Fences the other producers and refuses the waiting ones.
     ExclusiveWithFencing,
 }
 
 /// A producer that was attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenedProducer {
-    /// The attachment.
+    /// The id of the attachment.
     pub id: ProducerId,
-    /// The topic's epoch; `None` if nobody ever had it for himself.
+    /// The topic's epoch, if it ever had an exclusive producer.
     pub topic_epoch: Option<u64>,
-    /// The highest sequence of its name, if the topic's policy says that they count and one has come.
+    /// The highest stored sequence id for its name, if deduplication is enabled.
     pub last_sequence: Option<u64>,
     /// The last chunked messages of its name.
     pub recent_chunks: crate::RecentChunks,
@@ -360,47 +360,47 @@ pub struct Subscribe {
     pub topic: TopicId,
     /// Subscription name, checked by [`crate::check_name`].
     pub subscription: String,
-    /// Must match while others are attached.
+    /// The subscription type. Must match that of the attached consumers.
     pub kind: SubscriptionKind,
     /// Where a new subscription starts.
     pub initial: InitialPosition,
-    /// Whether a new subscription is kept, and holds back what it has not acked. One that is not is
-    /// a cursor in memory that ends with its last consumer (rule D137). Must match an existing one.
+    /// Whether the subscription is stored and retains its backlog. A non-durable one is deleted
+    /// with its last consumer. Must match an existing subscription.
     pub durable: bool,
-    /// Shown in statistics; Failover elects by it.
+    /// The consumer name, used in statistics and Failover elections.
     pub consumer: String,
-    /// Lower numbers come first: Shared serves others only while none of these can take an entry,
-    /// Failover elects among the lowest (rules D69 and D77).
+    /// Lower numbers take precedence. Shared serves a level only while no consumer of a lower one
+    /// is ready; Failover elects within the lowest.
     pub priority_level: i32,
-    /// How keys are shared out; KeyShared only.
+    /// The key assignment, for KeyShared only.
     pub key_shared: KeyShared,
     /// The shard's side of its permits.
     pub account: Account,
-    /// The port the shell keeps for it.
+    /// The port slot assigned by the shard.
     pub slot: u32,
 }
 
-/// How a KeyShared subscription shares out its keys: as its first consumer asked.
+/// The key assignment of a KeyShared subscription. The first consumer determines the mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyShared {
-    /// The hashes this consumer wants; none: they are shared out (rules D83 to D85).
+    /// This consumer's sticky hash ranges. Empty for automatic assignment.
     pub ranges: Vec<KeyRange>,
-    /// Entries of a key may overtake each other, and nobody waits for them (rule D93).
+    /// Whether entries of a key may be delivered out of order rather than wait.
     pub allow_out_of_order_delivery: bool,
 }
 
-/// What a request was answered with.
+/// The result of a successful request.
 #[derive(Debug)]
 pub enum Reply {
     /// The topic is open.
     Topic(TopicId),
     /// The topic exists.
     Found(Box<FoundTopic>),
-    /// Entries are acked.
+    /// Entries were skipped.
     Skipped {
-        /// Messages in them that were not acked.
+        /// The number of newly acked messages.
         messages: u64,
-        /// It is not yet as far as it was asked to go: ask again.
+        /// True if the target was not reached. Repeat the request.
         more: bool,
     },
     /// How far a skip would go.
@@ -414,9 +414,9 @@ pub enum Reply {
     Producer(OpenedProducer),
     /// The consumer is attached.
     Consumer(ConsumerId),
-    /// The thing asked for is done.
+    /// The request completed.
     Done,
-    /// Where a topic ends, and how far a subscription is; `None` where nothing is known of it.
+    /// The end of a topic and a subscription's position. Unknown values are `None`.
     LastPosition {
         /// The last entry that can be delivered, whether it still exists or not.
         last: Option<Position>,
@@ -424,21 +424,21 @@ pub enum Reply {
         last_messages: Option<u32>,
         /// The last entry that still exists and has not expired, with its message count.
         last_deliverable: Option<(Position, u32)>,
-        /// Everything of the subscription up to this entry is done.
+        /// The subscription has acked everything up to this entry.
         mark_delete: Option<Position>,
     },
-    /// There is a place for a topic of another shard.
+    /// The shard is ready to receive a copy.
     Copy(CopyId),
-    /// Counts of one consumer.
+    /// The statistics of one consumer.
     ConsumerStats {
-        /// Its own.
+        /// The consumer's counters.
         stats: Box<ConsumerStats>,
-        /// Messages of its subscription that are not acked.
+        /// The backlog of its subscription.
         backlog_messages: u64,
     },
     /// Statistics.
     Stats(Box<BrokerStats>),
-    /// Every subscription that is not moving, or of which a consumer is not.
+    /// The subscriptions that are stalled or have a stalled consumer.
     Explain(Vec<Explanation>),
 }
 
@@ -451,39 +451,39 @@ pub enum RequestError {
     InvalidName {
         /// "topic" or "subscription".
         what: &'static str,
-        /// As given, cut to 64 characters.
+        /// The name, truncated to 64 characters.
         name: String,
-        /// What is wrong and what would be right.
+        /// The violated constraint.
         why: &'static str,
     },
     /// The topic exists with another durability.
     #[error(
-        "topic {name:?} was made with durability {existing:?}, not {asked:?}: open it with that, or delete it first"
+        "topic {name:?} was created with durability {existing:?}, not {asked:?}: use that durability, or delete it first"
     )]
     DurabilityMismatch {
         /// The topic.
         name: String,
-        /// What it has.
+        /// The topic's durability.
         existing: Durability,
-        /// What was asked.
+        /// The requested durability.
         asked: Durability,
     },
-    /// A durable topic was asked of an engine that has no directory.
+    /// A durable topic was requested on an engine without a directory.
     #[error(
-        "topic {name:?} asks for durability {asked:?}, but this engine is in memory: use Engine::builder(dir), or durability memory"
+        "topic {name:?} requires durability {asked:?}, but this engine is in memory: use Engine::builder(dir), or durability memory"
     )]
     NoDirectory {
         /// The topic.
         name: String,
-        /// What was asked.
+        /// The requested durability.
         asked: Durability,
     },
     /// No such topic, subscription, producer or consumer.
     #[error("no {what} {name:?}")]
     NotFound {
-        /// "topic" and the like.
+        /// The kind of resource, such as "topic".
         what: &'static str,
-        /// As asked.
+        /// The requested name.
         name: String,
     },
     /// Another consumer holds an Exclusive subscription, or others use another kind.
@@ -502,29 +502,29 @@ pub enum RequestError {
     },
     /// The subscription has as many consumers as the topic's policy allows.
     #[error(
-        "subscription {subscription:?} of topic {topic:?} may have {limit} consumer(s): close one, or raise maxConsumersPerSubscription"
+        "subscription {subscription:?} of topic {topic:?} is limited to {limit} consumer(s): close one, or raise maxConsumersPerSubscription"
     )]
     TooManyConsumers {
         /// The topic.
         topic: String,
         /// The subscription.
         subscription: String,
-        /// Consumers it may have.
+        /// The maximum number of consumers.
         limit: u32,
     },
-    /// The keys that a KeyShared consumer asked for cannot be its own.
+    /// A KeyShared consumer's hash ranges cannot be assigned.
     #[error("subscribing to {subscription:?} of topic {topic:?} failed: {why}")]
     KeyRanges {
         /// The topic.
         topic: String,
         /// The subscription.
         subscription: String,
-        /// Which range, and who has it.
+        /// The cause.
         why: AssignError,
     },
-    /// A KeyShared subscription shares out its keys in another way.
+    /// The KeyShared mode differs from that of the attached consumers.
     #[error(
-        "subscription {subscription:?} of topic {topic:?} shares its keys in another way: subscribe as its consumers did (with or without ranges, in order or not), or close them first"
+        "subscription {subscription:?} of topic {topic:?} uses another Key_Shared mode: match its consumers (sticky or automatic ranges, ordered or not), or close them first"
     )]
     KeySharedMode {
         /// The topic.
@@ -532,25 +532,23 @@ pub enum RequestError {
         /// The subscription.
         subscription: String,
     },
-    /// Something is still attached.
+    /// Producers or consumers are still attached.
     #[error("{what} {name:?} is in use by {users} producer(s) or consumer(s): close them first")]
     InUse {
         /// "topic" or "subscription".
         what: &'static str,
-        /// As asked.
+        /// The requested name.
         name: String,
-        /// How many.
+        /// Their number.
         users: usize,
     },
-    /// Another producer has the topic for itself, or waits for that.
-    #[error(
-        "topic {topic:?} has a producer that shares it with nobody, or one that waits for that: close it first"
-    )]
+    /// Another producer has exclusive access or is waiting for it.
+    #[error("topic {topic:?} has an exclusive producer, attached or waiting: close it first")]
     ProducerBusy {
         /// The topic.
         topic: String,
     },
-    /// There are other producers, or some had the topic for themselves since.
+    /// Exclusive access is unavailable, or the producer's epoch is stale.
     #[error(
         "topic {topic:?} has other producers, or was taken over by one: close them first, or open one with access ExclusiveWithFencing"
     )]
@@ -558,38 +556,38 @@ pub enum RequestError {
         /// The topic.
         topic: String,
     },
-    /// Its backlog is as large as its policy allows, and that does not evict.
+    /// The backlog quota is exceeded, and its action is not eviction.
     #[error(
-        "the backlog of topic {topic:?} is as large as its policy allows: consume it, or change backlogQuota"
+        "the backlog of topic {topic:?} has reached its quota: consume it, or change backlogQuota"
     )]
     BacklogQuota {
         /// The topic.
         topic: String,
-        /// What the policy does: whether producers are to wait or to hear so.
+        /// The quota's action.
         policy: BacklogPolicy,
     },
-    /// The policy cannot be gone by.
+    /// The policy is invalid.
     #[error("the policy for topic {topic:?} is not valid: {why}")]
     InvalidPolicy {
         /// The topic.
         topic: String,
-        /// Which part, and what would be valid.
+        /// The invalid setting and its valid range.
         why: &'static str,
     },
     /// The topic was terminated.
-    #[error("topic {topic:?} was terminated: it takes nothing more, and serves what it has")]
+    #[error("topic {topic:?} was terminated: it accepts no new messages")]
     Terminated {
         /// The topic.
         topic: String,
     },
-    /// What is asked is not to be had of this kind of topic or subscription.
+    /// The topic or subscription does not support the operation, or not in its current state.
     #[error("{what} {name:?} {why}")]
     NotPossible {
         /// "topic" or "subscription".
         what: &'static str,
-        /// As asked.
+        /// The requested name.
         name: String,
-        /// Why, and what would be possible.
+        /// The cause, and any alternative.
         why: &'static str,
     },
     /// The subscription's next entry is in a format that its consumers cannot decode.
@@ -612,7 +610,7 @@ pub enum RequestError {
         /// The I/O error.
         error: String,
     },
-    /// The engine began to shut down before the request was carried out.
+    /// The engine began to shut down before the request was executed.
     #[error("the engine is shutting down")]
     ShuttingDown,
     /// The metadata could not be written.
@@ -620,11 +618,11 @@ pub enum RequestError {
     Metadata {
         /// The topic.
         name: String,
-        /// What the store said.
+        /// The store's error message.
         error: String,
     },
-    /// The log takes nothing more.
-    #[error("the log is poisoned since {error}: reopen the engine")]
+    /// The log is poisoned.
+    #[error("the log is poisoned ({error}): reopen the engine")]
     Poisoned {
         /// The first failure.
         error: String,
@@ -634,10 +632,10 @@ pub enum RequestError {
 /// How the consumers of a subscription share its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub enum SubscriptionKind {
-    /// One consumer, position order.
+    /// One consumer receives all entries in order.
     #[default]
     Exclusive,
-    /// Any number of consumers, one of them active: position order, and another takes over.
+    /// One active consumer receives all entries in order. The others are on standby.
     Failover,
     /// Any number of consumers, round robin among those with permits.
     Shared,
@@ -647,7 +645,7 @@ pub enum SubscriptionKind {
 }
 
 impl SubscriptionKind {
-    /// Whether one consumer at a time gets all entries, in position order.
+    /// Returns whether one consumer at a time receives all entries in order.
     #[must_use]
     pub fn is_single(self) -> bool {
         matches!(
@@ -660,33 +658,33 @@ impl SubscriptionKind {
 /// Where a new subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialPosition {
-    /// Behind the last entry.
+    /// After the last entry.
     Latest,
     /// At the first entry that still exists.
     Earliest,
-    /// At this entry, or at the first one behind it that exists.
+    /// At this entry, or the next one that exists.
     At(Position),
     /// At the first entry published at this Unix millisecond or later.
     Since(u64),
 }
 
-/// Where a subscription goes on after a seek (rule D135).
+/// The target of a seek.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeekTo {
-    /// As a new subscription would start.
+    /// The position at which a new subscription would start.
     Start(InitialPosition),
     /// At this message of an entry, counted from 0.
     Message {
         /// The entry.
         position: Position,
-        /// The first message that comes.
+        /// The first message to deliver.
         index: u32,
     },
-    /// At this entry, and of it the messages that `still` has, as in [`crate::Event::AckBatch`].
+    /// At the messages of this entry that are in `still`.
     Part {
         /// The entry.
         position: Position,
-        /// 64 messages a word, bit 1: comes again. Missing words are 0.
+        /// A bit set of the messages to deliver, as in [`crate::Event::AckBatch`].
         still: Box<[u64]>,
     },
 }
@@ -697,12 +695,12 @@ impl From<InitialPosition> for SeekTo {
     }
 }
 
-/// How far an operator skips.
+/// The end of a skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkipTo {
     /// Everything that can be delivered now.
     End,
-    /// So many messages that are not acked; an entry goes as a whole.
+    /// This many unacked messages, rounded up to whole entries.
     Messages(u64),
     /// Up to and including this entry.
     Through(Position),
@@ -711,4 +709,39 @@ pub enum SkipTo {
         /// Unix milliseconds.
         unix_ms: u64,
     },
+}
+
+/// A topic that exists.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FoundTopic {
+    /// The topic's id.
+    pub id: TopicId,
+    /// The topic's durability.
+    pub durability: Durability,
+    /// The topic's policy.
+    pub policy: Policy,
+    /// The override set by [`crate::Request::SetAgeQuota`].
+    pub age_quota: Option<BacklogQuota>,
+    /// Names of its durable subscriptions.
+    pub subscriptions: Vec<String>,
+}
+
+/// The result of starting a request. `Ok(None)` means that the reply follows a metadata write or
+/// commit.
+pub(crate) type Response = Result<Option<Reply>, RequestError>;
+
+impl RequestError {
+    pub(crate) fn not_found(what: &'static str, name: impl Into<String>) -> Self {
+        let name = name.into();
+        Self::NotFound { what, name }
+    }
+
+    pub(crate) fn not_possible(what: &'static str, name: &str, why: &'static str) -> Self {
+        let name = name.to_owned();
+        Self::NotPossible { what, name, why }
+    }
+
+    pub(crate) fn no_consumer(id: ConsumerId) -> Self {
+        Self::not_found("consumer", format!("{id:?}"))
+    }
 }

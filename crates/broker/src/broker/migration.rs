@@ -1,358 +1,349 @@
-//! A topic leaves a core with all that belongs to it, and goes on in another.
+//! Moves a topic with its subscriptions, consumers and producers to another core.
 //!
-//! Whoever has the [`CarriedTopic`] owns the topic. Consumers and producers keep their port slots and
-//! serials, so what was said to them or by them stays true; the shell sees to it that no two shards use
-//! a slot at a time. Instants are those of one monotonic clock, so timers only have to be armed again.
+//! The holder of the [`CarriedTopic`] owns the topic. Consumers and producers keep their ports and
+//! serials, so events and effects in transit stay valid; the caller ensures that no two shards use
+//! a port at once. All shards share one monotonic clock, so timers only have to be set again.
+//!
+//! A durable topic is copied to the target's log first. The metadata always names a complete copy,
+//! so a crash loses nothing.
+//!
+//! ```text
+//! source                                   target
+//! begin_copy: trimming stops ------------> BeginCopy: reserves a key and a log slot
+//! to_copy, repeatedly, while serving ----> copy
+//! hold: publishes wait in their rings
+//! release_topic: everything is copied ---> EndCopy: cursors, fsync, then the metadata
+//! forget_copy <--------------------------- reply
+//! ```
 
-use std::sync::Arc;
+use pelton_storage::{Block, Carried, Refused};
 
-use pelton_storage::Carried;
+use super::Broker;
+use crate::api::{
+    CopyEnd, CopyHead, CopyId, Explanation, Leaves, Now, Reason, RequestError, RequestId, Response,
+    Stays, ToCopy, TopicId, TopicRecord,
+};
+use crate::consumer::Consumer;
+use crate::context::Serials;
+use crate::rate_limit::DetachedLimits;
+use crate::subscription::{Subscription, TopicInfo};
+use crate::topic::{Producer, Topic};
 
-use crate::alarms::Sleeper;
-use crate::broker::SubIndex;
-use crate::leases::SpanId;
-use crate::producers::Producer;
-use crate::subscription::{Consumer, Subscription};
-use crate::topic::{Topic, put};
-use crate::waits::Wait;
-use crate::{Broker, CopyEnd, CopyId, Explanation, Now, Reason, TopicId};
+const PRODUCER_WAITING: &str = "a producer waits for exclusive access";
 
-/// A topic between two cores, with its subscriptions, consumers and producers.
+/// A topic in transit between two cores.
 #[derive(Debug)]
 pub struct CarriedTopic {
     topic: Topic,
-    /// Its policy is the default of whatever core it is in.
-    goes_by_default: bool,
     subs: Vec<Subscription>,
-    /// By port slot.
-    consumers: Vec<(u32, Consumer)>,
-    producers: Vec<(u32, Producer)>,
-    entries: Entries,
-    /// Above every serial that was given out in one of its slots.
-    next_serial: u32,
-    /// In the core that it left.
-    id: TopicId,
+    consumers: Vec<Consumer>,
+    producers: Vec<Producer>,
+    limits: DetachedLimits,
+    payload: Payload,
+    serials: Serials,
 }
 
 #[derive(Debug)]
-enum Entries {
-    /// Of a topic in memory.
-    Here(Carried),
-    /// In a log, at the topic's slot; what is to be told to another one that has a copy.
+enum Payload {
+    /// The entries of an in-memory topic.
+    Memory(Carried),
+    /// The entries are in a log. Holds the state that completes the copy.
     Stored(Option<Box<CopyEnd>>),
 }
 
-/// What leaves with a topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaves {
-    /// Port slots of its consumers.
-    pub consumers: Vec<u32>,
-    /// Port slots of its producers.
-    pub producers: Vec<u32>,
-    /// Memory that its entries take, in bytes; none of a durable topic.
-    pub memory_bytes: u64,
-}
-
-/// Why a topic cannot leave.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stays {
-    /// There is no topic of that name here.
-    #[error("there is no such topic")]
-    NotFound,
-    /// Something is under way that ends by itself: try again in a later turn.
-    #[error("{0}")]
-    Busy(&'static str),
-}
-
 impl CarriedTopic {
-    /// Its name.
+    /// Returns the topic's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.topic.name
+        &self.topic.info().name
     }
 
-    /// Its id in the core that it left.
+    /// Returns the topic's id on the source shard.
     #[must_use]
     pub fn id(&self) -> TopicId {
-        self.id
+        self.topic.info().id
     }
 
-    /// Each of its subscriptions, standing still for this reason.
+    /// Explains every subscription with `reason`.
     pub fn explain(&self, reason: &Reason) -> impl Iterator<Item = Explanation> {
-        self.subs.iter().map(|sub| Explanation {
-            topic: self.topic.name.to_string(),
-            subscription: sub.name.to_string(),
-            kind: sub.kind,
-            reasons: vec![reason.clone()],
+        self.subs
+            .iter()
+            .map(|sub| sub.explanation(vec![reason.clone()]))
+    }
+
+    /// Returns the port slots of the consumers.
+    pub fn consumers(&self) -> impl Iterator<Item = u32> {
+        self.consumers.iter().map(|it| it.id().slot)
+    }
+
+    /// Returns the port slots of the producers.
+    pub fn producers(&self) -> impl Iterator<Item = u32> {
+        self.producers.iter().map(|it| it.id().slot)
+    }
+
+    /// Returns the memory used by the entries, which is 0 for a durable topic.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        match &self.payload {
+            Payload::Memory(entries) => entries.memory_bytes(),
+            Payload::Stored(_) => 0,
+        }
+    }
+
+    /// Takes the state that completes the copy of a durable topic.
+    pub fn take_end(&mut self) -> Option<Box<CopyEnd>> {
+        match &mut self.payload {
+            Payload::Memory(_) => None,
+            Payload::Stored(end) => end.take(),
+        }
+    }
+
+    /// Switches a durable topic to its synced copy. Returns the original, for
+    /// [`Broker::forget_copy`].
+    pub fn use_copy(&mut self, copy: CopyId) -> CopyId {
+        self.subs
+            .iter_mut()
+            .for_each(Subscription::clear_ack_ticket);
+        self.topic.switch_to(copy)
+    }
+
+    /// Returns the delivered but unacked messages of all subscriptions.
+    #[must_use]
+    pub fn unacked_messages(&self) -> u64 {
+        self.subs.iter().map(Subscription::unacked).sum()
+    }
+}
+
+/// The source of a migration.
+impl Broker {
+    /// Returns the delivered but unacked messages of all subscriptions of a topic.
+    #[must_use]
+    pub fn unacked_messages(&self, topic: TopicId) -> u64 {
+        self.topics.find(topic).map_or(0, |topic| {
+            topic.subs_in(&self.subs).map(Subscription::unacked).sum()
         })
     }
 
-    /// Port slots of its consumers.
-    pub fn consumers(&self) -> impl Iterator<Item = u32> {
-        self.consumers.iter().map(|&(slot, _)| slot)
-    }
-
-    /// Port slots of its producers.
-    pub fn producers(&self) -> impl Iterator<Item = u32> {
-        self.producers.iter().map(|&(slot, _)| slot)
-    }
-
-    /// Memory that its entries take, in bytes; none of a durable topic.
-    #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
-        match &self.entries {
-            Entries::Here(carried) => carried.memory_bytes(),
-            Entries::Stored(_) => 0,
-        }
-    }
-
-    /// What a copy of a durable topic lacks beside the entries, once.
-    pub fn take_end(&mut self) -> Option<Box<CopyEnd>> {
-        match &mut self.entries {
-            Entries::Here(_) => None,
-            Entries::Stored(end) => end.take(),
-        }
-    }
-
-    /// A durable topic goes on with a copy of its entries. What is to be forgotten in the old log.
-    pub fn use_copy(&mut self, copy: CopyId) -> CopyId {
-        for sub in &mut self.subs {
-            sub.ack_ticket = None; // all of it is synced
-        }
-        let CopyId { slot, key } = copy;
-        CopyId {
-            slot: std::mem::replace(&mut self.topic.slot, slot),
-            key: std::mem::replace(&mut self.topic.key, key),
-        }
-    }
-
-    /// Messages handed over and not acked, of all subscriptions.
-    #[must_use]
-    pub fn unacked_messages(&self) -> u64 {
-        self.subs.iter().map(|sub| sub.unacked).sum()
-    }
-}
-
-impl Broker {
-    /// Messages of a topic handed over and not acked, of all subscriptions.
-    #[must_use]
-    pub fn unacked_messages(&self, topic: TopicId) -> u64 {
-        let subs = self.find_topic(topic).map(|topic| topic.subs.iter());
-        let unacked = subs.into_iter().flatten().map(|&sub| self.sub(sub).unacked);
-        unacked.sum()
-    }
-
-    /// Whether a topic's entries are on disk.
+    /// Returns whether a topic's entries are on disk.
     #[must_use]
     pub fn is_stored(&self, topic: TopicId) -> bool {
-        self.find_topic(topic)
-            .is_ok_and(|topic| topic.durability.is_stored())
+        self.topics.find(topic).is_ok_and(Topic::is_stored)
     }
-}
 
-impl Broker {
-    /// What would leave with a topic.
+    /// Returns the resources that would migrate with a topic.
     ///
     /// # Errors
     /// [`Stays::NotFound`].
     pub fn leaves(&self, name: &str) -> Result<Leaves, Stays> {
-        let &index = self.names.get(name).ok_or(Stays::NotFound)?;
-        let topic = self.topic_at(index);
-        let subs = topic.subs.iter().map(|&sub| self.sub(sub));
-        let consumers = subs.flat_map(|sub| sub.consumers.iter().copied());
+        let topic = self.topics.named(name).ok_or(Stays::NotFound)?;
+        let consumers = topic.subs_in(&self.subs).flat_map(Subscription::ports);
         Ok(Leaves {
-            consumers: consumers.collect(),
-            producers: self.producers_of(index),
-            memory_bytes: match topic.durability.is_stored() {
+            consumers: consumers.copied().collect(),
+            producers: self
+                .producers
+                .of(topic.info().id)
+                .map(|id| id.slot)
+                .collect(),
+            memory_bytes: match topic.is_stored() {
                 true => 0,
-                false => self.log.memory_bytes_of(topic.slot),
+                false => self.cx.log.memory_bytes_of(topic.info().slot),
             },
         })
     }
 
-    /// What keeps a topic here and does not end by waiting: nobody is to be held up for that.
+    /// Returns what prevents a migration indefinitely, so that the caller does not hold up clients
+    /// for it.
     #[must_use]
     pub fn obstacle(&self, name: &str) -> Option<&'static str> {
-        let topic = self.topic_at(*self.names.get(name)?);
-        if topic.access.is_waited_for() {
-            Some("a producer waits to have it for itself")
-        } else if topic.durability.is_stored() && self.is_poisoned() {
+        let topic = self.topics.named(name)?;
+        let mut letters = topic
+            .subs()
+            .iter()
+            .flat_map(|&id| self.cx.dead_letters.pending(id));
+        if topic.has_waiting_producer() {
+            Some(PRODUCER_WAITING)
+        } else if topic.is_stored() && self.is_poisoned() {
             Some("its log has failed")
-        } else if self.dead_letters.any_failed(&topic.subs) {
-            Some("dead letters of it cannot be stored")
+        } else if letters.any(|(_, failure)| failure.is_some()) {
+            Some("its dead letters cannot be stored")
         } else {
             None
         }
     }
 
-    /// What a topic waits for before it can leave.
-    fn is_busy(&self, index: u32, leaves: &Leaves) -> Option<&'static str> {
-        let topic = self.topic_at(index);
-        let subs = || topic.subs.iter().map(|&index| (index, self.sub(index)));
-        if topic.access.is_waited_for() {
-            Some("a producer waits to have it for itself")
-        } else if subs().any(|(index, _)| self.dead_letters.count_of(index) > 0) {
-            Some("dead letters of it are on their way")
-        } else if !self.effects.is_empty() || self.receipts.owes_now() {
-            Some("answers of it are on their way")
-        } else if self.meta.is_busy(&topic.name) || subs().any(|(_, sub)| sub.seeks > 0) {
-            Some("a change of it is being stored")
-        } else if self.scans.is_scanning(TopicId(index)) {
-            Some("a seek or subscribe is reading its entries")
-        } else if topic.durability.is_stored()
-            && (self.log.ready_end(topic.slot) < self.log.end(topic.slot)
-                || self.receipts.owes_any_of(&leaves.producers))
+    /// Returns what has to finish before a topic can be released.
+    fn unfinished_work(&self, topic: &Topic, producers: &[u32]) -> Option<&'static str> {
+        let (info, cx, receipts) = (topic.info(), &self.cx, self.producers.receipts());
+        let has_letters = |&id| cx.dead_letters.pending(id).next().is_some();
+        if topic.has_waiting_producer() {
+            Some(PRODUCER_WAITING)
+        } else if topic.subs().iter().any(has_letters) {
+            Some("its dead letters are in flight")
+        } else if !cx.effects.is_empty() || receipts.has_ready() {
+            Some("its replies are in flight")
+        } else if self.metadata.is_busy(&info.name)
+            || topic.subs_in(&self.subs).any(Subscription::is_seeking)
         {
-            Some("entries of it are being stored")
+            Some("a change to it is being stored")
+        } else if self.scans.is_scanning(info.id) {
+            Some("a seek or subscribe is reading its entries")
+        } else if topic.is_stored()
+            && (cx.log.ready_end(info.slot) < cx.log.end(info.slot)
+                || receipts.has_pending_for(producers))
+        {
+            Some("its entries are being stored")
         } else {
             None
         }
     }
 
-    /// Takes a topic out, between two turns: nothing of it is left here but, of a durable one, what is in
-    /// the log ([`Broker::forget_copy`]).
+    /// Starts copying a topic. Returns `None` if it does not exist or is not durable.
+    pub fn begin_copy(&mut self, name: &str) -> Option<Box<CopyHead>> {
+        let topic = self.topics.named_mut(name).filter(|it| it.is_stored())?;
+        Some(Box::new(topic.begin_export(&mut self.cx.log)))
+    }
+
+    /// Returns the entries to copy from ordinal `next` on. Earlier ones may then be trimmed.
+    pub fn to_copy(&mut self, name: &str, next: u64) -> ToCopy {
+        let topic = self.topics.named_mut(name);
+        topic.map_or(ToCopy::Damaged, |it| it.export_from(next, &mut self.cx.log))
+    }
+
+    /// Holds further publishes, so that the copy can catch up.
+    pub fn hold(&mut self, name: &str) {
+        if let Some(topic) = self.topics.named_mut(name) {
+            topic.freeze(&mut self.cx);
+        }
+    }
+
+    /// Cancels the copy and resumes publishes and trimming.
+    pub fn give_up_copy(&mut self, name: &str) {
+        if let Some(topic) = self.topics.named_mut(name) {
+            topic.cancel_export(&mut self.cx);
+        }
+    }
+
+    /// Removes a topic between two turns. A durable topic's entries stay in the log until
+    /// [`Broker::forget_copy`].
     ///
     /// # Errors
-    /// [`Stays`]; then nothing has changed.
+    /// Fails without changing anything if the topic is missing or busy.
     pub fn release_topic(&mut self, name: &str) -> Result<Box<CarriedTopic>, Stays> {
-        let leaves = self.leaves(name)?;
-        let index = self.names[name];
-        if let Some(why) = self.is_busy(index, &leaves) {
+        let ports = self.leaves(name)?;
+        let topic = self.topics.named(name).ok_or(Stays::NotFound)?;
+        if let Some(why) = self.unfinished_work(topic, &ports.producers) {
             return Err(Stays::Busy(why));
         }
+        let TopicInfo { id, slot, .. } = *topic.info();
         self.record_acks();
-        self.count_leaving(index);
-        let is_stored = self.topic_at(index).durability.is_stored();
-        let record = is_stored.then(|| self.record(index));
-        self.names.remove(name);
-        for sub in self.topic_at(index).subs.clone() {
-            self.leave_limits(sub); // before any goes: they wait for each other's tokens
-        }
-        let mut topic = self.unlist_topic(index).ok_or(Stays::NotFound)?;
-        self.left.push(index);
-        let (mut subs, mut consumers) = (Vec::new(), Vec::new());
-        for sub in std::mem::take(&mut topic.subs) {
-            let Some(mut sub) = self.unlist_sub(sub) else {
-                continue;
-            };
-            for &slot in &sub.consumers {
-                let consumer = self.consumers[slot as usize].take();
-                consumers.extend(consumer.map(|consumer| (slot, consumer)));
-            }
-            sub.history.read_epoch += 1;
-            sub.waits.enter(Wait::Moving, self.now.mono_ns);
-            subs.push(sub);
-        }
-        let producers = leaves.producers.into_iter().filter_map(|slot| {
-            let producer = self.producers[slot as usize].take()?;
-            Some((slot, producer))
-        });
+        let (topic, subs, cx) = (&self.topics[id], &mut self.subs, &mut self.cx);
+        self.unacked_limit.on_leaving(topic, subs, cx);
+        let limits = self.rate_limits.detach(topic, subs, cx);
+        let payload = match topic.is_stored() {
+            true => Payload::Stored(Some(Box::new(CopyEnd {
+                record: topic.record(self.options.shard, subs),
+                state: cx.log.copy_state(slot),
+            }))),
+            false => Payload::Memory(cx.log.take_out(slot)),
+        };
+        let (topic, mut subs) = self.topics.release(id, subs, cx);
+        subs.iter_mut().for_each(|sub| sub.suspend(cx.now.mono_ns));
+        let consumers = ports.consumers.into_iter();
+        let producers = self.producers.of(id).collect::<Vec<_>>().into_iter();
         Ok(Box::new(CarriedTopic {
-            goes_by_default: Arc::ptr_eq(&topic.policy, &self.default_policy),
-            subs,
-            consumers,
-            producers: producers.collect(),
-            entries: match record {
-                Some(record) => Entries::Stored(Some(Box::new(CopyEnd {
-                    record,
-                    state: self.log.copy_state(topic.slot),
-                }))),
-                None => Entries::Here(self.log.take_out(topic.slot)),
-            },
             topic,
-            next_serial: self.next_serial,
-            id: TopicId(index),
+            subs,
+            consumers: consumers
+                .filter_map(|port| cx.consumers.remove(port))
+                .collect(),
+            producers: producers
+                .filter_map(|id| self.producers.remove(id))
+                .collect(),
+            limits,
+            payload,
+            serials: self.serials,
         }))
     }
 
-    /// Takes over a topic of another core, at `now`. Its id in this one.
-    pub fn adopt(&mut self, carried: CarriedTopic, now: Now) -> TopicId {
-        self.now = now;
-        let CarriedTopic {
-            mut topic,
-            goes_by_default,
-            subs,
-            consumers,
-            producers,
-            entries,
-            next_serial,
-            id: _,
-        } = carried;
-        // Serials of a slot rise, whichever shard gives them out.
-        if next_serial.wrapping_sub(self.next_serial).cast_signed() > 0 {
-            self.next_serial = next_serial;
+    /// Drops an abandoned copy, or the original of a completed one, from the log.
+    pub fn forget_copy(&mut self, copy: CopyId) {
+        self.cx.log.drop_topic(copy.slot);
+    }
+}
+
+/// The target of a migration.
+impl Broker {
+    pub(super) fn begin_import(&mut self, id: RequestId, head: Box<CopyHead>) -> Response {
+        if self.producers.is_closed() || !self.options.durable {
+            let why = "cannot be copied to a shard that is shutting down or has no directory";
+            return Err(RequestError::not_possible("topic", &head.name, why));
         }
-        let slot = match entries {
-            Entries::Here(carried) => self.log.put_in(carried),
-            Entries::Stored(_) => topic.slot,
-        };
-        topic.slot = slot;
-        if goes_by_default {
-            topic.policy = Arc::clone(&self.default_policy);
-        }
-        let index = self.list_topic(topic);
-        for (port, mut producer) in producers {
-            producer.topic = index;
-            put(&mut self.producers, port, producer);
-        }
-        for (port, consumer) in consumers {
-            put(&mut self.consumers, port, consumer);
-        }
-        for mut sub in subs {
-            (sub.topic, sub.slot) = (index, slot);
-            sub.owe_unreadable(&self.log); // the timers of its reads stayed behind
-            self.insert_sub(sub);
-        }
-        self.apply_limits(index);
-        for sub in self.topic_at(index).subs.clone() {
-            self.go_on_with(sub);
-        }
-        self.note_busy(TopicId(index)); // what it did elsewhere is of no window here
-        self.go_on_sweeping(index);
-        self.count_arrived(index);
-        self.mark_trim(index);
-        self.look_at_quota(index);
-        TopicId(index)
+        self.cx
+            .effects
+            .push_back(self.metadata.reserve_import(id, head));
+        Ok(None)
     }
 
-    /// A subscription came here: its timers are armed, and whoever asked for entries on the way is
-    /// heard.
-    fn go_on_with(&mut self, index: SubIndex) {
-        for port in self.sub(index).consumers.clone() {
-            if let Some(consumer) = self.consumers[port as usize].as_mut() {
-                consumer.sub = index;
-                if consumer.parked && !consumer.account.park() {
-                    consumer.parked = false;
-                    self.offer(index, port);
-                }
+    /// Appends entries of a block to a copy. Returns how many the log had room for.
+    ///
+    /// # Errors
+    /// Fails if the log will never accept the next entry.
+    pub fn copy(
+        &mut self,
+        copy: CopyId,
+        block: &Block,
+        (first, count): (u32, u32),
+    ) -> Result<u32, Refused> {
+        for copied in 0..count {
+            let entry = (block, first + copied);
+            match self.cx.log.copy(copy.slot, entry, self.cx.now.mono_ns) {
+                Ok(_) => {}
+                Err(Refused::NoMemory) => return Ok(copied),
+                Err(error) => return Err(error),
             }
         }
-        self.arm(index);
-        self.arm_later(index);
-        self.want(index);
+        Ok(count)
     }
 
-    fn producers_of(&self, topic: u32) -> Vec<u32> {
-        let ports = (0..).zip(&self.producers);
-        let of = ports.filter(|(_, port)| port.as_ref().is_some_and(|it| it.topic == topic));
-        of.map(|(slot, _)| slot).collect()
+    pub(super) fn end_import(&mut self, id: RequestId, copy: CopyId, end: CopyEnd) -> Response {
+        self.cx.check_log()?;
+        if self.producers.is_closed() {
+            let why = "cannot be copied: the engine is shutting down";
+            return Err(RequestError::not_possible("topic", &end.record.name, why));
+        }
+        let ticket = self.cx.log.end_copy(copy.slot, &end.state);
+        let record = TopicRecord {
+            key: copy.key.0,
+            shard: self.options.shard,
+            ..end.record
+        };
+        self.commits.import(id, ticket, record);
+        Ok(None)
     }
 
-    /// Takes a topic out of every list; its subscriptions and entries stay.
-    pub(crate) fn unlist_topic(&mut self, index: u32) -> Option<Topic> {
-        let mut topic = self.topics[index as usize].take()?;
-        if let Some(limits) = &mut topic.limits {
-            self.leave_span(index, limits.part.span.take());
-            self.leave_span(index, Some(SpanId::ENGINE));
+    /// Takes over a topic from another core. Returns its id on this one.
+    pub fn adopt(&mut self, carried: CarriedTopic, now: Now) -> TopicId {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        cx.now = now;
+        self.serials.advance_to(carried.serials);
+        let slot = match carried.payload {
+            Payload::Memory(entries) => cx.log.put_in(entries),
+            Payload::Stored(_) => carried.topic.info().slot,
+        };
+        let topic = self
+            .topics
+            .adopt(carried.topic, slot, carried.subs, subs, cx);
+        for producer in carried.producers {
+            self.producers.insert(producer, topic.info().id);
         }
-        let alarms = &mut self.wall_alarms;
-        if let Some(times) = &mut topic.times {
-            alarms.disarm(Sleeper::Topic(index), &mut times.armed);
+        for consumer in carried.consumers {
+            cx.consumers.insert(consumer.id().slot, consumer);
         }
-        alarms.disarm(Sleeper::Kept(index), &mut topic.kept.armed);
-        alarms.disarm(Sleeper::Quota(index), &mut topic.quota.armed);
-        self.kept_in_memory.remove(&index);
-        self.by_slot[topic.slot.0 as usize] = u32::MAX;
-        Some(topic)
+        self.rate_limits.attach(carried.limits, topic, subs, cx);
+        for &id in topic.subs() {
+            subs[id].resume(cx);
+        }
+        self.unacked_limit.on_arrived(topic, subs, cx);
+        topic.info().id
     }
 }

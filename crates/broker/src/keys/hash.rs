@@ -1,16 +1,15 @@
-//! The hash of a key (rule D82).
+//! Key hashing.
 
-/// What an entry is routed by: murmur3 of its key (x86, 32 bit, seed 0) with the top bit cleared,
-/// modulo 65,536, where 0 becomes 1. So 0 is free to mean "no key" where a hash is stored.
+/// Returns the routing hash of a key: Murmur3 (x86, 32-bit, seed 0) modulo 65,536, with 0 mapped to
+/// 1 so that 0 can mean "no key".
 ///
-/// Source: the hash of Pulsar's Key_Shared subscriptions, so that the same key is the same number
-/// whichever client wrote it.
+/// This matches Pulsar's Key_Shared hash, so a key routes the same way from every client.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u16 {
     fold(murmur3_32(key))
 }
 
-/// The hash of an entry without a key: that of "`producer_name`-`sequence`".
+/// Returns the hash of "`producer_name`-`sequence`", for an entry without a key.
 #[must_use]
 pub fn unkeyed_hash(producer_name: &str, sequence: u64) -> u16 {
     let mut hash = Murmur3::default();
@@ -20,7 +19,7 @@ pub fn unkeyed_hash(producer_name: &str, sequence: u64) -> u16 {
     fold(hash.finish())
 }
 
-/// Murmur3 (x86, 32 bit, seed 0) of all of `bytes`.
+/// Returns the Murmur3 hash (x86, 32-bit, seed 0) of `bytes`.
 #[must_use]
 pub fn murmur3_32(bytes: &[u8]) -> u32 {
     let mut hash = Murmur3::default();
@@ -28,24 +27,24 @@ pub fn murmur3_32(bytes: &[u8]) -> u32 {
     hash.finish()
 }
 
-/// The low 16 bit are the remainder by 65,536, with the top bit or without.
+/// Pulsar clears the sign bit first, which does not affect the low 16 bits.
 pub(super) fn fold(hash: u32) -> u16 {
     ((hash & 0xffff) as u16).max(1)
 }
 
-/// Murmur3 of what is written in parts, without joining the parts first.
+/// An incremental Murmur3 hasher.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Murmur3 {
     hash: u32,
     /// Bytes that do not fill a word yet.
     tail: [u8; 4],
     tail_bytes: usize,
-    /// Modulo 2^32, as the algorithm takes it.
+    /// The total length modulo 2^32.
     bytes: u32,
 }
 
 impl Murmur3 {
-    /// Adds a part.
+    /// Adds bytes.
     pub fn write(&mut self, mut part: &[u8]) {
         self.bytes = self.bytes.wrapping_add(part.len() as u32);
         if self.tail_bytes > 0 {
@@ -82,7 +81,7 @@ impl Murmur3 {
         self.write(&digits[first..]);
     }
 
-    /// The hash of what was written.
+    /// Returns the hash.
     #[must_use]
     pub fn finish(&self) -> u32 {
         let mut hash = self.hash;
@@ -116,7 +115,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn t35_hashes_are_pulsars() {
+    fn hashes_match_pulsar() {
         for (key, hash) in [
             ("a", 27_058),
             ("key-0", 63_679),
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn d82_without_a_key_the_producer_and_sequence_are_it() {
+    fn unkeyed_hash_uses_producer_and_sequence() {
         for sequence in [0, 7, 10, 1_234_567, u64::MAX] {
             let joined = format!("orders-{sequence}");
             assert_eq!(
@@ -157,7 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_hash_as_the_whole(parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..8)) {
+        fn incremental_hash_matches_one_shot(parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..8)) {
             let mut hash = Murmur3::default();
             for part in &parts {
                 hash.write(part);

@@ -1,16 +1,15 @@
-//! Who owns a hash and whether it is eligible, at one look each: that is asked for every entry, and
-//! must not cost more with more consumers (rule D77).
+//! Constant-time lookups of a hash's owner and its eligibility, which are needed for every entry.
 
 use crate::keys::{Change, Owners};
 
-/// Among so many consumers a search is short, and not worth a table of 256 KiB.
+/// Up to this many consumers, a binary search is cheaper than a 256 KiB table.
 const SEARCHED_MAX: u32 = 8;
 
-/// What [`Owners::owner`] has answered, until the hash moves.
+/// A cache of [`Owners::owner`], invalidated when hashes move.
 #[derive(Debug, Default)]
 pub(super) struct KnownOwners {
     consumers: u32,
-    /// By hash: the owner plus one, 0 if none is known. Empty while there were few consumers.
+    /// The owner plus one by hash, or 0 if unknown. Allocated once there are many consumers.
     table: Vec<u32>,
 }
 
@@ -47,7 +46,7 @@ impl KnownOwners {
     }
 }
 
-/// A set of port slots, which are dense: a bit each.
+/// A bit set of port slots.
 #[derive(Debug, Default)]
 pub(super) struct Slots(Vec<u64>);
 
@@ -58,7 +57,7 @@ impl Slots {
         word.is_some_and(|word| word >> (slot % 64) & 1 == 1)
     }
 
-    /// True if that is a change.
+    /// Returns true if the set changed.
     pub(super) fn set(&mut self, slot: u32, is_in: bool) -> bool {
         let changes = self.contains(slot) != is_in;
         if changes {
@@ -76,7 +75,7 @@ mod tests {
     use crate::keys::{Blocked, KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
 
     #[test]
-    fn entries_follow_their_hashes_while_a_crowd_comes_and_goes() {
+    fn owner_cache_follows_joins_and_leaves() {
         let is_eligible = |slot: u32| !slot.is_multiple_of(3);
         let check = |order: &mut KeyOrder| {
             for hash in 1..=u16::MAX {
@@ -85,7 +84,7 @@ mod tests {
                     Some(owner) => Err(Blocked::Owner(owner)),
                     None => Err(Blocked::NoOwner),
                 };
-                assert_eq!(order.may_go(0, hash), expected, "{hash}");
+                assert_eq!(order.route(0, hash), expected, "{hash}");
             }
         };
         for owners in [

@@ -1,36 +1,36 @@
-//! Whether an entry of a key may go now, and which waiting entry goes next (rules D86 to D93).
+//! Per-key ordering.
 //!
-//! An entry of hash h may go to the owner of h if nobody else holds entries of h (else h is
-//! draining), no lower entry of h waits for redelivery, and the owner is eligible. Entries that may
-//! not go wait here, in replay or in a redelivery delay; an entry delayed by its publisher is not in
-//! here. Only the lowest waiting entry of a hash can be the next, so each hash is listed under its
-//! owner by that one entry, and each eligible owner once by the lowest of its list. No call looks
-//! at more than a few of them, however many are blocked.
+//! An entry can be delivered if its hash's owner is eligible, no other consumer holds entries of
+//! that hash (otherwise the hash is *draining*), and no earlier entry of that hash is waiting.
+//! Entries in replay or in a redelivery delay are tracked here; those with a future delivery time
+//! are not.
+//!
+//! Each hash is listed under its owner by its oldest waiting entry, and each eligible owner by the
+//! oldest in its list. Finding the next entry therefore never scans the blocked ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::{AssignError, Change, KeyRange, Owners};
 
-/// Owners, holders and waiting entries of one Key_Shared subscription.
+/// The owners, holders and waiting entries of one Key_Shared subscription.
 ///
-/// A hash has a state while something of it is held or waits. The table from hash to state takes
-/// 128 KiB; a state 48 bytes. Holding and releasing entries of hashes of which nothing waits takes
-/// no memory once as many hashes were busy before.
+/// A hash has a 48-byte state while it has held or waiting entries, found through a 128 KiB table.
+/// States are recycled, so holding and releasing entries does not allocate in the steady state.
 #[derive(Debug)]
 pub struct KeyOrder {
     owners: Owners,
     known: KnownOwners,
-    /// `allowOutOfOrderDelivery` (rule D93): who holds and what is lower does not matter.
+    /// `allowOutOfOrderDelivery`: ignore holders and earlier entries.
     out_of_order: bool,
-    /// By hash: where its state is, plus one.
+    /// The index into `states` plus one, by hash.
     index: Box<[u16]>,
     states: Vec<HashState>,
     free: Vec<u16>,
     /// Waiting entries by hash and ordinal.
     waiting: BTreeMap<(u16, u64), Wait>,
-    /// By owner, ordinal and hash: what may go as soon as its owner is eligible. In order, it is at
-    /// most the lowest waiting entry of each hash.
+    /// Owner, ordinal and hash of the entries that wait only for their owner. In ordered mode, at
+    /// most one per hash.
     ready: BTreeSet<(u32, u64, u16)>,
     /// The lowest ready ordinal of each eligible owner.
     fronts: BTreeSet<(u64, u32)>,
@@ -43,16 +43,16 @@ pub struct KeyOrder {
 struct HashState {
     hash: u16,
     owner: Option<u32>,
-    /// Who holds the pending entries, if there are any.
+    /// The consumer that holds the pending messages, if any.
     holder: u32,
     /// Messages held and not acked.
     pending: u64,
-    /// The ordinal under which it is listed in `ready`; in order only.
+    /// The ordinal listed in `ready`, in ordered mode.
     listed: Option<u64>,
     /// Waiting entries, of both kinds.
     waiting: u32,
     replay: u32,
-    /// Entries kept back while it was draining.
+    /// Entries blocked by the current drain.
     refused: u32,
 }
 
@@ -62,41 +62,41 @@ enum Wait {
     Delay,
 }
 
-/// Why an entry may not go now. It joins replay.
+/// Why an entry cannot be delivered now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocked {
-    /// Nobody owns the hash.
+    /// The hash has no owner.
     NoOwner,
-    /// Another consumer still holds entries of it.
+    /// Another consumer still holds entries of the hash.
     Draining {
-        /// Who does.
+        /// The previous owner.
         holder: u32,
-        /// Who waits.
+        /// The current owner.
         owner: u32,
     },
-    /// A lower entry of the hash waits.
+    /// An earlier entry of the hash is waiting.
     Behind {
-        /// Which.
+        /// That entry.
         ordinal: u64,
     },
     /// Its owner is not eligible.
     Owner(u32),
 }
 
-/// A hash that moved and whose former owner still holds some of it.
+/// A hash whose previous owner still holds entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Draining {
     /// The hash.
     pub hash: u16,
-    /// Who holds it.
+    /// The previous owner.
     pub holder: u32,
-    /// Who waits for it; `None` if nobody owns it.
+    /// The current owner, if any.
     pub owner: Option<u32>,
     /// Messages held.
     pub left: u64,
     /// Entries that wait for it.
     pub waiting: u32,
-    /// Entries that were kept back by it.
+    /// Entries blocked by this drain.
     pub refused: u32,
 }
 
@@ -105,14 +105,14 @@ pub struct Draining {
 pub struct Unblocked {
     /// The hash.
     pub hash: u16,
-    /// Who held it.
+    /// The previous owner.
     pub holder: u32,
-    /// Who may have it now.
+    /// The current owner, if any.
     pub owner: Option<u32>,
 }
 
-/// Entries that may be in replay before unread ones have to wait (rule D90). A term of 0 is dropped;
-/// without either the subscription's unacked limit counts, or 200,000 if that is off as well.
+/// Returns how many entries may wait in replay before reading stops. Limits of 0 are ignored. If
+/// both are 0, the unacked limit applies, or 200,000 if that is 0 too.
 #[must_use]
 pub fn look_ahead_limit(
     consumers: u64,
@@ -131,7 +131,7 @@ pub fn look_ahead_limit(
 }
 
 impl KeyOrder {
-    /// Nothing waits, nothing is held. `out_of_order` is `allowOutOfOrderDelivery`.
+    /// Creates an empty state. `out_of_order` is `allowOutOfOrderDelivery`.
     #[must_use]
     pub fn new(owners: Owners, out_of_order: bool) -> Self {
         Self {
@@ -150,13 +150,13 @@ impl KeyOrder {
         }
     }
 
-    /// Who owns what.
+    /// Returns the hash assignment.
     #[must_use]
     pub fn owners(&self) -> &Owners {
         &self.owners
     }
 
-    /// Whether entries of a key may overtake each other.
+    /// Returns whether entries of a key may be reordered.
     #[must_use]
     pub fn is_out_of_order(&self) -> bool {
         self.out_of_order
@@ -164,11 +164,11 @@ impl KeyOrder {
 
     // Membership.
 
-    /// Takes a consumer in; it is not eligible yet. Hashes that move to it and are held by others
-    /// are draining from now on.
+    /// Adds an initially ineligible consumer. Hashes that move to it start draining if others hold
+    /// them.
     ///
     /// # Errors
-    /// As [`Owners::join`].
+    /// See [`Owners::join`].
     pub fn join(
         &mut self,
         consumer: u32,
@@ -181,7 +181,7 @@ impl KeyOrder {
         Ok(())
     }
 
-    /// Lets a consumer go. What it holds stays held until it is released.
+    /// Removes a consumer. Its entries stay held until they are released.
     pub fn leave(&mut self, consumer: u32) {
         self.set_eligible(consumer, false);
         let changes = self.owners.leave(consumer);
@@ -189,7 +189,7 @@ impl KeyOrder {
         self.apply(&changes);
     }
 
-    /// Whether a consumer may get entries now (permits, headroom, writable).
+    /// Sets whether a consumer can receive entries.
     pub fn set_eligible(&mut self, consumer: u32, eligible: bool) {
         let changed = self.eligible.set(consumer, eligible);
         let Some(front) = self.first_ready(consumer).filter(|_| changed) else {
@@ -203,7 +203,7 @@ impl KeyOrder {
     }
 
     fn apply(&mut self, changes: &[Change]) {
-        // Nothing is busy: the change of owner meets nobody.
+        // Without busy hashes there is no state to update.
         let busy = self.states.len() > self.free.len();
         for change in changes.iter().filter(|_| busy) {
             for hash in change.range.first..=change.range.last {
@@ -216,14 +216,14 @@ impl KeyOrder {
         }
     }
 
-    // An entry at a time.
+    // Per-entry operations.
 
-    /// Whether the entry may go now, and to whom. It is asked for the entry at the read position;
-    /// of those that wait, [`Self::next_ready`] knows.
+    /// Returns the consumer for the entry at the read position. For waiting entries, use
+    /// [`Self::next_ready`].
     ///
     /// # Errors
-    /// Why not; the entry joins replay.
-    pub fn may_go(&mut self, ordinal: u64, hash: u16) -> Result<u32, Blocked> {
+    /// Returns why the entry has to wait in replay.
+    pub fn route(&mut self, ordinal: u64, hash: u16) -> Result<u32, Blocked> {
         let Some(at) = self.find(hash) else {
             let owner = self.known.owner(&self.owners, hash);
             return self.eligible_owner(owner);
@@ -242,7 +242,7 @@ impl KeyOrder {
         self.eligible_owner(self.states[at].owner)
     }
 
-    /// The owner of a hash, unless that drains or waits for a delay.
+    /// Returns the owner of a hash that is neither draining nor delayed.
     pub(crate) fn free_owner(&self, hash: u16) -> Option<u32> {
         let Some(state) = self.find(hash).map(|at| &self.states[at]) else {
             return self.owners.owner(hash);
@@ -257,7 +257,8 @@ impl KeyOrder {
         eligible.then_some(owner).ok_or(Blocked::Owner(owner))
     }
 
-    /// The lowest waiting entry that may go, its hash and to whom. It stays until it is removed.
+    /// Returns the ordinal, hash and owner of the oldest deliverable waiting entry, without
+    /// removing it.
     #[must_use]
     pub fn next_ready(&self) -> Option<(u64, u16, u32)> {
         let &(ordinal, owner) = self.fronts.first()?;
@@ -266,7 +267,7 @@ impl KeyOrder {
         Some((ordinal, hash, owner))
     }
 
-    /// Entries were handed over to `consumer`. To take a waiting one, hold it, then remove it.
+    /// Records a delivery. For a waiting entry, call [`Self::remove`] afterwards.
     pub fn hold(&mut self, hash: u16, consumer: u32, messages: u64) {
         if self.out_of_order || messages == 0 {
             return;
@@ -282,12 +283,12 @@ impl KeyOrder {
         self.relist(hash);
     }
 
-    /// Messages held are acked, nacked, or their holder has left. Says so if this ends a drain.
+    /// Releases messages that were acked or returned. Returns `Some` if this ends a drain.
     pub fn release(&mut self, hash: u16, messages: u64) -> Option<Unblocked> {
         if self.out_of_order || messages == 0 {
             return None;
         }
-        let at = self.find(hash).expect("what is released was held");
+        let at = self.find(hash).expect("released hash was held");
         let state = &mut self.states[at];
         let was_draining = state.draining();
         state.pending -= messages;
@@ -305,18 +306,17 @@ impl KeyOrder {
         })
     }
 
-    /// An entry is owed again, or for the first time. One in a delay is due.
+    /// Adds an entry to replay, ending its delay if it has one.
     pub fn insert_replay(&mut self, ordinal: u64, hash: u16) {
         self.insert(ordinal, hash, Wait::Replay);
     }
 
-    /// A nacked entry waits for its redelivery delay to pass, and its key with it. It is made due by
-    /// [`Self::insert_replay`].
+    /// Adds an entry that blocks its hash until [`Self::insert_replay`] is called for it.
     pub fn insert_delayed(&mut self, ordinal: u64, hash: u16) {
         self.insert(ordinal, hash, Wait::Delay);
     }
 
-    /// An entry no longer waits: it was taken, acked, or has expired. One that did not changes nothing.
+    /// Removes an entry if it is waiting.
     pub fn remove(&mut self, ordinal: u64, hash: u16) {
         let Some(wait) = self.waiting.remove(&(hash, ordinal)) else {
             return;
@@ -346,7 +346,7 @@ impl KeyOrder {
     }
 
     fn count(&mut self, hash: u16, wait: Wait, more: bool) {
-        let at = self.find(hash).expect("it has a waiting entry");
+        let at = self.find(hash).expect("hash has a waiting entry");
         let state = &mut self.states[at];
         let add = |count: &mut u32| *count = if more { *count + 1 } else { *count - 1 };
         add(&mut state.waiting);
@@ -360,21 +360,21 @@ impl KeyOrder {
         *all = if more { *all + 1 } else { *all - 1 };
     }
 
-    // What explain() tells.
+    // Inspection.
 
-    /// Entries in replay.
+    /// Returns the number of entries in replay.
     #[must_use]
     pub fn in_replay(&self) -> u64 {
         self.in_replay
     }
 
-    /// Entries in a redelivery delay.
+    /// Returns the number of entries in a redelivery delay.
     #[must_use]
     pub fn in_delay(&self) -> u64 {
         self.in_delay
     }
 
-    /// The hashes that are draining; looks at every busy hash.
+    /// Returns the draining hashes. Linear in the busy hashes.
     pub fn draining(&self) -> impl Iterator<Item = Draining> {
         let draining = |state: &HashState| {
             state.draining().then_some(Draining {
@@ -389,8 +389,8 @@ impl KeyOrder {
         self.busy().filter_map(draining)
     }
 
-    /// The hash with the most entries in replay, the lowest of such, and how many these are; looks
-    /// at every busy hash.
+    /// Returns the lowest hash with the most entries in replay, and their number. Linear in the
+    /// busy hashes.
     #[must_use]
     pub fn hottest(&self) -> Option<(u16, u32)> {
         let in_replay = self.busy().filter(|state| state.replay > 0);
@@ -398,13 +398,13 @@ impl KeyOrder {
         hottest.map(|state| (state.hash, state.replay))
     }
 
-    /// The hashes with waiting entries that nobody owns; looks at every busy hash.
+    /// Returns the unowned hashes that have waiting entries. Linear in the busy hashes.
     pub fn without_owner(&self) -> impl Iterator<Item = u16> {
         let waits = |state: &&HashState| state.waiting > 0 && state.owner.is_none();
         self.busy().filter(waits).map(|state| state.hash)
     }
 
-    /// Who holds entries of `hash`, and how many messages.
+    /// Returns the holder of a hash and the number of messages held.
     #[must_use]
     pub fn held(&self, hash: u16) -> Option<(u32, u64)> {
         let state = &self.states[self.find(hash)?];
@@ -416,18 +416,18 @@ impl KeyOrder {
         self.states.iter().filter(is_busy)
     }
 
-    // The states.
+    // Hash states.
 
     fn find(&self, hash: u16) -> Option<usize> {
         usize::from(self.index[usize::from(hash)]).checked_sub(1)
     }
 
     fn state(&self, hash: u16) -> &HashState {
-        &self.states[self.find(hash).expect("it has a state")]
+        &self.states[self.find(hash).expect("hash has a state")]
     }
 
     fn find_or_add(&mut self, hash: u16) -> usize {
-        debug_assert_ne!(hash, 0, "no key has the hash 0 (rule D82)");
+        debug_assert_ne!(hash, 0, "no key has the hash 0");
         if let Some(at) = self.find(hash) {
             return at;
         }
@@ -454,21 +454,21 @@ impl KeyOrder {
         }
     }
 
-    /// The lowest waiting entry of a hash.
+    /// Returns the oldest waiting entry of a hash.
     fn lowest(&self, hash: u16) -> Option<(u64, Wait)> {
         let all = (hash, 0)..=(hash, u64::MAX);
         let (&(_, ordinal), &wait) = self.waiting.range(all).next()?;
         Some((ordinal, wait))
     }
 
-    // The lists.
+    // Ready lists.
 
-    /// Lists a hash by the entry that is its lowest now.
+    /// Lists a hash under its oldest waiting entry.
     fn relist(&mut self, hash: u16) {
-        let at = self.find(hash).expect("it has a state");
+        let at = self.find(hash).expect("hash has a state");
         let state = self.states[at];
-        let may_go = state.waiting > 0 && !state.draining();
-        let next = match may_go.then(|| self.lowest(hash)).flatten() {
+        let is_ready = state.waiting > 0 && !state.draining();
+        let next = match is_ready.then(|| self.lowest(hash)).flatten() {
             Some((ordinal, Wait::Replay)) => Some(ordinal),
             _ => None,
         };
@@ -484,9 +484,9 @@ impl KeyOrder {
         }
     }
 
-    /// Before the owner of a hash changes, and after.
+    /// Call before changing a hash's owner, and `list_all` afterwards.
     fn unlist_all(&mut self, hash: u16) {
-        let at = self.find(hash).expect("it has a state");
+        let at = self.find(hash).expect("hash has a state");
         let owner = self.states[at].owner;
         if let Some(ordinal) = self.states[at].listed.take() {
             self.unlist(owner, ordinal, hash);
@@ -546,7 +546,7 @@ impl KeyOrder {
         }
     }
 
-    /// The lowest entry of its own that may go as soon as a consumer is eligible.
+    /// Returns the oldest entry that waits only for this owner.
     #[must_use]
     pub fn first_ready(&self, owner: u32) -> Option<u64> {
         let all = (owner, 0, 0)..=(owner, u64::MAX, u16::MAX);
@@ -555,7 +555,6 @@ impl KeyOrder {
 }
 
 impl HashState {
-    /// Somebody holds entries of it who does not own it.
     fn draining(&self) -> bool {
         self.pending > 0 && self.owner != Some(self.holder)
     }

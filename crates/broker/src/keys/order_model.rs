@@ -1,4 +1,4 @@
-//! [`KeyOrder`] against rule D87 as it is written: one list of entries, looked through for each answer.
+//! Checks [`KeyOrder`] against a naive model that scans a list of entries.
 
 use crate::keys::{Blocked, KeyOrder, KeyRange, Owners, Ring, Split, Sticky, look_ahead_limit};
 use proptest::prelude::*;
@@ -74,7 +74,7 @@ impl Model {
         }
         for at in 0..self.entries.len() {
             if self.entries[at].state == State::Pending(consumer) {
-                self.give_back(at, State::Replay);
+                self.take_back(at, State::Replay);
             }
         }
         if !owned_first {
@@ -94,8 +94,8 @@ impl Model {
         }
     }
 
-    /// Nack, or the end of its holder.
-    fn give_back(&mut self, at: usize, to: State) {
+    /// Models a nack or a disconnect.
+    fn take_back(&mut self, at: usize, to: State) {
         let entry = self.entries[at];
         let drain = self.order.draining().any(|d| d.hash == entry.hash);
         let ended = self.order.release(entry.hash, entry.left).is_some();
@@ -126,18 +126,18 @@ impl Model {
         }
     }
 
-    /// What a dispatcher does: waiting entries first, then unread ones.
+    /// Dispatches waiting entries first, then unread ones.
     fn pass(&mut self, entries: usize) {
         for _ in 0..entries {
             if let Some((ordinal, hash, consumer)) = self.order.next_ready() {
-                self.hand_over(usize::try_from(ordinal).unwrap(), consumer);
+                self.deliver(usize::try_from(ordinal).unwrap(), consumer);
                 self.order.remove(ordinal, hash);
             } else if self.read < self.entries.len() {
                 let at = self.read;
                 self.read += 1;
                 let Entry { hash, .. } = self.entries[at];
-                match self.order.may_go(at as u64, hash) {
-                    Ok(consumer) => self.hand_over(at, consumer),
+                match self.order.route(at as u64, hash) {
+                    Ok(consumer) => self.deliver(at, consumer),
                     Err(_) => {
                         self.entries[at].state = State::Replay;
                         self.order.insert_replay(at as u64, hash);
@@ -147,8 +147,8 @@ impl Model {
         }
     }
 
-    /// T6: one consumer holds a hash at a time, and first deliveries ascend.
-    fn hand_over(&mut self, at: usize, consumer: u32) {
+    /// Checks that one consumer holds a hash at a time, and that first deliveries are in order.
+    fn deliver(&mut self, at: usize, consumer: u32) {
         let Entry {
             hash, left, sent, ..
         } = self.entries[at];
@@ -170,7 +170,7 @@ impl Model {
         self.order.hold(hash, consumer, left);
     }
 
-    /// D87 for one entry, by the list alone.
+    /// Computes an entry's recipient from the list alone.
     fn allowed(&self, at: usize) -> Option<u32> {
         let hash = self.entries[at].hash;
         let owner = self.order.owners().owner(hash)?;
@@ -206,7 +206,7 @@ impl Model {
         assert_eq!(hottest, most.into_iter().max().unwrap());
         if let Some(&Entry { hash, .. }) = self.entries.get(self.read) {
             let allowed = self.allowed(self.read);
-            assert_eq!(self.order.may_go(self.read as u64, hash).ok(), allowed);
+            assert_eq!(self.order.route(self.read as u64, hash).ok(), allowed);
         }
         for hash in HASHES.into_iter().filter(|_| !self.out_of_order) {
             let held: u64 = self
@@ -222,7 +222,7 @@ impl Model {
         }
     }
 
-    /// Everybody asks for more and acks what comes: all of it must come.
+    /// Checks that everything is delivered once all consumers are eligible and ack.
     fn drain(&mut self) {
         self.join(0);
         for consumer in 0..CONSUMERS {
@@ -292,7 +292,7 @@ fn run(model: &mut Model, op: Op) {
                 })
             ) {
                 let to = if delay { State::Delayed } else { State::Replay };
-                model.give_back(at, to);
+                model.take_back(at, to);
             }
         }
         Op::Due(at) => {
@@ -313,7 +313,7 @@ fn run(model: &mut Model, op: Op) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
     #[test]
-    fn t6_it_answers_as_d87_is_written(
+    fn matches_the_naive_model(
         split in any::<bool>(),
         out_of_order in prop::bool::weighted(0.25),
         ops in prop::collection::vec(op(), 1..200),
@@ -334,9 +334,9 @@ fn all_of(first: u16, last: u16) -> [KeyRange; 1] {
     [KeyRange { first, last }]
 }
 
-/// T37 and case KEY-REPLAY-WRONG-CONSUMER.
+/// Case KEY-REPLAY-WRONG-CONSUMER.
 #[test]
-fn t37_a_key_parked_for_one_newcomer_goes_to_the_last_once_it_is_drained() {
+fn a_key_parked_for_one_newcomer_goes_to_the_last_once_it_is_drained() {
     let mut order = KeyOrder::new(Owners::Sticky(Sticky::default()), false);
     let hash = 500;
     let eligible = |order: &mut KeyOrder, consumer| {
@@ -345,11 +345,11 @@ fn t37_a_key_parked_for_one_newcomer_goes_to_the_last_once_it_is_drained() {
     };
     eligible(&mut order, 0);
     for ordinal in 0..2 {
-        assert_eq!(order.may_go(ordinal, hash), Ok(0));
+        assert_eq!(order.route(ordinal, hash), Ok(0));
         order.hold(hash, 0, 1);
     }
     assert_eq!(order.release(hash, 1), None);
-    // The slot passes on while its holder is still there: sticky ranges stand in for a hash ring.
+    // Sticky ranges simulate a ring that moves the hash while its holder is still attached.
     order.leave(0);
     eligible(&mut order, 1);
     for ordinal in 2..4 {
@@ -357,13 +357,13 @@ fn t37_a_key_parked_for_one_newcomer_goes_to_the_last_once_it_is_drained() {
             holder: 0,
             owner: 1,
         };
-        assert_eq!(order.may_go(ordinal, hash), Err(draining));
+        assert_eq!(order.route(ordinal, hash), Err(draining));
         order.insert_replay(ordinal, hash);
     }
     order.leave(1);
     eligible(&mut order, 2);
     for ordinal in 4..10 {
-        assert!(order.may_go(ordinal, hash).is_err());
+        assert!(order.route(ordinal, hash).is_err());
         order.insert_replay(ordinal, hash);
     }
     assert_eq!(order.next_ready(), None);
@@ -383,7 +383,7 @@ fn t37_a_key_parked_for_one_newcomer_goes_to_the_last_once_it_is_drained() {
 }
 
 #[test]
-fn d88_a_hash_that_returns_to_its_holder_is_not_draining() {
+fn a_hash_that_returns_to_its_holder_is_not_draining() {
     let mut order = KeyOrder::new(Owners::Split(Split::default()), false);
     order.join(0, "", &[]).unwrap();
     order.set_eligible(0, true);
@@ -391,7 +391,7 @@ fn d88_a_hash_that_returns_to_its_holder_is_not_draining() {
     order.join(1, "", &[]).unwrap();
     order.set_eligible(1, true);
     assert!(matches!(
-        order.may_go(9, 7),
+        order.route(9, 7),
         Err(Blocked::Draining {
             holder: 0,
             owner: 1
@@ -404,25 +404,25 @@ fn d88_a_hash_that_returns_to_its_holder_is_not_draining() {
 }
 
 #[test]
-fn d89_a_delayed_nack_keeps_its_key_back_and_no_other() {
+fn a_delayed_nack_blocks_only_its_key() {
     let mut order = KeyOrder::new(Owners::Split(Split::default()), false);
     order.join(0, "", &[]).unwrap();
     order.set_eligible(0, true);
     order.hold(7, 0, 1);
     order.release(7, 1);
     order.insert_delayed(1, 7);
-    assert_eq!(order.may_go(2, 7), Err(Blocked::Behind { ordinal: 1 }));
+    assert_eq!(order.route(2, 7), Err(Blocked::Behind { ordinal: 1 }));
     order.insert_replay(2, 7);
-    assert_eq!((order.next_ready(), order.may_go(3, 8)), (None, Ok(0)));
+    assert_eq!((order.next_ready(), order.route(3, 8)), (None, Ok(0)));
     order.insert_replay(1, 7);
     assert_eq!(order.next_ready(), Some((1, 7, 0)));
-    // An ack after the nack wins (rule D94).
+    // An ack after the nack wins.
     order.remove(1, 7);
     assert_eq!(order.next_ready(), Some((2, 7, 0)));
 }
 
 #[test]
-fn d90_the_look_ahead_limit() {
+fn the_look_ahead_limit() {
     assert_eq!(look_ahead_limit(3, 4_000, 40_000, 0), 12_000);
     assert_eq!(look_ahead_limit(30, 4_000, 40_000, 0), 40_000);
     assert_eq!(look_ahead_limit(30, 0, 40_000, 0), 40_000);

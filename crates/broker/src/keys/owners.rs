@@ -1,17 +1,17 @@
-//! Who owns a hash: one of three policies, and what moves when a consumer comes or goes.
+//! Assigns hashes to consumers.
 
 use crate::keys::{Ring, Split, Sticky};
 
-/// The policy of one Key_Shared subscription. It has the same one as long as a consumer is attached.
+/// The assignment strategy of a Key_Shared subscription, fixed while any consumer is attached.
 ///
-/// A consumer is named by its slot; a slot is in at most once at a time.
+/// Consumers are identified by their port slots, which must be distinct.
 #[derive(Debug)]
 pub enum Owners {
-    /// Consistent hashing (rule D83).
+    /// Consistent hashing.
     Ring(Ring),
-    /// The widest range is halved (rule D84).
+    /// The widest range is halved.
     Split(Split),
-    /// Ranges that the clients named (rule D85).
+    /// Ranges chosen by the clients.
     Sticky(Sticky),
 }
 
@@ -24,40 +24,40 @@ pub struct KeyRange {
     pub last: u16,
 }
 
-/// A range that got another owner. What is `None` has none.
+/// A range whose owner changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The hashes that moved.
     pub range: KeyRange,
-    /// Whose they were.
+    /// The previous owner, if any.
     pub old: Option<u32>,
-    /// Whose they are.
+    /// The new owner, if any.
     pub new: Option<u32>,
 }
 
-/// What one join or leave moved: disjoint ranges, each with one old and one new owner.
+/// The disjoint ranges moved by one join or leave.
 pub type Changes = Vec<Change>;
 
-/// Why a consumer cannot be given hashes.
+/// Why hashes cannot be assigned to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AssignError {
-    /// A range ends before it starts or leaves 0 to 65,535.
-    #[error("{first}..={last} is no range within 0..=65535")]
+    /// A range is reversed or outside 0 to 65,535.
+    #[error("{first}..={last} is not a range within 0..=65535")]
     OutOfRange {
-        /// As named by the client.
+        /// The requested bound.
         first: i64,
-        /// As named by the client.
+        /// The requested bound.
         last: i64,
     },
-    /// A sticky consumer that names no range.
-    #[error("a sticky consumer names at least one range")]
+    /// A sticky consumer specified no ranges.
+    #[error("a sticky consumer must specify at least one range")]
     NoRanges,
-    /// A range that another consumer, or another range of this one, covers in part.
+    /// A range overlaps another, of any consumer.
     #[error("{}..={} overlaps {}..={}", range.first, range.last, other.first, other.last)]
     Overlap {
-        /// The one asked for.
+        /// The requested range.
         range: KeyRange,
-        /// The one in its way.
+        /// The conflicting range.
         other: KeyRange,
     },
     /// Every hash already has a consumer of its own.
@@ -72,7 +72,7 @@ impl KeyRange {
         last: u16::MAX,
     };
 
-    /// Takes a range as a client wrote it.
+    /// Validates a client's range.
     ///
     /// # Errors
     /// [`AssignError::OutOfRange`].
@@ -86,7 +86,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether `hash` lies within.
+    /// Returns whether the range contains `hash`.
     #[must_use]
     pub fn contains(self, hash: u16) -> bool {
         (self.first..=self.last).contains(&hash)
@@ -94,10 +94,11 @@ impl KeyRange {
 }
 
 impl Owners {
-    /// Takes a consumer in. `ranges` are for [`Owners::Sticky`] alone, `name` for [`Owners::Ring`].
+    /// Adds a consumer. Only [`Owners::Sticky`] uses `ranges`, and only [`Owners::Ring`] uses
+    /// `name`.
     ///
     /// # Errors
-    /// [`AssignError`]; then nothing changed.
+    /// Fails without changing anything if the hashes cannot be assigned.
     pub fn join(
         &mut self,
         consumer: u32,
@@ -111,7 +112,7 @@ impl Owners {
         }
     }
 
-    /// Lets a consumer go; one that is not in changes nothing.
+    /// Removes a consumer, if present.
     pub fn leave(&mut self, consumer: u32) -> Changes {
         match self {
             Self::Ring(ring) => ring.leave(consumer),
@@ -120,7 +121,7 @@ impl Owners {
         }
     }
 
-    /// The consumer that owns `hash`, at the cost of one binary search.
+    /// Returns the owner of `hash`, by binary search.
     #[must_use]
     pub fn owner(&self, hash: u16) -> Option<u32> {
         match self {
@@ -130,7 +131,7 @@ impl Owners {
         }
     }
 
-    /// Every range with its owner, ascending; those of one owner do not touch (`keyHashRangeArrays`).
+    /// Returns all ranges with their owners, ascending and coalesced (`keyHashRangeArrays`).
     #[must_use]
     pub fn ranges(&self) -> Vec<(KeyRange, u32)> {
         let mut ranges = match self {
@@ -170,14 +171,14 @@ mod tests {
             moved == after,
             "the changes lead from one table to the next"
         );
-        let told: usize = changes
+        let notified: usize = changes
             .iter()
             .map(|c| usize::from(c.range.last - c.range.first) + 1)
             .sum();
         let differ = before.iter().zip(after).filter(|(a, b)| a != b).count();
         assert_eq!(
-            told, differ,
-            "no hash is told twice, or without having moved"
+            notified, differ,
+            "no hash is reported twice, or without having moved"
         );
     }
 
@@ -199,7 +200,7 @@ mod tests {
         }
     }
 
-    /// The range a sticky consumer of this number asks for; some overlap.
+    /// Returns a sticky consumer's ranges. Some overlap.
     fn ranges_for(consumer: u32) -> [KeyRange; 2] {
         let first = u16::try_from(consumer * 5_000).unwrap();
         [
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn d85_a_range_lies_within_the_hashes() {
+    fn a_range_lies_within_the_hashes() {
         assert_eq!(KeyRange::new(0, 65_535), Ok(KeyRange::ALL));
         for (first, last) in [(-1, 5), (0, 65_536), (7, 6), (i64::MIN, i64::MAX)] {
             assert_eq!(

@@ -1,16 +1,16 @@
-//! Auto split by consistent hashing (rule D83).
+//! Automatic assignment by consistent hashing.
 //!
 //! Each consumer has the same number of points on a ring of 65,536 places. A hash belongs to the
-//! first point at or above it, or else to the lowest one. Several consumers may claim one place:
-//! the earliest has it, the others wait for it.
+//! next point at or above it, wrapping around. If points collide, the earliest consumer owns the
+//! place and the others queue for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::hash::{Murmur3, fold};
 use crate::keys::{Change, Changes, KeyRange};
 
-/// With n consumers of R points, a join or leave costs one merge of at most min(n R, 65,536) points
-/// and R searches of the waiting claims, whose number is what n R has beyond the places taken.
+/// A hash ring. With n consumers of R points each, a join or leave costs one merge of at most
+/// min(nR, 65,536) points and R lookups among the queued claims.
 #[derive(Debug)]
 pub struct Ring {
     points_per_consumer: u32,
@@ -29,7 +29,7 @@ struct Point {
     owner: u32,
 }
 
-/// By place, then by arrival.
+/// A queued claim, ordered by place and then by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     place: u16,
@@ -39,14 +39,14 @@ struct Claim {
 #[derive(Debug)]
 struct Member {
     name: Box<str>,
-    /// The lowest that was free among equal names, as Pulsar counts.
+    /// The lowest index that was free among consumers of this name, as in Pulsar.
     index: u32,
     join: u64,
 }
 
 impl Ring {
-    /// A ring on which each consumer has `points_per_consumer` points
-    /// (`subscriptionKeySharedConsistentHashingReplicaPoints`), at least 1.
+    /// Creates a ring with at least one point per consumer
+    /// (`subscriptionKeySharedConsistentHashingReplicaPoints`).
     #[must_use]
     pub fn new(points_per_consumer: u32) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Ring {
         self.points.sort();
         let mut changes = Changes::new();
         for (place, old) in taken.into_iter().zip(olds) {
-            self.tell(&mut changes, place, (old, Some(consumer)));
+            self.push_changes(&mut changes, place, (old, Some(consumer)));
         }
         changes
     }
@@ -106,23 +106,23 @@ impl Ring {
                 left.push(place);
             }
         }
-        // While the leaver's points still stand they say which hashes were its own.
+        // Compute the consumer's ranges before its points are removed.
         let mut changes = Changes::new();
         for place in left {
-            self.tell(&mut changes, place, (Some(consumer), None));
+            self.push_changes(&mut changes, place, (Some(consumer), None));
             let claims = Claim { place, join: 0 }..=Claim {
                 place,
                 join: u64::MAX,
             };
-            let heir = self
+            let successor = self
                 .waiting
                 .range(claims)
                 .next()
-                .map(|(&claim, &heir)| (claim, heir));
-            if let Some((claim, heir)) = heir {
+                .map(|(&claim, &successor)| (claim, successor));
+            if let Some((claim, successor)) = successor {
                 self.waiting.remove(&claim);
-                let at = self.at(place).expect("it was taken");
-                self.points[at].owner = heir;
+                let at = self.at(place).expect("place is occupied");
+                self.points[at].owner = successor;
             }
         }
         self.points.retain(|point| point.owner != consumer);
@@ -148,8 +148,13 @@ impl Ring {
         ranges.collect()
     }
 
-    /// Adds the hashes that belong to the point at `place`; those of the lowest wrap around.
-    fn tell(&self, changes: &mut Changes, place: u16, (old, new): (Option<u32>, Option<u32>)) {
+    /// Adds the ranges of the point at `place`. Those of the lowest point wrap around.
+    fn push_changes(
+        &self,
+        changes: &mut Changes,
+        place: u16,
+        (old, new): (Option<u32>, Option<u32>),
+    ) {
         let mut push = |first, last| {
             let range = KeyRange { first, last };
             changes.push(Change { range, old, new });
@@ -173,7 +178,10 @@ impl Ring {
     }
 
     fn forget_name(&mut self, member: &Member) {
-        let indexes = self.names.get_mut(&member.name).expect("it has an index");
+        let indexes = self
+            .names
+            .get_mut(&member.name)
+            .expect("name is registered");
         indexes.remove(&member.index);
         if indexes.is_empty() {
             self.names.remove(&member.name);
@@ -182,7 +190,7 @@ impl Ring {
 }
 
 impl Member {
-    /// Its places, ascending, each once.
+    /// Returns the member's places, sorted and deduplicated.
     fn places(&self, points: u32) -> Vec<u16> {
         let mut named = Murmur3::default();
         named.write(self.name.as_bytes());
@@ -207,7 +215,7 @@ mod tests {
     use crate::keys::key_hash;
     use proptest::prelude::*;
 
-    /// D83 as it is written, with nothing kept: all claims in one list.
+    /// Computes the owner from scratch.
     fn naive_owner(ring: &Ring, hash: u16) -> Option<u32> {
         let mut claims: Vec<(u16, u64, u32)> = Vec::new();
         for (&consumer, member) in &ring.members {
@@ -225,7 +233,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn d83_owners_are_those_of_the_definition(
+        fn owners_match_the_naive_model(
             steps in prop::collection::vec((0u32..40, any::<bool>()), 1..60),
             points in 1u32..200,
             hashes in prop::collection::vec(any::<u16>(), 50),
@@ -247,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn d83_of_equal_points_the_earlier_attachment_owns_and_the_later_inherits() {
+    fn colliding_points_are_owned_in_join_order() {
         let mut ring = Ring::new(1);
         ring.join(1, "same");
         let place = ring.points[0].place;
@@ -256,7 +264,7 @@ mod tests {
         ring.leave(1);
         ring.join(3, "same");
         assert!(ring.points.contains(&Point { place, owner: 3 }));
-        // A clash is made by hand: nobody can be asked for a name that collides.
+        // Insert a collision directly, rather than search for a colliding name.
         let claim = Claim { place, join: 99 };
         ring.waiting.insert(claim, 2);
         assert_eq!(ring.owner(place), Some(3));
@@ -266,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn d83_equal_names_share_the_hashes() {
+    fn equal_names_share_the_hashes() {
         let mut ring = Ring::new(100);
         for consumer in 0..4 {
             ring.join(consumer, "worker");

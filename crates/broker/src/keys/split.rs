@@ -1,8 +1,8 @@
-//! Auto split without a ring: a newcomer takes half of the widest range (rule D84).
+//! Automatic assignment in which each new consumer takes half of the widest range.
 
 use crate::keys::{AssignError, Change, Changes, KeyRange};
 
-/// One range per consumer; together they cover all hashes. A join or leave costs one look at each.
+/// One range per consumer, together covering all hashes. Joins and leaves take linear time.
 #[derive(Debug, Default)]
 pub struct Split {
     /// The last hash of a range and its owner, ascending; a range starts where the one before ends.
@@ -12,7 +12,7 @@ pub struct Split {
 impl Split {
     pub(super) fn join(&mut self, consumer: u32) -> Result<Changes, AssignError> {
         let Some(widest) = (0..self.ranges.len()).max_by_key(|&at| {
-            // Of equal ones the last would win, so the lowest start is made to count more.
+            // Break ties in favor of the lowest range.
             (self.width(at), std::cmp::Reverse(at))
         }) else {
             self.ranges.push((u16::MAX, consumer));
@@ -26,7 +26,7 @@ impl Split {
         if range.first == range.last {
             return Err(AssignError::TooManyConsumers);
         }
-        // Of an odd width the newcomer's half is the larger one, as Pulsar rounds.
+        // For odd widths the new consumer gets the larger half, as in Pulsar.
         let last = range.first + (range.last - range.first) / 2;
         let old = Some(self.ranges[widest].1);
         self.ranges.insert(widest, (last, consumer));
@@ -42,16 +42,16 @@ impl Split {
             return Vec::new();
         };
         let range = self.range(at);
-        // Without its last hash a range falls to the one above it; the top one has none above.
+        // The range merges into the next one, or into the previous one if it was the last.
         self.ranges.remove(at);
-        let heir = at.min(self.ranges.len().saturating_sub(1));
+        let successor = at.min(self.ranges.len().saturating_sub(1));
         if let Some(top) = self.ranges.last_mut() {
             top.0 = u16::MAX;
         }
         vec![Change {
             range,
             old: Some(consumer),
-            new: self.ranges.get(heir).map(|&(_, owner)| owner),
+            new: self.ranges.get(successor).map(|&(_, owner)| owner),
         }]
     }
 
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn t36_the_widest_range_is_halved_and_falls_to_its_neighbour() {
+    fn the_widest_range_is_halved_and_falls_to_its_neighbour() {
         let mut split = Split::default();
         split.join(1).unwrap();
         assert_eq!(shown(&split), [(1, 0, 65_535)]);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn d84_every_hash_can_have_a_consumer_of_its_own_and_no_more() {
+    fn every_hash_can_have_a_consumer_of_its_own_and_no_more() {
         let one_each = (0..=u16::MAX).map(|hash| (hash, u32::from(hash)));
         let mut split = Split {
             ranges: one_each.collect(),

@@ -1,4 +1,4 @@
-//! Ranges that the clients named (rule D85).
+//! Hash ranges chosen by the clients.
 
 use crate::keys::{AssignError, Change, Changes, KeyRange};
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn d85_overlap_is_refused_and_changes_nothing() {
+    fn overlap_is_refused_and_changes_nothing() {
         let mut sticky = Sticky::default();
         sticky.join(1, &[range(100, 199), range(300, 399)]).unwrap();
         for (asked, other) in [

@@ -1,376 +1,471 @@
-//! Rate limits around dispatchers: what a pass may take, and who is woken when (rules D39 to D56).
+//! Dispatch rate limits of the engine, topics and subscriptions.
 //!
-//! A subscription that some limit concerns, its own, its topic's or the engine's, has [`SubLimits`];
-//! all others have none and pay one look at that. A pass opens an [`Allowance`], charges what it
-//! hands over, and closes it: everything it took is debited in the turn that sends it, so a read on
-//! its way holds no tokens and banks none. The arithmetic is `pelton_flow`'s; limits on several
-//! shards are in `leases.rs`, those of several partitions in `whole.rs`.
+//! A pass opens an [`Allowance`], spends from it and closes it. Tokens are debited in the turn that
+//! delivers, so a pending read neither holds nor accumulates any. The arithmetic is in
+//! `pelton_flow`.
+
+mod shared;
+mod stats;
+
+use std::sync::Arc;
 
 use pelton_flow::{
-    Allowance, Budget, Bytes, DispatchRate, Entries, Limiter, Limits, Messages, PublishRate, Terms,
-    Throttle, Wake, Withheld, is_exempt,
+    Allowance, DispatchRate, Limiter, Limits, PublishRate, Scope, Throttle, Unit, Wake,
 };
-use pelton_storage::{Durability, Log};
+use pelton_storage::Durability;
 
-use crate::broker::SubIndex;
-use crate::change::{Answer, Change};
-use crate::leases::SpanId;
-use crate::subscription::Subscription;
-use crate::topic::Topic;
-use crate::whole::Part;
-use crate::window::State;
-use crate::{Broker, RequestError, RequestId, TopicId};
+use self::shared::SharedLimits;
+use crate::api::{LimitKey, LimitNews, Options, TopicId};
+use crate::context::Ctx;
+use crate::ids::{IdMap, LimitId, SubId};
+use crate::subscription::{Pass, Subscriptions};
+use crate::topic::{Topic, Topics};
 
-/// How fast a topic is published to is looked at so often.
+/// The interval at which a topic's publish rate is sampled.
 const SAMPLE_NS: u64 = 1_000_000_000;
 
-/// What limits one subscription, and what that did to it. Never taken away again: its counters and
-/// debts last as long as the subscription.
-#[derive(Debug, Default)]
-pub(crate) struct SubLimits {
-    /// Its own rate; none: what the topic's policy has for each subscription.
-    pub(crate) own: Option<DispatchRate>,
-    pub(crate) part: Part,
-    pub(crate) throttle: Throttle,
-    /// Its throttle timer, monotonic nanoseconds.
-    pub(crate) wake_ns: Option<u64>,
+/// The token buckets of a shard.
+///
+/// A subscription gets an entry when a limit first applies to it, and its topic gets one too.
+/// Entries last as long as their owners, so debt and counters survive rate changes.
+#[derive(Debug)]
+pub(crate) struct RateLimits {
+    engine_rate: DispatchRate,
+    shared: SharedLimits,
+    topics: IdMap<TopicId, Box<TopicLimit>>,
+    subs: IdMap<SubId, Box<SubLimit>>,
 }
 
-impl SubLimits {
-    /// Of a subscription with a rate of its own.
-    pub(crate) fn of(own: DispatchRate) -> Self {
-        Self {
-            own: Some(own),
-            ..Self::default()
-        }
-    }
+/// The buckets of one topic or subscription.
+#[derive(Debug, Default)]
+struct LocalLimit {
+    /// Charged even while `shared` applies instead, so the debt is right when they apply again.
+    scope: Scope,
+    /// The limit shared with the other partitions. `None` during a migration.
+    shared: Option<LimitId>,
+    /// True if `shared` is set, or was on the previous shard.
+    is_shared: bool,
 }
 
-/// What limits all subscriptions of a topic together.
+#[derive(Debug)]
+struct SubLimit {
+    topic: TopicId,
+    local: LocalLimit,
+    throttle: Throttle,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct TopicLimits {
-    pub(crate) part: Part,
-    /// A rate of the topic or of a subscription is relative to how fast it is published to.
-    follows: bool,
-    /// Messages and bytes published to it each second, as last sampled.
+struct TopicLimit {
+    local: LocalLimit,
+    /// True if a rate of the topic or its subscriptions is relative to the publish rate.
+    is_relative: bool,
+    /// Messages and bytes published per second.
     published: (u64, u64),
     samples: (PublishRate, PublishRate),
-    /// No sample before this, monotonic nanoseconds.
-    rests_until_ns: u64,
+    next_sample_ns: u64,
 }
 
-impl Broker {
-    /// The limits of a topic and its subscriptions are from now on what its policy and their own
-    /// rates say. That neither forgives debt nor grants a burst (rule D48).
-    pub(crate) fn apply_limits(&mut self, index: u32) {
-        let topic = self.topic_mut(index);
-        let rate = topic.policy.dispatch_rate;
-        let limits = rate.limits(topic.published());
-        if topic.limits.is_some() || limits != Limits::default() {
-            let place = topic.limits.get_or_insert_default();
-            place.follows = rate.relative_to_publish_rate;
-            self.limit_part(index, None, rate);
-        }
-        for sub in self.topic_at(index).subs.clone() {
-            self.limit_sub(sub);
-        }
-        // Only now is it known whether any rate follows the publishers.
-        if let Some(limits) = &mut self.topic_mut(index).limits
-            && !limits.follows
-        {
-            (limits.published, limits.samples) = Default::default();
+/// The limits of a topic and its subscriptions during a migration.
+#[derive(Debug)]
+pub(crate) struct DetachedLimits {
+    topic: Option<Box<TopicLimit>>,
+    subs: Vec<Option<Box<SubLimit>>>,
+}
+
+impl RateLimits {
+    pub(crate) fn new(options: &Options) -> Self {
+        Self {
+            engine_rate: DispatchRate::default(),
+            shared: SharedLimits::new(options),
+            topics: IdMap::default(),
+            subs: IdMap::default(),
         }
     }
 
-    /// The same of one subscription, which may be new.
-    pub(crate) fn limit_sub(&mut self, index: SubIndex) {
-        let sub = self.subs[index.0 as usize].as_mut().expect("in use");
-        let topic = self.topics[sub.topic as usize]
-            .as_mut()
-            .expect("it has a topic");
-        let own = sub.limits.as_ref().and_then(|limits| limits.own);
-        let rate = own.unwrap_or(topic.policy.subscription_dispatch_rate);
-        let limits = rate.limits(topic.published());
-        let of_topic = topic.limits.as_ref();
-        let is_concerned = sub.limits.is_some()
-            || limits != Limits::default()
-            || of_topic.is_some_and(|of_topic| of_topic.part.scope.is_on())
-            || self.spans[SpanId::ENGINE].scope.is_on();
-        if !is_concerned {
+    pub(crate) fn engine_rate(&self) -> DispatchRate {
+        self.engine_rate
+    }
+
+    /// Sets the engine's rate on this shard.
+    pub(crate) fn set_engine_rate(
+        &mut self,
+        rate: DispatchRate,
+        topics: &Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let limits = rate.limits((0, 0));
+        self.engine_rate = rate;
+        if limits == Limits::default() && !self.shared.scope(LimitId::ENGINE).is_on() {
             return;
         }
-        topic.limits.get_or_insert_default().follows |= rate.relative_to_publish_rate;
-        let (at_once, topic) = (topic.durability == Durability::NonPersistent, sub.topic);
-        self.limit_part(topic, Some(index), rate);
-        if at_once {
-            for id in self.spans_of(self.sub(index)).into_iter().flatten() {
-                self.spans[id].at_once.insert(topic);
-            }
-            self.stir_leases(index);
+        self.apply_claims(cx);
+        self.shared.set_engine_limits(limits, cx);
+        self.wake_shared(subs, cx);
+        for topic in topics.iter() {
+            self.configure(topic, subs, cx);
         }
     }
 
-    /// Those of the limits around a dispatcher that may span shards, by [`pelton_flow::ScopeKind`].
-    pub(crate) fn spans_of(&self, sub: &Subscription) -> [Option<SpanId>; 3] {
-        let of_topic = self.topic_at(sub.topic).limits.as_ref();
+    /// Applies the current rates of a topic and its subscriptions. This neither forgives debt nor
+    /// grants a burst.
+    pub(crate) fn configure(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.apply_claims(cx);
+        let rate = topic.policy().dispatch_rate;
+        if self.topics.get(topic.info().id).is_some() || rate.limits((0, 0)) != Limits::default() {
+            let limit = self.topics.entry(topic.info().id).get_or_insert_default();
+            limit.is_relative = rate.relative_to_publish_rate;
+            self.set_rate(topic, None, rate, subs, cx);
+        }
+        for &id in topic.subs() {
+            self.configure_sub(id, topic, subs, cx);
+        }
+        if let Some(limit) = self.topics.get_mut(topic.info().id)
+            && !limit.is_relative
+        {
+            (limit.published, limit.samples) = Default::default();
+        }
+    }
+
+    pub(crate) fn configure_sub(
+        &mut self,
+        id: SubId,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let sub = &mut subs[id];
+        let rate = sub
+            .own_rate()
+            .unwrap_or(topic.policy().subscription_dispatch_rate);
+        let of_topic = self.topics.get(topic.info().id);
+        let applies = sub.is_rate_limited()
+            || rate.limits(of_topic.map_or((0, 0), |it| it.published)) != Limits::default()
+            || of_topic.is_some_and(|it| it.local.scope.is_on())
+            || self.shared.scope(LimitId::ENGINE).is_on();
+        if !applies {
+            return;
+        }
+        self.apply_claims(cx);
+        sub.enable_rate_limits();
+        let of_topic = self.topics.entry(topic.info().id).get_or_insert_default();
+        of_topic.is_relative |= rate.relative_to_publish_rate;
+        self.subs.entry(id).get_or_insert_with(|| {
+            Box::new(SubLimit {
+                topic: topic.info().id,
+                local: LocalLimit::default(),
+                throttle: Throttle::default(),
+            })
+        });
+        self.set_rate(topic, Some(id), rate, subs, cx);
+        if topic.info().durability == Durability::NonPersistent {
+            self.shared
+                .add_non_persistent(self.shared_ids(id), topic.info().id);
+        }
+    }
+
+    /// Sets the rate of a topic or of one subscription, either alone or shared with the other
+    /// partitions.
+    fn set_rate(
+        &mut self,
+        topic: &Topic,
+        sub: Option<SubId>,
+        rate: DispatchRate,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let topic_id = topic.info().id;
+        let limits = rate.limits(self.topics[topic_id].published);
+        let is_shared = rate.whole_topic && limits != Limits::default();
+        let partition = topic.info().partition().filter(|_| is_shared);
+        let sub_name = sub.map(|id| &*subs[id].info().name);
+        let name = partition.map(|(parent, _)| Arc::new(LimitKey::new(parent, sub_name)));
+        let shared = name.clone().map(|name| self.shared.named(Some(name)));
+        if shared != self.local(topic_id, sub).shared {
+            // Subscriptions leave the queue of the old limit before they join the new one.
+            let affected = sub.as_ref().map_or(topic.subs(), std::slice::from_ref);
+            affected.iter().for_each(|&id| self.leave(id, subs, cx));
+            let old = std::mem::replace(&mut self.local(topic_id, sub).shared, shared);
+            self.shared.leave(old, topic_id, cx);
+            self.wake_shared(subs, cx);
+            affected.iter().for_each(|&id| subs[id].schedule(cx));
+            self.apply_claims(cx);
+        }
+        let local = self.local(topic_id, sub);
+        local.scope.set(cx.now.mono_ns, limits);
+        let was_shared = std::mem::replace(&mut local.is_shared, shared.is_some());
+        let Some((name, shared)) = name.zip(shared) else {
+            if let Some(wake) = local.scope.wake() {
+                self.wake(wake, subs, cx);
+            }
+            return;
+        };
+        let levels = Unit::ALL.map(|unit| (unit, local.scope.bucket(unit).tokens()));
+        self.shared.set_partition(shared, topic_id, limits, cx);
+        self.wake_shared(subs, cx);
+        if !was_shared {
+            // Carry the token level over, so that the switch grants no burst.
+            for (unit, tokens) in levels {
+                self.shared
+                    .send(0, LimitNews::Level(Arc::clone(&name), unit, tokens), cx);
+            }
+        }
+    }
+
+    fn local(&mut self, topic: TopicId, sub: Option<SubId>) -> &mut LocalLimit {
+        match sub {
+            Some(id) => &mut self.subs[id].local,
+            None => &mut self.topics[topic].local,
+        }
+    }
+
+    /// Returns the shared limits that apply to a subscription, indexed by
+    /// [`pelton_flow::ScopeKind`].
+    #[inline]
+    fn shared_ids(&self, id: SubId) -> [Option<LimitId>; 3] {
+        let limit = &self.subs[id];
         [
-            Some(SpanId::ENGINE),
-            of_topic.and_then(|limits| limits.part.span),
-            sub.limits.as_ref().and_then(|limits| limits.part.span),
+            Some(LimitId::ENGINE),
+            self.topics[limit.topic].local.shared,
+            limit.local.shared,
         ]
     }
 
-    /// What the dispatcher took or wants may call for a lease.
-    #[inline]
-    fn stir_leases(&mut self, index: SubIndex) {
-        if self.options.shards == 1 {
-            return;
-        }
-        for id in self.spans_of(self.sub(index)).into_iter().flatten() {
-            if self.spans[id].scope.is_on() {
-                self.spans.stir(id);
+    #[inline(always)]
+    fn limiter(&mut self, id: SubId) -> Option<Limiter<'_>> {
+        let limit = &mut **self.subs.get_mut(id)?;
+        let (topic, sub) = (&mut self.topics[limit.topic].local, &mut limit.local);
+        let (shared, engine) = (&mut self.shared, LimitId::ENGINE);
+        let scopes = match (topic.shared, sub.shared) {
+            (None, None) => [shared.scope_mut(engine), &mut topic.scope, &mut sub.scope],
+            (Some(topic), None) => {
+                let [engine, topic] = shared.scopes_mut([engine, topic]);
+                [engine, topic, &mut sub.scope]
             }
-        }
-    }
-
-    /// Changes the rate of one subscription, or gives it back to the topic's policy.
-    pub(crate) fn set_subscription_rate(
-        &mut self,
-        id: RequestId,
-        topic: TopicId,
-        name: &str,
-        rate: Option<DispatchRate>,
-    ) -> Answer {
-        let Some(index) = self.find_sub(topic, name)? else {
-            return Err(RequestError::NotFound {
-                what: "subscription",
-                name: name.to_owned(),
-            });
+            (None, Some(sub)) => {
+                let [engine, sub] = shared.scopes_mut([engine, sub]);
+                [engine, &mut topic.scope, sub]
+            }
+            (Some(topic), Some(sub)) => shared.scopes_mut([engine, topic, sub]),
         };
-        if let Err(why) = rate.unwrap_or_default().check() {
-            let topic = self.topic_at(topic.0).name.to_string();
-            return Err(RequestError::InvalidPolicy { topic, why });
-        }
-        let (key, durable) = (self.sub(index).key, self.sub(index).durable);
-        let is_stored = self.topic_at(topic.0).durability.is_stored() && durable;
-        let change = Change::SubscriptionRate(index, rate);
-        self.change(id, (topic, is_stored), change, |record| {
-            let of_sub = record.subscriptions.iter_mut().find(|sub| sub.key == key.0);
-            if let Some(of_sub) = of_sub {
-                of_sub.dispatch_rate = rate;
-            }
+        Some(Limiter {
+            dispatcher: id.0,
+            scopes,
+            throttle: &mut limit.throttle,
         })
     }
 
-    pub(crate) fn use_subscription_rate(&mut self, index: SubIndex, rate: Option<DispatchRate>) {
-        let sub = self.sub_mut(index);
-        let topic = sub.topic;
-        if rate.is_some() || sub.limits.is_some() {
-            sub.limits.get_or_insert_default().own = rate;
-            self.apply_limits(topic);
+    /// Registers newly scheduled subscriptions as claimants, since several claimants share a limit
+    /// in small steps. Must precede anything that reads or changes claims.
+    #[inline]
+    pub(crate) fn apply_claims(&mut self, cx: &mut Ctx) {
+        while let Some(id) = cx.scheduler.claims.pop() {
+            self.claim(id);
         }
     }
 
-    /// The dispatcher wants a pass: from two on they share a limit in small steps (rule D45).
-    #[cold]
-    pub(crate) fn claim_tokens(&mut self, index: SubIndex) {
-        if let Some(mut limiter) = self.limiter(index) {
+    #[inline(never)]
+    fn claim(&mut self, id: SubId) {
+        if let Some(mut limiter) = self.limiter(id) {
             limiter.claim();
         }
     }
 
-    /// What a pass may take; `None` if nothing ever limited its subscription.
-    #[inline]
-    pub(crate) fn open_limits(&mut self, index: SubIndex) -> Option<Allowance> {
-        self.sub(index).limits.as_ref()?;
-        self.open_allowance(index)
-    }
-
-    #[cold]
-    fn open_allowance(&mut self, index: SubIndex) -> Option<Allowance> {
-        let now_ns = self.now.mono_ns;
-        self.follow_publishers(self.sub(index).topic);
-        let terms = self.terms(self.sub(index));
-        Some(self.limiter(index)?.open(now_ns, terms))
-    }
-
-    /// Ends a pass: debits what it handed over, counts what it was refused, and arms the timer of
-    /// whoever waits longest.
-    #[cold]
-    pub(crate) fn close_limits(
+    /// Returns the tokens available to a pass.
+    pub(crate) fn open(
         &mut self,
-        index: SubIndex,
-        allowance: &Allowance,
-        refused: Option<Withheld>,
-    ) {
-        let now_ns = self.now.mono_ns;
-        let wanted = self.sub(index).wanted;
-        let Some(mut limiter) = self.limiter(index) else {
+        id: SubId,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Option<Allowance> {
+        self.sample_publish_rate(topic, subs, cx);
+        self.apply_claims(cx);
+        Some(
+            self.limiter(id)?
+                .open(cx.now.mono_ns, subs[id].rate_terms(cx)),
+        )
+    }
+
+    /// Debits what a pass delivered, counts what it withheld, and sets the timer of the longest
+    /// waiter.
+    pub(crate) fn close(&mut self, id: SubId, pass: &Pass, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.apply_claims(cx);
+        let (Some(allowance), Some(mut limiter)) = (&pass.allowance, self.limiter(id)) else {
             return;
         };
-        let closed = limiter.close(now_ns, allowance, refused);
+        let now_ns = cx.now.mono_ns;
+        let closed = limiter.close(now_ns, allowance, pass.refused);
         limiter.spent(now_ns, closed.reservation);
-        if wanted {
-            limiter.claim(); // the pass had enough and goes on in the next turn
+        if subs[id].is_scheduled() {
+            // The pass used up its budget and continues in the next turn.
+            limiter.claim();
         }
-        self.charge_parts(index, allowance);
-        self.wait_again(index);
-        if closed.again {
-            self.want(index);
-        }
-    }
-
-    /// Buckets of a partition keep count while it goes by those of the whole topic.
-    fn charge_parts(&mut self, index: SubIndex, allowance: &Allowance) {
-        let now_ns = self.now.mono_ns;
-        let charge = |part: Option<&mut Part>| {
-            if let Some(part) = part.filter(|part| part.span.is_some()) {
-                allowance.charge(now_ns, &mut part.scope);
+        let limit = &mut *self.subs[id];
+        for local in [&mut limit.local, &mut self.topics[limit.topic].local] {
+            if local.shared.is_some() {
+                allowance.charge(now_ns, &mut local.scope);
             }
-        };
-        let sub = self.sub_mut(index);
-        let topic = sub.topic;
-        charge(sub.limits.as_mut().map(|it| &mut it.part));
-        charge(self.topic_mut(topic).limits.as_mut().map(|it| &mut it.part));
-    }
-
-    /// The dispatcher has no use for tokens now: it stands in nobody's way.
-    pub(crate) fn leave_limits(&mut self, index: SubIndex) {
-        if let Some(mut limiter) = self.limiter(index) {
-            limiter.leave();
-            self.wait_again(index);
+        }
+        self.rearm(id, subs, cx);
+        if closed.again {
+            subs[id].schedule(cx);
         }
     }
 
-    /// Arms the throttle timers anew after a change of the three scopes around a dispatcher.
-    fn wait_again(&mut self, index: SubIndex) {
-        let Some(limiter) = self.limiter(index) else {
+    /// Withdraws a subscription that cannot use tokens now, so that it does not delay others.
+    pub(crate) fn leave(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.apply_claims(cx);
+        if let Some(mut limiter) = self.limiter(id) {
+            limiter.leave();
+            self.rearm(id, subs, cx);
+            self.apply_claims(cx);
+        }
+    }
+
+    /// Resets the throttle timers after the limits around a subscription have changed.
+    fn rearm(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let Some(limiter) = self.limiter(id) else {
             return;
         };
         let wakes = limiter.scopes.each_ref().map(|scope| scope.wake());
-        if let Some(limits) = &mut self.sub_mut(index).limits
-            && limits.wake_ns.take().is_some()
-        {
-            self.arm(index);
+        subs[id].reset_throttle(limiter.throttle.waits_at().is_some(), cx);
+        for &wake in wakes.iter().flatten() {
+            self.wake(wake, subs, cx);
         }
-        wakes.into_iter().for_each(|wake| self.heed(wake));
-        self.stir_leases(index);
+        self.shared.touch(self.shared_ids(id));
     }
 
-    /// Wakes a dispatcher when its bucket has a token, at the computed instant (rule D44).
-    pub(crate) fn heed(&mut self, wake: Option<Wake>) {
-        let Some(Wake { dispatcher, at_ns }) = wake.filter(|wake| wake.at_ns != u64::MAX) else {
+    /// Schedules a subscription for the moment its bucket has a token.
+    fn wake(&self, Wake { dispatcher, at_ns }: Wake, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if at_ns == u64::MAX {
+            return;
+        }
+        let sub = &mut subs[SubId(dispatcher)];
+        if at_ns <= cx.now.mono_ns {
+            return sub.schedule(cx);
+        }
+        // A relative rate may rise with the next sample.
+        let sample_ns = self
+            .topics
+            .get(sub.info().topic.id)
+            .filter(|it| it.is_relative && it.next_sample_ns > cx.now.mono_ns)
+            .map_or(u64::MAX, |it| it.next_sample_ns);
+        sub.throttle_until(at_ns.min(sample_ns), cx);
+    }
+
+    fn wake_shared(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        while let Some(wake) = self.shared.pop_wake() {
+            self.wake(wake, subs, cx);
+        }
+    }
+
+    fn sample_publish_rate(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let now_ns = cx.now.mono_ns;
+        let Some(limits) = self
+            .topics
+            .get_mut(topic.info().id)
+            .filter(|limits| limits.is_relative)
+        else {
             return;
         };
-        let index = SubIndex(dispatcher);
-        if at_ns <= self.now.mono_ns {
-            return self.want(index);
-        }
-        // A rate that follows the publishers may rise before that.
-        let of_topic = self.topic_at(self.sub(index).topic).limits.as_ref();
-        let sample_ns = of_topic
-            .filter(|limits| limits.follows && limits.rests_until_ns > self.now.mono_ns)
-            .map_or(u64::MAX, |limits| limits.rests_until_ns);
-        let at_ns = at_ns.min(sample_ns);
-        let limits = self.sub_mut(index).limits.as_mut();
-        if limits.is_some_and(|limits| limits.wake_ns.replace(at_ns) != Some(at_ns)) {
-            self.arm(index);
-        }
-    }
-
-    /// The throttle timer has rung, if it was that.
-    pub(crate) fn end_throttle(&mut self, index: SubIndex) {
-        let now_ns = self.now.mono_ns;
-        if let Some(limits) = &mut self.sub_mut(index).limits {
-            limits.wake_ns = limits.wake_ns.filter(|&at_ns| at_ns > now_ns);
-        }
-    }
-
-    /// Samples how fast a topic is published to, if a rate is relative to that (rule D46).
-    fn follow_publishers(&mut self, index: u32) {
-        let now_ns = self.now.mono_ns;
-        let topic = self.topics[index as usize].as_mut().expect("in use");
-        let Some(limits) = topic.limits.as_mut().filter(|limits| limits.follows) else {
-            return;
-        };
-        if now_ns < limits.rests_until_ns {
+        if now_ns < limits.next_sample_ns {
             return;
         }
-        limits.rests_until_ns = now_ns + SAMPLE_NS;
-        let (messages, bytes) = self.log.appended(topic.slot);
+        limits.next_sample_ns = now_ns + SAMPLE_NS;
+        let (messages, bytes) = cx.log.appended(topic.info().slot);
         let samples = &mut limits.samples;
         let published = (
             samples.0.sample(now_ns, messages),
             samples.1.sample(now_ns, bytes),
         );
         if std::mem::replace(&mut limits.published, published) != published {
-            self.apply_limits(index);
+            self.configure(topic, subs, cx);
         }
     }
 
-    fn terms(&self, sub: &Subscription) -> Terms {
-        let policy = &self.topic_at(sub.topic).policy;
-        let threshold = policy.managed_ledger_cursor_backlogged_threshold;
-        let throttles_all = policy.dispatch_throttling_on_non_backlog_consumer_enabled;
-        // Counted only as far as it matters, and only if it does.
-        let backlog = if throttles_all {
-            0
-        } else {
-            sub.backlog_entries(self.log.end(sub.slot), threshold.saturating_add(1))
-        };
-        Terms {
-            at_once: self.topic_at(sub.topic).durability == Durability::NonPersistent,
-            exempt: is_exempt(throttles_all, Entries(backlog), Entries(threshold)),
-            per_entry: policy.dispatch_throttling_on_batch_message_enabled,
-        }
+    pub(crate) fn receive(
+        &mut self,
+        from: u32,
+        news: LimitNews,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.shared.receive(from, news, cx);
+        self.wake_shared(subs, cx);
     }
 
-    fn limiter(&mut self, index: SubIndex) -> Option<Limiter<'_>> {
-        let sub = self.subs[index.0 as usize].as_mut()?;
-        let of_sub = sub.limits.as_deref_mut()?;
-        let topic = self.topics[sub.topic as usize].as_mut()?;
-        let of_topic = topic.limits.as_deref_mut()?;
-        Some(Limiter {
-            dispatcher: index.0,
-            scopes: self.spans.around(&mut of_topic.part, &mut of_sub.part),
-            throttle: &mut of_sub.throttle,
-        })
-    }
-}
-
-impl Topic {
-    pub(crate) fn published(&self) -> (u64, u64) {
-        self.limits
-            .as_ref()
-            .map_or((0, 0), |limits| limits.published)
-    }
-}
-
-impl Subscription {
-    /// Entries that are not acked, of a log that ends at `end`; counted up to `most`.
-    fn backlog_entries(&self, end: u64, most: u64) -> u64 {
-        let known = self.window.end().min(end);
-        let unread = (end - known).min(most);
-        let open = (self.window.floor()..known).filter(|&at| self.window.get(at) != State::Acked);
-        unread + open.take((most - unread) as usize).count() as u64
+    pub(crate) fn on_timer(&mut self, id: LimitId) {
+        self.shared.on_timer(id);
     }
 
-    /// Messages and bytes that handing over an entry costs (rule D7), from the index.
-    pub(crate) fn cost(&self, log: &Log, ordinal: u64) -> (Messages, Bytes) {
-        let part = self.partial.get(&ordinal).map(|set| set.left());
-        let messages = part.or_else(|| log.messages(self.slot, ordinal));
-        let bytes = log.bytes(self.slot, ordinal);
-        (
-            Messages(messages.unwrap_or(1).into()),
-            Bytes(bytes.unwrap_or(0).into()),
-        )
+    #[inline]
+    pub(crate) fn needs_renewal(&self) -> bool {
+        self.shared.is_dirty()
     }
 
-    /// Whether rate limits let this entry go now.
+    /// Requests and grants leases. Runs once per turn, after the passes.
     #[cold]
-    pub(crate) fn is_allowed(&self, log: &Log, ordinal: u64, allowance: &Allowance) -> bool {
-        let (messages, bytes) = self.cost(log, ordinal);
-        let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
-        alone.admit(messages, bytes).is_ok()
+    pub(crate) fn renew_leases(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.apply_claims(cx);
+        self.shared.renew_dirty(cx);
+        self.wake_shared(subs, cx);
+    }
+
+    pub(crate) fn remove_sub(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.leave(id, subs, cx);
+        self.detach_sub(id, cx);
+        self.wake_shared(subs, cx);
+    }
+
+    fn detach_sub(&mut self, id: SubId, cx: &mut Ctx) -> Option<Box<SubLimit>> {
+        let mut limit = self.subs.remove(id)?;
+        self.shared
+            .leave(limit.local.shared.take(), limit.topic, cx);
+        Some(limit)
+    }
+
+    /// Removes the limits of a topic that is about to be deleted or migrated.
+    pub(crate) fn detach(
+        &mut self,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> DetachedLimits {
+        // All leave before any is removed, because leaving wakes the next in line.
+        for &id in topic.subs() {
+            self.leave(id, subs, cx);
+        }
+        let mut of_topic = self.topics.remove(topic.info().id);
+        if let Some(limit) = &mut of_topic {
+            self.shared
+                .leave(limit.local.shared.take(), topic.info().id, cx);
+            self.shared
+                .leave(Some(LimitId::ENGINE), topic.info().id, cx);
+        }
+        let of_subs = topic.subs().iter().map(|&id| self.detach_sub(id, cx));
+        let detached = DetachedLimits {
+            topic: of_topic,
+            subs: of_subs.collect(),
+        };
+        self.wake_shared(subs, cx);
+        detached
+    }
+
+    /// Installs the limits of a migrated topic.
+    pub(crate) fn attach(
+        &mut self,
+        limits: DetachedLimits,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        *self.topics.entry(topic.info().id) = limits.topic;
+        for (&id, limit) in topic.subs().iter().zip(limits.subs) {
+            if let Some(limit) = limit {
+                self.subs.insert(id, limit).topic = topic.info().id;
+            }
+        }
+        self.configure(topic, subs, cx);
     }
 }

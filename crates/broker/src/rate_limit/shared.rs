@@ -1,200 +1,91 @@
-//! Limits that may span shards: the engine's, and those of `whole.rs` (rules D51 and D52).
+//! Rate limits that may span shards: the engine's, and those shared by the partitions of a topic.
 //!
-//! With one shard such a limit is a bucket like any other. With several, shard 0 keeps the time and
-//! all lease tokens from it, by messages between passes; the bound is that of
-//! [`pelton_flow::Coordinator`]. Shard 0 knows of a rate before it is asked for tokens of it: it tells
-//! the others the engine's, and is told those of partitions.
+//! With one shard such a limit is an ordinary token bucket. With several, shard 0 owns the bucket
+//! and every shard leases tokens from it; [`pelton_flow::Coordinator`] states the bound. Shard 0
+//! always knows a rate before it is asked for tokens: it announces the engine's, and is sent those
+//! of partitions.
+//!
+//! Each partition stores the rate as its own. While they differ, the strictest applies, which is
+//! independent of the order of restarts and migrations.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Index, IndexMut};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use pelton_flow::{Ask, Coordinator, DispatchRate, Lease, Lessee, Limits, Scope, Unit};
+use pelton_flow::{Coordinator, Lessee, Limits, Scope, ScopeKind, Unit, Wake};
+use slab::Slab;
 
-use crate::alarms::Alarm;
-use crate::change::{Answer, Change, ENGINE};
-use crate::whole::Whole;
-use crate::{Broker, Effect, RequestId};
+use crate::api::{Effect, LimitKey, LimitNews, Options, TopicId};
+use crate::context::Ctx;
+use crate::ids::LimitId;
+use crate::scheduler::{Deadline, Timer, WorkList};
 
-/// Of a limit that spans shards, what one lease is for (`limitLeaseMillis`).
+/// The period that one lease covers.
 const LEASE_MS: u32 = 20;
+/// A limit without partitions is kept this long after its bucket refills, since debt may be in
+/// transit.
+const LINGER_NS: u64 = 1_000_000_000;
 
-/// Key of the engine's rate in the metadata.
-pub(crate) const DISPATCH_RATE_KEY: &str = "dispatch-rate";
-
-/// What shards tell each other about limits, in order. Where no [`Whole`] is named it is the engine's.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LimitNews {
-    /// From shard 0: this holds for the engine from now on.
-    Rate(DispatchRate),
-    /// To shard 0: what the partitions of the sender have set; none if it has none any more.
-    Parts(Arc<Whole>, Option<Box<Limits>>),
-    /// To shard 0: a partition that went by a bucket of its own had no more tokens than these.
-    Level(Arc<Whole>, Unit, i64),
-    /// To shard 0: tokens are wanted, or not any more.
-    Ask(Option<Arc<Whole>>, Unit, Ask),
-    /// From shard 0, the answer.
-    Lease(Option<Arc<Whole>>, Unit, Lease),
-    /// From any shard to all others: its term of the sum of unacked messages (rule D106).
-    Unacked(i64),
-}
-
-/// Index of a [`Span`] on its shard; reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SpanId(u32);
-
-impl SpanId {
-    pub(crate) const ENGINE: Self = Self(0);
-}
-
-/// The limits that may span shards, as far as this one has to do with them.
+/// The shared limits that involve this shard. [`LimitId::ENGINE`] always exists.
 #[derive(Debug)]
-pub(crate) struct Spans {
-    all: Vec<Span>,
-    by_name: BTreeMap<Arc<Whole>, SpanId>,
-    free: Vec<SpanId>,
-    /// To be looked at behind the passes: a turn pays for none of the others.
-    stirred: Vec<SpanId>,
-    pub(crate) engine_rate: DispatchRate,
+pub(super) struct SharedLimits {
+    shard: u32,
+    shards: u32,
+    all: Slab<SharedLimit>,
+    by_name: BTreeMap<Arc<LimitKey>, LimitId>,
+    /// Limits whose leases are renewed at the end of the turn. The others cost nothing.
+    dirty: WorkList<LimitId>,
+    /// Subscriptions to wake because a rate changed or a lease arrived.
+    wakes: VecDeque<Wake>,
 }
 
-/// One of them.
 #[derive(Debug, Default)]
-pub(crate) struct Span {
-    /// None: the engine's.
-    pub(crate) name: Option<Arc<Whole>>,
-    /// What dispatchers of this shard take their tokens from.
-    pub(crate) scope: Scope,
-    /// Once it was on, if there are several shards.
-    pub(crate) leases: Option<Box<Leases>>,
-    /// What each partition here has set, by index of its topic.
-    pub(crate) parts: BTreeMap<u32, Limits>,
-    /// On shard 0: the strictest of those, by shard.
-    pub(crate) shards: BTreeMap<u32, Limits>,
-    /// Non-persistent topics under it. Their entries cannot wait for a lease, so one is kept in hand.
-    pub(crate) at_once: BTreeSet<u32>,
-    is_stirred: bool,
-    /// Its alarm, monotonic nanoseconds.
-    armed_ns: Option<u64>,
+struct SharedLimit {
+    /// `None` for the engine's limit.
+    name: Option<Arc<LimitKey>>,
+    /// The buckets that this shard's subscriptions draw from.
+    scope: Scope,
+    leases: Option<Box<Leases>>,
+    /// The rate of each partition on this shard.
+    partitions: BTreeMap<TopicId, Limits>,
+    /// On shard 0, the strictest rate of each shard.
+    shards: BTreeMap<u32, Limits>,
+    /// Their entries cannot wait for a lease, so one is kept in reserve.
+    non_persistent: BTreeSet<TopicId>,
+    is_dirty: bool,
+    deadline: Deadline,
 }
 
-/// By unit.
+/// The lease state for each [`Unit`].
 #[derive(Debug)]
-pub(crate) struct Leases {
+struct Leases {
     lessees: [Lessee; 2],
-    /// Used on shard 0.
-    pub(crate) coordinators: [Coordinator; 2],
-    /// Since when a question has no answer, monotonic nanoseconds.
-    asked: [Option<u64>; 2],
+    /// Used only on shard 0.
+    coordinators: [Coordinator; 2],
+    /// When the outstanding request was sent.
+    requested_ns: [Option<u64>; 2],
 }
 
-impl Default for Spans {
-    fn default() -> Self {
-        Self {
-            all: vec![Span::default()],
-            by_name: BTreeMap::new(),
-            free: Vec::new(),
-            stirred: Vec::new(),
-            engine_rate: DispatchRate::default(),
-        }
-    }
-}
-
-impl Index<SpanId> for Spans {
-    type Output = Span;
-
-    fn index(&self, id: SpanId) -> &Span {
-        &self.all[id.0 as usize]
-    }
-}
-
-impl IndexMut<SpanId> for Spans {
-    fn index_mut(&mut self, id: SpanId) -> &mut Span {
-        &mut self.all[id.0 as usize]
-    }
-}
-
-impl Spans {
-    /// The span of a name, new if there is none; without a name the engine's.
-    pub(crate) fn named(&mut self, name: Option<Arc<Whole>>) -> SpanId {
-        let Some(name) = name else {
-            return SpanId::ENGINE;
-        };
-        if let Some(&id) = self.by_name.get(&name) {
-            return id;
-        }
-        let id = self.free.pop().unwrap_or_else(|| {
-            self.all.push(Span::default());
-            SpanId(self.all.len() as u32 - 1)
-        });
-        self[id].name = Some(Arc::clone(&name));
-        self.by_name.insert(name, id);
-        id
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Span> {
-        self.all.iter()
-    }
-
-    fn forget(&mut self, id: SpanId) {
-        if let Some(name) = std::mem::take(&mut self[id]).name {
-            self.by_name.remove(&name);
-            self.free.push(id);
-        }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn wholes(&self) -> usize {
-        self.by_name.len()
-    }
-
-    /// Something has happened to it.
-    pub(crate) fn stir(&mut self, id: SpanId) {
-        if !std::mem::replace(&mut self[id].is_stirred, true) {
-            self.stirred.push(id);
-        }
-    }
-
-    #[inline]
-    pub(crate) fn any_stirred(&self) -> bool {
-        !self.stirred.is_empty()
-    }
-
-    pub(crate) fn ring(&mut self, id: SpanId) {
-        self[id].armed_ns = None;
-        self.stir(id);
-    }
-
-    /// The scopes of some, all different.
-    #[inline]
-    pub(crate) fn scopes<const N: usize>(&mut self, ids: [SpanId; N]) -> [&mut Scope; N] {
-        let spans = self.all.get_disjoint_mut(ids.map(|id| id.0 as usize));
-        spans.expect("in use").map(|span| &mut span.scope)
-    }
-}
-
-impl Span {
-    pub(crate) fn leases(&mut self, shards: u32) -> &mut Leases {
+impl SharedLimit {
+    fn leases(&mut self, shards: u32) -> &mut Leases {
         self.leases.get_or_insert_with(|| {
             Box::new(Leases {
                 lessees: Default::default(),
                 coordinators: Unit::ALL.map(|_| Coordinator::new(shards as usize, LEASE_MS)),
-                asked: [None; 2],
+                requested_ns: [None; 2],
             })
         })
     }
 
-    /// Since when shard 0 has not answered for this unit, monotonic nanoseconds.
-    pub(crate) fn asked_ns(&self, unit: Unit) -> Option<u64> {
-        self.leases.as_ref()?.asked[unit as usize]
+    fn requested_ns(&self, unit: Unit) -> Option<u64> {
+        self.leases.as_ref()?.requested_ns[unit as usize]
     }
 
-    /// When leases are to be granted or go back though nothing happens, monotonic nanoseconds.
+    /// Returns when a lease is next granted or returned.
     fn next_due_ns(&self) -> Option<u64> {
         let leases = self.leases.as_ref()?;
         let returns = Unit::ALL
             .into_iter()
-            .filter(|&unit| self.scope.bucket(unit).is_on() && self.at_once.is_empty())
+            .filter(|&unit| self.scope.bucket(unit).is_on() && self.non_persistent.is_empty())
             .map(|unit| leases.lessees[unit as usize].next_deadline_ns());
         let grants = leases
             .coordinators
@@ -205,153 +96,276 @@ impl Span {
             .min()
             .filter(|&at_ns| at_ns != u64::MAX)
     }
+
+    /// Returns when an unused limit becomes indistinguishable from a new one.
+    fn removable_at_ns(&self) -> Option<u64> {
+        let is_used = self.name.is_none() || !self.partitions.is_empty() || !self.shards.is_empty();
+        if is_used
+            || Unit::ALL
+                .iter()
+                .any(|&unit| self.requested_ns(unit).is_some())
+        {
+            return None;
+        }
+        let [messages_ns, bytes_ns] = Unit::ALL.map(|unit| match &self.leases {
+            Some(leases) => leases.coordinators[unit as usize].full_at_ns(),
+            None => self.scope.bucket(unit).full_at_ns(),
+        });
+        messages_ns.max(bytes_ns).checked_add(LINGER_NS)
+    }
 }
 
-impl Broker {
-    /// Changes the engine's limit; asked of shard 0.
-    pub(crate) fn set_dispatch_rate(&mut self, id: RequestId, rate: DispatchRate) -> Answer {
-        let change = Change::DispatchRate(rate);
-        if !self.options.durable {
-            return self.make(id, change);
-        }
-        let value = serde_json::to_vec(&rate).expect("numbers are always JSON");
-        let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
-        self.write_meta(id, ENGINE.to_owned(), writes, change);
-        Ok(None)
-    }
-
-    /// It holds from now on, on every shard.
-    pub(crate) fn use_dispatch_rate(&mut self, rate: DispatchRate) {
-        self.limit_engine(rate);
-        for to in 1..self.options.shards {
-            self.tell_of_limit(to, LimitNews::Rate(rate));
+impl SharedLimits {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            shard: options.shard,
+            shards: options.shards,
+            all: Slab::from_iter([(LimitId::ENGINE.0, SharedLimit::default())]),
+            by_name: BTreeMap::new(),
+            dirty: WorkList::default(),
+            wakes: VecDeque::new(),
         }
     }
 
-    /// The same on this shard alone. The rate is not relative to anything.
-    pub(crate) fn limit_engine(&mut self, rate: DispatchRate) {
-        let limits = rate.limits((0, 0));
-        self.spans.engine_rate = rate;
-        if limits == Limits::default() && !self.spans[SpanId::ENGINE].scope.is_on() {
-            return;
-        }
-        self.coordinate(SpanId::ENGINE, limits);
-        self.limit_span(SpanId::ENGINE, limits);
-        for topic in self.names.values().copied().collect::<Vec<_>>() {
-            self.apply_limits(topic);
+    /// Returns the limit with this name, creating it if necessary. `None` names the engine's.
+    pub(super) fn named(&mut self, name: Option<Arc<LimitKey>>) -> LimitId {
+        let Some(name) = name else {
+            return LimitId::ENGINE;
+        };
+        *self.by_name.entry(name).or_insert_with_key(|name| {
+            LimitId(self.all.insert(SharedLimit {
+                name: Some(Arc::clone(name)),
+                ..SharedLimit::default()
+            }))
+        })
+    }
+
+    pub(super) fn scope(&self, id: LimitId) -> &Scope {
+        &self.all[id.0].scope
+    }
+
+    #[inline]
+    pub(super) fn scope_mut(&mut self, id: LimitId) -> &mut Scope {
+        &mut self.all[id.0].scope
+    }
+
+    #[inline]
+    pub(super) fn scopes_mut<const N: usize>(&mut self, ids: [LimitId; N]) -> [&mut Scope; N] {
+        let limits = self.all.get_disjoint_mut(ids.map(|id| id.0));
+        limits
+            .expect("distinct live ids")
+            .map(|limit| &mut limit.scope)
+    }
+
+    /// Returns every limit's kind and buckets, and whether it is leased.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ScopeKind, &Scope, bool)> {
+        self.all.iter().map(|(_, limit)| {
+            let kind = limit
+                .name
+                .as_deref()
+                .map_or(ScopeKind::Broker, LimitKey::kind);
+            (kind, &limit.scope, limit.leases.is_some())
+        })
+    }
+
+    pub(super) fn requested_ns(&self, id: LimitId, unit: Unit) -> Option<u64> {
+        self.all[id.0].requested_ns(unit)
+    }
+
+    pub(super) fn pop_wake(&mut self) -> Option<Wake> {
+        self.wakes.pop_front()
+    }
+
+    #[inline]
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    fn mark_dirty(&mut self, id: LimitId) {
+        self.dirty.push(id, &mut self.all[id.0].is_dirty);
+    }
+
+    /// Notes that tokens were spent or claimed, which may require a new lease.
+    #[inline]
+    pub(super) fn touch(&mut self, ids: [Option<LimitId>; 3]) {
+        if self.shards > 1 {
+            for id in ids.into_iter().flatten() {
+                if self.scope(id).is_on() {
+                    self.mark_dirty(id);
+                }
+            }
         }
     }
 
-    /// What leases are granted by from now on, if there are any.
-    pub(crate) fn coordinate(&mut self, id: SpanId, limits: Limits) {
-        if self.options.shards > 1 {
-            let [messages, bytes] = &mut self.spans[id].leases(self.options.shards).coordinators;
-            messages.set(self.now.mono_ns, limits.messages);
-            bytes.set(self.now.mono_ns, limits.bytes);
+    pub(super) fn on_timer(&mut self, id: LimitId) {
+        self.all[id.0].deadline.clear();
+        self.mark_dirty(id);
+    }
+
+    pub(super) fn add_non_persistent(&mut self, ids: [Option<LimitId>; 3], topic: TopicId) {
+        for id in ids.into_iter().flatten() {
+            self.all[id.0].non_persistent.insert(topic);
+        }
+        self.touch(ids);
+    }
+
+    pub(super) fn set_engine_limits(&mut self, limits: Limits, cx: &Ctx) {
+        self.coordinate(LimitId::ENGINE, limits, cx);
+        self.set_local(LimitId::ENGINE, limits, cx);
+    }
+
+    /// Sets the rate at which leases are granted.
+    fn coordinate(&mut self, id: LimitId, limits: Limits, cx: &Ctx) {
+        if self.shards > 1 {
+            let [messages, bytes] = &mut self.all[id.0].leases(self.shards).coordinators;
+            messages.set(cx.now.mono_ns, limits.messages);
+            bytes.set(cx.now.mono_ns, limits.bytes);
         }
     }
 
-    /// What dispatchers of this shard go by from now on.
-    pub(crate) fn limit_span(&mut self, id: SpanId, mut limits: Limits) {
-        if self.options.shards > 1 {
-            self.spans[id].leases(self.options.shards);
-            self.spans.stir(id);
+    /// Sets the rate for this shard's subscriptions.
+    fn set_local(&mut self, id: LimitId, mut limits: Limits, cx: &Ctx) {
+        if self.shards > 1 {
+            self.all[id.0].leases(self.shards);
+            self.mark_dirty(id);
             limits = limits.leased();
         }
-        self.spans[id].scope.set(self.now.mono_ns, limits);
-        self.heed(self.spans[id].scope.wake());
+        self.all[id.0].scope.set(cx.now.mono_ns, limits);
+        self.wakes.extend(self.all[id.0].scope.wake());
     }
 
-    /// Another shard, or this one, has something to say about a limit.
-    pub(crate) fn hear_of_limit(&mut self, from: u32, news: LimitNews) {
-        let now_ns = self.now.mono_ns;
-        let shards = self.options.shards;
+    pub(super) fn set_partition(
+        &mut self,
+        id: LimitId,
+        topic: TopicId,
+        limits: Limits,
+        cx: &mut Ctx,
+    ) {
+        if self.all[id.0].partitions.insert(topic, limits) != Some(limits) {
+            self.on_partitions_changed(id, cx);
+        }
+    }
+
+    /// Removes a topic from a limit. The tokens it spent stay charged to the limit.
+    pub(super) fn leave(&mut self, id: Option<LimitId>, topic: TopicId, cx: &mut Ctx) {
+        let Some(id) = id else { return };
+        if self.all[id.0].non_persistent.remove(&topic) {
+            self.mark_dirty(id);
+        }
+        if self.all[id.0].partitions.remove(&topic).is_some() {
+            self.on_partitions_changed(id, cx);
+        }
+    }
+
+    /// Without partitions the last rate remains, here and on shard 0, so that debt is still repaid.
+    fn on_partitions_changed(&mut self, id: LimitId, cx: &mut Ctx) {
+        let limit = &self.all[id.0];
+        let name = limit.name.clone().expect("the engine has no partitions");
+        let limits = limit.partitions.values().copied().reduce(Limits::strictest);
+        self.send(0, LimitNews::Parts(name, limits.map(Box::new)), cx);
+        if let Some(limits) = limits {
+            self.set_local(id, limits, cx);
+        }
+        self.mark_dirty(id);
+    }
+
+    pub(super) fn send(&mut self, to: u32, news: LimitNews, cx: &mut Ctx) {
+        if to == self.shard {
+            self.receive(to, news, cx);
+        } else {
+            cx.effects.push_back(Effect::Limit { to, news });
+        }
+    }
+
+    /// Handles a message of the lease protocol.
+    pub(super) fn receive(&mut self, from: u32, news: LimitNews, cx: &Ctx) {
+        let id = self.named(match &news {
+            LimitNews::Parts(name, _) | LimitNews::Level(name, ..) => Some(Arc::clone(name)),
+            LimitNews::Ask(name, ..) | LimitNews::Lease(name, ..) => name.clone(),
+            LimitNews::Rate(_) | LimitNews::Unacked(_) => return,
+        });
+        let (limit, now_ns) = (&mut self.all[id.0], cx.now.mono_ns);
         match news {
-            LimitNews::Unacked(unacked) => self.hear_of_unacked(from, unacked),
-            LimitNews::Rate(rate) => self.limit_engine(rate),
-            LimitNews::Parts(name, limits) => self.hear_of_parts(from, name, limits.map(|it| *it)),
-            LimitNews::Level(name, unit, tokens) => self.hear_of_level(name, unit, tokens),
-            LimitNews::Ask(name, unit, ask) => {
-                let id = self.spans.named(name);
-                let leases = self.spans[id].leases(shards);
-                leases.coordinators[unit as usize].on_ask(now_ns, from, ask);
-                self.spans.stir(id);
-            }
-            LimitNews::Lease(name, unit, lease) => {
-                let id = self.spans.named(name);
-                let Span { scope, leases, .. } = &mut self.spans[id];
-                if let Some(leases) = leases {
-                    leases.asked[unit as usize] = None;
-                    leases.lessees[unit as usize].on_lease(scope.bucket_mut(unit), lease);
+            LimitNews::Parts(_, limits) => {
+                match limits {
+                    Some(limits) => limit.shards.insert(from, *limits),
+                    None => limit.shards.remove(&from),
+                };
+                if let Some(limits) = limit.shards.values().copied().reduce(Limits::strictest) {
+                    self.coordinate(id, limits, cx);
                 }
-                self.spans.stir(id);
-                self.heed(self.spans[id].scope.wake());
             }
+            LimitNews::Level(_, unit, tokens) => match &mut limit.leases {
+                Some(leases) => leases.coordinators[unit as usize].lower_to(now_ns, tokens),
+                None => limit.scope.bucket_mut(unit).lower_to(now_ns, tokens),
+            },
+            LimitNews::Ask(_, unit, ask) => {
+                limit.leases(self.shards).coordinators[unit as usize].on_ask(now_ns, from, ask);
+            }
+            LimitNews::Lease(_, unit, lease) => {
+                if let Some(leases) = &mut limit.leases {
+                    leases.requested_ns[unit as usize] = None;
+                    leases.lessees[unit as usize].on_lease(limit.scope.bucket_mut(unit), lease);
+                }
+                self.wakes.extend(limit.scope.wake());
+            }
+            LimitNews::Rate(_) | LimitNews::Unacked(_) => {}
         }
+        self.mark_dirty(id);
     }
 
-    /// Once a turn, behind the passes: asks for leases, and grants them.
-    #[inline]
-    pub(crate) fn renew_leases(&mut self) {
-        if self.spans.any_stirred() {
-            self.renew_stirred();
-        }
-    }
-
-    #[cold]
-    fn renew_stirred(&mut self) {
-        while let Some(id) = self.spans.stirred.pop() {
-            self.spans[id].is_stirred = false;
+    /// Requests and grants the leases of every dirty limit.
+    pub(super) fn renew_dirty(&mut self, cx: &mut Ctx) {
+        while let Some(id) = self.dirty.pop() {
+            self.all[id.0].is_dirty = false;
             for unit in Unit::ALL {
-                self.renew(id, unit);
+                self.renew(id, unit, cx);
             }
-            // What shard 0 has told itself stirs it once more.
-            if !self.spans[id].is_stirred {
-                self.rest(id);
+            // A message from shard 0 to itself makes the limit dirty again.
+            if !self.all[id.0].is_dirty {
+                self.arm_or_remove(id, cx);
             }
         }
     }
 
-    fn renew(&mut self, id: SpanId, unit: Unit) {
-        let now_ns = self.now.mono_ns;
-        let span = &mut self.spans[id];
-        let Some(leases) = &mut span.leases else {
+    fn renew(&mut self, id: LimitId, unit: Unit, cx: &mut Ctx) {
+        let now_ns = cx.now.mono_ns;
+        let limit = &mut self.all[id.0];
+        let Some(leases) = &mut limit.leases else {
             return;
         };
-        let claimants = span.scope.claimants().max(span.at_once.len() as u32);
+        let claimants = limit
+            .scope
+            .claimants()
+            .max(limit.non_persistent.len() as u32);
         let lessee = &mut leases.lessees[unit as usize];
-        if let Some(ask) = lessee.poll(now_ns, span.scope.bucket_mut(unit), claimants) {
-            leases.asked[unit as usize] = Some(now_ns);
-            let name = span.name.clone();
-            self.tell_of_limit(0, LimitNews::Ask(name, unit, ask));
+        if let Some(ask) = lessee.poll(now_ns, limit.scope.bucket_mut(unit), claimants) {
+            leases.requested_ns[unit as usize] = Some(now_ns);
+            let name = limit.name.clone();
+            self.send(0, LimitNews::Ask(name, unit, ask), cx);
         }
-        while let Some(leases) = &mut self.spans[id].leases
+        while let Some(leases) = &mut self.all[id.0].leases
             && let Some((to, lease)) = leases.coordinators[unit as usize].poll(now_ns)
         {
-            let name = self.spans[id].name.clone();
-            self.tell_of_limit(to, LimitNews::Lease(name, unit, lease));
+            let name = self.all[id.0].name.clone();
+            self.send(to, LimitNews::Lease(name, unit, lease), cx);
         }
     }
 
-    /// Sets its alarm, or forgets it if it is over.
-    fn rest(&mut self, id: SpanId) {
-        let span = &mut self.spans[id];
-        let lease_ns = span.next_due_ns();
-        let over_ns = span.over_ns().filter(|_| lease_ns.is_none());
-        let is_over = over_ns.is_some_and(|at_ns| at_ns <= self.now.mono_ns);
-        let due_ns = lease_ns.or(over_ns).filter(|_| !is_over);
-        let armed_ns = std::mem::replace(&mut span.armed_ns, due_ns);
-        self.move_alarm(Alarm::Span(id), armed_ns, due_ns);
-        if is_over {
-            self.spans.forget(id);
-        }
-    }
-
-    pub(crate) fn tell_of_limit(&mut self, to: u32, news: LimitNews) {
-        if to == self.options.shard {
-            self.hear_of_limit(to, news);
-        } else {
-            self.effects.push_back(Effect::Limit { to, news });
+    fn arm_or_remove(&mut self, id: LimitId, cx: &mut Ctx) {
+        let limit = &mut self.all[id.0];
+        let lease_ns = limit.next_due_ns();
+        let remove_ns = limit.removable_at_ns().filter(|_| lease_ns.is_none());
+        let remove = remove_ns.is_some_and(|at_ns| at_ns <= cx.now.mono_ns);
+        let due_ns = lease_ns
+            .or(remove_ns)
+            .filter(|_| !remove)
+            .unwrap_or(u64::MAX);
+        cx.scheduler
+            .timers
+            .set(Timer::SharedLimit(id), &mut limit.deadline, due_ns);
+        if remove && let Some(name) = self.all.remove(id.0).name {
+            self.by_name.remove(&name);
         }
     }
 }

@@ -1,58 +1,54 @@
-//! Entries that are due at an instant: delayed delivery, redelivery delays, deadlines (rules D112,
-//! D122, D130).
+//! A priority queue of entries, for delivery times, redelivery delays and deadlines.
 
 use std::collections::BTreeSet;
 
-/// On one clock, in its unit. Exact, without ticks: the next instant is that of the first entry, and
-/// what is due comes by instant, then by ordinal. 16 bytes an entry and what a B-tree leaves free;
-/// collected from a list, as after a restart, next to nothing is free.
+/// Ordinals ordered by exact due time, then by value. Uses 16 bytes per entry plus B-tree slack,
+/// which is minimal when collected from an iterator.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
-    /// Instant, ordinal.
+pub(crate) struct DueQueue {
+    /// Due time and ordinal.
     queue: BTreeSet<(u64, u64)>,
 }
 
-impl Timers {
-    /// Has `ordinal` come due at `due`. It is armed for one instant at a time.
+impl DueQueue {
+    /// Adds an ordinal, which must not be queued already.
     pub(crate) fn arm(&mut self, due: u64, ordinal: u64) {
         self.queue.insert((due, ordinal));
     }
 
-    /// Takes back what was armed for that instant; whether it was.
+    /// Removes an ordinal. Returns whether it was queued for that time.
     pub(crate) fn disarm(&mut self, due: u64, ordinal: u64) -> bool {
         self.queue.remove(&(due, ordinal))
     }
 
-    /// When the first one is due.
     #[must_use]
     pub(crate) fn next_due(&self) -> Option<u64> {
         self.queue.first().map(|&(due, _)| due)
     }
 
-    /// How many are armed.
     pub(crate) fn len(&self) -> u64 {
         self.queue.len() as u64
     }
 
-    /// What they take, without what the tree leaves free.
+    /// Returns the memory used, excluding B-tree slack.
     pub(crate) fn bytes(&self) -> u64 {
         self.len() * size_of::<(u64, u64)>() as u64
     }
 
-    /// Keeps those of ordinals from `first` on.
+    /// Removes the ordinals below `first`.
     pub(crate) fn forget_below(&mut self, first: u64) {
         self.queue.retain(|&(_, ordinal)| ordinal >= first);
     }
 
-    /// The first one, if it is due at `now`.
+    /// Removes the earliest ordinal if it is due.
     pub(crate) fn pop_due(&mut self, now: u64) -> Option<u64> {
         self.next_due().filter(|&due| due <= now)?;
         self.queue.pop_first().map(|(_, ordinal)| ordinal)
     }
 }
 
-/// From instants and ordinals in any order.
-impl FromIterator<(u64, u64)> for Timers {
+/// Collects due times and ordinals in any order.
+impl FromIterator<(u64, u64)> for DueQueue {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(armed: I) -> Self {
         let queue = armed.into_iter().collect();
         Self { queue }
@@ -65,8 +61,8 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn t52_due_at_its_instant_and_not_before_and_in_position_order() {
-        let mut timers: Timers = (0..100_000).rev().map(|ordinal| (1_234, ordinal)).collect();
+    fn pops_at_the_due_time_in_ordinal_order() {
+        let mut timers: DueQueue = (0..100_000).rev().map(|ordinal| (1_234, ordinal)).collect();
         assert_eq!(
             (timers.pop_due(1_233), timers.next_due()),
             (None, Some(1_234))
@@ -77,10 +73,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_sorted_list(
+        fn matches_a_sorted_list(
             ops in prop::collection::vec((0u8..4, 0u64..20, 0u64..20), 1..300),
         ) {
-            let (mut timers, mut model) = (Timers::default(), Vec::new());
+            let (mut timers, mut model) = (DueQueue::default(), Vec::new());
             for (op, due, ordinal) in ops {
                 match op {
                     0 | 1 => {

@@ -1,8 +1,7 @@
-//! Whose turn it is in a Shared subscription: round robin per priority level.
+//! Round robin per priority level, for Shared subscriptions.
 //!
-//! Only consumers that may get something are in here, so choosing one costs the same with ten or
-//! ten thousand attached (rule D77). One that may not is taken out when its turn comes, or at once
-//! when it is known, and put back by what changes that.
+//! Only ready consumers are queued, so a pick costs the same however many are attached. A consumer
+//! that is not ready is removed when its turn comes, and requeued by the event that makes it ready.
 
 use std::collections::VecDeque;
 
@@ -17,15 +16,15 @@ struct Level {
     priority: i32,
     /// Port slots, the next one in front.
     queue: VecDeque<u32>,
-    /// Entries the one in front may still get in this turn; 0 until it has got the first one, so that a
-    /// pass that ends before does not cost it its turn.
+    /// Entries left in the front consumer's turn. It stays 0 until the first delivery, so a pass
+    /// that ends earlier does not cost the turn.
     turn_left: u64,
-    /// Entries that it was last picked for.
+    /// The turn length returned by the last pick.
     offered: u64,
 }
 
 impl Rotation {
-    /// Puts a consumer at the end of its level. It must not be in there.
+    /// Queues a consumer, which must not be queued already.
     pub(crate) fn push(&mut self, slot: u32, priority: i32) {
         let at = self
             .levels
@@ -46,7 +45,6 @@ impl Rotation {
         self.levels[at].queue.push_back(slot);
     }
 
-    /// Takes a consumer out wherever it stands.
     pub(crate) fn remove(&mut self, slot: u32, priority: i32) {
         let Some(at) = self
             .levels
@@ -67,18 +65,18 @@ impl Rotation {
         }
     }
 
-    /// The first consumer, by level and turn, for which `may_go` is true, and the entries its turn
-    /// has left. Those for which it is not are taken out.
+    /// Returns the first ready consumer and the entries left in its turn. Removes those that are
+    /// not ready.
     #[inline(always)]
     pub(crate) fn pick(
         &mut self,
         entries_per_turn: u64,
         entries_alone: u64,
-        mut may_go: impl FnMut(u32) -> bool,
+        mut is_ready: impl FnMut(u32) -> bool,
     ) -> Option<(u32, u64)> {
         for level in &mut self.levels {
             while let Some(&slot) = level.queue.front() {
-                if may_go(slot) {
+                if is_ready(slot) {
                     level.offered = match level.turn_left {
                         0 if level.queue.len() == 1 => entries_alone,
                         0 => entries_per_turn,
@@ -93,8 +91,7 @@ impl Rotation {
         None
     }
 
-    /// The consumer picked last got so many entries: once its turn is over, the next one's begins.
-    /// One alone keeps its place.
+    /// Records a delivery to the picked consumer, and rotates if its turn is over.
     pub(crate) fn took(&mut self, slot: u32, entries: u64) {
         let ours = |level: &&mut Level| level.queue.front() == Some(&slot);
         if let Some(level) = self.levels.iter_mut().find(ours) {
@@ -103,7 +100,7 @@ impl Rotation {
         }
     }
 
-    /// The rotation moves on with each pass, so entries that arrive one by one go round as well
+    /// Rotates after each pass, so that entries that arrive one at a time are spread too
     /// (apache/pulsar#15703).
     pub(crate) fn end_of_pass(&mut self) {
         for level in &mut self.levels {
@@ -127,7 +124,7 @@ impl Level {
 mod tests {
     use super::*;
 
-    /// (level, permits) of C1..C5 as in rule D78; who gets what, one entry at a time.
+    /// Returns the recipient of each entry, for five consumers given as (level, permits).
     fn sequence(entries_per_turn: u64) -> Vec<u32> {
         let consumers = [(0, 2), (0, 1), (0, 1), (1, 2), (1, 1)];
         let mut permits = consumers.map(|(_, permits)| permits);
@@ -147,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rule_d78() {
+    fn rotates_within_a_level_before_using_the_next() {
         assert_eq!(sequence(1), [1, 2, 3, 1, 4, 5, 4]);
         assert_eq!(sequence(20), [1, 1, 2, 3, 4, 4, 5]);
     }
 
     #[test]
-    fn one_that_leaves_takes_its_level_along() {
+    fn an_empty_level_is_removed() {
         let mut rotation = Rotation::default();
         rotation.push(7, 3);
         rotation.push(8, -1);

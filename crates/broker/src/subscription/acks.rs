@@ -1,373 +1,281 @@
-//! Acks: whole entries, parts of batches, everything up to a point; and their records in the log.
+//! Individual, batch-index and cumulative acks, and the removal of entries without an ack.
 
 use std::ops::Range;
 
 use pelton_metrics::Counter;
-use pelton_storage::{AckDelta, Durability, Log, Position, TopicSlot};
+use pelton_storage::{Durability, Log, Position};
 
-use crate::ack_set::AckSet;
-use crate::broker::{Flush, SubIndex};
-use crate::change::Answer;
-use crate::subscription::Subscription;
-use crate::terminate::End;
-use crate::window::State;
-use crate::{Acks, Broker, ConsumerId, Reply, RequestError, RequestId};
+use super::Subscription;
+use super::stats::Removal;
+use super::window::State;
+use crate::api::{AckSet, Acks, Reply, RequestError, SkipTo};
+use crate::context::Ctx;
 
-impl Broker {
-    /// An ack acts on the position, whoever sends it (rule D94); again changes nothing (D99).
-    pub(crate) fn ack(&mut self, id: ConsumerId, position: Position) {
-        if let Some((index, ordinal)) = self.resolve(id, position, true) {
-            self.ack_ordinals(index, ordinal..ordinal + 1);
-        }
-    }
+/// The most entries that one skip request acks, to keep the turn short.
+const SKIP_ENTRIES_MAX: u64 = 10_000;
 
-    /// As [`Broker::ack`] for consecutive entries of one ledger; of those that are trimmed or were
-    /// never there nothing is left to do.
-    pub(crate) fn ack_run(&mut self, id: ConsumerId, first: Position, entries: u32) {
-        let Some(index) = self.acking(id, true) else {
-            return;
-        };
-        let ordinals = self.log.ordinals(self.sub(index).slot, first, entries);
-        if ordinals.is_empty() {
-            return self.tally.count(Counter::AcksOfNoEntry);
-        }
-        self.ack_ordinals(index, ordinals);
-    }
-
-    /// Some messages of an entry are done; what was done before stays done (rule D95).
-    pub(crate) fn ack_batch(&mut self, id: ConsumerId, position: Position, still: &[u64]) {
-        if let Some((index, ordinal)) = self.resolve(id, position, true) {
-            self.ack_part(index, ordinal, still);
-        }
-    }
-
-    /// Everything before the entry, and the entry but for what `still` names (rule D97).
-    pub(crate) fn ack_cumulative(&mut self, id: ConsumerId, position: Position, still: &[u64]) {
-        if let Some((index, last)) = self.resolve(id, position, true) {
-            self.ack_through(index, last, still);
-        }
-    }
-
-    fn ack_through(&mut self, index: SubIndex, last: u64, still: &[u64]) {
-        if !self.sub(index).kind.is_single() {
-            return self.tally.count(Counter::AcksCumulativeOnShared);
-        }
-        let whole = still.iter().all(|&word| word == 0);
-        let floor = self.sub(index).window.floor();
-        let ordinals = floor..last + u64::from(whole);
-        if self.dead_letters.is_empty() {
-            self.ack_ordinals(index, ordinals);
-        } else {
-            self.ack_all_but_dead(index, ordinals);
-        }
-        if !whole {
-            self.ack_part(index, last, still);
-        }
-    }
-
-    /// A dead entry is acked when its copy is durable, not with those behind it (rule D119).
-    #[cold]
-    fn ack_all_but_dead(&mut self, index: SubIndex, ordinals: Range<u64>) {
-        // The floor stands still meanwhile, maybe for long: nothing is looked at twice.
-        let sub = self.sub_mut(index);
-        let first = ordinals.start.max(sub.acked_up_to);
-        sub.acked_up_to = first.max(ordinals.end);
-        for ordinal in first..ordinals.end {
-            if self.sub(index).window.get(ordinal) != State::DeadLettering {
-                self.ack_ordinals(index, ordinal..ordinal + 1);
-            }
-        }
-    }
-
-    /// Which subscription and entry an ack or nack names; counts what names nothing.
-    #[inline(always)]
-    pub(crate) fn resolve(
-        &mut self,
-        id: ConsumerId,
-        position: Position,
-        is_ack: bool,
-    ) -> Option<(SubIndex, u64)> {
-        let index = self.acking(id, is_ack)?;
-        let Some(ordinal) = self.log.ordinal(self.sub(index).slot, position) else {
-            self.tally.count(Counter::AcksOfNoEntry);
-            return None;
-        };
-        Some((index, ordinal))
-    }
-
-    /// The subscription that a consumer's acks are for; none while it is sought.
-    #[inline(always)]
-    fn acking(&mut self, id: ConsumerId, is_ack: bool) -> Option<SubIndex> {
-        if let Some(Some(consumer)) = self.consumers.get_mut(id.slot as usize)
-            && consumer.serial == id.serial
-            && let Some(sub) = &self.subs[consumer.sub.0 as usize]
-            && sub.seeks == 0
-        {
-            if is_ack {
-                consumer.activity.acked_ns = self.now.mono_ns;
-            }
-            return Some(consumer.sub);
-        }
-        self.tally.count(Counter::AcksOfNobody);
-        None
-    }
-
-    /// Acks a run. Held entries say how many messages they carry; others are looked up.
-    pub(crate) fn ack_ordinals(&mut self, index: SubIndex, ordinals: Range<u64>) {
-        let sub = self.subs[index.0 as usize].as_mut().expect("resolved");
+impl Subscription {
+    pub(super) fn ack(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         for ordinal in ordinals {
-            let (before, mut messages) = sub.window.ack(ordinal);
+            let (before, mut messages) = self.cursor.begin_ack(ordinal);
             match before {
                 State::Acked => continue,
-                State::Held(slot) => {
-                    self.freed.note(sub, &mut self.consumers, slot, messages);
-                    if sub.released(&self.log, ordinal, messages) {
-                        self.freed.note_key();
-                    }
-                }
-                free => {
-                    messages = self.log.messages(sub.slot, ordinal).unwrap_or(0);
-                    if let Some(set) = sub.partial.get(&ordinal) {
-                        messages = set.left();
-                    }
-                    match free {
-                        State::Replay => sub.end_replay(&self.log, ordinal),
-                        State::Delayed => sub.end_delay(&self.log, ordinal),
-                        State::Later => sub.end_later(&self.log, ordinal),
-                        State::Damaged => sub.end_damage(ordinal),
-                        _ => {}
-                    }
-                    self.freed.note_key(); // what stood behind it may go
+                State::Held(port) => self.release_held(port, ordinal, messages, cx),
+                waiting => {
+                    messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
+                    self.unlist(&cx.log, ordinal, waiting);
+                    self.backpressure.request_pass();
                 }
             }
-            if !sub.partial.is_empty() {
-                sub.partial.remove(&ordinal);
-            }
-            if !sub.redeliveries.is_empty() {
-                sub.redeliveries.remove(&ordinal);
-            }
-            sub.acked_messages += u64::from(messages);
-            sub.note_ack(ordinal);
+            self.redeliveries.forget(ordinal);
+            self.stats.count_acked(messages);
+            self.cursor.finish_ack(ordinal);
         }
-        if !sub.ack_queued {
-            sub.ack_queued = true;
-            self.acked.push(index);
-        }
-        if self.freed.any() {
-            self.wake_freed(index);
+        self.after_acks(cx);
+    }
+
+    #[inline(always)]
+    fn after_acks(&mut self, cx: &mut Ctx) {
+        cx.scheduler
+            .acked
+            .push(self.info.id, &mut self.wakeup.acks_queued);
+        self.wake_unblocked(cx);
+    }
+
+    /// Returns the number of unacked messages in an entry that is not fully acked.
+    #[inline]
+    pub(super) fn unacked_in(&self, log: &Log, ordinal: u64) -> Option<u32> {
+        let partial = self.cursor.partial(ordinal).map(AckSet::left);
+        partial.or_else(|| log.messages(self.slot(), ordinal))
+    }
+
+    /// Removes an entry from the index that belongs to its `state`.
+    #[inline(never)]
+    pub(super) fn unlist(&mut self, log: &Log, ordinal: u64, state: State) {
+        match state {
+            State::Replay => self.cancel_replay(log, ordinal),
+            State::RedeliveryDelay => self.cancel_redelivery(log, ordinal),
+            State::DeliveryDelay => {
+                let hints = log.hints(self.slot(), ordinal).unwrap_or_default();
+                self.delayed.remove(ordinal, hints.deliver_at_ms);
+            }
+            State::Damaged => self.reads.forget_damaged(ordinal),
+            State::Unread | State::Acked | State::DeadLettering | State::Held(_) => {}
         }
     }
 
-    /// Takes messages out of an entry; the last one acks it whole.
-    fn ack_part(&mut self, index: SubIndex, ordinal: u64, still: &[u64]) {
-        let topic = self.topic_at(self.sub(index).topic);
-        let messages = self.log.messages(topic.slot, ordinal).unwrap_or(0);
-        let enabled = topic.policy.acknowledgment_at_batch_index_level_enabled;
-        let sub = self.subs[index.0 as usize].as_mut().expect("resolved");
-        let state = sub.window.get(ordinal);
+    /// Acks the messages of a batch that are not in `unacked`. Earlier acks are never undone.
+    pub(super) fn ack_batch(&mut self, ordinal: u64, unacked: &[u64], cx: &mut Ctx) {
+        let state = self.cursor.state(ordinal);
         if state == State::Acked {
             return;
         }
-        let so_far = sub.partial.get(&ordinal).cloned();
-        let mut set = so_far.unwrap_or_else(|| AckSet::full(messages));
-        let done = set.merge(still);
+        let full = || AckSet::full(cx.log.messages(self.slot(), ordinal).unwrap_or(0));
+        let mut set = self.cursor.partial(ordinal).cloned().unwrap_or_else(full);
+        let acked = set.merge(unacked);
         let left = set.left();
         if left == 0 {
-            return self.ack_ordinals(index, ordinal..ordinal + 1);
+            return self.ack(ordinal..ordinal + 1, cx);
         }
-        if done == 0 || !enabled {
+        if acked == 0 || !self.policy.acknowledgment_at_batch_index_level_enabled {
             return;
         }
-        sub.partial.insert(ordinal, set);
-        if state == State::Later {
-            sub.later_batches.set(ordinal, left);
+        self.cursor.ack_partially(ordinal, set);
+        match state {
+            State::DeliveryDelay => self.delayed.set_messages(ordinal, left),
+            State::Held(port) => self.release_held(port, ordinal, acked, cx),
+            _ => {}
         }
-        if let State::Held(slot) = state {
-            sub.window.set(ordinal, state, left);
-            self.freed.note(sub, &mut self.consumers, slot, done);
-            if sub.released(&self.log, ordinal, done) {
-                self.freed.note_key();
-            }
-        }
-        sub.acked_messages += u64::from(done);
-        sub.new_partial.push(ordinal);
-        if !sub.ack_queued {
-            sub.ack_queued = true;
-            self.acked.push(index);
-        }
-        self.wake_freed(index);
+        self.stats.count_acked(acked);
+        self.after_acks(cx);
     }
 
-    /// Whoever may get more because of what was acked or given back, gets it (rule D104).
-    pub(crate) fn wake_freed(&mut self, index: SubIndex) {
-        if !self.freed.any() {
-            return;
+    /// Acks everything through `last`, except for its messages in `unacked`.
+    pub(super) fn ack_cumulative(&mut self, last: u64, unacked: &[u64], cx: &mut Ctx) {
+        if !self.dispatcher.kind.is_single() {
+            return cx.metrics.count(Counter::AcksCumulativeOnShared);
         }
-        self.count_drained(index);
-        if self.sub(index).holds.ranges_ns.is_some() {
-            self.look_at_ranges(index);
+        let whole = unacked.iter().all(|&word| word == 0);
+        let end = last + u64::from(whole);
+        if cx.dead_letters.is_empty() {
+            self.ack(self.floor()..end, cx);
+        } else {
+            // A dead letter is acked only when its copy is durable. It may pin the floor for a long
+            // time, so each entry is visited once.
+            for ordinal in self.cursor.advance_cumulative(end) {
+                if self.cursor.state(ordinal) != State::DeadLettering {
+                    self.ack(ordinal..ordinal + 1, cx);
+                }
+            }
         }
-        while let Some(slot) = self.freed.pop() {
-            self.offer(index, slot);
-        }
-        self.want(index);
-    }
-
-    /// Writes down the acks of this turn, one record a subscription, and lets the topics be trimmed.
-    #[inline(always)]
-    pub(crate) fn record_acks(&mut self) {
-        while let Some(index) = self.acked.pop() {
-            let Some(sub) = self.subs[index.0 as usize].as_mut() else {
-                continue;
-            };
-            sub.ack_queued = false;
-            sub.note_floor(self.now.mono_ns);
-            let topic = sub.topic;
-            let state = self.topics[topic as usize]
-                .as_ref()
-                .expect("a subscription has a topic");
-            // What is done away with while a seek is on its way is not to be found behind its record.
-            if state.durability.is_stored() && sub.durable && sub.seeks == 0 {
-                record_acks_of(sub, state.slot, &mut self.log);
-            }
-            sub.new_acks.clear();
-            sub.new_partial.clear();
-            let ended = state.end == End::Terminated;
-            let may_be_exempt = sub.waits_for_tokens()
-                && !state
-                    .policy
-                    .dispatch_throttling_on_non_backlog_consumer_enabled;
-            if !sub.followed.is_empty() {
-                self.look_at_followed(index);
-            }
-            self.mark_trim(topic);
-            self.arm_census();
-            if ended {
-                self.look_for_end(index);
-            }
-            if may_be_exempt {
-                self.want(index); // once it has caught up, no limit is its own (rule D47)
-            }
+        if !whole {
+            self.ack_batch(last, unacked, cx);
         }
     }
 
-    /// Each acts on its position, whatever becomes of the others.
-    pub(crate) fn take_acks(&mut self, id: RequestId, acks: &Acks) -> Answer {
-        let found = self.find_sub(acks.topic, &acks.subscription).ok().flatten();
-        let index = found.filter(|&index| self.heeds(index, acks.consumer));
-        let index = index.ok_or_else(|| no_consumer(acks.consumer))?;
-        if self.topic_at(acks.topic.0).durability == Durability::NonPersistent {
-            return Ok(Some(Reply::Done));
-        }
+    /// Applies every valid ack of a request, then fails if any position was unknown.
+    pub(crate) fn apply_acks(&mut self, acks: &Acks, cx: &mut Ctx) -> Result<(), RequestError> {
         let mut any_unknown = false;
-        for (position, still) in &acks.entries {
-            match self.log.ordinal(self.sub(index).slot, *position) {
-                Some(last) if acks.cumulative => self.ack_through(index, last, still),
-                Some(ordinal) => self.ack_part(index, ordinal, still),
-                None => any_unknown |= !self.is_passed(index, *position),
+        for (position, unacked) in &acks.entries {
+            match cx.log.ordinal(self.slot(), *position) {
+                Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
+                Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
+                None => any_unknown |= !self.is_before_floor(*position, cx),
             }
         }
         if any_unknown {
-            return Err(RequestError::NotPossible {
-                what: "subscription",
-                name: acks.subscription.clone(),
-                why: "has no such entry to ack: it is beyond the end, or of an unknown ledger",
-            });
+            return Err(self.not_possible(
+                "has no such entry to ack: it is beyond the end, or in an unknown ledger",
+            ));
         }
-        self.flush_acks_of(id, index)
+        Ok(())
     }
 
-    /// Whether the acks of an attachment count, be it ended: not after a seek (rule D99).
-    fn heeds(&self, index: SubIndex, consumer: ConsumerId) -> bool {
-        let sub = self.sub(index);
-        let age = |serial: u32| serial.wrapping_sub(sub.first_serial);
-        sub.seeks == 0 && age(consumer.serial) < age(self.next_serial)
+    pub(super) fn not_possible(&self, why: &'static str) -> RequestError {
+        RequestError::not_possible("subscription", &self.info.name, why)
     }
 
-    /// Whether a position without an entry may have had one that is done. What was deleted before a
-    /// restart has left no trace.
-    fn is_passed(&self, index: SubIndex, position: Position) -> bool {
-        let (slot, floor) = (self.sub(index).slot, self.sub(index).window.floor());
-        match self.log.position_before(slot, floor) {
+    /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave
+    /// no trace.
+    fn is_before_floor(&self, position: Position, cx: &Ctx) -> bool {
+        let (slot, floor) = (self.slot(), self.floor());
+        match cx.log.position_before(slot, floor) {
             Some(mark_delete) => position <= mark_delete,
-            None => (self.log.position(slot, floor)).is_none_or(|first| position < first),
+            None => (cx.log.position(slot, floor)).is_none_or(|first| position < first),
         }
     }
 
-    pub(crate) fn flush_acks(&mut self, id: RequestId, consumer: ConsumerId) -> Answer {
-        let attached = self.attachment(consumer);
-        let index = attached.ok_or_else(|| no_consumer(consumer))?.sub;
-        self.flush_acks_of(id, index)
-    }
-
-    pub(crate) fn flush_acks_of(&mut self, id: RequestId, index: SubIndex) -> Answer {
-        self.record_acks();
-        let durability = self.topic_at(self.sub(index).topic).durability;
-        let Some(ticket) = self.sub(index).ack_ticket else {
-            return Ok(Some(Reply::Done));
-        };
-        if ticket <= self.log.done_through(durability) {
-            return Ok(Some(Reply::Done));
+    /// Writes this turn's acks to the log.
+    #[inline(always)]
+    pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
+        self.wakeup.acks_queued = false;
+        self.stats.observe_floor(self.floor(), cx.now.mono_ns);
+        // Acks from before a pending seek must not follow its record in the log.
+        if self.is_stored() && !self.is_seeking() {
+            self.cursor
+                .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
         }
-        if let Some(error) = &self.poisoned {
-            return Err(RequestError::Poisoned {
-                error: error.clone(),
-            });
-        }
-        self.log.commit_soon();
-        self.flushes.push(Flush {
-            id,
-            ticket,
-            durability,
-        });
-        Ok(None)
-    }
-}
-
-impl Subscription {
-    fn note_ack(&mut self, ordinal: u64) {
-        match self.new_acks.last_mut() {
-            Some((first, count)) if *first + *count == ordinal => *count += 1,
-            _ => self.new_acks.push((ordinal, 1)),
+        self.cursor.clear_journal();
+        self.update_samples(cx);
+        if self.waits_for_tokens()
+            && !self
+                .policy
+                .dispatch_throttling_on_non_backlog_consumer_enabled
+        {
+            // It may have caught up, which exempts it from rate limits.
+            self.schedule(cx);
         }
     }
-}
 
-fn no_consumer(consumer: ConsumerId) -> RequestError {
-    RequestError::NotFound {
-        what: "consumer",
-        name: format!("{consumer:?}"),
+    /// Removes entries on the engine's behalf. They are counted under `cause`, not as acked.
+    pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
+        let before = self.stats.acked();
+        self.exclude_from_stats(ordinals.clone(), cx);
+        self.ack(ordinals, cx);
+        self.stats.reclassify_acks(before, cause);
+        self.schedule(cx);
     }
-}
 
-#[inline(never)]
-fn record_acks_of(sub: &mut Subscription, slot: TopicSlot, log: &mut Log) {
-    let floor = sub.window.floor();
-    if floor > sub.recorded_floor
-        && let Some(last) = log.position(slot, floor - 1)
-    {
-        sub.ack_ticket = Some(log.ack_record(slot, sub.key, AckDelta::MarkDelete(last)));
-        sub.recorded_floor = floor;
-    }
-    sub.ranges.clear();
-    for &(first, count) in &sub.new_acks {
-        for position in (first.max(floor)..first + count).filter_map(|o| log.position(slot, o)) {
-            match sub.ranges.last_mut() {
-                Some((start, entries)) if position.is_behind(*start, *entries) => *entries += 1,
-                _ => sub.ranges.push((position, 1)),
+    /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
+    /// counts.
+    fn exclude_from_stats(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        self.stats.samples.remove(&ordinals);
+        let window = self.cursor.window();
+        for ordinal in ordinals.start.max(window.floor())..ordinals.end.min(window.end()) {
+            if let State::Held(port) = window.get(ordinal) {
+                cx.consumers[port].count_discarded(window.messages(ordinal));
             }
         }
     }
-    if !sub.ranges.is_empty() {
-        sub.ack_ticket = Some(log.ack_record(slot, sub.key, AckDelta::Ranges(&sub.ranges)));
+
+    /// Moves a non-durable cursor past the entries before `to`, which are being trimmed.
+    pub(crate) fn jump(&mut self, to: u64, cx: &mut Ctx) {
+        self.exclude_from_stats(0..to, cx);
+        for ordinal in self.floor()..to {
+            let messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
+            match self.cursor.state(ordinal) {
+                State::Acked => continue,
+                State::Held(port) => self.release_held(port, ordinal, messages, cx),
+                waiting => {
+                    self.stats.count_removed(Removal::Trimmed, messages.into());
+                    self.backpressure.request_pass();
+                    self.unlist(&cx.log, ordinal, waiting);
+                }
+            }
+            self.stats.count_skipped(messages.into());
+            self.redeliveries.forget(ordinal);
+        }
+        self.cursor.skip_to(to);
+        self.wake_unblocked(cx);
+        self.arm_timer(cx);
     }
-    // An entry that was acked whole since is in the ranges already.
-    let sets = sub.new_partial.iter().filter_map(|&ordinal| {
-        let set = sub.partial.get(&ordinal)?;
-        Some((log.position(slot, ordinal)?, set.words()))
-    });
-    let sets: Vec<_> = sets.collect();
-    if !sets.is_empty() {
-        sub.ack_ticket = Some(log.ack_record(slot, sub.key, AckDelta::Batch(&sets)));
+
+    fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
+        if self.info.topic.durability == Durability::NonPersistent {
+            return Err(self.not_possible("is on a non-persistent topic: it has no backlog"));
+        }
+        if self.is_seeking() {
+            return Err(self.not_possible("is seeking: retry when the seek is durable"));
+        }
+        if self.info.durable {
+            cx.check_log()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ordinal at which a skip from `from` ends, and what remains to be counted.
+    fn skip_end(&self, from: u64, to: SkipTo, cx: &Ctx) -> (u64, Option<SkipTo>) {
+        let (slot, ready_end) = (self.slot(), cx.log.ready_end(self.slot()));
+        let mut rest = None;
+        let end = match to {
+            SkipTo::End => ready_end,
+            SkipTo::Through(last) => cx.log.ordinal_after(slot, last),
+            SkipTo::PublishedAt { unix_ms } => cx.log.first_published_since(slot, unix_ms),
+            SkipTo::Messages(mut left) => {
+                let (mut at, most) = (from, (from + SKIP_ENTRIES_MAX).min(ready_end));
+                while at < most && left > 0 {
+                    if self.cursor.state(at) != State::Acked {
+                        let messages = self.unacked_in(&cx.log, at).unwrap_or(1);
+                        left = left.saturating_sub(messages.into());
+                    }
+                    at += 1;
+                }
+                rest = (left > 0 && at < ready_end).then_some(SkipTo::Messages(left));
+                at
+            }
+        };
+        (end.min(ready_end), rest)
+    }
+
+    pub(crate) fn plan_skip(
+        &self,
+        to: SkipTo,
+        after: Option<Position>,
+        cx: &Ctx,
+    ) -> Result<Reply, RequestError> {
+        self.check_skippable(cx)?;
+        let from = after.map_or(0, |after| cx.log.ordinal_after(self.slot(), after));
+        let from = from.max(self.floor());
+        let (end, rest) = self.skip_end(from, to, cx);
+        let last = cx
+            .log
+            .position_before(self.slot(), end)
+            .filter(|_| end > from);
+        Ok(Reply::SkipPlan { last, rest })
+    }
+
+    /// Acks the oldest entries, whether or not a consumer holds them.
+    pub(crate) fn skip(&mut self, to: SkipTo, cx: &mut Ctx) -> Result<Reply, RequestError> {
+        self.check_skippable(cx)?;
+        let (floor, before) = (self.floor(), self.stats.acked());
+        let (target, rest) = self.skip_end(floor, to, cx);
+        let end = target.min(floor + SKIP_ENTRIES_MAX);
+        if end > floor {
+            self.ack(floor..end, cx);
+            self.schedule(cx);
+        }
+        let messages = self.stats.acked() - before;
+        let more = end < target || rest.is_some();
+        Ok(Reply::Skipped { messages, more })
     }
 }

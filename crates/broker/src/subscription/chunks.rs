@@ -1,70 +1,40 @@
-//! Chunked messages: on a Shared subscription all chunks of a message go to the consumer that got the
-//! first one (rules D139 and D140).
+//! Routes all chunks of a message to the Shared consumer that received the first.
 //!
-//! Which part of which message an entry is, its properties say, so it is known once the entry is in
-//! memory. A later chunk whose consumer may get nothing now is put aside, and other entries pass. With
-//! the next offer to that consumer the lowest chunk put aside for it is owed like any other entry, and
-//! each one that it gets brings the next.
+//! A chunk is recognized by its properties, so only once it is in memory. If its consumer is not
+//! ready, it is parked and other entries overtake it. Waking that consumer unparks its oldest
+//! chunk, and each delivered chunk unparks the next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU32;
 use std::ops::Range;
 
-use pelton_storage::Block;
+use pelton_metrics::Counter;
+use pelton_storage::{Block, Log};
 
-use crate::dispatch::Candidate;
-use crate::properties::{Properties, push_property};
-use crate::subscription::{Consumer, Subscription};
-use crate::window::State;
-use crate::{Chunk, SubscriptionKind};
+use super::Subscription;
+use super::dispatch::{Candidate, OfferOutcome};
+use super::window::State;
+use crate::api::{Chunk, SubscriptionKind};
+use crate::consumer::Consumer;
+use crate::context::Ctx;
 
-/// Messages whose consumer is remembered; the oldest is forgotten first (rule D140).
+/// The number of messages whose consumer is remembered. The oldest is evicted first.
 const MESSAGES_MAX: usize = 10_000;
 
-/// Name of the property. Its value: `message:id:count`, the first in hexadecimal.
-const PROPERTY: &str = "PELTON_CHUNK";
-
-impl Chunk {
-    /// As it is stored with the entry.
-    pub(crate) fn properties(self) -> Vec<u8> {
-        let Chunk { message, id, count } = self;
-        let mut properties = Vec::new();
-        push_property(
-            &mut properties,
-            PROPERTY,
-            &format!("{message:x}:{id}:{count}"),
-        );
-        properties
-    }
-
-    #[cold]
-    fn read(properties: &[u8]) -> Option<Chunk> {
-        let mut parts = Properties::of(properties).get(PROPERTY)?.split(':');
-        Some(Chunk {
-            message: u64::from_str_radix(parts.next()?, 16).ok()?,
-            id: parts.next()?.parse().ok()?,
-            count: parts.next()?.parse::<NonZeroU32>().ok()?,
-        })
-    }
-}
-
-/// Who gets the chunks of which message, and which of them wait for that.
+/// The consumers of chunked messages. `firsts` is the inverse of `owners`, and `parked_by_owner` of
+/// `parked`.
 #[derive(Debug, Default)]
-pub(crate) struct Chunks {
-    /// By message: the port slot of its consumer, and the ordinal of its first chunk.
+pub(super) struct Chunks {
+    /// The consumer's port and the first chunk's ordinal, by message.
     owners: BTreeMap<u64, (u32, u64)>,
-    /// Messages by the ordinal of their first chunk.
     firsts: BTreeMap<u64, u64>,
-    /// Owners of the entries put aside.
-    aside: BTreeMap<u64, u32>,
-    /// The same by owner.
-    aside_of: BTreeSet<(u32, u64)>,
+    /// The consumer's port, by ordinal.
+    parked: BTreeMap<u64, u32>,
+    parked_by_owner: BTreeSet<(u32, u64)>,
 }
 
 impl Chunks {
-    /// Entries put aside.
-    pub(crate) fn aside(&self) -> u64 {
-        self.aside.len() as u64
+    pub(crate) fn parked(&self) -> u64 {
+        self.parked.len() as u64
     }
 
     fn own(&mut self, message: u64, slot: u32, first: u64) {
@@ -84,87 +54,103 @@ impl Chunks {
         }
     }
 
-    fn put_aside(&mut self, ordinal: u64, owner: u32) {
-        self.aside.insert(ordinal, owner);
-        self.aside_of.insert((owner, ordinal));
+    fn park(&mut self, ordinal: u64, owner: u32) {
+        self.parked.insert(ordinal, owner);
+        self.parked_by_owner.insert((owner, ordinal));
     }
 
-    /// The entry waits no longer, if it did.
+    /// Removes an entry if it is parked.
     pub(crate) fn remove(&mut self, ordinal: u64) {
-        if let Some(owner) = self.aside.remove(&ordinal) {
-            self.aside_of.remove(&(owner, ordinal));
+        if let Some(owner) = self.parked.remove(&ordinal) {
+            self.parked_by_owner.remove(&(owner, ordinal));
         }
     }
 
-    /// The lowest entry that waits for a consumer.
+    /// Returns a consumer's oldest parked entry.
     fn first_of(&self, owner: u32) -> Option<u64> {
         let all = (owner, 0)..=(owner, u64::MAX);
-        self.aside_of.range(all).next().map(|&(_, ordinal)| ordinal)
+        self.parked_by_owner
+            .range(all)
+            .next()
+            .map(|&(_, ordinal)| ordinal)
     }
 }
 
 impl Subscription {
-    /// Which part of a message an entry is, where that matters.
+    /// Returns an entry's chunk information, if it affects routing.
     #[inline]
-    pub(crate) fn chunk_at(&self, block: &Block, slot: u32) -> Option<Chunk> {
+    pub(super) fn chunk_at(&self, block: &Block, slot: u32) -> Option<Chunk> {
         let has_properties = block.meta(slot).properties_bytes > 0;
-        if !has_properties || self.kind != SubscriptionKind::Shared {
+        if !has_properties || self.dispatcher.kind != SubscriptionKind::Shared {
             return None;
         }
         Chunk::read(block.properties(slot))
     }
 
-    /// Who has to get a chunk that is offered to the consumer of `port`, if that may not have it now.
-    pub(crate) fn owner_of_chunk(&self, chunk: Chunk, ordinal: u64, port: u32) -> Option<u32> {
+    /// Returns why the consumer at `port` cannot have this chunk now.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn check_chunk(
+        &mut self,
+        log: &Log,
+        chunk: Chunk,
+        ordinal: u64,
+        port: u32,
+        now_ns: u64,
+    ) -> Option<OfferOutcome> {
         if chunk.id == 0 {
             return None;
         }
-        let &(owner, first) = self.chunks.owners.get(&chunk.message)?;
-        if self.window.get(first) == State::Acked {
-            return None; // acked or expired: what is left is as any other entry
+        // An unreadable entry may be an earlier chunk of the same message.
+        if self.reads.unreadable().range(..ordinal).next().is_some() {
+            return Some(self.wait_for_retry(log, ordinal, now_ns));
         }
-        (owner != port || self.is_behind_a_chunk(ordinal, owner)).then_some(owner)
+        let &(owner, first) = self.dispatcher.chunks.owners.get(&chunk.message)?;
+        // Once the first chunk is acked or has expired, the rest are ordinary entries.
+        if self.cursor.state(first) == State::Acked {
+            return None;
+        }
+        (owner != port || self.follows_parked_chunk(ordinal, owner))
+            .then_some(OfferOutcome::ChunkOf(owner))
     }
 
-    /// Whether the owner of a chunk may have it now. If not, it is put aside.
-    pub(crate) fn may_have_chunk(
-        &mut self,
-        Candidate { ordinal, state, .. }: Candidate,
-        owner: u32,
-        consumer: Option<&mut Consumer>,
-    ) -> bool {
-        if !self.is_behind_a_chunk(ordinal, owner) && consumer.is_some_and(Consumer::may_go) {
+    /// Returns whether a chunk's owner can have it now, and parks the chunk if not.
+    #[cold]
+    pub(super) fn route_chunk(&mut self, candidate: Candidate, owner: u32, cx: &mut Ctx) -> bool {
+        if !self.follows_parked_chunk(candidate.ordinal, owner)
+            && cx
+                .consumers
+                .get_mut(owner)
+                .is_some_and(Consumer::poll_ready)
+        {
             return true;
         }
-        match state {
-            State::Replay => self.replay.remove(ordinal),
-            _ => self.read = ordinal + 1,
-        }
-        let messages = self.window.messages(ordinal);
-        self.window.set(ordinal, State::Replay, messages);
-        self.chunks.put_aside(ordinal, owner);
+        self.pass_over(candidate);
+        self.cursor.set_state(candidate.ordinal, State::Replay);
+        self.dispatcher.chunks.park(candidate.ordinal, owner);
+        cx.metrics.count(Counter::PlanReturned);
         false
     }
 
-    /// A grant may come while lower ones are put aside: they go first.
-    fn is_behind_a_chunk(&self, ordinal: u64, owner: u32) -> bool {
-        let first = self.chunks.first_of(owner);
+    /// A grant can arrive while earlier chunks are parked. Those go first.
+    fn follows_parked_chunk(&self, ordinal: u64, owner: u32) -> bool {
+        let first = self.dispatcher.chunks.first_of(owner);
         first.is_some_and(|first| first < ordinal)
     }
 
-    /// A chunk was handed over.
-    pub(crate) fn chunk_went(&mut self, chunk: Chunk, ordinal: u64, port: u32) {
+    #[cold]
+    pub(super) fn on_chunk_delivered(&mut self, chunk: Chunk, ordinal: u64, port: u32) {
         if chunk.id + 1 == chunk.count.get() {
-            self.chunks.disown(chunk.message);
+            self.dispatcher.chunks.disown(chunk.message);
         } else if chunk.id == 0 {
-            self.chunks.own(chunk.message, port, ordinal);
+            self.dispatcher.chunks.own(chunk.message, port, ordinal);
         }
-        self.owe_next_chunk(port);
+        self.unpark_chunk(port);
     }
 
-    /// A chunked message counts once its last chunk is handed over.
+    /// Counts the messages whose last chunk is in `slots`.
     #[cold]
-    pub(crate) fn count_chunked(
+    pub(super) fn count_chunked(
         &mut self,
         consumer: &mut Consumer,
         block: &Block,
@@ -174,26 +160,26 @@ impl Subscription {
         let messages = chunks
             .filter(|chunk| chunk.id == chunk.count.get() - 1)
             .count() as u64;
-        self.history.chunked_messages += messages;
-        consumer.activity.chunked_messages += messages;
+        self.stats.count_chunked(messages);
+        consumer.count_chunked(messages);
     }
 
-    /// The consumer may get entries again: so may the lowest one that waits for it.
-    pub(crate) fn owe_next_chunk(&mut self, port: u32) {
-        if let Some(ordinal) = self.chunks.first_of(port) {
-            self.chunks.remove(ordinal);
+    pub(super) fn unpark_chunk(&mut self, port: u32) {
+        if let Some(ordinal) = self.dispatcher.chunks.first_of(port) {
+            self.dispatcher.chunks.remove(ordinal);
             self.replay.insert(ordinal);
         }
     }
 
-    /// The consumer has left: who gets the first chunk of a message next gets the others as well.
-    pub(crate) fn free_chunks_of(&mut self, port: u32) {
-        while self.chunks.first_of(port).is_some() {
-            self.owe_next_chunk(port);
+    /// Releases the messages of a closed consumer to whichever consumer next receives their first
+    /// chunk.
+    pub(super) fn release_chunks(&mut self, port: u32) {
+        while self.dispatcher.chunks.first_of(port).is_some() {
+            self.unpark_chunk(port);
         }
-        let owners = &mut self.chunks.owners;
+        let owners = &mut self.dispatcher.chunks.owners;
         owners.retain(|_, &mut (owner, _)| owner != port);
-        let firsts = &mut self.chunks.firsts;
+        let firsts = &mut self.dispatcher.chunks.firsts;
         firsts.retain(|_, message| owners.contains_key(message));
     }
 }

@@ -1,354 +1,187 @@
-//! One pass of a dispatcher: gate, plan, read, hand over.
+//! A dispatch pass: pick an entry and a consumer, then deliver a run.
 //!
-//! The gate is "some consumer may get an entry", never a sum. Candidates are what is owed again,
-//! lowest first, then what was never sent. Entries in memory are handed over in the pass that plans
-//! them, as runs of consecutive slots of one block; others are fetched, and the pass that the fetch
-//! wakes finds them in memory. Permits are debited at hand-over, by the exact count of each entry.
-
-use std::collections::VecDeque;
-use std::sync::Arc;
+//! Replay entries go first, oldest first, then unread ones. Entries in memory are delivered as runs
+//! of consecutive slots of one block. Others are fetched, and the completed read schedules another
+//! pass. Permits are debited on delivery, by the exact message count of each entry.
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
-use pelton_metrics::Counter;
-use pelton_storage::{Block, EntryMeta, Log, Place};
+use pelton_storage::{Block, Durability, EntryMeta};
 
-use crate::ack_set::AckSet;
-use crate::broker::SubIndex;
+use super::Subscription;
+use super::timing::{Timing, Undeliverable};
+use super::window::State;
+use crate::api::{AckSet, Effect, Policy, Run};
+use crate::context::Ctx;
 use crate::selector::Selector;
-use crate::subscription::{Consumer, Subscription};
-use crate::times::{Over, Screened, Times};
-use crate::unacked::debit;
-use crate::window::State;
-use crate::{Broker, Chunk, ConsumerId, Effect, Policy, Run};
 
-/// Entries that one pass looks at and that may not go: the next turn goes on behind them.
-pub(crate) const LOOKED_AT_MAX: u64 = 400;
+/// The most undeliverable entries that one pass examines. The next turn continues.
+pub(super) const EXAMINED_MAX: u64 = 400;
 
-/// What a pass looks at next.
+/// The next entry to consider.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
-    pub(crate) ordinal: u64,
-    /// One past the last ordinal that may follow in the same run.
-    pub(crate) end: u64,
-    /// The state its entries are in.
-    pub(crate) state: State,
+pub(super) struct Candidate {
+    pub(super) ordinal: u64,
+    /// One past the last ordinal that may be in the same run.
+    pub(super) end: u64,
+    pub(super) state: State,
 }
 
-/// What the policy says of a pass, kept where a pass looks anyway.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PassRules {
-    pub(crate) entries_max: u64,
-    pub(crate) bytes_max: u64,
-    tells_counts: bool,
-}
-
-impl PassRules {
-    pub(crate) fn new(policy: &Policy) -> Self {
-        Self {
-            entries_max: policy.dispatcher_max_read_batch_size.into(),
-            bytes_max: policy.dispatcher_max_read_size_bytes,
-            tells_counts: policy.subscription_redelivery_tracker_enabled,
-        }
-    }
-}
-
-/// What is left of a pass.
+/// The remaining budget of a pass.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pass {
-    now_ns: u64,
     entries_left: u64,
     bytes_left: u64,
-    /// Entries that it may still look at because of their times, or that it finds blocked.
-    looks_left: u64,
-    /// What rate limits leave to it; `None`: there are none.
+    examined_left: u64,
+    /// The tokens available, if rate limits apply.
     pub(crate) allowance: Option<Allowance>,
-    /// It ended at an entry that waits for tokens, and would otherwise have taken this.
+    /// What the pass would have delivered if it had not run out of tokens.
     pub(crate) refused: Option<Withheld>,
 }
 
-/// How an offer ended.
+/// The result of offering a candidate to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Offered {
-    /// So many entries went to the consumer.
-    Gone(u64),
-    /// The entry cannot be read; it was passed over.
-    Skipped,
-    /// It is being read, or is foreign: the pass ends. The read, or a skip or seek, wakes the next one.
-    Awaited,
-    /// It has to be fetched: the pass ends with that.
+pub(super) enum OfferOutcome {
+    /// This many entries were delivered.
+    Delivered(u64),
+    /// The entry is damaged and was skipped.
+    Damaged,
+    /// The entry is being read or is foreign. The read, a skip or a seek schedules the next pass.
+    Pending,
+    /// The entry has to be fetched.
     OnDisk,
-    /// It waits until a failed read is tried again, and others pass it.
-    PutAside,
-    /// It is a chunk of a message that the consumer of this port slot has the first one of.
+    /// The entry waits for a read retry while others overtake it.
+    Parked,
+    /// The entry is a chunk that belongs to the consumer at this port.
     ChunkOf(u32),
-    /// Rate limits hold it back: the pass ends, and the next token wakes it.
-    Refused,
+    /// A rate limit has no tokens. The next token schedules a pass.
+    Throttled,
 }
 
-/// How far a pass came.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Passed {
-    /// As far as it could; the topic has no times.
-    Plain,
-    /// The same, and entries may have been put aside until their time.
-    Timed,
-    /// Up to this entry, which is over; it goes on once that is taken away.
-    Over(u64, Over),
-}
-
-impl Broker {
-    #[inline(always)]
-    pub(crate) fn pass(&mut self, index: SubIndex) {
-        let rules = self.sub(index).pass_rules;
-        if let Selector::Failover(_) = self.sub(index).selector {
-            self.take_over(index);
-        }
-        let mut pass = Pass::new(self.now.mono_ns, rules, self.open_limits(index));
-        let passed = loop {
-            let passed = match self.sub(index).selector {
-                Selector::KeyShared(_) => self.pass_by_key(index, &mut pass),
-                _ => self.pass_in_turn(index, &mut pass),
-            };
-            match passed {
-                Passed::Over(ordinal, over) => self.end_of_time(index, ordinal, over),
-                _ => break passed,
-            }
-        };
-        self.tally
-            .plan(rules.entries_max.wrapping_sub(pass.entries_left));
-        if passed == Passed::Timed {
-            self.arm_later(index);
-        }
-        if let Some(allowance) = &pass.allowance {
-            self.close_limits(index, allowance, pass.refused);
-        }
-    }
-
-    /// Hands over to whoever's turn it is.
-    #[inline(always)]
-    fn pass_in_turn(&mut self, index: SubIndex, pass: &mut Pass) -> Passed {
-        let sub = self.subs[index.0 as usize].as_mut().expect("it is there");
-        let topic = self.topics[sub.topic as usize]
-            .as_ref()
-            .expect("it has a topic");
-        let entries_per_turn = topic.entries_per_turn();
-        let times = topic.times_for(sub.kind, self.now);
-        let passed = Passed::all(times.as_ref());
-        let mut owner = None; // of the chunk that is next
-        let ready_end = self.log.ready_end(sub.slot);
-        while let Some(candidate) = sub.next_candidate(ready_end) {
-            if let Some(times) = &times {
-                if pass.has_looked() {
-                    sub.selector.end_of_pass();
-                    self.want(index);
-                    return passed;
-                }
-                match times.screen(&self.log, sub, candidate) {
-                    Screened::Go => {}
-                    Screened::PutAside => continue,
-                    Screened::Full => break,
-                    Screened::Over(over) => return Passed::Over(candidate.ordinal, over),
-                }
-            }
-            let picked = match owner.take() {
-                Some(port) => Some((port, 1)),
-                None => sub.selector.pick(&mut self.consumers, entries_per_turn),
-            };
-            let Some((port, turn_left)) = picked else {
-                break;
-            };
-            if pass.is_over() {
-                sub.selector.end_of_pass();
-                self.want(index);
-                return passed;
-            }
-            let consumer = self.consumers[port as usize].as_mut().expect("picked");
-            let offered = pass.offer(
-                &mut self.log,
-                &mut self.effects,
-                (sub, candidate),
-                (port, consumer),
-                (turn_left, times.as_ref()),
-            );
-            match offered {
-                Offered::Gone(entries) => sub.selector.took(port, entries),
-                Offered::Skipped => return Passed::Over(candidate.ordinal, Over::Damaged),
-                Offered::ChunkOf(port) => {
-                    let consumer = self.consumers[port as usize].as_mut();
-                    owner = Some(port).filter(|_| sub.may_have_chunk(candidate, port, consumer));
-                    if owner.is_none() {
-                        self.tally.count(Counter::PlanReturned);
-                    }
-                    pass.has_looked();
-                }
-                Offered::Awaited => break,
-                Offered::PutAside => {}
-                Offered::OnDisk => {
-                    sub.selector.end_of_pass();
-                    self.fetch(index, candidate, port, pass.allowance.as_ref());
-                    return passed;
-                }
-                Offered::Refused => {
-                    let (log, consumers) = (&self.log, &self.consumers);
-                    pass.refused = Some(sub.withheld(log, consumers, pass, times.as_ref()));
-                    break;
-                }
-            }
-        }
-        sub.selector.end_of_pass();
-        passed
-    }
-}
-
-impl Passed {
-    pub(crate) fn all(times: Option<&Times<'_>>) -> Self {
-        if times.is_some() {
-            Passed::Timed
-        } else {
-            Passed::Plain
-        }
-    }
+/// The result of checking a candidate's times.
+pub(super) enum Screened {
+    Due,
+    Removed,
+    EndOfPass,
 }
 
 impl Pass {
-    pub(crate) fn new(now_ns: u64, rules: PassRules, allowance: Option<Allowance>) -> Self {
-        Self {
-            now_ns,
-            allowance,
-            refused: None,
-            entries_left: rules.entries_max,
-            bytes_left: rules.bytes_max,
-            looks_left: LOOKED_AT_MAX,
-        }
-    }
-
-    /// Counts a look at an entry that may not go now; true if there were enough of them.
-    pub(crate) fn has_looked(&mut self) -> bool {
-        self.looks_left = self.looks_left.saturating_sub(1);
-        self.looks_left == 0
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        self.entries_left == 0 || self.bytes_left == 0 || self.looks_left == 0
-    }
-
-    /// What it may still take for so many permits.
-    pub(crate) fn budget(&self, permits: i64) -> Budget {
-        Budget::new(permits, Entries(self.entries_left), Bytes(self.bytes_left))
-    }
-
-    /// Hands over what of the candidate's run is in memory and within every limit, at most
-    /// `entries_max`.
     #[inline(always)]
-    pub(crate) fn offer(
-        &mut self,
-        log: &mut Log,
-        effects: &mut VecDeque<Effect>,
-        (sub, candidate): (&mut Subscription, Candidate),
-        (port, consumer): (u32, &mut Consumer),
-        (entries_max, times): (u64, Option<&Times<'_>>),
-    ) -> Offered {
-        if let Some(allowance) = &self.allowance
-            && !sub.is_allowed(log, candidate.ordinal, allowance)
-        {
-            return Offered::Refused;
+    pub(crate) fn new(policy: &Policy) -> Self {
+        Self {
+            entries_left: policy.dispatcher_max_read_batch_size.into(),
+            bytes_left: policy.dispatcher_max_read_size_bytes,
+            examined_left: EXAMINED_MAX,
+            allowance: None,
+            refused: None,
         }
-        let permits = consumer.account.available();
-        let mut wished = (candidate.end - candidate.ordinal)
-            .min(self.entries_left)
-            .min(entries_max);
-        if let Some(times) = times {
-            // An entry costs a permit at least: no more are looked at.
-            let most = wished.min(permits.max(1).cast_unsigned());
-            wished = times.due_run(log, sub.slot, candidate.ordinal, most);
-        }
-        let wished_u32 = u32::try_from(wished).unwrap_or(u32::MAX);
-        let Some((block, first_slot, mut found)) = log.run(sub.slot, candidate.ordinal, wished_u32)
-        else {
-            return match log.locate(sub.slot, candidate.ordinal) {
-                Place::Failed | Place::Gone => {
-                    sub.pass_over(candidate, self.now_ns);
-                    Offered::Skipped
-                }
-                Place::Resting => sub.wait_for_retry(log, candidate.ordinal, self.now_ns),
-                Place::Reading => {
-                    sub.awaits_ns.get_or_insert(self.now_ns);
-                    Offered::Awaited
-                }
-                Place::OnDisk | Place::Memory(..) => Offered::OnDisk,
-            };
-        };
-        if sub.format.covers(candidate.ordinal) {
-            found = sub.decodable(candidate.ordinal, (&block, first_slot, found), effects);
-            if found == 0 {
-                return Offered::Awaited;
-            }
-        }
-        let chunk = sub.chunk_at(&block, first_slot);
-        if let Some(chunk) = chunk
-            && let Some(waits) = sub.chunk_waits(log, chunk, candidate.ordinal, port, self.now_ns)
-        {
-            return waits;
-        }
-        let mut budget = Budget::new(permits, Entries(wished), Bytes(self.bytes_left))
-            .with_headroom(sub.caps.headroom(consumer.unacked, sub.unacked));
-        if let Some(allowance) = &self.allowance {
-            budget = budget.with_tokens(allowance);
-        }
-        let taken = sub.take(candidate, (&block, first_slot, found), budget, port);
-        let messages = Messages(u64::from(taken.messages));
-        let entries = u64::from(taken.count);
-        debit(sub, consumer, messages, self.now_ns);
-        consumer.note_sent(taken.bytes, self.now_ns);
-        if taken.has_properties {
-            sub.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
-        }
-        consumer
-            .average
-            .observe(Messages(taken.whole_messages), Entries(entries));
-        if let Some(chunk) = chunk {
-            sub.chunk_went(chunk, candidate.ordinal, port);
-        }
-        if let Some(allowance) = &mut self.allowance {
-            allowance.spend(Entries(entries), messages, Bytes(taken.bytes));
-        }
-        self.entries_left -= entries;
-        self.bytes_left = self.bytes_left.saturating_sub(taken.bytes);
-        sub.handed_over.entries += entries;
-        sub.handed_over.bytes_out += taken.bytes;
-        let run = Run {
-            block,
-            first_slot,
-            count: taken.count,
-            messages: taken.messages,
-            redeliveries: taken.redeliveries,
-            still: taken.still,
-        };
-        let serial = consumer.serial;
-        let consumer = ConsumerId { slot: port, serial };
-        effects.push_back(Effect::HandOver { consumer, run });
-        Offered::Gone(entries)
+    }
+
+    /// Counts an examined entry. Returns true at the limit.
+    pub(super) fn examine(&mut self) -> bool {
+        self.examined_left = self.examined_left.saturating_sub(1);
+        self.examined_left == 0
+    }
+
+    #[inline]
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.entries_left == 0 || self.bytes_left == 0 || self.examined_left == 0
+    }
+
+    pub(super) fn budget(&self, permits: i64) -> Budget {
+        Budget::new(permits, Entries(self.entries_left), Bytes(self.bytes_left))
     }
 }
 
-/// What one hand-over takes.
+/// The entries selected for one delivery.
 #[derive(Debug, Default)]
 struct Taken {
     count: u32,
-    /// Not acked: what the delivery carries (P of rule D7).
+    /// Unacked messages, which the permits pay for.
     messages: u32,
-    /// As published: what the average is made of (rule D23).
+    /// Messages as published, for the average batch size.
     whole_messages: u64,
     bytes: u64,
     redeliveries: u32,
     still: Option<Box<[u64]>>,
-    /// Some entry of it may have properties.
     has_properties: bool,
 }
 
 impl Subscription {
+    #[inline(always)]
+    pub(crate) fn dispatch(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+        if self.info.topic.durability == Durability::NonPersistent {
+            return self.dispatch_non_persistent(pass, cx);
+        }
+        let entries_max = pass.entries_left;
+        match self.dispatcher.selector {
+            Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
+            _ => self.dispatch_in_turn(pass, cx),
+        }
+        cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
+        if self.dispatcher.timed {
+            self.arm_delayed(cx);
+        }
+    }
+
+    #[inline]
+    pub(super) fn entries_per_turn(&self) -> u64 {
+        u64::from(self.policy.dispatcher_max_round_robin_batch_size).max(1)
+    }
+
+    #[inline(always)]
+    fn dispatch_in_turn(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+        let entries_per_turn = self.entries_per_turn();
+        let mut chunk_owner = None;
+        let ready_end = cx.log.ready_end(self.slot());
+        while let Some(candidate) = self.next_candidate(ready_end) {
+            if self.dispatcher.timed {
+                match self.screen(candidate, pass, cx) {
+                    Screened::Due => {}
+                    Screened::Removed => continue,
+                    Screened::EndOfPass => break,
+                }
+            }
+            let picked = match chunk_owner.take() {
+                Some(port) => Some((port, 1)),
+                None => self
+                    .dispatcher
+                    .selector
+                    .pick(&mut cx.consumers, entries_per_turn),
+            };
+            let Some((port, turn_left)) = picked else {
+                break;
+            };
+            if pass.is_exhausted() {
+                self.schedule(cx);
+                break;
+            }
+            match self.offer(candidate, port, turn_left, pass, cx) {
+                OfferOutcome::Delivered(entries) => self.dispatcher.selector.took(port, entries),
+                OfferOutcome::Damaged => {
+                    self.discard_undeliverable(candidate.ordinal, Undeliverable::Damaged, cx)
+                }
+                OfferOutcome::ChunkOf(port) => {
+                    chunk_owner = self.route_chunk(candidate, port, cx).then_some(port);
+                    pass.examine();
+                }
+                OfferOutcome::Parked => {}
+                OfferOutcome::Pending => break,
+                OfferOutcome::OnDisk => {
+                    self.fetch(candidate, port, pass.allowance.as_ref(), cx);
+                    break;
+                }
+                OfferOutcome::Throttled => {
+                    pass.refused = Some(self.withheld(pass, cx));
+                    break;
+                }
+            }
+        }
+        self.dispatcher.selector.end_of_pass();
+    }
+
+    #[inline(always)]
     fn next_candidate(&mut self, ready_end: u64) -> Option<Candidate> {
-        if self.blocked && self.caps.headroom(0, self.unacked) <= 0 {
+        if self.backpressure.is_full() {
             return None;
         }
         if let Some((ordinal, end)) = self.replay.first() {
@@ -358,44 +191,147 @@ impl Subscription {
                 state: State::Replay,
             });
         }
-        if self.blocked {
+        if self.backpressure.blocked() {
             return None;
         }
-        self.next_unread(ready_end).map(|ordinal| Candidate {
+        self.cursor.next_unread(ready_end).map(|ordinal| Candidate {
             ordinal,
             end: ready_end,
             state: State::Unread,
         })
     }
 
-    /// The first entry that was never handed over nor put aside.
-    pub(crate) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
-        self.read = self.read.max(self.window.floor());
-        while self.read < ready_end && self.window.get(self.read) != State::Unread {
-            self.read += 1;
+    /// Parks a candidate that is early, and discards one that has expired.
+    #[inline(never)]
+    pub(super) fn screen(
+        &mut self,
+        candidate: Candidate,
+        pass: &mut Pass,
+        cx: &mut Ctx,
+    ) -> Screened {
+        if pass.examine() {
+            self.schedule(cx);
+            return Screened::EndOfPass;
         }
-        (self.read < ready_end).then_some(self.read)
+        match self.timing(candidate.ordinal, cx) {
+            Timing::Due => Screened::Due,
+            Timing::NotBefore(at_ms) => match self.delay(&cx.log, candidate, at_ms) {
+                true => Screened::Removed,
+                false => Screened::EndOfPass,
+            },
+            Timing::Undeliverable(why) => {
+                self.discard_undeliverable(candidate.ordinal, why, cx);
+                Screened::Removed
+            }
+        }
     }
 
-    /// Admits whole entries of a run while the budget has room, and marks them held. Entries of a
-    /// run were asked for equally often, and one that is acked in part is a run of its own.
+    /// Delivers up to `entries_max` entries of the candidate's run that are in memory and within
+    /// every limit.
+    #[inline(always)]
+    pub(super) fn offer(
+        &mut self,
+        candidate: Candidate,
+        port: u32,
+        entries_max: u64,
+        pass: &mut Pass,
+        cx: &mut Ctx,
+    ) -> OfferOutcome {
+        let ordinal = candidate.ordinal;
+        if let Some(allowance) = &pass.allowance
+            && !self.is_allowed(&cx.log, ordinal, allowance)
+        {
+            return OfferOutcome::Throttled;
+        }
+        let mut wanted = (candidate.end - ordinal)
+            .min(pass.entries_left)
+            .min(entries_max);
+        if self.dispatcher.timed {
+            // Each entry costs at least one permit, which bounds the search.
+            let permits = cx.consumers[port].account().available();
+            wanted = self.due_run(ordinal, wanted.min(permits.max(1).cast_unsigned()), cx);
+        }
+        let most = u32::try_from(wanted).unwrap_or(u32::MAX);
+        let Some((block, first_slot, mut found)) = cx.log.run(self.slot(), ordinal, most) else {
+            return self.on_cache_miss(candidate, &mut cx.log, cx.now.mono_ns);
+        };
+        if self.reads.format().covers(ordinal) {
+            found = self.decodable(ordinal, &block, first_slot, found, &mut cx.effects);
+            if found == 0 {
+                return OfferOutcome::Pending;
+            }
+        }
+        let chunk = self.chunk_at(&block, first_slot);
+        if let Some(chunk) = chunk
+            && let Some(outcome) = self.check_chunk(&cx.log, chunk, ordinal, port, cx.now.mono_ns)
+        {
+            return outcome;
+        }
+
+        let consumer = &mut cx.consumers[port];
+        let permits = consumer.account().available();
+        let mut budget = Budget::new(permits, Entries(wanted), Bytes(pass.bytes_left))
+            .with_headroom(self.backpressure.headroom(consumer.unacked()));
+        if let Some(allowance) = &pass.allowance {
+            budget = budget.with_tokens(allowance);
+        }
+        let taken = self.take(candidate, &block, first_slot, found, budget, port);
+
+        let messages = Messages(u64::from(taken.messages));
+        let entries = u64::from(taken.count);
+        self.reads.end_wait();
+        consumer.spend(messages, taken.bytes, cx.now.mono_ns);
+        self.backpressure.add(consumer, messages.0);
+        self.stats
+            .count_delivered(entries, messages.0, taken.bytes, cx.now.mono_ns);
+        consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
+        if taken.has_properties {
+            self.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
+            if let Some(chunk) = chunk {
+                self.on_chunk_delivered(chunk, ordinal, port);
+            }
+        }
+        if let Some(allowance) = &mut pass.allowance {
+            allowance.spend(Entries(entries), messages, Bytes(taken.bytes));
+        }
+        pass.entries_left -= entries;
+        pass.bytes_left = pass.bytes_left.saturating_sub(taken.bytes);
+
+        let run = Run {
+            block,
+            first_slot,
+            count: taken.count,
+            messages: taken.messages,
+            redeliveries: taken.redeliveries,
+            still: taken.still,
+        };
+        let consumer = consumer.id();
+        cx.effects.push_back(Effect::HandOver { consumer, run });
+        OfferOutcome::Delivered(entries)
+    }
+
+    /// Admits whole entries while the budget lasts, and marks them held. The entries of a run share
+    /// one redelivery count, and a partially acked batch is a run of its own.
     #[inline(always)]
     fn take(
         &mut self,
         Candidate { ordinal, state, .. }: Candidate,
-        (block, first_slot, found): (&Arc<Block>, u32, u32),
+        block: &Block,
+        first_slot: u32,
+        found: u32,
         mut budget: Budget,
         port: u32,
     ) -> Taken {
-        let part = self.partial.get(&ordinal);
+        let part = self.cursor.partial(ordinal);
         let mut taken = Taken {
-            redeliveries: self.count_told(ordinal),
+            redeliveries: self.reported_count(ordinal),
             still: part.map(|set| set.words().into()),
             ..Taken::default()
         };
-        let mut same = self.window.run_of(ordinal, state, found);
-        if !self.partial.is_empty() || !self.redeliveries.is_empty() {
-            let alike = |at: &u32| *at == 0 || self.joins(ordinal + u64::from(*at), &taken);
+        let mut same = self.cursor.window().run_of(ordinal, state, found);
+        if self.cursor.has_partial() || !self.redeliveries.is_empty() {
+            let alike =
+                |at: &u32| *at == 0 || self.can_extend_run(ordinal + u64::from(*at), &taken);
             same = (0..same).take_while(alike).count() as u32;
         }
         let part_messages = part.map(AckSet::left);
@@ -405,7 +341,7 @@ impl Subscription {
             if meta.properties_bytes > 0 {
                 taken.has_properties = true;
                 if taken.count > 0 && self.chunk_at(block, first_slot + taken.count).is_some() {
-                    break; // a run of its own: it may be for somebody else
+                    break; // A chunk may belong to another consumer.
                 }
             }
             let (messages, bytes) = (messages_of(meta), u64::from(meta.payload_bytes()));
@@ -421,68 +357,38 @@ impl Subscription {
             taken.bytes += bytes;
         }
         let taken_metas = metas[..taken.count as usize].iter();
-        self.window
+        self.cursor
             .hold(ordinal, port, taken_metas.map(messages_of));
         match state {
-            State::Unread => self.read = ordinal + u64::from(taken.count),
+            State::Unread => self.cursor.read_to(ordinal + u64::from(taken.count)),
             _ => self.replay.remove_run(ordinal, u64::from(taken.count)),
         }
         debug_assert!(
             taken.count > 0,
-            "a candidate in reach and permits give at least one entry"
+            "a ready consumer accepts at least one entry"
         );
         taken
     }
 
-    /// Whether an entry can follow in the run: whole, and asked for as often as the others.
-    fn joins(&self, ordinal: u64, run: &Taken) -> bool {
+    fn can_extend_run(&self, ordinal: u64, run: &Taken) -> bool {
         run.still.is_none()
-            && !self.partial.contains_key(&ordinal)
-            && self.count_told(ordinal) == run.redeliveries
+            && self.cursor.partial(ordinal).is_none()
+            && self.reported_count(ordinal) == run.redeliveries
     }
 
     #[inline]
-    fn count_told(&self, ordinal: u64) -> u32 {
-        match self.count_of(ordinal) {
-            count @ 1.. if self.pass_rules.tells_counts => count,
+    fn reported_count(&self, ordinal: u64) -> u32 {
+        match self.redelivery_count(ordinal) {
+            count @ 1.. if self.policy.subscription_redelivery_tracker_enabled => count,
             _ => 0,
         }
     }
 
-    pub(crate) fn count_of(&self, ordinal: u64) -> u32 {
-        // Whoever gets all in order is told no counts (rule D109).
-        if self.redeliveries.is_empty() || self.kind.is_single() {
-            return 0;
-        }
-        self.redeliveries
-            .get(&ordinal)
-            .map_or(0, |redelivery| redelivery.count)
-    }
-
-    /// Why the consumer of `port` does not get this chunk now, if it does not.
-    #[cold]
-    #[inline(never)]
-    fn chunk_waits(
-        &mut self,
-        log: &Log,
-        chunk: Chunk,
-        ordinal: u64,
-        port: u32,
-        now_ns: u64,
-    ) -> Option<Offered> {
-        if self.may_lack_a_chunk(chunk, ordinal) {
-            return Some(self.wait_for_retry(log, ordinal, now_ns));
-        }
-        self.owner_of_chunk(chunk, ordinal, port)
-            .map(Offered::ChunkOf)
-    }
-
-    /// A damaged entry is counted and passed over at no cost (rule D6).
-    fn pass_over(&mut self, candidate: Candidate, now_ns: u64) {
-        self.mark_damaged(candidate.ordinal, now_ns);
+    /// Moves on from a candidate without delivering it.
+    pub(super) fn pass_over(&mut self, candidate: Candidate) {
         match candidate.state {
             State::Replay => self.replay.remove(candidate.ordinal),
-            _ => self.read = candidate.ordinal + 1,
+            _ => self.cursor.read_to(candidate.ordinal + 1),
         }
     }
 }

@@ -1,103 +1,99 @@
-//! What is read for a pass that came to an entry on disk (rules D29, D30, D34, D36, D37 and D91).
+//! Plans the reads for a pass that reached an entry on disk.
 //!
-//! The index says which of the next entries may go, and how many of them the permits, tokens and
-//! headroom in hand pay for. Others are read only where they lie in a gap that costs less than
-//! another read.
+//! The index shows which entries are deliverable and how many the permits, tokens and headroom
+//! cover. Others are read only if they fill a gap that is cheaper than another read.
 
-use pelton_flow::{Allowance, Budget, Bytes, Entries, Stop};
+use pelton_flow::{Allowance, Budget, Stop};
 use pelton_storage::Fetch;
 
-use crate::Broker;
-use crate::broker::SubIndex;
-use crate::dispatch::Candidate;
-use crate::keyed::hash_of;
+use super::Subscription;
+use super::dispatch::{Candidate, Pass};
+use super::key_shared::hash_of;
+use super::timing::Timing;
+use super::window::State;
+use crate::consumer::Consumer;
+use crate::context::Ctx;
 use crate::selector::Selector;
-use crate::subscription::{Consumer, Subscription};
-use crate::times::Fate;
-use crate::window::State;
 
-/// Ranges of one plan (`dispatcherReadsInFlight`).
+/// The most reads in one plan.
 const RANGES_MAX: usize = 8;
-/// Entries that a plan looks at beyond those it may take.
-const LOOKED_BEYOND_MAX: usize = 1_024;
+/// Entries that a plan examines beyond those it may take.
+const EXTRA_EXAMINED_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 struct Plan {
-    /// First and last ordinal of each; so many are in use.
+    /// Inclusive ordinal ranges, of which the first `used` are valid.
     ranges: [(u64, u64); RANGES_MAX],
     used: usize,
-    /// It ended at the size of a pass: the next one will follow.
+    /// True if the plan reached the size of a pass, so another pass will follow.
     is_full: bool,
 }
 
-impl Broker {
-    /// Starts the reads for the consumer of `port`. Their end wakes the next pass, or, if there is no
-    /// memory for the first one, the next that is free.
+impl Subscription {
+    /// Starts the reads for the consumer at `port`. Their completion, or a freed buffer, schedules
+    /// the next pass.
     #[cold]
     #[inline(never)]
-    pub(crate) fn fetch(
+    pub(super) fn fetch(
         &mut self,
-        index: SubIndex,
         next: Candidate,
         port: u32,
         allowance: Option<&Allowance>,
+        cx: &mut Ctx,
     ) {
-        let sub = self.sub(index);
-        let consumer = self.consumers[port as usize].as_ref().expect("picked");
-        let (slot, rules) = (sub.slot, sub.pass_rules);
-        let permits = consumer.account.available();
-        let mut budget = Budget::new(permits, Entries(rules.entries_max), Bytes(rules.bytes_max))
-            .with_headroom(sub.caps.headroom(consumer.unacked, sub.unacked));
+        let (slot, consumer) = (self.info.topic.slot, &cx.consumers[port]);
+        let mut budget = Pass::new(&self.policy)
+            .budget(consumer.account().available())
+            .with_headroom(self.backpressure.headroom(consumer.unacked()));
         if let Some(allowance) = allowance {
             budget = budget.with_tokens(allowance);
         }
         let plan = match next.state {
-            State::Replay => self.plan(sub, next, sub.replay.iter_from(next.ordinal), budget),
-            _ => self.plan(sub, next, next.ordinal..next.end, budget),
+            State::Replay => self.plan(next, self.replay.iter_from(next.ordinal), budget, cx),
+            _ => self.plan(next, next.ordinal..next.end, budget, cx),
         };
         let ahead_bytes = match plan.is_full && plan.used == 1 {
-            true => self.topic_at(sub.topic).policy.dispatcher_read_ahead_bytes,
+            true => self.policy.dispatcher_read_ahead_bytes,
             false => 0,
         };
-        let now_ns = self.now.mono_ns;
-        self.sub_mut(index).awaits_ns.get_or_insert(now_ns);
+        let now_ns = cx.now.mono_ns;
+        self.reads.begin_wait(now_ns);
         for &(first, last) in &plan.ranges[..plan.used] {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
-            if self.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
+            if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
                 if first == next.ordinal {
-                    self.sub_mut(index).is_starved = true;
-                    self.starved.push(index);
+                    self.reads.set_starved(true);
+                    cx.scheduler.starved.push(self.info.id);
                 }
                 return;
             }
         }
     }
 
-    /// `ordinals` ascend from that of `next`, which is always read.
+    /// `ordinals` ascend from `next`, which is always read.
     fn plan(
         &self,
-        sub: &Subscription,
         next: Candidate,
         ordinals: impl Iterator<Item = u64>,
         mut budget: Budget,
+        cx: &Ctx,
     ) -> Plan {
-        let times = self.topic_at(sub.topic).times_for(sub.kind, self.now);
-        let may_go = |&ordinal: &u64| {
-            sub.window.get(ordinal) == next.state
-                && times.is_none_or(|it| it.fate_of(&self.log, sub.slot, ordinal) == Fate::Due)
-                && self.is_key_free(sub, ordinal)
+        let is_deliverable = |&ordinal: &u64| {
+            self.cursor.state(ordinal) == next.state
+                && self.timing(ordinal, cx) == Timing::Due
+                && self.is_key_free(ordinal, cx)
         };
-        let looks = sub.pass_rules.entries_max as usize + LOOKED_BEYOND_MAX;
+        let examined_max = self.policy.dispatcher_max_read_batch_size as usize + EXTRA_EXAMINED_MAX;
         let mut plan = Plan::default();
         (plan.ranges[0], plan.used) = ((next.ordinal, next.ordinal), 1);
-        for ordinal in ordinals.take(looks).filter(may_go) {
-            let (messages, bytes) = sub.cost(&self.log, ordinal);
+        for ordinal in ordinals.take(examined_max).filter(is_deliverable) {
+            let (messages, bytes) = self.cost(&cx.log, ordinal);
             if let Err(stop) = budget.admit(messages, bytes) {
                 plan.is_full = matches!(stop, Stop::Entries | Stop::Bytes);
                 break;
             }
             let (_, last) = &mut plan.ranges[plan.used - 1];
-            if ordinal <= *last + 1 || self.log.lie_close(sub.slot, *last, ordinal) {
+            if ordinal <= *last + 1 || cx.log.lie_close(self.slot(), *last, ordinal) {
                 *last = ordinal;
             } else if plan.used < RANGES_MAX {
                 plan.ranges[plan.used] = (ordinal, ordinal);
@@ -109,13 +105,12 @@ impl Broker {
         plan
     }
 
-    /// Whether nothing about its key keeps an entry back.
-    fn is_key_free(&self, sub: &Subscription, ordinal: u64) -> bool {
-        let Selector::KeyShared(order) = &sub.selector else {
+    fn is_key_free(&self, ordinal: u64, cx: &Ctx) -> bool {
+        let Selector::KeyShared(order) = &self.dispatcher.selector else {
             return true;
         };
-        let owner = order.free_owner(hash_of(&self.log, sub.slot, ordinal));
-        let owner = owner.and_then(|port| self.consumers[port as usize].as_ref());
+        let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));
+        let owner = owner.and_then(|port| cx.consumers.get(port));
         owner.is_some_and(Consumer::is_eligible)
     }
 }

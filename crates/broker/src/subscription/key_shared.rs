@@ -1,136 +1,95 @@
-//! A pass of a KeyShared subscription: the entry's key decides who gets it (rules D86 to D93).
+//! The dispatch pass of a Key_Shared subscription.
 
-use pelton_metrics::Counter;
+use std::collections::BTreeMap;
+
+use pelton_metrics::{Counter, Lapse};
 use pelton_storage::{Log, TopicSlot};
 
-use crate::broker::SubIndex;
-use crate::dispatch::{Candidate, Offered, Pass, Passed};
-use crate::keys::{KeyOrder, look_ahead_limit};
+use super::Subscription;
+use super::dispatch::{Candidate, OfferOutcome, Pass, Screened};
+use super::window::State;
+use crate::api::KeyStats;
+use crate::consumer::Consumers;
+use crate::context::Ctx;
+use crate::keys::{KeyOrder, Owners, look_ahead_limit};
 use crate::selector::Selector;
-use crate::subscription::{Consumer, Subscription};
-use crate::times::{Over, Screened};
-use crate::window::State;
-use crate::{Broker, Policy};
 
-/// The 16-bit hash by which an entry's key has its place. Entries without a key are each a key of
-/// their own.
-pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
+/// Returns the routing hash of an entry. Entries without a key are spread by ordinal.
+#[inline]
+pub(super) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
     match log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash) {
         0 => fold(ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48),
         hash => fold(u64::from(hash)),
     }
 }
 
-/// 1 to 65,535: 0 is no hash.
+/// Maps to 1..=65535, since 0 means "no hash".
 fn fold(hash: u64) -> u16 {
     (hash as u16).max(1)
 }
 
-/// Entries that may be put aside before unread ones have to wait (rule D90).
-pub(crate) fn look_ahead_of(sub: &Subscription, policy: &Policy) -> u64 {
-    look_ahead_limit(
-        sub.consumers.len() as u64,
-        policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
-        policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
-        policy.max_unacked_messages_per_subscription,
-    )
-}
-
-impl Broker {
-    /// What waits and may go, lowest first; then unread entries, as far as looking ahead is allowed.
+impl Subscription {
+    /// Delivers waiting entries, oldest first, then unread ones up to the look-ahead limit.
     #[inline(never)]
-    pub(crate) fn pass_by_key(&mut self, index: SubIndex, pass: &mut Pass) -> Passed {
-        let sub = self.subs[index.0 as usize]
-            .as_mut()
-            .expect("the pass found it");
-        let topic = self.topics[sub.topic as usize]
-            .as_ref()
-            .expect("it has a topic");
-        let look_ahead = look_ahead_of(sub, &topic.policy);
-        let ready_end = self.log.ready_end(sub.slot);
-        let times = topic.times_for(sub.kind, self.now);
-        let passed = Passed::all(times.as_ref());
-        while let Some(next) = sub.next_of_keys(ready_end, look_ahead) {
-            if pass.is_over() {
-                self.want(index);
-                return passed;
+    pub(super) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+        let look_ahead = self.look_ahead();
+        let ready_end = cx.log.ready_end(self.slot());
+        while let Some(next) = self.next_keyed_candidate(ready_end, look_ahead) {
+            if pass.is_exhausted() {
+                return self.schedule(cx);
             }
-            if let Some(times) = &times {
-                if pass.has_looked() {
-                    self.want(index);
-                    return passed;
-                }
-                match times.screen(&self.log, sub, next) {
-                    Screened::Go => {}
-                    Screened::PutAside => continue,
-                    Screened::Full => return passed,
-                    Screened::Over(over) => return Passed::Over(next.ordinal, over),
+            if self.dispatcher.timed {
+                match self.screen(next, pass, cx) {
+                    Screened::Due => {}
+                    Screened::Removed => continue,
+                    Screened::EndOfPass => return,
                 }
             }
-            let hash = hash_of(&self.log, sub.slot, next.ordinal);
-            let Selector::KeyShared(order) = &mut sub.selector else {
-                return passed;
+            let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
+            let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
+                return;
             };
-            let Some(port) = owner_now(order, next, hash, &mut self.consumers) else {
+            let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
                 if next.state == State::Unread {
-                    sub.read = next.ordinal + 1;
-                    sub.owe(&self.log, next.ordinal);
-                    self.tally.count(Counter::PlanReturned);
-                    if pass.has_looked() {
-                        self.want(index);
-                        return passed;
+                    self.cursor.read_to(next.ordinal + 1);
+                    self.queue_replay(&cx.log, next.ordinal);
+                    cx.metrics.count(Counter::PlanReturned);
+                    if pass.examine() {
+                        return self.schedule(cx);
                     }
                 }
                 continue;
             };
-            let consumer = self.consumers[port as usize]
-                .as_mut()
-                .expect("it owns the key");
-            let offered = pass.offer(
-                &mut self.log,
-                &mut self.effects,
-                (sub, next),
-                (port, consumer),
-                (1, None),
-            );
-            match offered {
-                Offered::Gone(_) => {
-                    let messages = u64::from(sub.window.messages(next.ordinal));
-                    if let Selector::KeyShared(order) = &mut sub.selector {
-                        order.hold(hash, port, messages);
+            match self.offer(next, port, 1, pass, cx) {
+                OfferOutcome::Delivered(_) => {
+                    let messages = self.cursor.window().messages(next.ordinal);
+                    if let Selector::KeyShared(order) = &mut self.dispatcher.selector {
+                        order.hold(hash, port, messages.into());
                         order.remove(next.ordinal, hash);
                     }
                 }
-                Offered::Skipped => {
-                    if let Selector::KeyShared(order) = &mut sub.selector {
-                        order.remove(next.ordinal, hash);
-                    }
-                    return Passed::Over(next.ordinal, Over::Damaged);
+                OfferOutcome::Damaged => {
+                    self.update_key(&cx.log, next.ordinal, KeyOrder::remove);
+                    self.skip_damaged(cx);
                 }
-                // Chunks are told from other entries on Shared alone.
-                Offered::Awaited | Offered::ChunkOf(_) => return passed,
-                Offered::PutAside => {}
-                Offered::OnDisk => {
-                    self.fetch(index, next, port, pass.allowance.as_ref());
-                    return passed;
-                }
-                Offered::Refused => {
-                    let (log, consumers) = (&self.log, &self.consumers);
-                    pass.refused = Some(sub.withheld(log, consumers, pass, times.as_ref()));
-                    return passed;
+                // Only Shared subscriptions route chunks.
+                OfferOutcome::Pending | OfferOutcome::ChunkOf(_) => return,
+                OfferOutcome::Parked => {}
+                OfferOutcome::OnDisk => return self.fetch(next, port, pass.allowance.as_ref(), cx),
+                OfferOutcome::Throttled => {
+                    pass.refused = Some(self.withheld(pass, cx));
+                    return;
                 }
             }
         }
-        passed
     }
-}
 
-impl Subscription {
-    fn next_of_keys(&mut self, ready_end: u64, look_ahead: u64) -> Option<Candidate> {
-        if self.blocked && self.caps.headroom(0, self.unacked) <= 0 {
+    #[inline(always)]
+    fn next_keyed_candidate(&mut self, ready_end: u64, look_ahead: u64) -> Option<Candidate> {
+        if self.backpressure.is_full() {
             return None;
         }
-        let Selector::KeyShared(order) = &self.selector else {
+        let Selector::KeyShared(order) = &self.dispatcher.selector else {
             return None;
         };
         if let Some((ordinal, ..)) = order.next_ready() {
@@ -140,34 +99,135 @@ impl Subscription {
                 state: State::Replay,
             });
         }
-        if self.blocked || order.in_replay() >= look_ahead {
+        if self.backpressure.blocked() || order.in_replay() >= look_ahead {
             return None;
         }
-        self.next_unread(ready_end).map(|ordinal| Candidate {
+        self.cursor.next_unread(ready_end).map(|ordinal| Candidate {
             ordinal,
             end: ready_end,
             state: State::Unread,
         })
     }
+
+    /// Returns how many entries may wait in replay before reading stops.
+    pub(super) fn look_ahead(&self) -> u64 {
+        let policy = &self.policy;
+        look_ahead_limit(
+            self.dispatcher.consumers.len() as u64,
+            policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
+            policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
+            policy.max_unacked_messages_per_subscription,
+        )
+    }
+
+    /// Calls `update` with the entry's ordinal and hash, if this is a Key_Shared subscription.
+    #[inline]
+    pub(super) fn update_key(
+        &mut self,
+        log: &Log,
+        ordinal: u64,
+        update: impl FnOnce(&mut KeyOrder, u64, u16),
+    ) {
+        if let Selector::KeyShared(order) = &mut self.dispatcher.selector {
+            update(order, ordinal, hash_of(log, self.info.topic.slot, ordinal));
+        }
+    }
+
+    /// Registers the waiting entries with a new selector.
+    pub(super) fn index_waiting_keys(&mut self, log: &Log) {
+        let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
+            return;
+        };
+        for ordinal in self.cursor.window().floor()..self.cursor.window().end() {
+            let hash = || hash_of(log, self.info.topic.slot, ordinal);
+            match self.cursor.state(ordinal) {
+                State::Replay => order.insert_replay(ordinal, hash()),
+                State::RedeliveryDelay => order.insert_delayed(ordinal, hash()),
+                _ => {}
+            }
+        }
+    }
 }
 
-/// The consumer that may get the entry now. One that turns out to have no permits is no longer
-/// eligible, until its next grant says so.
-pub(crate) fn owner_now(
+/// Returns the consumer that can have the entry now. An owner without permits becomes ineligible
+/// until its next grant.
+#[inline(always)]
+pub(super) fn ready_owner(
     order: &mut KeyOrder,
     next: Candidate,
     hash: u16,
-    consumers: &mut [Option<Consumer>],
+    consumers: &mut Consumers,
 ) -> Option<u32> {
     let owner = match next.state {
-        State::Unread => order.may_go(next.ordinal, hash).ok()?,
+        State::Unread => order.route(next.ordinal, hash).ok()?,
         _ => order.next_ready()?.2,
     };
-    let consumer = consumers[owner as usize].as_mut()?;
-    if consumer.may_go() {
+    let consumer = consumers.get_mut(owner)?;
+    if consumer.poll_ready() {
         return Some(owner);
     }
-    consumer.offered = false;
+    consumer.set_listed(false);
     order.set_eligible(owner, false);
     None
+}
+
+/// Statistics on hashes that wait for their previous owner to finish.
+#[derive(Debug, Default)]
+pub(super) struct Drains {
+    /// The start time and the holder's port, by hash.
+    active: BTreeMap<u16, (u64, u32)>,
+    /// Drains that have ended and are not yet in `total`.
+    finished: Vec<u16>,
+    total: u64,
+}
+
+impl Drains {
+    pub(super) fn finish(&mut self, hash: u16) {
+        self.finished.push(hash);
+    }
+
+    /// Starts and ends drains after hashes have changed owners.
+    pub(super) fn reconcile(&mut self, selector: &Selector, cx: &mut Ctx) {
+        self.count_finished(cx);
+        let Selector::KeyShared(order) = selector else {
+            return;
+        };
+        let mut ended = self.active.clone();
+        for drain in order.draining() {
+            if ended.remove(&drain.hash).is_none() {
+                self.active
+                    .insert(drain.hash, (cx.now.mono_ns, drain.holder));
+            }
+        }
+        self.finished.extend(ended.into_keys());
+        self.count_finished(cx);
+    }
+
+    pub(super) fn count_finished(&mut self, cx: &mut Ctx) {
+        while let Some(hash) = self.finished.pop() {
+            // The hashes of a closing consumer are released without ever being waited for.
+            let Some((since_ns, holder)) = self.active.remove(&hash) else {
+                continue;
+            };
+            cx.metrics
+                .lapse_ns(Lapse::KeyDrain, cx.now.mono_ns.saturating_sub(since_ns));
+            self.total += 1;
+            if let Some(holder) = cx.consumers.get_mut(holder) {
+                holder.count_drained_key();
+            }
+        }
+    }
+
+    pub(super) fn stats(&self, selector: &Selector) -> Option<KeyStats> {
+        let Selector::KeyShared(order) = selector else {
+            return None;
+        };
+        Some(KeyStats {
+            sticky: matches!(order.owners(), Owners::Sticky(_)),
+            out_of_order: order.is_out_of_order(),
+            ranges: order.owners().ranges(),
+            draining: order.draining().collect(),
+            drained_keys: self.total,
+        })
+    }
 }

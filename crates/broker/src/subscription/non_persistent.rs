@@ -1,62 +1,56 @@
-//! Non-persistent topics: an entry goes to whoever can take it now, or to nobody (rule D138).
+//! Dispatch for non-persistent topics.
 //!
-//! The entries of a turn are in memory until its end; then each subscription hands them out, by its
-//! own rules of choice and against permits as always, and drops the rest. Nothing is held, acked or
-//! owed again, so the cursor is behind the last entry after every pass. What rate limits have no token
-//! for is dropped as well.
+//! Entries stay in memory until the end of the turn. Each is delivered if a consumer has permits
+//! and the rate limits have tokens, and is dropped otherwise. Nothing is held, acked or
+//! redelivered.
 
 use pelton_flow::{Budget, Bytes, Entries, Messages};
 
-use crate::broker::SubIndex;
-use crate::dispatch::{Candidate, Pass};
-use crate::keyed::{hash_of, owner_now};
+use super::Subscription;
+use super::dispatch::{Candidate, Pass};
+use super::key_shared::{hash_of, ready_owner};
+use super::stats::Removal;
+use super::window::State;
+use crate::api::{Effect, Run};
+use crate::context::Ctx;
 use crate::selector::Selector;
-use crate::subscription::Subscription;
-use crate::window::State;
-use crate::{Broker, ConsumerId, Effect, Run};
 
-impl Broker {
-    /// One pass: everything published since the last one goes, or is dropped.
-    pub(crate) fn hand_out(&mut self, index: SubIndex) {
-        let rules = self.sub(index).pass_rules;
-        let mut pass = Pass::new(self.now.mono_ns, rules, self.open_limits(index));
-        let sub = self.subs[index.0 as usize].as_mut().expect("it has a pass");
-        let topic = self.topics[sub.topic as usize]
-            .as_ref()
-            .expect("it has a topic");
-        let (entries_per_turn, end) = (topic.entries_per_turn(), self.log.end(topic.slot));
-        let entries_before = sub.handed_over.entries;
-        while sub.read < end {
+impl Subscription {
+    #[inline(never)]
+    pub(super) fn dispatch_non_persistent(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+        let (entries_per_turn, end) = (self.entries_per_turn(), cx.log.end(self.slot()));
+        let mut delivered = 0;
+        while self.cursor.read() < end {
             let next = Candidate {
-                ordinal: sub.read,
-                end: sub.read + 1,
+                ordinal: self.cursor.read(),
+                end: self.cursor.read() + 1,
                 state: State::Unread,
             };
-            let picked = match &mut sub.selector {
+            let picked = match &mut self.dispatcher.selector {
                 Selector::KeyShared(order) => {
-                    let hash = hash_of(&self.log, sub.slot, next.ordinal);
-                    owner_now(order, next, hash, &mut self.consumers).map(|owner| (owner, 1))
+                    let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
+                    ready_owner(order, next, hash, &mut cx.consumers).map(|owner| (owner, 1))
                 }
-                selector => selector.pick(&mut self.consumers, entries_per_turn),
+                selector => selector.pick(&mut cx.consumers, entries_per_turn),
             };
             let Some((port, turn_left)) = picked else {
-                sub.drop_next(self.log.messages(sub.slot, next.ordinal));
+                self.drop_next(cx.log.messages(self.slot(), next.ordinal));
                 continue;
             };
             if let Some(allowance) = &pass.allowance
-                && !sub.is_allowed(&self.log, next.ordinal, allowance)
+                && !self.is_allowed(&cx.log, next.ordinal, allowance)
             {
                 if pass.refused.is_none() {
-                    pass.refused = Some(sub.withheld(&self.log, &self.consumers, &pass, None));
+                    pass.refused = Some(self.withheld(pass, cx));
                 }
-                sub.drop_next(self.log.messages(sub.slot, next.ordinal));
+                self.drop_next(cx.log.messages(self.slot(), next.ordinal));
                 continue;
             }
-            let most = u32::try_from((end - sub.read).min(turn_left)).unwrap_or(u32::MAX);
-            let run = self.log.run(sub.slot, sub.read, most);
-            let (block, first_slot, found) = run.expect("what a turn brought is in memory");
-            let consumer = self.consumers[port as usize].as_mut().expect("picked");
-            let permits = consumer.account.available();
+            let most = u32::try_from((end - self.cursor.read()).min(turn_left)).unwrap_or(u32::MAX);
+            let run = cx.log.run(self.slot(), self.cursor.read(), most);
+            let (block, first_slot, found) = run.expect("this turn's entries are in memory");
+            let consumer = &mut cx.consumers[port];
+            let permits = consumer.account().available();
             let mut budget = Budget::new(permits, Entries(u64::from(found)), Bytes(u64::MAX));
             if let Some(allowance) = &pass.allowance {
                 budget = budget.with_tokens(allowance);
@@ -75,21 +69,19 @@ impl Broker {
                 messages += meta.messages;
                 bytes += cost.1.0;
             }
-            debug_assert!(count > 0, "permits give at least one entry");
+            debug_assert!(count > 0, "a ready consumer accepts at least one entry");
             let (spent, entries) = (Messages(messages.into()), u64::from(count));
             if let Some(allowance) = &mut pass.allowance {
                 allowance.spend(Entries(entries), spent, Bytes(bytes));
             }
-            consumer.account.spend(spent);
-            consumer.note_sent(bytes, self.now.mono_ns);
-            consumer.activity.excused_messages += spent.0;
-            sub.moved_ns = self.now.mono_ns;
-            consumer.average.observe(spent, Entries(entries));
-            sub.delivered_messages += spent.0;
-            sub.handed_over.entries += entries;
-            sub.handed_over.bytes_out += bytes;
-            sub.let_pass(entries, messages);
-            sub.selector.took(port, entries);
+            consumer.spend(spent, bytes, cx.now.mono_ns);
+            consumer.count_discarded(messages);
+            consumer.observe_batches(spent, Entries(entries));
+            self.stats
+                .count_delivered(entries, spent.0, bytes, cx.now.mono_ns);
+            delivered += entries;
+            self.advance(entries, messages);
+            self.dispatcher.selector.took(port, entries);
             let run = Run {
                 block,
                 first_slot,
@@ -98,43 +90,26 @@ impl Broker {
                 redeliveries: 0,
                 still: None,
             };
-            let serial = consumer.serial;
-            let consumer = ConsumerId { slot: port, serial };
-            self.effects.push_back(Effect::HandOver { consumer, run });
+            let consumer = consumer.id();
+            cx.effects.push_back(Effect::HandOver { consumer, run });
         }
-        self.tally.plan(sub.handed_over.entries - entries_before);
-        sub.window.skip_to(end);
-        sub.selector.end_of_pass();
-        let topic = sub.topic;
-        self.mark_trim(topic);
-        if let Some(allowance) = &pass.allowance {
-            self.close_limits(index, allowance, pass.refused);
-        }
+        cx.metrics.plan(delivered);
+        self.cursor.skip_to(end);
+        self.dispatcher.selector.end_of_pass();
     }
 
-    /// There is no memory for an entry: nobody gets it.
-    pub(crate) fn drop_entry(&mut self, topic: u32, messages: u32) {
-        let subs = &self.topics[topic as usize]
-            .as_ref()
-            .expect("it is published to")
-            .subs;
-        for index in subs {
-            if let Some(sub) = self.subs[index.0 as usize].as_mut() {
-                sub.dropped_messages += u64::from(messages);
-            }
-        }
+    pub(crate) fn count_dropped(&mut self, messages: u32) {
+        self.stats.count_removed(Removal::Dropped, messages.into());
     }
-}
 
-impl Subscription {
     fn drop_next(&mut self, messages: Option<u32>) {
         let messages = messages.unwrap_or(0);
-        self.dropped_messages += u64::from(messages);
-        self.let_pass(1, messages);
+        self.count_dropped(messages);
+        self.advance(1, messages);
     }
 
-    fn let_pass(&mut self, entries: u64, messages: u32) {
-        self.read += entries;
-        self.skipped_messages += i64::from(messages);
+    fn advance(&mut self, entries: u64, messages: u32) {
+        self.cursor.read_to(self.cursor.read() + entries);
+        self.stats.count_skipped(messages.into());
     }
 }

@@ -1,292 +1,264 @@
-//! What comes back from consumers: nacked, released, or left behind, and when it is owed again.
+//! Nacks, redelivery counts and redelivery delays.
+
+use std::collections::BTreeMap;
 
 use pelton_metrics::Counter;
-use pelton_storage::{Log, Position};
+use pelton_storage::Log;
 
-use crate::broker::SubIndex;
-use crate::dead_letter::Reason;
-use crate::keyed::hash_of;
-use crate::selector::Selector;
-use crate::subscription::Subscription;
-use crate::times::Fate;
-use crate::window::State;
-use crate::{Broker, ConsumerId, DeadLetter};
+use super::Subscription;
+use super::timing::Timing;
+use super::window::State;
+use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
+use crate::context::Ctx;
+use crate::dead_letter::DeadReason;
+use crate::keys::KeyOrder;
+use crate::scheduler::DueQueue;
 
-/// What is remembered of an entry that was asked for again.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Redelivery {
-    /// How often: what consumers see (rule D109).
-    pub(crate) count: u32,
-    /// How often it came back, whatever the reason; while the policy asks (rules D110 and D116).
-    deliveries: u32,
-    /// When it is owed again, monotonic nanoseconds, while it is delayed.
-    due_ns: u64,
-}
-
-/// Why an entry leaves its holder's hands unacked.
+/// Why an entry returns from its consumer unacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Return {
-    /// Asked for again, not before the given delay or that of the policy; counted.
+    /// Redelivered after `delay_ns`, or else the policy's backoff. Raises the redelivery count.
     Nacked { delay_ns: Option<u64> },
-    /// Given back as if it had not been handed over.
+    /// Returned as if it had not been delivered.
     Released,
-    /// Given up: it is dead at once.
+    /// Dead-lettered immediately.
     Rejected,
-    /// Its holder is gone.
+    /// The consumer closed.
     Ended,
-    /// The subscription starts again, at its first unacked entry or where a seek says: nothing dies of it.
+    /// The subscription was rewound. Never causes a dead letter.
     Rewound,
 }
 
-impl Broker {
-    /// Ignored for entries that the sender does not hold (rule D107).
-    pub(crate) fn nack(&mut self, id: ConsumerId, position: Position, delay_ns: Option<u64>) {
-        let Some((index, ordinal)) = self.held_by(id, position) else {
-            return;
-        };
-        if self.sub(index).kind.is_single() {
-            return self.rewind(index);
+/// The history of entries that were returned. An entry with a timer always has a history.
+#[derive(Debug, Default)]
+pub(super) struct Redeliveries {
+    entries: BTreeMap<u64, Redelivery>,
+    /// Entries in [`State::RedeliveryDelay`].
+    timers: DueQueue,
+    /// When `timers` last became non-empty.
+    since_ns: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Redelivery {
+    /// Nacks so far: the count that consumers see.
+    count: u32,
+    /// Returns for any reason, counted only while the policy limits them.
+    deliveries: u32,
+    due_ns: u64,
+}
+
+impl Redeliveries {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn next_due_ns(&self) -> Option<u64> {
+        self.timers.next_due()
+    }
+
+    pub(super) fn delayed_entries(&self) -> u64 {
+        self.timers.len()
+    }
+
+    fn count(&self, ordinal: u64) -> u32 {
+        self.entries.get(&ordinal).map_or(0, |it| it.count)
+    }
+
+    #[inline(always)]
+    pub(super) fn forget(&mut self, ordinal: u64) {
+        if !self.is_empty() {
+            self.entries.remove(&ordinal);
         }
-        self.give_back(index, ordinal, Return::Nacked { delay_ns });
-        self.wake_freed(index);
-        self.want(index);
     }
 
-    /// The entry goes back uncounted (rule D115).
-    pub(crate) fn release(&mut self, id: ConsumerId, position: Position) {
-        let Some((index, ordinal)) = self.held_by(id, position) else {
-            return;
-        };
-        self.give_back(index, ordinal, Return::Released);
-        self.wake_freed(index);
-        self.want(index);
-    }
-
-    /// The entry is dead at once (rule D117).
-    pub(crate) fn reject(&mut self, id: ConsumerId, position: Position) {
-        let Some((index, ordinal)) = self.held_by(id, position) else {
-            return;
-        };
-        self.give_back(index, ordinal, Return::Rejected);
-        self.wake_freed(index);
-        self.want(index);
-    }
-
-    /// Everything the consumer holds, taken as one value first (rule D108; apache/pulsar#5276).
-    pub(crate) fn nack_all(&mut self, id: ConsumerId) {
-        // One that holds nothing gives nothing back: a standby does not rewind the active one.
-        let holder = self.consumer(id).filter(|consumer| consumer.unacked > 0);
-        let Some(index) = holder.map(|consumer| consumer.sub) else {
-            self.tally.count(Counter::NacksNotHeld);
-            return;
-        };
-        if self.sub(index).kind.is_single() {
-            return self.rewind(index);
+    /// Counts a nack and starts its delay. Returns false if there is no delay.
+    fn nack(
+        &mut self,
+        ordinal: u64,
+        delay_ns: Option<u64>,
+        backoff: &Backoff,
+        now_ns: u64,
+    ) -> bool {
+        let redelivery = self.entries.entry(ordinal).or_default();
+        redelivery.count = redelivery.count.saturating_add(1);
+        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(redelivery.count));
+        if delay_ns == 0 {
+            return false;
         }
-        self.give_back_all(index, Some(id.slot), Return::Nacked { delay_ns: None });
-        self.wake_freed(index);
-        self.want(index);
+        if self.timers.len() == 0 {
+            self.since_ns = now_ns;
+        }
+        redelivery.due_ns = now_ns.saturating_add(delay_ns);
+        self.timers.arm(redelivery.due_ns, ordinal);
+        true
     }
 
-    /// Position order is all that an Exclusive or Failover subscription has: it starts again at its
-    /// first unacked entry, whatever was named (rule D66). Counts stay 0.
-    pub(crate) fn rewind(&mut self, index: SubIndex) {
-        self.sub_mut(index).history.read_epoch += 1;
-        self.give_back_all(index, None, Return::Rewound);
-        self.wake_freed(index);
-        self.want(index);
+    /// Counts a finished delivery and returns the dead-letter limit that it reached, if any.
+    fn check_limits(
+        &mut self,
+        ordinal: u64,
+        why: Return,
+        policy: &DeadLetter,
+    ) -> Option<DeadReason> {
+        let max = policy.max_redeliver_count;
+        if matches!(why, Return::Nacked { .. }) && max > 0 && self.count(ordinal) >= max {
+            return Some(DeadReason::MaxRedeliveries);
+        }
+        if policy.max_deliveries == 0 || why == Return::Rewound {
+            return None;
+        }
+        let redelivery = self.entries.entry(ordinal).or_default();
+        redelivery.deliveries = redelivery.deliveries.saturating_add(1);
+        (redelivery.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
     }
 
-    /// What the consumer of `slot` holds, or all consumers, goes back.
-    pub(crate) fn give_back_all(&mut self, index: SubIndex, slot: Option<u32>, why: Return) {
-        let window = &self.sub(index).window;
-        for ordinal in window.floor()..window.end() {
-            if let State::Held(holder) = self.sub(index).window.get(ordinal)
-                && slot.is_none_or(|slot| slot == holder)
+    pub(super) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
+        let why = Why::RedeliveryDelay {
+            entries: self.timers.len(),
+            next_due_unix_ms: now.wall_ms_at(self.next_due_ns()?),
+        };
+        Some(now.reason(sent_ns.max(self.since_ns), why))
+    }
+}
+
+impl Subscription {
+    /// Exclusive and Failover subscriptions always report 0.
+    #[inline]
+    pub(super) fn redelivery_count(&self, ordinal: u64) -> u32 {
+        if self.redeliveries.is_empty() || self.dispatcher.kind.is_single() {
+            return 0;
+        }
+        self.redeliveries.count(ordinal)
+    }
+
+    /// Takes an entry back. Ignored unless the consumer at `port` holds it.
+    pub(super) fn nack(&mut self, port: u32, ordinal: u64, why: Return, cx: &mut Ctx) {
+        if self.cursor.state(ordinal) != State::Held(port) {
+            return cx.metrics.count(Counter::NacksNotHeld);
+        }
+        if self.dispatcher.kind.is_single() && matches!(why, Return::Nacked { .. }) {
+            return self.nack_all(port, cx);
+        }
+        self.take_back(port, ordinal, why, cx);
+        self.wake_unblocked(cx);
+        self.schedule(cx);
+    }
+
+    /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions preserve order
+    /// by rewinding to the first unacked entry.
+    pub(super) fn nack_all(&mut self, port: u32, cx: &mut Ctx) {
+        if self.dispatcher.kind.is_single() {
+            self.stats.next_read_epoch();
+            self.take_back_all(None, Return::Rewound, cx);
+        } else {
+            self.take_back_all(Some(port), Return::Nacked { delay_ns: None }, cx);
+        }
+        self.wake_unblocked(cx);
+        self.schedule(cx);
+    }
+
+    /// Takes back the entries of one consumer, or of all.
+    pub(super) fn take_back_all(&mut self, port: Option<u32>, why: Return, cx: &mut Ctx) {
+        for ordinal in self.floor()..self.cursor.window().end() {
+            if let State::Held(holder) = self.cursor.state(ordinal)
+                && port.is_none_or(|port| port == holder)
             {
-                self.give_back(index, ordinal, why);
+                self.take_back(holder, ordinal, why, cx);
             }
         }
     }
 
-    /// A held entry leaves its holder, and is owed again at once or later.
-    pub(crate) fn give_back(&mut self, index: SubIndex, ordinal: u64, why: Return) {
-        let now_ns = self.now.mono_ns;
-        let sub = self.subs[index.0 as usize].as_mut().expect("resolved");
-        let State::Held(slot) = sub.window.get(ordinal) else {
-            return;
-        };
-        let messages = sub.window.messages(ordinal);
-        self.freed.note(sub, &mut self.consumers, slot, messages);
-        if sub.released(&self.log, ordinal, messages) {
-            self.freed.note_key();
-        }
-        sub.history.returned_messages += u64::from(messages);
-        if let Some(holder) = self.consumers[slot as usize].as_mut() {
-            holder.activity.returned_messages += u64::from(messages);
-        }
-        let policy = &self.topics[sub.topic as usize]
-            .as_ref()
-            .expect("it has a topic")
-            .policy;
-        let dead = match &policy.dead_letter {
-            Some(dead_letter) if !sub.kind.is_single() => sub.dies_of(ordinal, why, dead_letter),
-            _ => (why == Return::Rejected).then_some(Reason::Rejected),
+    fn take_back(&mut self, port: u32, ordinal: u64, why: Return, cx: &mut Ctx) {
+        let messages = self.cursor.window().messages(ordinal);
+        self.release_held(port, ordinal, messages, cx);
+        self.stats.count_returned(messages);
+        cx.consumers[port].count_returned(messages);
+        let dead = match &self.policy.dead_letter {
+            _ if why == Return::Rejected => Some(DeadReason::Rejected),
+            Some(policy) if !self.dispatcher.kind.is_single() => {
+                self.redeliveries.check_limits(ordinal, why, policy)
+            }
+            _ => None,
         };
         if let Some(reason) = dead {
-            sub.owe(&self.log, ordinal);
-            return self.bury(index, ordinal, reason);
+            self.queue_replay(&cx.log, ordinal);
+            return self.dead_letter(ordinal, reason, cx);
         }
-        self.tally.count(match why {
+        cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
             Return::Released => Counter::AgainReleased,
             Return::Ended => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        let mut delay_ns = 0;
-        if let Return::Nacked { delay_ns: asked } = why {
-            let redelivery = sub.redeliveries.entry(ordinal).or_default();
-            redelivery.count = redelivery.count.saturating_add(1);
-            let backoff = policy.redelivery_backoff;
-            delay_ns = asked.unwrap_or_else(|| backoff.delay_ns(redelivery.count));
-            redelivery.due_ns = now_ns.saturating_add(delay_ns);
-        }
-        if delay_ns == 0 {
-            sub.owe(&self.log, ordinal);
+        let (backoff, now_ns) = (&self.policy.redelivery_backoff, cx.now.mono_ns);
+        if let Return::Nacked { delay_ns } = why
+            && self.redeliveries.nack(ordinal, delay_ns, backoff, now_ns)
+        {
+            self.cursor.set_state(ordinal, State::RedeliveryDelay);
+            self.update_key(&cx.log, ordinal, KeyOrder::insert_delayed);
+            self.arm_timer(cx);
         } else {
-            if sub.delays.len() == 0 {
-                sub.delayed_ns = now_ns;
-            }
-            sub.owe_later(&self.log, ordinal);
-            self.arm(index);
+            self.queue_replay(&cx.log, ordinal);
         }
-        if let Fate::Over(over) = self.fate(index, ordinal) {
-            self.end_of_time(index, ordinal, over);
+        if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
+            self.discard_undeliverable(ordinal, why, cx);
         }
     }
 
-    /// The entries whose time has come are owed again.
-    pub(crate) fn end_delays(&mut self, index: SubIndex) {
-        let now_ns = self.now.mono_ns;
-        let Some(sub) = self.subs[index.0 as usize].as_mut() else {
-            return;
-        };
-        while let Some(ordinal) = sub.delays.pop_due(now_ns) {
-            sub.owe(&self.log, ordinal);
+    /// Queues the entries whose redelivery delay ends by `until_ns`.
+    pub(super) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
+        while let Some(ordinal) = self.redeliveries.timers.pop_due(until_ns) {
+            self.queue_replay(log, ordinal);
         }
-        self.want(index);
     }
 
-    /// The entry a consumer names, if it holds it.
-    fn held_by(&mut self, id: ConsumerId, position: Position) -> Option<(SubIndex, u64)> {
-        let (index, ordinal) = self.resolve(id, position, false)?;
-        if self.sub(index).window.get(ordinal) == State::Held(id.slot) {
-            return Some((index, ordinal));
+    pub(super) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
+        if let Some(redelivery) = self.redeliveries.entries.get(&ordinal) {
+            self.redeliveries.timers.disarm(redelivery.due_ns, ordinal);
         }
-        self.tally.count(Counter::NacksNotHeld);
-        None
+        self.update_key(log, ordinal, KeyOrder::remove);
+    }
+
+    /// Queues an entry for delivery ahead of the unread ones.
+    pub(super) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
+        self.cursor.set_state(ordinal, State::Replay);
+        self.replay.insert(ordinal);
+        self.update_key(log, ordinal, KeyOrder::insert_replay);
+    }
+
+    pub(super) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {
+        self.replay.remove(ordinal);
+        self.dispatcher.chunks.remove(ordinal);
+        if self.reads.forget_unreadable(ordinal) {
+            // Later chunks may have been waiting for this entry.
+            self.retry_unreadable(log);
+        }
+        self.update_key(log, ordinal, KeyOrder::remove);
+    }
+
+    /// Counts the entries in [`State::Replay`], including parked ones.
+    pub(super) fn replay_entries(&self) -> u64 {
+        self.replay.entries()
+            + self.dispatcher.chunks.parked()
+            + self.reads.unreadable().len() as u64
     }
 }
 
-impl Subscription {
-    /// Whether an entry that comes back is dead (rule D116); counts the hand-over that has ended.
-    fn dies_of(&mut self, ordinal: u64, why: Return, policy: &DeadLetter) -> Option<Reason> {
-        if why == Return::Rejected {
-            return Some(Reason::Rejected);
-        }
-        let max = policy.max_redeliver_count;
-        if matches!(why, Return::Nacked { .. }) && max > 0 && self.count_of(ordinal) >= max {
-            return Some(Reason::MaxRedeliveries);
-        }
-        if policy.max_deliveries == 0 || why == Return::Rewound {
-            return None;
-        }
-        let redelivery = self.redeliveries.entry(ordinal).or_default();
-        redelivery.deliveries = redelivery.deliveries.saturating_add(1);
-        (redelivery.deliveries >= policy.max_deliveries).then_some(Reason::MaxDeliveries)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// The entry is owed again, or for the first time, as soon as somebody may have it.
-    pub(crate) fn owe(&mut self, log: &Log, ordinal: u64) {
-        let messages = self.window.messages(ordinal);
-        self.window.set(ordinal, State::Replay, messages);
-        self.replay.insert(ordinal);
-        if let Selector::KeyShared(order) = &mut self.selector {
-            order.insert_replay(ordinal, hash_of(log, self.slot, ordinal));
-        }
-    }
-
-    /// The entry is owed again once its delay is over.
-    fn owe_later(&mut self, log: &Log, ordinal: u64) {
-        let messages = self.window.messages(ordinal);
-        self.window.set(ordinal, State::Delayed, messages);
-        self.delays.arm(self.redeliveries[&ordinal].due_ns, ordinal);
-        if let Selector::KeyShared(order) = &mut self.selector {
-            order.insert_delayed(ordinal, hash_of(log, self.slot, ordinal));
-        }
-    }
-
-    /// Position order is all that a single consumer has: nothing stays behind for its delay, where a
-    /// cumulative ack would take it along unseen.
-    pub(crate) fn end_all_delays(&mut self, log: &Log) {
-        while let Some(ordinal) = self.delays.pop_due(u64::MAX) {
-            self.owe(log, ordinal);
-        }
-    }
-
-    /// It is acked while it waits to be owed again.
-    pub(crate) fn end_delay(&mut self, log: &Log, ordinal: u64) {
-        if let Some(redelivery) = self.redeliveries.get(&ordinal) {
-            self.delays.disarm(redelivery.due_ns, ordinal);
-        }
-        self.end_wait(log, ordinal);
-    }
-
-    /// It is acked while it is owed.
-    pub(crate) fn end_replay(&mut self, log: &Log, ordinal: u64) {
-        self.replay.remove(ordinal);
-        self.chunks.remove(ordinal);
-        if self.unreadable.remove(&ordinal) {
-            self.owe_unreadable(log); // chunks may have waited for it
-        }
-        self.end_wait(log, ordinal);
-    }
-
-    fn end_wait(&mut self, log: &Log, ordinal: u64) {
-        if let Selector::KeyShared(order) = &mut self.selector {
-            order.remove(ordinal, hash_of(log, self.slot, ordinal));
-        }
-    }
-
-    /// Messages of a held entry are acked, or it leaves its holder's hands. True if somebody may
-    /// go on because of it.
-    #[inline]
-    pub(crate) fn released(&mut self, log: &Log, ordinal: u64, messages: u32) -> bool {
-        match &mut self.selector {
-            Selector::KeyShared(order) => {
-                let hash = hash_of(log, self.slot, ordinal);
-                let is_drained = order.release(hash, u64::from(messages)).is_some();
-                if is_drained {
-                    self.history.drained.push(hash);
-                }
-                is_drained
-            }
-            _ => false,
-        }
-    }
-
-    /// Tells a new selector of what waits since before.
-    pub(crate) fn list_waiting(&mut self, log: &Log) {
-        let Selector::KeyShared(order) = &mut self.selector else {
-            return;
+    #[test]
+    fn an_explicit_delay_overrides_the_backoff_and_still_counts() {
+        let mut state = Redeliveries::default();
+        let backoff = Backoff {
+            initial_ms: 1,
+            ..Backoff::default()
         };
-        for ordinal in self.window.floor()..self.window.end() {
-            let hash = || hash_of(log, self.slot, ordinal);
-            match self.window.get(ordinal) {
-                State::Replay => order.insert_replay(ordinal, hash()),
-                State::Delayed => order.insert_delayed(ordinal, hash()),
-                _ => {}
-            }
-        }
+        assert!(!state.nack(7, Some(0), &backoff, 0));
+        assert!(state.nack(7, None, &backoff, 5));
+        assert_eq!((state.count(7), state.next_due_ns()), (2, Some(2_000_005)));
     }
 }

@@ -1,10 +1,10 @@
-//! Entries owed again: disjoint ranges of ordinals, lowest first (rule D114).
+//! The entries queued for redelivery, as disjoint ranges of ordinals.
 
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// Start to one past the end; no two touch.
+    /// Half-open ranges by start. Adjacent ones are merged.
     ranges: BTreeMap<u64, u64>,
     entries: u64,
 }
@@ -14,19 +14,18 @@ impl Replay {
         self.entries
     }
 
-    /// The lowest range, as (start, end).
+    /// Returns the start and end of the lowest range.
     pub(crate) fn first(&self) -> Option<(u64, u64)> {
         self.ranges
             .first_key_value()
             .map(|(&start, &end)| (start, end))
     }
 
-    /// Ascending.
+    /// Iterates in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         self.ranges.iter().flat_map(|(&start, &end)| start..end)
     }
 
-    /// The same, from `first` on.
     pub(crate) fn iter_from(&self, first: u64) -> impl Iterator<Item = u64> + '_ {
         let around = self.ranges.range(..first).next_back();
         let ranges = around.into_iter().chain(self.ranges.range(first..));
@@ -50,7 +49,7 @@ impl Replay {
         self.entries += 1;
     }
 
-    /// Removes consecutive entries, wherever they are.
+    /// Removes consecutive entries.
     pub(crate) fn remove_run(&mut self, first: u64, entries: u64) {
         let end = first + entries;
         if let Some((&start, &range_end)) = self.ranges.first_key_value()
@@ -93,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_set(ops in prop::collection::vec((0u64..30, 0u8..3), 1..200)) {
+        fn matches_a_set(ops in prop::collection::vec((0u64..30, 0u8..3), 1..200)) {
             let (mut replay, mut model) = (Replay::default(), BTreeSet::new());
             for (ordinal, op) in ops {
                 match op {

@@ -1,126 +1,42 @@
-//! Seeks: a subscription goes on somewhere else, and its attachments begin again.
+//! Seeks.
 //!
-//! A seek ends every attachment at once and gives its port a new one; acks that name the old one
-//! find nobody. The cursor moves when the seek's record is as durable as the topic: until then
-//! nothing is handed over or acked, and if the log fails the cursor stands where it was, with what
-//! was handed over owed again (rules D133 to D135).
+//! A seek immediately gives every consumer a new id, so acks for earlier deliveries are ignored.
+//! The cursor moves once the seek's record is as durable as the topic. Until then nothing is
+//! delivered or acked. If the log fails, the cursor stays and held entries are redelivered.
 
-use pelton_flow::Granter;
-use pelton_storage::{AckDelta, Durability, Position, SubKey, Ticket, TopicSlot};
+use pelton_storage::{Durability, Log, Position, Ticket, TopicSlot};
 
-use crate::ack_set::AckSet;
-use crate::broker::SubIndex;
-use crate::chunks::Chunks;
-use crate::redelivery::Return;
-use crate::subscription::Subscription;
-use crate::times::Fate;
-use crate::window::{State, Window};
-use crate::{
-    Broker, ConsumerId, Effect, InitialPosition, Reply, RequestError, RequestId, SeekTo, TopicId,
-};
+use super::Subscription;
+use super::chunks::Chunks;
+use super::redelivery::{Redeliveries, Return};
+use super::timing::{Lifetime, Timing};
+use crate::api::{AckSet, ConsumerId, InitialPosition, Reason, Reply, RequestError, SeekTo, Why};
+use crate::context::{Ctx, Serials};
 
-/// Undeliverable entries at the end of a topic that one request looks past.
+/// The most undeliverable entries at the end of a topic that one request looks past.
 const LOOK_BACK_ENTRIES_MAX: u64 = 65_536;
 
-/// Where a subscription begins.
+/// A resolved seek target.
 #[derive(Debug)]
 pub(crate) struct Start {
-    pub(crate) ordinal: u64,
-    /// What is left of that entry, if not all of it.
+    ordinal: u64,
+    /// The remaining messages, if the target is inside a batch.
     part: Option<AckSet>,
 }
 
-/// A seek whose record is on its way.
-#[derive(Debug)]
-pub(crate) struct SeekWait {
-    id: RequestId,
-    name: String,
-    index: SubIndex,
-    /// Tells the subscription from a later one of the same index.
-    key: SubKey,
-    ticket: Ticket,
-    durability: Durability,
-    start: Start,
-}
-
-impl Broker {
-    pub(crate) fn seek(
-        &mut self,
-        id: RequestId,
-        topic: TopicId,
-        name: &str,
-        to: &SeekTo,
-    ) -> Result<Option<Reply>, RequestError> {
-        let index = self
-            .find_sub(topic, name)?
-            .ok_or_else(|| no_subscription(name))?;
-        let (slot, durability) = {
-            let topic = self.topic_at(topic.0);
-            (topic.slot, topic.durability)
-        };
-        if durability == Durability::NonPersistent {
-            return Err(RequestError::NotPossible {
-                what: "subscription",
-                name: name.to_owned(),
-                why: "is of a non-persistent topic: it has no position to seek",
-            });
-        }
-        let stored = durability.is_stored() && self.sub(index).durable;
-        if stored && let Some(error) = &self.poisoned {
-            let error = error.clone();
-            return Err(RequestError::Poisoned { error });
-        }
-        let start = self.start_of(slot, to);
-        self.record_acks(); // they come before the seek, in the log too
-        self.give_back_all(index, None, Return::Rewound);
-        self.wake_freed(index);
-        self.begin_attachments_again(index);
-        self.wait_for_return(index);
-        if !stored {
-            self.go_on_at(index, start);
-            return Ok(Some(Reply::Done));
-        }
-        let ticket = self.record_seek(index, slot, &start);
-        let now_ns = self.now.mono_ns;
-        let sub = self.sub_mut(index);
-        sub.seeks += 1;
-        sub.seek_ns = now_ns;
-        sub.sought = sub.sought.min(start.ordinal);
-        sub.ack_ticket = Some(ticket);
-        let key = sub.key;
-        self.seeks.push(SeekWait {
-            id,
-            name: name.to_owned(),
-            index,
-            key,
-            ticket,
-            durability,
-            start,
-        });
-        self.log.commit_soon();
-        Ok(None)
+impl Start {
+    pub(crate) fn ordinal(&self) -> u64 {
+        self.ordinal
     }
 
-    /// Where a new subscription starts. The acked tail is reached only by a seek, a position or a time.
-    pub(crate) fn initial_ordinal(&self, topic: TopicId, initial: InitialPosition) -> u64 {
-        let topic = self.topic_at(topic.0);
-        let start = self.start_of(topic.slot, &initial.into()).ordinal;
-        match initial {
-            InitialPosition::Earliest => start.max(topic.kept.tail_end),
-            _ => start,
-        }
-    }
-
-    /// What a position, time or end means in this topic.
-    pub(crate) fn start_of(&self, slot: TopicSlot, to: &SeekTo) -> Start {
-        let (log, part) = (&self.log, None);
+    pub(crate) fn resolve(log: &Log, slot: TopicSlot, to: &SeekTo) -> Self {
         let ordinal = match *to {
             SeekTo::Start(InitialPosition::Earliest) => log.first(slot),
             SeekTo::Start(InitialPosition::Latest) => log.ready_end(slot),
             SeekTo::Start(InitialPosition::At(position)) => log.ordinal_at_or_after(slot, position),
             SeekTo::Start(InitialPosition::Since(ms)) => log.first_published_since(slot, ms),
             SeekTo::Message { position, index } => {
-                return self.start_within(slot, position, |set| {
+                return Self::within(log, slot, position, |set| {
                     index.checked_sub(1).map(|last| set.ack_through(last));
                 });
             }
@@ -128,26 +44,28 @@ impl Broker {
                 position,
                 ref still,
             } => {
-                return self.start_within(slot, position, |set| {
+                return Self::within(log, slot, position, |set| {
                     set.merge(still);
                 });
             }
         };
-        Start { ordinal, part }
+        Start {
+            ordinal,
+            part: None,
+        }
     }
 
-    /// At an entry, some of whose messages are done already.
-    fn start_within(
-        &self,
+    fn within(
+        log: &Log,
         slot: TopicSlot,
         position: Position,
         ack: impl FnOnce(&mut AckSet),
-    ) -> Start {
-        let Some(ordinal) = self.log.ordinal(slot, position) else {
-            let (ordinal, part) = (self.log.ordinal_after(slot, position), None);
+    ) -> Self {
+        let Some(ordinal) = log.ordinal(slot, position) else {
+            let (ordinal, part) = (log.ordinal_after(slot, position), None);
             return Start { ordinal, part };
         };
-        let messages = self.log.messages(slot, ordinal).unwrap_or(0);
+        let messages = log.messages(slot, ordinal).unwrap_or(0);
         let mut set = AckSet::full(messages);
         ack(&mut set);
         match set.left() {
@@ -162,188 +80,199 @@ impl Broker {
         }
     }
 
-    /// Every attachment of the subscription ends, its permits with it, and its port gets a new one
-    /// that was granted nothing (rule D14).
-    fn begin_attachments_again(&mut self, index: SubIndex) {
-        let now_ns = self.now.mono_ns;
-        self.sub_mut(index).first_serial = self.next_serial;
-        for slot in self.sub(index).consumers.clone() {
-            let serial = self.serial();
-            let (granter, account) = Granter::pair();
-            self.settle_account(index, slot);
-            let paused = self.sub(index).paused_ns.is_some();
-            let consumer = self.consumers[slot as usize].as_mut().expect("attached");
-            let ended = consumer.begin_again(serial, account, now_ns);
-            consumer.look_at_way(paused);
-            self.effects.push_back(Effect::Reset {
-                consumer: ConsumerId {
-                    slot,
-                    serial: ended,
-                },
-                becomes: ConsumerId { slot, serial },
-                granter,
-            });
-            self.offer(index, slot);
+    /// Returns the last position before `ordinal` that a crash cannot reassign to another entry.
+    pub(crate) fn durable_predecessor(
+        log: &Log,
+        slot: TopicSlot,
+        ordinal: u64,
+    ) -> Option<(u64, u64)> {
+        let ordinal = ordinal.min(log.ready_end(slot));
+        let Position { ledger, entry } = log.position_before(slot, ordinal)?;
+        Some((ledger, entry))
+    }
+}
+
+/// The seeks of a subscription that are not yet durable.
+#[derive(Debug)]
+pub(super) struct Seeks {
+    pending: u32,
+    /// The lowest pending target, or `u64::MAX`.
+    lowest_target: u64,
+    last_target: u64,
+    last_ns: u64,
+    /// Lower serials predate the last seek, or belong to an earlier subscription of the same name.
+    first_serial: u32,
+    /// How long a non-durable subscription waits for clients to reconnect after a seek.
+    grace_until_ns: Option<u64>,
+}
+
+impl Default for Seeks {
+    fn default() -> Self {
+        Self {
+            pending: 0,
+            lowest_target: u64::MAX,
+            last_target: 0,
+            last_ns: 0,
+            first_serial: 0,
+            grace_until_ns: None,
+        }
+    }
+}
+
+impl Seeks {
+    pub(super) fn lowest_target(&self) -> u64 {
+        self.lowest_target
+    }
+
+    /// Invalidates all serials issued so far.
+    pub(super) fn fence(&mut self, serials: Serials) {
+        self.first_serial = serials.peek();
+    }
+
+    pub(super) fn end_grace(&mut self) {
+        self.grace_until_ns = None;
+    }
+}
+
+impl Subscription {
+    #[inline]
+    pub(crate) fn is_seeking(&self) -> bool {
+        self.seeks.pending > 0
+    }
+
+    /// Returns whether acks from a consumer, even a closed one, still apply.
+    pub(crate) fn accepts_acks_from(&self, consumer: ConsumerId, serials: Serials) -> bool {
+        let age = |serial: u32| serial.wrapping_sub(self.seeks.first_serial);
+        !self.is_seeking() && age(consumer.serial) < age(serials.peek())
+    }
+
+    /// Returns when a non-durable subscription without consumers is to be deleted.
+    pub(crate) fn abandoned_at_ns(&self) -> Option<u64> {
+        self.seeks
+            .grace_until_ns
+            .filter(|_| self.dispatcher.consumers.is_empty())
+    }
+
+    pub(crate) fn check_seekable(&self, cx: &Ctx) -> Result<(), RequestError> {
+        if self.info.topic.durability == Durability::NonPersistent {
+            return Err(
+                self.not_possible("is on a non-persistent topic: it has no position to seek")
+            );
+        }
+        if self.is_stored() {
+            cx.check_log()?;
+        }
+        Ok(())
+    }
+
+    /// Takes back all entries and resets every consumer. Returns the number whose permits did not
+    /// add up.
+    pub(crate) fn reset_consumers(&mut self, serials: &mut Serials, cx: &mut Ctx) -> u64 {
+        self.take_back_all(None, Return::Rewound, cx);
+        self.wake_unblocked(cx);
+        self.seeks.fence(*serials);
+        let (paused, now_ns) = (self.backpressure.is_paused(), cx.now.mono_ns);
+        let mut violations = 0;
+        for port in self.dispatcher.consumers.clone() {
+            let consumer = &mut cx.consumers[port];
+            violations += u64::from(!self.stats.settle(consumer, false));
+            cx.effects
+                .push_back(consumer.reset(serials.issue(), paused, now_ns));
+            self.wake_consumer(port, cx);
+        }
+        if !self.info.durable {
+            let grace_ns = self
+                .policy
+                .non_durable_seek_grace_ms
+                .saturating_mul(1_000_000);
+            self.seeks.grace_until_ns = Some(now_ns.saturating_add(grace_ns));
+        }
+        violations
+    }
+
+    /// Writes a seek to the log and suspends dispatch until [`Self::end_seek`].
+    pub(crate) fn begin_seek(&mut self, start: &Start, cx: &mut Ctx) -> Ticket {
+        let seeks = &mut self.seeks;
+        seeks.pending += 1;
+        seeks.lowest_target = seeks.lowest_target.min(start.ordinal);
+        (seeks.last_target, seeks.last_ns) = (start.ordinal, cx.now.mono_ns);
+        let (slot, key) = (self.info.topic.slot, self.info.key);
+        self.cursor
+            .write_reset(start.ordinal, start.part.as_ref(), slot, key, &mut cx.log)
+    }
+
+    pub(crate) fn end_seek(&mut self) {
+        self.seeks.pending -= 1;
+        if !self.is_seeking() {
+            self.seeks.lowest_target = u64::MAX;
         }
     }
 
-    fn record_seek(&mut self, index: SubIndex, slot: TopicSlot, start: &Start) -> Ticket {
-        let key = self.sub(index).key;
-        let before = self.log.position_before(slot, start.ordinal);
-        let ticket = self.log.ack_record(slot, key, AckDelta::Reset(before));
-        if let Some(set) = &start.part
-            && let Some(position) = self.log.position(slot, start.ordinal)
-        {
-            let parts = [(position, set.words())];
-            return self.log.ack_record(slot, key, AckDelta::Batch(&parts));
+    /// Moves the cursor, on a topic that has had `appended` messages.
+    pub(crate) fn move_cursor(
+        &mut self,
+        Start { ordinal, part }: Start,
+        appended: u64,
+        cx: &mut Ctx,
+    ) {
+        for waiting in self.floor()..self.cursor.window().end() {
+            self.unlist(&cx.log, waiting, self.cursor.state(waiting));
         }
-        ticket
-    }
-
-    /// The cursor moves: everything before `start` is done, nothing behind it is.
-    fn go_on_at(&mut self, index: SubIndex, start: Start) {
-        let Start { ordinal, part } = start;
-        let sub = self.subs[index.0 as usize].as_mut().expect("it seeks");
-        let topic = self.topics[sub.topic as usize]
-            .as_ref()
-            .expect("it has a topic");
-        let mut backlog = self.log.backlog_messages(sub.slot, ordinal);
-        for waiting in sub.window.floor()..sub.window.end() {
-            match sub.window.get(waiting) {
-                State::Replay => sub.end_replay(&self.log, waiting),
-                State::Delayed => sub.end_delay(&self.log, waiting),
-                State::Later => sub.end_later(&self.log, waiting),
-                _ => {}
-            }
-        }
-        sub.window = Window::new(ordinal);
-        sub.read = ordinal;
-        sub.acked_up_to = 0;
-        self.dead_letters.forget(index);
-        sub.chunks = Chunks::default();
-        sub.redeliveries.clear();
-        sub.new_acks.clear();
-        sub.new_partial.clear();
-        sub.partial.clear();
-        sub.damaged.clear();
-        sub.followed.clear();
-        if let Some(set) = part {
-            let messages = self.log.messages(sub.slot, ordinal).unwrap_or(0);
+        let mut backlog = cx.log.backlog_messages(self.slot(), ordinal);
+        if let Some(set) = &part {
+            let messages = cx.log.messages(self.slot(), ordinal).unwrap_or(0);
             backlog -= u64::from(messages.saturating_sub(set.left()));
-            sub.partial.insert(ordinal, set);
         }
-        sub.recorded_floor = ordinal;
-        sub.history.floor = ordinal;
-        sub.history.read_epoch += 1;
-        let done = topic.messages.saturating_sub(backlog);
-        sub.skipped_messages = done.cast_signed() - sub.acked_messages.cast_signed();
-        let topic = sub.topic;
-        self.arm(index);
-        self.look_at_ranges(index);
-        if self.topic_at(topic).times.is_some() {
-            self.arm_later(index);
-            self.list_times(topic);
-        }
-        self.mark_trim(topic);
-        self.look_at_quota(topic);
-        self.look_for_end(index);
-        self.want(index);
+        self.cursor.reset(ordinal, part);
+        cx.dead_letters.cancel(self.info.id);
+        self.dispatcher.chunks = Chunks::default();
+        self.redeliveries = Redeliveries::default();
+        self.stats.on_seek(ordinal);
+        self.stats.set_backlog(appended, backlog);
+        self.arm_timer(cx);
+        self.check_ack_ranges(cx);
+        self.arm_delayed(cx);
+        self.schedule(cx);
     }
 
-    /// Carries out the seeks whose records are durable, in their order: the last one wins.
-    pub(crate) fn settle_seeks(&mut self) {
-        let mut at = 0;
-        while let Some(wait) = self.seeks.get(at) {
-            if wait.ticket > self.log.done_through(wait.durability) {
-                at += 1;
-                continue;
-            }
-            let wait = self.seeks.remove(at);
-            let reply = if self.end_seek(&wait) {
-                self.go_on_at(wait.index, wait.start);
-                Ok(Reply::Done)
-            } else {
-                Err(no_subscription(&wait.name))
-            };
-            self.effects.push_back(Effect::Reply { id: wait.id, reply });
-        }
+    pub(super) fn seek_reason(&self, cx: &Ctx) -> Option<Reason> {
+        self.is_seeking().then(|| {
+            let target = cx.log.position(self.slot(), self.seeks.last_target);
+            cx.now.reason(self.seeks.last_ns, Why::Seeking { target })
+        })
     }
 
-    /// The log failed: cursors stay where they are, and what was handed over comes again.
-    pub(crate) fn fail_seeks(&mut self, error: &str) {
-        for wait in std::mem::take(&mut self.seeks) {
-            if self.end_seek(&wait) {
-                let topic = self.sub(wait.index).topic;
-                self.mark_trim(topic);
-                self.want(wait.index);
-            }
-            let error = error.to_owned();
-            let reply = Err(RequestError::Poisoned { error });
-            self.effects.push_back(Effect::Reply { id: wait.id, reply });
-        }
-    }
-
-    /// The entry that the last seek on its way wants; none if that is the end.
-    pub(crate) fn seek_target(&self, sub: &Subscription) -> Option<Position> {
-        let last = self.seeks.iter().rfind(|wait| wait.key == sub.key)?;
-        self.log.position(sub.slot, last.start.ordinal)
-    }
-
-    /// False if the subscription is gone.
-    fn end_seek(&mut self, wait: &SeekWait) -> bool {
-        let sub = self.subs[wait.index.0 as usize].as_mut();
-        let Some(sub) = sub.filter(|sub| sub.key == wait.key) else {
-            return false;
-        };
-        sub.seeks -= 1;
-        if sub.seeks == 0 {
-            sub.sought = u64::MAX;
-        }
-        true
-    }
-
-    /// The last entry that exists and that dispatch would not discard, with its message count.
-    fn last_deliverable(&self, index: SubIndex) -> Option<(Position, u32)> {
-        let sub = self.sub(index);
-        let (slot, policy) = (sub.slot, &self.topic_at(sub.topic).policy);
-        let end = self.log.ready_end(slot);
-        for ordinal in (self.log.first(slot)..end).rev() {
-            let is_over = matches!(self.fate(index, ordinal), Fate::Over(_));
-            let is_discarded = is_over || sub.damaged.contains(&ordinal);
+    /// Returns the last entry that dispatch would not discard, with its message count.
+    fn last_deliverable(&self, cx: &Ctx) -> Option<(Position, u32)> {
+        let (slot, policy) = (self.slot(), &self.policy);
+        let end = cx.log.ready_end(slot);
+        for ordinal in (cx.log.first(slot)..end).rev() {
+            let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
+            let is_discarded = is_expired || self.reads.damaged().contains(&ordinal);
             if !is_discarded || end - ordinal > LOOK_BACK_ENTRIES_MAX {
-                return self
+                return cx
                     .log
                     .position(slot, ordinal)
-                    .zip(self.log.messages(slot, ordinal));
+                    .zip(cx.log.messages(slot, ordinal));
             }
-            // If the policy alone finds it too old, then all earlier entries too.
-            let mut hints = self.log.hints(slot, ordinal)?;
+            // If the policy alone expires it, all earlier entries have expired too.
+            let mut hints = cx.log.hints(slot, ordinal)?;
             hints.deadline_ms = 0;
-            if policy.expires_at_ms(&hints).min(policy.late_at_ms(&hints)) <= self.now.wall_ms {
+            if Lifetime::of(&hints, policy).end_ms() <= cx.now.wall_ms {
                 break;
             }
         }
         None
     }
 
-    pub(crate) fn last_position(&self, topic: TopicId, name: &str) -> Result<Reply, RequestError> {
-        let found = self.find_sub(topic, name)?;
-        let index = found.ok_or_else(|| no_subscription(name))?;
-        let sub = self.sub(index);
-        let ready_end = self.log.ready_end(sub.slot);
+    pub(crate) fn last_position(&self, cx: &Ctx) -> Reply {
+        let ready_end = cx.log.ready_end(self.slot());
         let last_ordinal = ready_end.checked_sub(1);
-        Ok(Reply::LastPosition {
-            last_deliverable: self.last_deliverable(index),
-            last_messages: last_ordinal.and_then(|last| self.log.messages(sub.slot, last)),
-            last: self.log.position_before(sub.slot, ready_end),
-            mark_delete: self.log.position_before(sub.slot, sub.window.floor()),
-        })
-    }
-}
-
-fn no_subscription(name: &str) -> RequestError {
-    RequestError::NotFound {
-        what: "subscription",
-        name: name.to_owned(),
+        Reply::LastPosition {
+            last_deliverable: self.last_deliverable(cx),
+            last_messages: last_ordinal.and_then(|last| cx.log.messages(self.slot(), last)),
+            last: cx.log.position_before(self.slot(), ready_end),
+            mark_delete: cx.log.position_before(self.slot(), self.floor()),
+        }
     }
 }

@@ -1,37 +1,37 @@
-//! The state of each entry of a subscription, from its mark-delete on (rule D4).
+//! The state of each entry after a subscription's mark-delete position.
 //!
-//! Entries are named by their ordinal, which the ledger list gives out; eight bytes an entry (the
-//! state and its messages, so that an ack looks nothing up), one deque, no allocation once it has
-//! grown to the subscription's spread.
+//! Each entry takes eight bytes in one deque: its state and its message count, so an ack needs no
+//! lookup. Nothing is allocated once the deque has grown to the range in flight.
 
 use std::collections::VecDeque;
 
-/// The one state of an entry; nothing else decides whether it may be sent.
+/// The state of an entry in one subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Unread,
     Acked,
-    /// Owed again, as soon as somebody may have it.
+    /// Queued for delivery ahead of unread entries.
     Replay,
-    /// Owed again at a later time, and its key with it.
-    Delayed,
-    /// Never handed over, and not to be before its publisher's time.
-    Later,
+    /// Nacked and waiting for its delay. Blocks its key.
+    RedeliveryDelay,
+    /// Waiting for the delivery time set by its producer.
+    DeliveryDelay,
     /// Being copied to the dead-letter topic.
     DeadLettering,
-    /// Could not be read; passed over, never acked by the engine (rule D6).
+    /// Failed verification and was skipped.
     Damaged,
-    /// Handed to the consumer of this slot and not acked.
+    /// Delivered to the consumer at this port, and not acked.
     Held(u32),
 }
 
-/// A word: the state above, the entry's messages below (0 while they are not known).
+/// Each word has the state in its high half and, for held entries, the message count in its low
+/// half.
 const STATE_SHIFT: u32 = 32;
 const UNREAD: u64 = 0;
 const ACKED: u64 = 1;
 const REPLAY: u64 = 2;
-const DELAYED: u64 = 3;
-const LATER: u64 = 4;
+const REDELIVERY_DELAY: u64 = 3;
+const DELIVERY_DELAY: u64 = 4;
 const DEAD_LETTERING: u64 = 5;
 const DAMAGED: u64 = 6;
 const HELD: u64 = 7;
@@ -48,8 +48,8 @@ impl State {
             State::Unread => UNREAD,
             State::Acked => ACKED,
             State::Replay => REPLAY,
-            State::Delayed => DELAYED,
-            State::Later => LATER,
+            State::RedeliveryDelay => REDELIVERY_DELAY,
+            State::DeliveryDelay => DELIVERY_DELAY,
             State::DeadLettering => DEAD_LETTERING,
             State::Damaged => DAMAGED,
             State::Held(slot) => HELD + u64::from(slot),
@@ -61,8 +61,8 @@ impl State {
             UNREAD => State::Unread,
             ACKED => State::Acked,
             REPLAY => State::Replay,
-            DELAYED => State::Delayed,
-            LATER => State::Later,
+            REDELIVERY_DELAY => State::RedeliveryDelay,
+            DELIVERY_DELAY => State::DeliveryDelay,
             DEAD_LETTERING => State::DeadLettering,
             DAMAGED => State::Damaged,
             held => State::Held((held - HELD) as u32),
@@ -75,7 +75,7 @@ pub(crate) struct Window {
     /// First entry that is not acked: one past the mark-delete.
     floor: u64,
     states: VecDeque<u64>,
-    /// Entries behind the floor that are acked, and the runs that they form.
+    /// The number of acked entries after the floor, and of the ranges they form.
     acked: u64,
     ranges: u64,
 }
@@ -94,17 +94,15 @@ impl Window {
         self.floor
     }
 
-    /// One past the last entry with a state of its own; all later ones are unread.
+    /// Returns the ordinal from which all entries are unread.
     pub(crate) fn end(&self) -> u64 {
         self.floor.wrapping_add(self.states.len() as u64)
     }
 
-    /// Entries behind the floor that are acked.
     pub(crate) fn acked_entries(&self) -> u64 {
         self.acked
     }
 
-    /// Runs of them: as many as there are holes.
     pub(crate) fn acked_ranges(&self) -> u64 {
         self.ranges
     }
@@ -116,8 +114,8 @@ impl Window {
         self.word(ordinal).map_or(State::Unread, State::unpack)
     }
 
-    /// How many entries from `ordinal` on, which is not below the floor, are in this state; at most
-    /// `most`.
+    /// Counts up to `most` consecutive entries in `state` from `ordinal`, which must not be below
+    /// the floor.
     #[inline]
     pub(crate) fn run_of(&self, ordinal: u64, state: State, most: u32) -> u32 {
         let code = state.code();
@@ -129,8 +127,7 @@ impl Window {
         same.count() as u32
     }
 
-    /// Entries from `ordinal` on, which is not below the floor, are handed to the consumer of a
-    /// slot; `messages` has the count of each.
+    /// Marks consecutive entries as held. `messages` yields the count of each.
     #[inline(always)]
     pub(crate) fn hold(
         &mut self,
@@ -160,21 +157,19 @@ impl Window {
         self.states.get(offset).copied()
     }
 
-    /// Sets the state of an entry at or behind the floor, and its messages. Acking goes by
-    /// [`Window::ack`].
+    /// Sets the state of an unacked entry. Use [`Window::ack`] to ack it.
     #[inline]
     pub(crate) fn set(&mut self, ordinal: u64, state: State, messages: u32) {
         debug_assert!(ordinal >= self.floor && state != State::Acked);
         self.put((ordinal - self.floor) as usize, state.pack(messages));
     }
 
-    /// Messages of an entry that has been handed over.
+    /// Returns the unacked messages of a held entry.
     pub(crate) fn messages(&self, ordinal: u64) -> u32 {
         self.word(ordinal).map_or(0, |word| word as u32)
     }
 
-    /// Marks an entry acked, moves the floor over what is acked without a gap, and returns what the
-    /// entry was before, with its messages.
+    /// Acks an entry and advances the floor. Returns its previous state and message count.
     #[inline]
     pub(crate) fn ack(&mut self, ordinal: u64) -> (State, u32) {
         if ordinal != self.floor {
@@ -203,7 +198,7 @@ impl Window {
         (State::unpack(word), word as u32)
     }
 
-    /// Moves the floor up to `ordinal`: everything before it no longer exists or is acked.
+    /// Advances the floor to at least `ordinal`.
     pub(crate) fn skip_to(&mut self, ordinal: u64) {
         while self.floor < ordinal {
             self.states.pop_front();
@@ -300,7 +295,7 @@ mod tests {
         }
 
         #[test]
-        fn it_agrees_with_a_map(ops in prop::collection::vec((0u64..40, 0u8..4), 1..300)) {
+        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..4), 1..300)) {
             let (mut window, mut model) = (Window::new(0), BTreeMap::new());
             for (ordinal, op) in ops {
                 if op == 0 {

@@ -97,7 +97,7 @@ fn a_long_scan_takes_many_turns_and_is_not_repeated() {
     for expected_turns in [10, 1] {
         world.begin(seek(&world, "s", InitialPosition::Since(4_990)));
         let mut turns = 0;
-        while world.broker.scans.is_runnable() {
+        while world.broker.scans().is_runnable() {
             world.send(Event::Tick);
             turns += 1;
         }
@@ -173,7 +173,7 @@ fn a_foreign_entry_is_not_delivered_as_a_dead_letter() {
         r#"{"maxDeliveryLagMillis":5,"deadlineAction":"deadLetter","deadLetter":{"topic":"d"}}"#,
     );
     world.pass_until_ms(3_000);
-    world.topic = crate::TopicId(world.broker.names["d"]);
+    world.topic = world.broker.topics().named("d").unwrap().info().id;
     let refused = world.subscribe("dlq", 0, |_| {});
     assert!(matches!(refused, Err(RequestError::ForeignEntry { .. })));
 }

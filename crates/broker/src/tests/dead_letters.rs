@@ -1,4 +1,4 @@
-//! Redelivery and dead letters: counts, copies and their order, what a crash leaves (D107 to D121).
+//! Redelivery counts and dead-lettering, including crashes.
 
 use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ use crate::{
 const SECOND_NS: u64 = 1_000_000_000;
 const DLQ: &str = "t-s-DLQ";
 
-/// One Shared consumer with permits, and the policy's counts.
+/// Creates a world with these delivery limits and one Shared consumer with permits.
 fn world(durability: Durability, max_redeliver_count: u32, max_deliveries: u32) -> World {
     let mut world = World::with(durability);
     world.wish.capped = true;
@@ -37,7 +37,7 @@ fn reject(world: &mut World, consumer: ConsumerId, position: Position) {
     world.settle();
 }
 
-/// Properties and bodies of everything in a topic's subscription "dlq".
+/// Returns the properties and bodies of all entries in a topic's "dlq" subscription.
 fn read(world: &mut World, name: &str, durability: Durability) -> Vec<(Vec<u8>, Vec<u8>)> {
     world.read.clear();
     let name = name.to_owned();
@@ -53,7 +53,7 @@ fn read(world: &mut World, name: &str, durability: Durability) -> Vec<(Vec<u8>, 
     std::mem::take(&mut world.read)
 }
 
-/// Nacks what comes, until nothing does; the counts seen.
+/// Nacks until deliveries stop, and returns the redelivery counts seen.
 fn nack_all(world: &mut World, c: ConsumerId) -> Vec<u32> {
     let mut counts = Vec::new();
     while let Some((_, position, _, count)) = world.got.pop() {
@@ -67,8 +67,7 @@ fn nack_all(world: &mut World, c: ConsumerId) -> Vec<u32> {
 // Redelivery.
 
 #[test]
-fn ack_queue_dropped_t48_acks_and_redelivery_move_the_floor_and_a_crash_brings_back_exactly_the_holes()
- {
+fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
     let mut world = world(Durability::Synced, 0, 0);
     let c = world.attach(0);
     world.publish(5, 1);
@@ -117,7 +116,7 @@ fn ack_queue_dropped_t48_acks_and_redelivery_move_the_floor_and_a_crash_brings_b
 }
 
 #[test]
-fn t49_only_requests_for_redelivery_count() {
+fn only_redelivery_requests_increment_the_count() {
     let mut world = world(Durability::Memory, 0, 0);
     let first = world.attach(0);
     world.publish(1, 1);
@@ -156,7 +155,7 @@ fn t49_only_requests_for_redelivery_count() {
 }
 
 #[test]
-fn t50_all_of_a_thousand_come_again_a_thousand_times() {
+fn repeated_redeliver_all_loses_nothing() {
     let mut world = world(Durability::Memory, 0, 0);
     world.policy(Policy {
         redelivery_backoff: Backoff::default(),
@@ -178,7 +177,7 @@ fn t50_all_of_a_thousand_come_again_a_thousand_times() {
 // Dead letters.
 
 #[test]
-fn t51_after_the_last_redelivery_there_is_one_copy_and_no_backlog() {
+fn entry_is_dead_lettered_once_after_its_last_redelivery() {
     for kind in [SubscriptionKind::Shared, SubscriptionKind::KeyShared] {
         let mut world = world(Durability::Synced, 3, 0);
         world.wish.kind = kind;
@@ -210,7 +209,7 @@ fn t51_after_the_last_redelivery_there_is_one_copy_and_no_backlog() {
 }
 
 #[test]
-fn t51_what_kills_its_consumers_is_dead_after_its_last_delivery() {
+fn consumer_crashes_count_towards_max_deliveries() {
     let mut world = world(Durability::Synced, 0, 5);
     let first = world.attach(20);
     world.close(first);
@@ -232,7 +231,7 @@ fn t51_what_kills_its_consumers_is_dead_after_its_last_delivery() {
 }
 
 #[test]
-fn t51_a_crash_at_any_step_leaves_one_or_two_copies_and_never_none() {
+fn crash_at_any_step_leaves_one_or_two_dead_letters() {
     for mail in [Mail::Holds, Mail::Unanswered, Mail::Works] {
         for holds_syncs in [false, true] {
             let mut world = world(Durability::Synced, 3, 0);
@@ -288,7 +287,7 @@ fn the_original_is_acked_only_once_the_copy_is_durable() {
 }
 
 #[test]
-fn a_failed_append_is_tried_again_after_a_tenth_of_a_second_doubling_to_ten() {
+fn failed_dead_letter_append_retries_with_backoff() {
     let mut world = world(Durability::Memory, 0, 0);
     let c = world.attach(0);
     world.publish(1, 1);
@@ -352,7 +351,7 @@ fn without_a_policy_a_rejected_entry_is_acked_and_counted() {
 }
 
 #[test]
-fn of_a_partly_acked_batch_the_copy_is_whole_and_says_what_was_left() {
+fn dead_letter_of_a_partly_acked_batch_carries_its_ack_set() {
     let mut world = world(Durability::Memory, 0, 0);
     world.policy(Policy {
         dead_letter: Some(DeadLetter {
@@ -403,7 +402,7 @@ fn a_late_entry_goes_to_the_dead_letter_topic_if_the_policy_says_so() {
 }
 
 #[test]
-fn a_copy_is_kept_for_the_first_subscription_and_made_of_what_is_only_on_disk() {
+fn uncached_entry_is_dead_lettered_and_retained_for_the_first_subscription() {
     let mut world = world(Durability::Synced, 0, 1);
     world.attach(0);
     world.publish(300, 1);
@@ -450,7 +449,7 @@ fn credit_double_grant_unacked_falls_once() {
 }
 
 #[test]
-fn a_policy_with_a_name_that_is_none_is_refused() {
+fn invalid_name_in_a_dead_letter_policy_is_rejected() {
     let mut world = World::new();
     let mut bad = policy(1, 0);
     bad.dead_letter.as_mut().unwrap().topic = Some(" blank".to_owned());
@@ -460,8 +459,7 @@ fn a_policy_with_a_name_that_is_none_is_refused() {
 }
 
 proptest! {
-    /// Any order of publishes with and without times, acks, nacks, rejects, closes and time: every
-    /// message goes exactly one way, and what is held is what the counts say.
+    /// Under random operations, every message has exactly one outcome and the counters match.
     #[test]
     fn every_message_is_acked_late_expired_or_dead_and_nothing_else(
         (shared, drops) in any::<(bool, bool)>(),
@@ -561,7 +559,7 @@ fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
 }
 
 #[test]
-fn what_died_under_a_policy_is_copied_though_that_is_taken_back() {
+fn pending_dead_letter_survives_policy_removal() {
     let (mut world, c, held) = holding(SubscriptionKind::Shared);
     world.mail = Mail::Fails;
     reject(&mut world, c, held[0]);
@@ -590,7 +588,7 @@ fn a_copy_waits_for_room_in_the_backlog_quota_of_its_topic() {
     for excess in ["producer_request_hold", "producer_exception"] {
         let (mut world, c, held) = holding(SubscriptionKind::Shared);
         reject(&mut world, c, held[0]);
-        world.topic = crate::TopicId(world.broker.names[DLQ]);
+        world.topic = world.broker.topics().named(DLQ).unwrap().info().id;
         world.policy_of(&format!(
             r#"{{"backlogQuota":{{"limitSize":1,"policy":"{excess}"}}}}"#
         ));
@@ -624,7 +622,7 @@ fn a_topic_takes_no_dead_letters_of_its_own_and_loses_none() {
 }
 
 #[test]
-fn any_subscription_gives_a_name_that_a_topic_can_have() {
+fn default_dead_letter_topic_name_is_always_valid() {
     let long = "é".repeat(256);
     for (subscription, part) in [("team/a", "team_a"), (&long, &long[..506])] {
         let mut world = world(Durability::Memory, 0, 0);

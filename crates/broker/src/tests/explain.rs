@@ -1,4 +1,4 @@
-//! explain(): each reason, since when, and that what ends it ends it (rules D144 and D145).
+//! The reasons reported by `explain`, their start times, and the events that clear them.
 
 use pelton_storage::Durability;
 
@@ -14,7 +14,7 @@ fn world(kind: SubscriptionKind) -> World {
     world
 }
 
-/// The reasons alone.
+/// Returns the reasons without their timestamps.
 pub(super) fn whys(world: &mut World) -> Vec<Why> {
     world.why().into_iter().map(|(_, why)| why).collect()
 }
@@ -59,7 +59,7 @@ fn no_consumer_since_the_last_one_left() {
 }
 
 #[test]
-fn no_permits_shows_what_is_owed() {
+fn no_permits_reports_the_debt() {
     let mut world = world(SubscriptionKind::Shared);
     let (c, other) = (world.attach(0), world.attach(1));
     world.publish(3, 100);
@@ -138,7 +138,7 @@ fn a_new_active_waits_for_what_the_old_one_holds() {
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
-/// Until what was published is durable: the first segment takes a few turns.
+/// Runs until all entries are durable. Creating the first segment takes a few turns.
 pub(super) fn settle_all(world: &mut World) {
     for _ in 0..5 {
         world.settle();
@@ -146,7 +146,7 @@ pub(super) fn settle_all(world: &mut World) {
 }
 
 #[test]
-fn what_is_not_durable_is_awaited() {
+fn pending_sync_is_reported() {
     let mut world = World::with(Durability::Synced);
     world.wish.capped = true;
     let c = world.attach(0);
@@ -172,7 +172,7 @@ fn what_is_not_durable_is_awaited() {
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
-/// A stored topic whose entries are on disk alone, and a consumer that wants them.
+/// Creates an uncached backlog and a consumer with permits.
 fn cold(holds_reads: bool) -> World {
     let mut world = World::with(Durability::Synced);
     world.attach(0);
@@ -188,7 +188,7 @@ fn cold(holds_reads: bool) -> World {
 }
 
 #[test]
-fn an_entry_that_is_being_read_is_awaited() {
+fn pending_read_is_reported() {
     let mut world = cold(true);
     world.at_ms(32);
     let why = world.why();
@@ -202,7 +202,7 @@ fn an_entry_that_is_being_read_is_awaited() {
 }
 
 #[test]
-fn a_consumer_that_takes_nothing_is_unwritable_and_its_keys_say_so() {
+fn unwritable_consumer_and_its_keys_are_reported() {
     let mut world = world(SubscriptionKind::KeyShared);
     let consumer = world.attach(0);
     world.flow(consumer, 10);
@@ -229,7 +229,7 @@ fn nothing_is_delayed_since_before_it_was_published() {
     assert!(matches!(world.why()[0], (5_000, Why::Delayed { .. })));
 }
 
-/// Entries that are due at these Unix milliseconds, and room for two of them to wait.
+/// Publishes entries due at these Unix milliseconds, with a delay index of capacity two.
 fn delayed(due_ms: &[u64]) -> (World, crate::ConsumerId) {
     let mut world = world(SubscriptionKind::Shared);
     world.wish.capped = true;
@@ -433,7 +433,7 @@ fn keys_of_an_owner_without_permits_fill_the_look_ahead() {
 }
 
 #[test]
-fn a_key_that_nobody_asked_for_has_no_owner() {
+fn key_outside_all_ranges_has_no_owner() {
     let mut world = world(SubscriptionKind::KeyShared);
     let range = |first, last| KeyShared {
         ranges: vec![KeyRange { first, last }],
@@ -452,7 +452,7 @@ fn a_key_that_nobody_asked_for_has_no_owner() {
 }
 
 #[test]
-fn asking_changes_nothing_and_one_topic_can_be_asked_for() {
+fn explain_is_read_only_and_filters_by_topic() {
     let mut world = world(SubscriptionKind::Shared);
     let c = world.attach(0);
     let latest = |asked: &mut Subscribe| asked.kind = SubscriptionKind::Exclusive;
@@ -475,7 +475,7 @@ fn asking_changes_nothing_and_one_topic_can_be_asked_for() {
 }
 
 #[test]
-fn reasons_read_as_the_specification_has_them() {
+fn reasons_have_the_expected_text() {
     let why = Why::NoPermits {
         consumer: "c".to_owned(),
         available: -80,
@@ -514,7 +514,7 @@ fn assert_survives_a_publish(world: &mut World, kind: &str) {
     assert!(kinds(world).contains(&kind), "at rest");
     world.publish(1, 1);
     assert!(kinds(world).contains(&kind), "after the publish");
-    world.broker.want(crate::broker::SubIndex(0));
+    world.broker.schedule_first_sub();
     assert!(kinds(world).contains(&kind), "with a pass queued");
 }
 

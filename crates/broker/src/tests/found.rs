@@ -1,4 +1,4 @@
-//! What the simulator found, each test named after what went wrong.
+//! Regression tests for bugs found by the simulator.
 
 use pelton_flow::Granter;
 use pelton_storage::{
@@ -12,7 +12,7 @@ use crate::{
     TopicId, TopicRecord,
 };
 
-/// A core with a log that could store: its disk never answers, its metadata as the test says.
+/// Creates a broker whose disk never responds and whose metadata writes the test completes.
 fn durable() -> Broker {
     let log = Log::recover(LogOptions::default(), &[], &mut |_, _, _| Ok(0))
         .expect("nothing is a log that is new")
@@ -29,7 +29,7 @@ fn send(broker: &mut Broker, event: Event<'_>) {
     assert_eq!(broker.handle(event, Now::default()), Handled::Taken);
 }
 
-/// Replies and metadata operations that came out.
+/// Drains the replies and metadata operations.
 fn take(broker: &mut Broker) -> (Vec<Result<Reply, RequestError>>, Vec<MetaOp>) {
     let (mut replies, mut ops) = (Vec::new(), Vec::new());
     while let Some(effect) = broker.poll_effect() {
@@ -80,7 +80,7 @@ fn subscribe(broker: &mut Broker, topic: TopicId, slot: u32) {
 }
 
 #[test]
-fn the_second_consumer_of_a_subscription_that_could_not_be_made_makes_it() {
+fn second_consumer_retries_failed_subscription_creation() {
     let mut broker = durable();
     let topic = open_topic(&mut broker);
     subscribe(&mut broker, topic, 0);
@@ -103,7 +103,7 @@ fn the_second_consumer_of_a_subscription_that_could_not_be_made_makes_it() {
 }
 
 #[test]
-fn the_id_of_a_cursor_whose_metadata_was_lost_is_not_given_out_again() {
+fn orphaned_cursor_id_is_not_reused() {
     let mut broker = durable();
     let orphan = CursorState {
         topic: TopicKey(1),
@@ -142,7 +142,7 @@ fn a_run_of_acks_whose_start_is_trimmed_acks_the_rest() {
 }
 
 #[test]
-fn a_standby_that_gives_all_back_does_not_rewind_the_active() {
+fn redeliver_all_from_a_standby_does_not_rewind_the_active() {
     let mut world = World::new();
     world.wish.kind = SubscriptionKind::Failover;
     let ids = [world.attach(0), world.attach(1)];
@@ -179,7 +179,7 @@ fn a_cap_that_resumes_at_its_limit_lets_nothing_through_at_it() {
 }
 
 #[test]
-fn a_policy_that_could_not_be_written_takes_no_later_one_with_it() {
+fn failed_policy_write_does_not_affect_later_ones() {
     let cap = |broker: &mut Broker, topic: TopicId, max: u64| {
         let policy = Box::new(Policy {
             max_unacked_messages_per_consumer: max,
@@ -187,7 +187,11 @@ fn a_policy_that_could_not_be_written_takes_no_later_one_with_it() {
         });
         request(broker, Request::SetPolicy { topic, policy });
     };
-    let in_use = |broker: &Broker| broker.topic_at(0).policy.max_unacked_messages_per_consumer;
+    let in_use = |broker: &Broker| {
+        broker.topics()[crate::TopicId(0)]
+            .policy()
+            .max_unacked_messages_per_consumer
+    };
     let mut broker = durable();
     let topic = open_topic(&mut broker);
     (1..=3).for_each(|max| cap(&mut broker, topic, max));
@@ -203,7 +207,7 @@ fn a_policy_that_could_not_be_written_takes_no_later_one_with_it() {
 }
 
 #[test]
-fn an_exclusive_consumer_gets_what_a_shared_one_gave_back_at_once_and_in_order() {
+fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     let mut world = World::new();
     world.wish.capped = true;
     let shared = world.attach(0);
@@ -233,7 +237,7 @@ fn an_exclusive_consumer_gets_what_a_shared_one_gave_back_at_once_and_in_order()
 }
 
 #[test]
-fn a_consumer_is_told_its_own_id_before_a_seek_that_came_early_begins_it_again() {
+fn subscribe_reply_precedes_the_reset_of_an_early_seek() {
     let mut broker = durable();
     let topic = open_topic(&mut broker);
     subscribe(&mut broker, topic, 0);
@@ -269,7 +273,7 @@ fn a_consumer_is_told_its_own_id_before_a_seek_that_came_early_begins_it_again()
 }
 
 #[test]
-fn a_reader_goes_on_when_what_it_put_aside_is_removed() {
+fn reader_continues_after_its_deferred_entries_are_trimmed() {
     let mut world = World::new();
     world.policy(Policy {
         key_shared_look_ahead_msg_in_replay_threshold_per_consumer: 1,
@@ -283,7 +287,7 @@ fn a_reader_goes_on_when_what_it_put_aside_is_removed() {
     world.subscribe("r", 0, reader).unwrap();
     let low = world.subscribe("r", 1, reader).unwrap();
     let durable = world.subscribe("s", 2, |_| {}).unwrap();
-    // The upper half of the keys is that of the first, which asks for nothing.
+    // The first consumer owns the upper half of the keys and has no permits.
     (0..2).for_each(|_| world.publish_keyed(60_000, 1));
     world.publish_keyed(1, 1);
     world.flow(low, 10);
@@ -305,11 +309,11 @@ fn a_second_request_to_terminate_does_not_rely_on_the_first() {
     assert!(matches!(replies[..], [Err(_)]));
     end(&mut broker, &ops[0], Ok(()));
     assert!(matches!(take(&mut broker).0[..], [Ok(Reply::Done)]));
-    assert_eq!(broker.topic_at(0).end, crate::terminate::End::Terminated);
+    assert!(broker.topics()[crate::TopicId(0)].is_terminated());
 }
 
 #[test]
-fn what_nobody_wanted_before_the_first_subscription_is_let_go() {
+fn entries_before_the_first_subscription_are_trimmed() {
     let mut world = World::new();
     world.publish(3, 1);
     let latest = |asked: &mut Subscribe| asked.initial = InitialPosition::Latest;

@@ -1,4 +1,4 @@
-//! What is looked at now and then: ack ranges, unacked messages of the engine, and the watchdog.
+//! Periodic checks: the ack range limit, the engine-wide unacked limit and the watchdog.
 
 use pelton_flow::{Grant, Messages};
 use pelton_storage::Durability;
@@ -10,13 +10,13 @@ use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, Subsc
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// The watchdog goes round, and a second passes; how many deliveries that made.
+/// Runs the watchdog, advances one second and returns the number of deliveries.
 fn patrol(world: &mut World) -> usize {
     world.broker.patrol(world.now);
     world.pass_ns(SECOND_NS)
 }
 
-/// Six entries of which every second one is acked: as many holes as there may be.
+/// Acks every second one of six entries, which reaches the ack range limit.
 fn with_holes(durability: Durability) -> (World, ConsumerId) {
     let mut world = World::with(durability);
     world.wish.capped = true;
@@ -37,7 +37,7 @@ fn with_holes(durability: Durability) -> (World, ConsumerId) {
 }
 
 #[test]
-fn at_the_cap_of_ack_ranges_replay_goes_on_and_new_entries_wait_for_an_ack() {
+fn ack_range_limit_blocks_new_entries_but_not_replay() {
     let (mut world, c) = with_holes(Durability::Memory);
     world.publish(4, 1);
     assert_eq!(world.settle(), 0);
@@ -105,8 +105,8 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
 }
 
 #[test]
-fn a_move_neither_lifts_the_hold_of_the_engine_nor_brings_it_about() {
-    // Whichever shard counts first after the move.
+fn migration_does_not_change_the_engine_unacked_block() {
+    // Either shard may count first after the migration.
     for (unacked, first) in [(100, 0), (100, 1), (60, 0), (60, 1)] {
         let mut worlds = [0, 1].map(|shard| {
             let mut world = World::in_memory(Options {
@@ -148,7 +148,7 @@ fn a_move_neither_lifts_the_hold_of_the_engine_nor_brings_it_about() {
 }
 
 #[test]
-fn at_the_cap_of_the_engine_large_holders_of_any_shard_wait_until_it_is_below_half() {
+fn engine_unacked_limit_blocks_large_subscriptions_until_below_half() {
     let mut worlds = [(0, 45), (1, 45), (2, 10)].map(|(shard, entries)| {
         let mut world = World::in_memory(Options {
             shard,
@@ -162,7 +162,7 @@ fn at_the_cap_of_the_engine_large_holders_of_any_shard_wait_until_it_is_below_ha
         world.flow(c, 1_000);
         world
     });
-    // A second passes; then who gets an entry that is published.
+    // Advances one second, then reports which subscriptions receive a new entry.
     let goes_on = |worlds: &mut [World; 3]| {
         for from in 0..3 {
             patrol(&mut worlds[from as usize]);
@@ -237,15 +237,15 @@ fn permits_that_do_not_add_up_are_counted_once() {
     for stolen in [0, 1, 0] {
         let c = world.attach(0);
         world.flow(c, 15);
-        let consumer = world.broker.consumers[0].as_mut().unwrap();
-        consumer.account.spend(Messages(stolen));
+        let consumer = world.broker.first_consumer();
+        consumer.spend(Messages(stolen), 0, 0);
         world.close(c);
         assert_eq!(world.broker.take_faults().permit_violations, stolen);
     }
 }
 
 #[test]
-fn what_a_shard_hands_over_just_before_it_sleeps_is_counted() {
+fn deliveries_just_before_sleep_are_counted() {
     let mut world = World::in_memory(Options {
         shards: 2,
         max_unacked_messages: 100,

@@ -68,14 +68,18 @@ fn stats_show_current_tokens_and_debt() {
     shards[1].publish(1, 7);
     shards[1].flow(c, AMPLE);
     carry_news(&mut shards);
-    let [engine, topic, _] = shards[1].broker.tokens().map(|[messages, _]| messages);
+    let [engine, topic, _] = shards[1]
+        .broker
+        .stats()
+        .tokens
+        .map(|[messages, _]| messages);
     assert_eq!(
         (engine.leased, engine.debt, topic.leased, topic.debt),
         (13, 0, 0, 5)
     );
     shards[1].now.mono_ns += SECOND;
     shards[1].settle();
-    assert_eq!(shards[1].broker.tokens()[1][0].debt, 3);
+    assert_eq!(shards[1].broker.stats().tokens[1][0].debt, 3);
 }
 
 /// Creates two shards under one engine-wide limit.

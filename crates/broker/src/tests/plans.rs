@@ -37,7 +37,7 @@ fn large(
 }
 
 fn position(world: &World, ordinal: u64) -> Position {
-    let slot = world.broker.topic_at(world.topic.0).slot;
+    let slot = world.broker.topics()[world.topic].info().slot;
     world.broker.log().position(slot, ordinal).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! One rate limit for all partitions of a topic, on one shard and on several (rule D143).
+//! A rate limit shared by all partitions of a topic, on one or several shards.
 
 use pelton_flow::{DispatchRate, Unit};
 use pelton_storage::Durability;
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::leases::{carry_news, run_all};
 use super::limits::{AMPLE, PER_S, SECOND};
 use super::world::World;
-use crate::{OpenProducer, Policy, ProducerId, Reply, Request, RequestError, TopicId, Why};
+use crate::{OpenProducer, Policy, ProducerId, Reply, Request, RequestError, Why};
 
 const MS: u64 = SECOND / 1_000;
 
@@ -18,7 +18,7 @@ fn whole(per_s: i64) -> DispatchRate {
     }
 }
 
-/// Topics in turn on the shards of an engine.
+/// Topics assigned round-robin to the shards of an engine.
 struct Parted {
     shards: Vec<World>,
     /// Name, shard and producer of each.
@@ -62,11 +62,20 @@ impl Parted {
         self.subscribe(at, "s");
     }
 
-    /// The shard of a topic, turned to it.
+    /// Selects a topic and returns its shard.
     fn at(&mut self, at: usize) -> &mut World {
         let (name, shard, producer) = &self.topics[at];
         let world = &mut self.shards[*shard];
-        (world.topic, world.producer) = (TopicId(world.broker.names[name.as_str()]), *producer);
+        (world.topic, world.producer) = (
+            world
+                .broker
+                .topics()
+                .named(name.as_str())
+                .unwrap()
+                .info()
+                .id,
+            *producer,
+        );
         world
     }
 
@@ -97,7 +106,7 @@ impl Parted {
         }
     }
 
-    /// To the next shard; with one, out of it and in again.
+    /// Migrates a topic to the next shard, which may be the same one.
     fn move_on(&mut self, at: usize) {
         let (name, from, _) = self.topics[at].clone();
         self.shards[from].settle();
@@ -108,7 +117,7 @@ impl Parted {
         to.broker.adopt(*carried, to.now);
     }
 
-    /// Time passes; messages handed over since the last time, by consumer.
+    /// Advances time and returns each consumer's messages since the last call.
     fn run_each(&mut self, ns: u64) -> Vec<u64> {
         for world in &mut self.shards {
             world.settle();
@@ -149,7 +158,7 @@ fn partitions_have_one_burst_one_rate_and_equal_shares() {
 }
 
 #[test]
-fn without_the_switch_and_between_other_names_nothing_is_shared() {
+fn limit_is_shared_only_when_enabled_and_within_one_topic() {
     let mut parted = Parted::new(1, 3);
     for name in ["q-partition-0", "p", "p-partition-x"] {
         parted.open(name, Durability::Memory);
@@ -177,7 +186,7 @@ fn subscriptions_of_one_name_share_a_limit_within_that_of_the_topic() {
 }
 
 #[test]
-fn bytes_are_leased_as_well_and_who_waits_for_them_says_so() {
+fn byte_limits_are_leased_and_waits_are_reported() {
     let mut parted = Parted::new(2, 2);
     parted.limit(DispatchRate {
         bytes: 800,
@@ -307,16 +316,16 @@ fn any_rate() -> impl Strategy<Value = DispatchRate> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// 500 a second, leases of 10, entries of up to 30; D43 on one shard.
+    /// 500 messages per second, leases of 10 and entries of up to 30 messages.
     #[test]
-    fn d52_holds_in_every_window_while_partitions_move(
+    fn rate_bound_holds_in_every_window_while_partitions_move(
         shards in 1u32..4,
         steps in prop::collection::vec((0usize..4, 1u32..=30, 0usize..4, 0u64..300), 1..30),
     ) {
         let mut parted = Parted::new(shards, 4);
         parted.limit(whole(500));
         let most = 500 + if shards == 1 { 30 } else { u64::from(shards) * (10 + 30) };
-        // Beyond the rate, in the worst of the windows that end now.
+        // Largest excess over the rate among the windows that end now.
         let mut beyond = 0;
         for (at, messages, moves, tokens) in steps {
             parted.at(at).publish(20, messages);
@@ -327,7 +336,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_changes_or_moves_all_is_delivered_and_nothing_is_left(
+    fn backlog_drains_after_any_changes_and_migrations(
         shards in 1u32..4,
         steps in prop::collection::vec((0..4, 0usize..3, any_rate(), any_rate(), 1u32..60), 1..40),
     ) {
@@ -348,11 +357,11 @@ proptest! {
         prop_assert_eq!(parted.run(100_000 * SECOND), owed);
         for at in 0..3 {
             let world = parted.at(at);
-            world.broker.remove_topic(world.topic.0);
+            world.broker.force_delete(world.topic);
         }
         parted.run(1_000 * SECOND);
         for world in &parted.shards {
-            prop_assert_eq!((world.broker.spans.wholes(), world.broker.next_deadline()), (0, None));
+            prop_assert_eq!((world.broker.rate_limits().partitioned_limits(), world.broker.next_deadline()), (0, None));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One topic in a core, in memory if nothing else is said, driven by hand.
+//! Test harness: a broker with one topic, in memory by default.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use crate::{
     RequestId, Subscribe, SubscriptionKind, SubscriptionStats, TopicId, Why,
 };
 
-/// What becomes of dead letters on their way to their topic, which is in the same core here.
+/// How the harness forwards dead letters to their topic in the same broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mail {
     Works,
-    /// They stay on their way.
+    /// Left in flight.
     Holds,
-    /// They arrive, and nobody says so.
+    /// Stored without confirmation.
     Unanswered,
-    /// They come back.
+    /// Rejected.
     Fails,
 }
 
-/// Requests for letters have their token on top of this as their id.
+/// Offset added to a dead letter's token to form its request id.
 const LETTER: u64 = 1 << 32;
 
 /// How a consumer attaches.
@@ -35,7 +35,7 @@ pub(super) struct Wish {
     pub(super) name: Option<String>,
     pub(super) priority_level: i32,
     pub(super) key_shared: KeyShared,
-    /// Caps or delays may hold up a backlog beside permits.
+    /// Allows backlog and permits to coexist, as with limits or delays.
     pub(super) capped: bool,
 }
 
@@ -51,7 +51,7 @@ impl Default for Wish {
     }
 }
 
-/// When a world begins.
+/// The initial time.
 pub(super) const START: Now = Now {
     mono_ns: 1,
     wall_ms: 1,
@@ -69,26 +69,26 @@ pub(super) struct World {
     pub(super) wish: Wish,
     /// Key hash of each entry published, by its number in the ledger.
     pub(super) hashes: Vec<u32>,
-    /// What deliveries of partly acked entries said, in order.
+    /// Ack sets of partially acked deliveries, in order.
     pub(super) parts: Vec<(Position, Vec<u64>)>,
     pub(super) first_ledger: Option<u64>,
-    /// Failover: who was told what, in order.
+    /// Failover notifications, in order.
     pub(super) told: Vec<(ConsumerId, bool)>,
     /// Every delivery in order: consumer, position, messages, redeliveries.
     pub(super) got: Vec<(ConsumerId, Position, u32, u32)>,
     pub(super) receipts: Vec<Receipts>,
     pub(super) replies: Vec<Result<Reply, RequestError>>,
-    /// Attachments that a seek ended, and what they became.
+    /// Old and new ids of the consumers reset by a seek.
     pub(super) resets: Vec<(ConsumerId, ConsumerId)>,
-    /// Attachments that were told the end of the topic.
+    /// Consumers notified of the end of the topic.
     pub(super) ended: Vec<ConsumerId>,
     /// The last foreign entry that a consumer was told of.
     pub(super) foreign: Option<Position>,
-    /// Producers that were told that another one has taken the topic for itself.
+    /// Producers notified that they were fenced.
     pub(super) fenced: Vec<ProducerId>,
-    /// What is on its way to other shards about limits.
+    /// Rate limit messages queued for other shards.
     pub(super) news: Vec<(u32, LimitNews)>,
-    /// Of followed entries that were acked, with the samples that each stands for.
+    /// Stage times of sampled, acked entries, with their sample weights.
     pub(super) stages: Vec<(StageTimes, u32)>,
     pub(super) mail: Mail,
     pub(super) letters: Vec<(u64, Box<Letter>)>,
@@ -101,7 +101,7 @@ impl World {
         World::with(Durability::Memory)
     }
 
-    /// In memory, as that shard of an engine.
+    /// Creates an in-memory world as shard `shard` of `shards`.
     pub(super) fn on_shard(shard: u32, shards: u32) -> Self {
         World::in_memory(Options {
             shard,
@@ -203,7 +203,7 @@ impl World {
         panic!("no answer");
     }
 
-    /// Asks and does not wait for the answer.
+    /// Sends a request without waiting for the reply.
     pub(super) fn begin(&mut self, request: Request) {
         self.send(Event::Request {
             id: RequestId(1),
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// Hands on the letters that are on their way; true if there were some.
+    /// Forwards the queued dead letters. Returns `true` if there were any.
     fn carry_mail(&mut self) -> bool {
         if self.mail == Mail::Holds {
             return false;
@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// Runs until nothing moves; returns how many deliveries that made.
+    /// Runs until idle and returns the number of deliveries.
     pub(super) fn settle(&mut self) -> usize {
         let before = self.got.len();
         loop {
@@ -321,7 +321,7 @@ impl World {
         });
     }
 
-    /// An entry of one message, unless `with` says something else.
+    /// Publishes a single message, customized by `with`.
     pub(super) fn publish_with(&mut self, with: impl FnOnce(&mut Publish<'_>)) {
         let (sequence, body) = (self.sequence, self.sequence.to_le_bytes());
         let mut entry = Publish {
@@ -349,7 +349,7 @@ impl World {
         self.subscribe("s", slot, |asked| asked.kind = kind)
     }
 
-    /// Shared, from the first entry, durable, as wished, unless `ask` says something else.
+    /// Subscribes, by default Shared, durable and from the first entry. `ask` edits the request.
     pub(super) fn subscribe(
         &mut self,
         subscription: &str,
@@ -423,7 +423,7 @@ impl World {
         stats.topics[0].subscriptions.remove(0)
     }
 
-    /// Why the first subscription, or a consumer of it, is not moving: since when, and what.
+    /// Returns the first subscription's reasons for waiting, with their start times.
     pub(super) fn why(&mut self) -> Vec<(u64, Why)> {
         let topic = Some(self.topic);
         let Ok(Reply::Explain(mut all)) = self.ask(Request::Explain { topic }) else {
@@ -437,25 +437,20 @@ impl World {
             .collect()
     }
 
-    /// The wait that time is counted under is one of the reasons.
+    /// Checks that wait time is attributed to one of the reported reasons.
     fn check_wait(&self, reasons: &[crate::Reason]) {
-        let sub = self.broker.subs[0].as_ref().expect("the first one");
-        let (counted, _) = sub
-            .waits
-            .until(1 << 62)
-            .iter()
-            .max_by_key(|it| it.1)
-            .unwrap();
+        let sub = self.broker.first_sub();
+        let (counted, _) = sub.waited(1 << 62).iter().max_by_key(|it| it.1).unwrap();
         let is_it = |reason| serde_json::to_value(reason).unwrap()["kind"] == counted;
-        // What is not durable yet, or a log that fails, starts no pass.
-        let is_older = sub.wanted || counted == "caught_up";
+        // Unsynced entries and log failures do not schedule a dispatch.
+        let is_older = sub.is_scheduled() || counted == "caught_up";
         assert!(
             is_older || reasons.iter().any(is_it),
             "{counted}: {reasons:?}"
         );
     }
 
-    /// Both clocks go on, to this Unix millisecond, and nothing is due meanwhile.
+    /// Advances both clocks to this Unix millisecond without firing timers on the way.
     pub(super) fn at_ms(&mut self, wall_ms: u64) {
         self.now = Now {
             mono_ns: wall_ms * 1_000_000,
@@ -473,8 +468,7 @@ impl World {
             .available_permits
     }
 
-    /// What holds after every step: the sums of rule D102 agree, and at rest nobody with permits
-    /// waits beside a backlog that could go (T3).
+    /// Checks that the unacked counts agree and that no consumer with permits is stalled.
     pub(super) fn check(&mut self) {
         let stats = self.broker.stats();
         for sub in stats.topics.iter().take(1).flat_map(|t| &t.subscriptions) {
@@ -494,7 +488,7 @@ impl World {
         }
     }
 
-    /// Lets time pass, and whatever it brings happen; returns how many deliveries that made.
+    /// Advances time, firing timers, and returns the number of deliveries.
     pub(super) fn pass_ns(&mut self, ns: u64) -> usize {
         let (before, until) = (self.got.len(), self.now.mono_ns + ns);
         while let Some(due_ns) = self
@@ -510,14 +504,14 @@ impl World {
         self.got.len() - before
     }
 
-    /// Both clocks go on, at least to there.
+    /// Advances both clocks to at least `mono_ns`.
     fn move_clocks(&mut self, mono_ns: u64) {
         let mono_ns = self.now.mono_ns.max(mono_ns);
         self.now.wall_ms += mono_ns / 1_000_000 - self.now.mono_ns / 1_000_000;
         self.now.mono_ns = mono_ns;
     }
 
-    /// Lets time pass until the wall clock shows so many milliseconds.
+    /// Advances time until the wall clock reaches `wall_ms`.
     pub(super) fn pass_until_ms(&mut self, wall_ms: u64) -> usize {
         let ms = wall_ms - self.now.wall_ms;
         let into_ms = self.now.mono_ns % 1_000_000;
@@ -531,7 +525,7 @@ impl World {
         self.settle()
     }
 
-    /// The same, by the names that operators use.
+    /// Sets the policy from JSON.
     pub(super) fn policy_of(&mut self, json: &str) -> usize {
         self.policy(serde_json::from_str(json).unwrap())
     }
@@ -548,7 +542,7 @@ impl World {
         .unwrap();
     }
 
-    /// Entry numbers that a consumer got, in order; forgets them all.
+    /// Takes the recorded deliveries as (consumer slot, entry number).
     pub(super) fn take_entries(&mut self) -> Vec<(u32, u64)> {
         let got = std::mem::take(&mut self.got);
         got.into_iter()

@@ -1,264 +1,279 @@
-//! Who may publish to a topic: producers share it, or one has it for itself (rule D142).
+//! Producer access modes: shared, exclusive, waiting and fencing.
 
 use std::collections::VecDeque;
 
-use crate::change::{Answer, Change};
-use crate::producers::{Producer, producer_number};
-use crate::terminate::End;
-use crate::topic::put;
-use crate::{
-    Broker, Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, Reply,
-    RequestError, RequestId, TopicId,
-};
+use pelton_storage::Log;
 
-/// The producers of one topic.
+use super::Topic;
+use super::publish::Producers;
+use super::refusals::Barrier;
+use crate::api::{
+    Effect, Numbered, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks,
+    Refusal, RequestError, RequestId, StopOn, TopicId, producer_number,
+};
+use crate::context::Ctx;
+use crate::subscription::Subscriptions;
+
+/// An attached producer.
+#[derive(Debug)]
+pub(crate) struct Producer {
+    id: ProducerId,
+    topic: TopicId,
+    /// The hash of its name, stored with each entry.
+    name_hash: u64,
+    fenced: bool,
+    stop_on: StopOn,
+    /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
+    stopped: bool,
+    barrier: Option<Barrier>,
+}
+
+impl Producer {
+    pub(crate) fn id(&self) -> ProducerId {
+        self.id
+    }
+
+    pub(crate) fn topic(&self) -> TopicId {
+        self.topic
+    }
+
+    pub(super) fn name_hash(&self) -> u64 {
+        self.name_hash
+    }
+
+    pub(super) fn stop_on(&self) -> StopOn {
+        self.stop_on
+    }
+
+    pub(super) fn stopped(&self) -> bool {
+        self.stopped
+    }
+
+    pub(super) fn rebind(&mut self, topic: TopicId) {
+        self.topic = topic;
+    }
+
+    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
+    pub(super) fn admit(&mut self, numbered: Option<Numbered>, now_ns: u64) -> Result<(), Refusal> {
+        if self.fenced {
+            return Err(Refusal::Fenced);
+        }
+        if self.stopped {
+            return Err(Refusal::Closed);
+        }
+        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
+            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
+            self.barrier = None;
+        }
+        Ok(())
+    }
+
+    pub(super) fn raise_barrier(&mut self, barrier: Barrier) {
+        self.barrier.get_or_insert(barrier);
+    }
+}
+
+/// The producers of one topic. The counts match the flags of its [`Producer`]s.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
-    /// Attached and not fenced off.
+pub(super) struct Access {
+    /// Producers that are not fenced.
     attached: u32,
-    /// Fenced off and not yet closed.
     fenced: u32,
-    /// Stopped by a refusal and not yet closed.
     stopped: u32,
-    /// The only one attached has the topic for itself.
     exclusive: bool,
-    /// Rises each time a producer is given the topic for itself.
+    /// Incremented whenever a different producer gets exclusive access.
     epoch: Option<u64>,
-    /// Those that want that, in the order they came.
+    /// Requests for exclusive access, in order of arrival.
     waiting: VecDeque<(RequestId, OpenProducer)>,
 }
 
+/// How a new producer is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admit {
+    Shared,
+    Exclusive,
+    Queued,
+}
+
 impl Access {
-    pub(crate) fn restore(&mut self, epoch: Option<u64>) {
-        self.epoch = epoch;
+    pub(super) fn with_epoch(epoch: Option<u64>) -> Self {
+        Self {
+            epoch,
+            ..Self::default()
+        }
     }
 
-    pub(crate) fn epoch(&self) -> Option<u64> {
+    pub(super) fn epoch(&self) -> Option<u64> {
         self.epoch
     }
 
-    /// Producers that publish.
-    pub(crate) fn attached(&self) -> usize {
-        self.attached as usize
+    pub(super) fn attached(&self) -> u32 {
+        self.attached
     }
 
-    /// All who keep the topic from being deleted.
-    pub(crate) fn users(&self) -> usize {
+    pub(super) fn users(&self) -> usize {
         (self.attached + self.fenced) as usize + self.waiting.len()
     }
 
-    /// Whether somebody waits to have the topic for himself.
-    pub(crate) fn is_waited_for(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(super) fn has_blocked(&self) -> bool {
+        self.fenced > 0 || self.stopped > 0
     }
 
-    /// Whether a producer is fenced or stopped.
-    pub(crate) fn has_blocked(&self) -> bool {
-        self.fenced > 0 || self.stopped > 0
+    fn admit(&self, request: &OpenProducer, topic: String) -> Result<Admit, RequestError> {
+        let is_free = self.attached == 0 && self.waiting.is_empty();
+        let is_stale = request
+            .topic_epoch
+            .is_some_and(|epoch| Some(epoch) < self.epoch);
+        match request.access {
+            ProducerAccess::Shared if self.exclusive || !self.waiting.is_empty() => {
+                Err(RequestError::ProducerBusy { topic })
+            }
+            ProducerAccess::Shared => Ok(Admit::Shared),
+            _ if is_stale => Err(RequestError::ProducerFenced { topic }),
+            ProducerAccess::Exclusive if !is_free => Err(RequestError::ProducerFenced { topic }),
+            ProducerAccess::WaitForExclusive if !is_free => Ok(Admit::Queued),
+            _ => Ok(Admit::Exclusive),
+        }
+    }
+
+    pub(super) fn refuse_waiting(&mut self, error: &RequestError, cx: &mut Ctx) {
+        for (id, _) in self.waiting.drain(..) {
+            cx.respond(id, Err(error.clone()));
+        }
     }
 }
 
-impl Broker {
-    pub(crate) fn open_producer(&mut self, id: RequestId, asked: OpenProducer) -> Answer {
-        let state = self.find_topic(asked.topic)?;
-        let topic = || state.name.to_string();
-        if state.end != End::Open {
-            return Err(RequestError::Terminated { topic: topic() });
+impl Topic {
+    pub(crate) fn admit_producer(
+        &mut self,
+        request: &OpenProducer,
+        subs: &Subscriptions,
+        cx: &Ctx,
+    ) -> Result<Admit, RequestError> {
+        self.check_open()?;
+        let topic = self.info.name.to_string();
+        match self.check_quota_exactly(subs, cx) {
+            Some(policy) => Err(RequestError::BacklogQuota { topic, policy }),
+            None => self.access.admit(request, topic),
         }
-        if state.may_take_less() && self.is_excessive(asked.topic.0) {
-            let state = self.topic_at(asked.topic.0);
-            let (topic, policy) = (state.name.to_string(), state.blocking_action());
-            return Err(RequestError::BacklogQuota { topic, policy });
+    }
+
+    pub(crate) fn queue_producer(&mut self, id: RequestId, request: OpenProducer) {
+        self.access.waiting.push_back((id, request));
+    }
+
+    pub(crate) fn has_waiting_producer(&self) -> bool {
+        !self.access.waiting.is_empty()
+    }
+
+    /// Removes the first waiting producer, if the topic is free.
+    pub(crate) fn pop_waiting_producer(&mut self) -> Option<(RequestId, OpenProducer)> {
+        match self.access.attached {
+            0 => self.access.waiting.pop_front(),
+            _ => None,
         }
-        let state = self.topic_at(asked.topic.0);
-        let topic = || state.name.to_string();
-        let access = &state.access;
-        let is_free = access.attached == 0 && access.waiting.is_empty();
-        // Others had the topic since it was attached.
-        let is_late = asked
-            .topic_epoch
-            .is_some_and(|epoch| Some(epoch) < access.epoch);
-        match asked.access {
-            ProducerAccess::Shared if access.exclusive || !access.waiting.is_empty() => {
-                Err(RequestError::ProducerBusy { topic: topic() })
+    }
+
+    /// Refuses the waiting producers with this name.
+    pub(crate) fn cancel_producer(&mut self, name: &str, cx: &mut Ctx) {
+        self.access.waiting.retain(|(id, request)| {
+            if request.name == name {
+                let why = "was closed while it waited for its topic";
+                cx.respond(*id, Err(RequestError::not_possible("producer", name, why)));
             }
-            ProducerAccess::Shared => {
-                let opened = self.attach_producer(&asked);
-                Ok(Some(Reply::Producer(opened)))
+            request.name != name
+        });
+    }
+
+    /// Returns the epoch for an exclusive producer and whether it is new. The last holder keeps its
+    /// epoch.
+    pub(crate) fn epoch_for(&self, request: &OpenProducer) -> (u64, bool) {
+        match self.access.epoch {
+            Some(epoch) if request.topic_epoch == Some(epoch) => (epoch, false),
+            current => (current.map_or(0, |epoch| epoch + 1), true),
+        }
+    }
+
+    /// Reserves the topic for the producer that attaches next, fencing the others if requested.
+    pub(crate) fn grant_exclusive(
+        &mut self,
+        access: ProducerAccess,
+        epoch: u64,
+        producers: &mut Producers,
+        cx: &mut Ctx,
+    ) {
+        if access == ProducerAccess::ExclusiveWithFencing {
+            for producer in producers
+                .iter_mut()
+                .filter(|it| it.topic == self.info.id && !it.fenced)
+            {
+                producer.fenced = true;
+                self.access.attached -= 1;
+                self.access.fenced += 1;
+                cx.effects.push_back(Effect::Fenced {
+                    producer: producer.id,
+                });
             }
-            _ if is_late => Err(RequestError::ProducerFenced { topic: topic() }),
-            ProducerAccess::Exclusive if !is_free => {
-                Err(RequestError::ProducerFenced { topic: topic() })
-            }
-            ProducerAccess::WaitForExclusive if !is_free => {
-                let access = &mut self.topic_mut(asked.topic.0).access;
-                access.waiting.push_back((id, asked));
-                Ok(None)
-            }
-            ProducerAccess::ExclusiveWithFencing
-            | ProducerAccess::Exclusive
-            | ProducerAccess::WaitForExclusive => self.give_topic(id, asked),
+            self.update_gate();
+            let topic = self.info.name.to_string();
+            self.access
+                .refuse_waiting(&RequestError::ProducerFenced { topic }, cx);
         }
+        self.access.exclusive = true;
+        self.access.epoch = Some(epoch);
     }
 
-    /// Refuses all further entries of a producer. It stays attached, so it moves with its topic.
-    pub(crate) fn stop_producer(&mut self, id: ProducerId) {
-        let producer = self.producer_mut(id);
-        let topic = producer.topic;
-        if !std::mem::replace(&mut producer.stopped, true) {
-            let state = self.topic_mut(topic);
-            state.access.stopped += 1;
-            state.look_at_gate();
-        }
-    }
-
-    pub(crate) fn close_producer(&mut self, id: ProducerId) {
-        let Some(&Producer {
-            topic,
-            fenced,
-            stopped,
-            ..
-        }) = self.producer(id)
-        else {
-            return;
-        };
-        self.producers[id.slot as usize] = None;
-        let state = self.topic_mut(topic);
-        if stopped {
-            state.access.stopped -= 1;
-            state.look_at_gate();
-        }
-        if fenced {
-            state.access.fenced -= 1;
-            state.look_at_gate();
-            return;
-        }
-        state.access.attached -= 1;
-        if state.access.attached > 0 {
-            return;
-        }
-        state.access.exclusive = false;
-        if !self.meta.is_busy(&self.topic_at(topic).name) {
-            self.hand_on(topic);
-        }
-    }
-
-    /// Refuses those of that name that wait for the topic.
-    pub(crate) fn cancel_producer(&mut self, topic: TopicId, name: &str) -> Answer {
-        self.find_topic(topic)?;
-        let waiting = &mut self.topic_mut(topic.0).access.waiting;
-        let (cancelled, kept) = std::mem::take(waiting)
-            .into_iter()
-            .partition::<VecDeque<_>, _>(|(_, asked)| asked.name == name);
-        *waiting = kept;
-        for (id, asked) in cancelled {
-            let reply = Err(RequestError::NotPossible {
-                what: "producer",
-                name: asked.name,
-                why: "was closed while it waited for its topic",
-            });
-            self.effects.push_back(Effect::Reply { id, reply });
-        }
-        Ok(Some(Reply::Done))
-    }
-
-    /// A topic that nobody has goes to who waits for it.
-    pub(crate) fn hand_on(&mut self, topic: u32) {
-        let access = &mut self.topic_mut(topic).access;
-        if access.attached == 0
-            && let Some((id, asked)) = access.waiting.pop_front()
-        {
-            let answered = self.give_topic(id, asked);
-            self.answer(id, answered);
-        }
-    }
-
-    /// Attaches a producer to a topic for itself, once its epoch is stored. Nobody else is attached, or
-    /// will be fenced off.
-    fn give_topic(&mut self, id: RequestId, asked: OpenProducer) -> Answer {
-        let topic = asked.topic;
-        let state = self.topic_at(topic.0);
-        let held = state.access.epoch;
-        // Whoever was the last to have it goes on with its epoch.
-        let epoch = match held {
-            Some(held) if asked.topic_epoch == Some(held) => held,
-            _ => held.map_or(0, |held| held + 1),
-        };
-        let is_stored = state.durability.is_stored() && held != Some(epoch);
-        let change = Change::TakeTopic(Box::new(asked), epoch);
-        self.change(id, (topic, is_stored), change, |record| {
-            record.topic_epoch = Some(epoch);
-        })
-    }
-
-    pub(crate) fn take_topic(&mut self, asked: &OpenProducer, epoch: u64) -> OpenedProducer {
-        if asked.access == ProducerAccess::ExclusiveWithFencing {
-            self.fence(asked.topic);
-        }
-        let access = &mut self.topic_mut(asked.topic.0).access;
-        access.exclusive = true;
-        access.epoch = Some(epoch);
-        self.attach_producer(asked)
-    }
-
-    fn attach_producer(&mut self, asked: &OpenProducer) -> OpenedProducer {
-        let serial = self.serial();
-        let name_hash = producer_number(&asked.name);
-        let producer = Producer {
+    pub(crate) fn attach_producer(
+        &mut self,
+        request: &OpenProducer,
+        serial: u32,
+        producers: &mut Producers,
+        log: &Log,
+    ) -> OpenedProducer {
+        let id = ProducerId {
+            slot: request.slot,
             serial,
-            topic: asked.topic.0,
+        };
+        let name_hash = producer_number(&request.name);
+        let producer = Producer {
+            id,
+            topic: self.info.id,
             name_hash,
             fenced: false,
-            stop_on: asked.stop_on,
+            stop_on: request.stop_on,
             stopped: false,
             barrier: None,
         };
-        put(&mut self.producers, asked.slot, producer);
-        let state = self.topics[asked.topic.0 as usize].as_mut().expect("found");
-        state.access.attached += 1;
-        let counts = state.policy.deduplication_enabled;
-        let last = self.log.last_sequence(state.slot, name_hash);
+        producers.insert(producer, self.info.id);
+        self.access.attached += 1;
+        let last_sequence = |key| log.last_sequence(self.info.slot, key);
         OpenedProducer {
-            id: ProducerId {
-                slot: asked.slot,
-                serial,
-            },
-            topic_epoch: state.access.epoch,
-            last_sequence: last.filter(|_| counts),
-            recent_chunks: RecentChunks::load(name_hash, |key| {
-                self.log.last_sequence(state.slot, key)
-            }),
+            id,
+            topic_epoch: self.access.epoch,
+            last_sequence: last_sequence(name_hash).filter(|_| self.policy.deduplication_enabled),
+            recent_chunks: RecentChunks::load(name_hash, last_sequence),
         }
     }
 
-    /// Nobody publishes to the topic any more, nor waits for that.
-    fn fence(&mut self, topic: TopicId) {
-        let mut fenced = 0;
-        for (slot, producer) in (0..).zip(&mut self.producers) {
-            if let Some(producer) = producer
-                && producer.topic == topic.0
-                && !std::mem::replace(&mut producer.fenced, true)
-            {
-                fenced += 1;
-                let serial = producer.serial;
-                let producer = ProducerId { slot, serial };
-                self.effects.push_back(Effect::Fenced { producer });
-            }
+    /// Refuses all further entries of a producer.
+    pub(super) fn stop_producer(&mut self, producer: &mut Producer) {
+        if !std::mem::replace(&mut producer.stopped, true) {
+            self.access.stopped += 1;
+            self.update_gate();
         }
-        let state = self.topic_mut(topic.0);
-        state.access.attached -= fenced;
-        state.access.fenced += fenced;
-        state.look_at_gate();
-        self.turn_away(topic, |topic| RequestError::ProducerFenced { topic });
     }
 
-    /// Refuses all who wait for the topic.
-    pub(crate) fn turn_away(&mut self, topic: TopicId, why: impl Fn(String) -> RequestError) {
-        let state = self.topic_mut(topic.0);
-        let name = state.name.to_string();
-        for (id, _) in std::mem::take(&mut state.access.waiting) {
-            let reply = Err(why(name.clone()));
-            self.effects.push_back(Effect::Reply { id, reply });
+    /// Returns true if this leaves the topic free.
+    pub(crate) fn detach_producer(&mut self, producer: &Producer) -> bool {
+        let access = &mut self.access;
+        access.stopped -= u32::from(producer.stopped);
+        if producer.fenced {
+            access.fenced -= 1;
+        } else {
+            access.attached -= 1;
+            access.exclusive &= access.attached > 0;
         }
+        self.update_gate();
+        !producer.fenced && self.access.attached == 0
     }
 }

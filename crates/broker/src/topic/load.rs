@@ -1,132 +1,124 @@
-//! What each topic has its shard do: counted where it is done, and read by whoever balances shards.
+//! Per-topic load, for the balancer.
 
-use crate::{Broker, ConsumerId, TopicId};
+use super::Topic;
+use crate::api::{Now, Reason, Why};
+use crate::context::Ctx;
+use crate::subscription::{Subscription, Subscriptions};
 
-/// What one topic had its shard do since the last [`Broker::take_loads`].
+/// The work done for a topic since the last [`crate::Broker::take_loads`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicLoad {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// Entries published and handed over, once for each consumer that got them.
+    /// Entries published plus entries delivered.
     pub entries: u64,
     /// Bytes of the bodies published.
     pub bytes_in: u64,
-    /// Bytes of the entries handed over.
+    /// Bytes of the entries delivered.
     pub bytes_out: u64,
-    /// Time in its handlers on the shard's thread, in nanoseconds, as [`Broker::note_handled`] was told.
+    /// Time spent in handlers on the shard's thread.
     pub handled_ns: u64,
 }
 
-/// A topic has so much of its shard's time that no move makes the shard clearly less busy (rule B8.1 of
-/// the balancing specification).
+/// A topic so busy that no migration would clearly relieve its shard.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct HotTopic {
     /// Its load in percent of one shard.
     pub load: f64,
-    /// By how much its shard is over the least busy one, in the same unit.
+    /// The shard's load minus that of the least busy shard, in percentage points.
     pub gap: f64,
-    /// Since when, and until when that is worth saying, monotonic nanoseconds.
+    /// When it became hot, in monotonic nanoseconds.
     pub since_ns: u64,
-    /// Later, it is known no more.
+    /// When this report expires.
     pub until_ns: u64,
 }
 
-/// The same for a topic of this shard.
 #[derive(Debug, Default)]
-pub(crate) struct Load {
+pub(super) struct Load {
     entries_in: u64,
-    pub(crate) bytes_in: u64,
+    bytes_in: u64,
     handled_ns: u64,
-    /// Totals of the last look.
-    seen: Done,
-    /// In [`Broker::busy`].
-    listed: bool,
+    /// The totals at the last report.
+    reported: Totals,
+    queued: bool,
     hot: Option<HotTopic>,
 }
 
-/// Totals since the topic, or the subscription, came to this shard.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Done {
-    pub(crate) entries: u64,
-    pub(crate) bytes_in: u64,
-    pub(crate) bytes_out: u64,
+struct Totals {
+    entries: u64,
+    bytes_in: u64,
+    bytes_out: u64,
 }
 
 impl Load {
+    pub(super) fn bytes_in(&self) -> u64 {
+        self.bytes_in
+    }
+
     #[inline]
-    pub(crate) fn published(&mut self, body_bytes: usize) {
+    pub(super) fn count_published(&mut self, body_bytes: usize) {
         self.entries_in = self.entries_in.wrapping_add(1);
         self.bytes_in = self.bytes_in.wrapping_add(body_bytes as u64);
     }
 
-    /// Its topic came from another shard.
-    pub(crate) fn unlist(&mut self) {
-        (self.listed, self.hot) = (false, None);
+    pub(super) fn leave_shard(&mut self) {
+        (self.queued, self.hot) = (false, None);
     }
 
-    pub(crate) fn hot(&self, now_ns: u64) -> Option<HotTopic> {
+    fn hot(&self, now_ns: u64) -> Option<HotTopic> {
         self.hot.filter(|hot| now_ns < hot.until_ns)
     }
 }
 
-impl Broker {
-    /// What topics did since the last call; those that did nothing are left out. Costs as much as there
-    /// are others.
-    pub fn take_loads(&mut self) -> Vec<TopicLoad> {
-        let busy = std::mem::take(&mut self.busy);
-        let loads = busy.into_iter().filter_map(|index| {
-            let topic = self.topics[index as usize].as_mut()?;
-            let load = &mut topic.load;
-            let mut done = Done {
-                entries: load.entries_in,
-                bytes_in: load.bytes_in,
-                bytes_out: 0,
-            };
-            for sub in &topic.subs {
-                let sub = self.subs[sub.0 as usize].as_ref();
-                let handed_over = sub.expect("a topic's own").handed_over;
-                done.entries += handed_over.entries;
-                done.bytes_out += handed_over.bytes_out;
-            }
-            load.listed = false;
-            let seen = std::mem::replace(&mut load.seen, done);
-            Some(TopicLoad {
-                name: topic.name.to_string(),
-                // A subscription that is gone took its totals with it.
-                entries: done.entries.saturating_sub(seen.entries),
-                bytes_in: done.bytes_in - seen.bytes_in,
-                bytes_out: done.bytes_out.saturating_sub(seen.bytes_out),
-                handled_ns: std::mem::take(&mut load.handled_ns),
-            })
-        });
-        loads.collect()
+impl Topic {
+    /// Includes the topic in the next load report.
+    #[inline(always)]
+    pub(crate) fn mark_active(&mut self, cx: &mut Ctx) {
+        cx.scheduler
+            .active
+            .push(self.info.id, &mut self.load.queued);
     }
 
-    /// A handler on the shard's thread took so long for what it was handed.
-    pub fn note_handled(&mut self, consumer: ConsumerId, took_ns: u64) {
-        if let Some(topic) = self.attachment(consumer).map(|it| self.sub(it.sub).topic) {
-            self.topic_mut(topic).load.handled_ns += took_ns;
+    /// Returns the load since the last call.
+    pub(crate) fn take_load(&mut self, subs: &Subscriptions) -> TopicLoad {
+        let mut totals = Totals {
+            entries: self.load.entries_in,
+            bytes_in: self.load.bytes_in,
+            bytes_out: 0,
+        };
+        for (entries, _, bytes) in self.subs_in(subs).map(Subscription::delivered) {
+            totals.entries += entries.0;
+            totals.bytes_out += bytes.0;
+        }
+        self.load.queued = false;
+        let reported = std::mem::replace(&mut self.load.reported, totals);
+        TopicLoad {
+            name: self.info.name.to_string(),
+            // The totals fall when a subscription is deleted.
+            entries: totals.entries.saturating_sub(reported.entries),
+            bytes_in: totals.bytes_in - reported.bytes_in,
+            bytes_out: totals.bytes_out.saturating_sub(reported.bytes_out),
+            handled_ns: std::mem::take(&mut self.load.handled_ns),
         }
     }
 
-    /// Takes note that a topic is hot: its subscriptions are explained by it for a while.
-    pub fn set_hot(&mut self, topic: &str, hot: HotTopic) {
-        if let Some(&index) = self.names.get(topic) {
-            let load = &mut self.topic_mut(index).load;
-            let before = load.hot(hot.since_ns);
-            let since_ns = before.map_or(hot.since_ns, |before| before.since_ns);
-            load.hot = Some(HotTopic { since_ns, ..hot });
-        }
+    pub(crate) fn add_handler_time(&mut self, took_ns: u64) {
+        self.load.handled_ns += took_ns;
     }
 
-    /// The topic does something in this turn.
-    #[inline]
-    pub(crate) fn note_busy(&mut self, topic: TopicId) {
-        if let Some(state) = self.topics[topic.0 as usize].as_mut()
-            && !state.load.listed
-        {
-            state.load.listed = true;
-            self.busy.push(topic.0);
-        }
+    pub(crate) fn set_hot(&mut self, hot: HotTopic) {
+        let since_ns = self.load.hot(hot.since_ns).unwrap_or(hot).since_ns;
+        self.load.hot = Some(HotTopic { since_ns, ..hot });
+    }
+
+    pub(crate) fn hot_reason(&self, now: Now) -> Option<Reason> {
+        let HotTopic {
+            load,
+            gap,
+            since_ns,
+            ..
+        } = self.load.hot(now.mono_ns)?;
+        Some(now.reason(since_ns, Why::HotTopic { load, gap }))
     }
 }

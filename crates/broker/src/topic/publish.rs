@@ -1,306 +1,428 @@
-//! Producers: what they publish, and what may stand in its way.
+//! The publish path: admission checks, deduplication, the append and its receipt.
 
-use pelton_storage::{Durability, NewEntry, Refused};
+use pelton_storage::{Durability, NewEntry, Refused, Ticket};
 
-use crate::chunk_progress::{ChunkAction, RecentChunks};
-use crate::quota::Excess;
-use crate::receipts::Append;
-use crate::refusals::Barrier;
-use crate::terminate::End;
-use crate::topic::Topic;
-use crate::{
-    Broker, Chunk, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome, ProducerId, Publish,
-    Receipts, Refusal, StopOn,
+use super::Topic;
+use super::access::Producer;
+use super::receipts::{Append, ReceiptQueue};
+use super::refusals::Barrier;
+use super::table::Topics;
+use crate::api::{
+    BacklogPolicy, Chunk, ChunkAction, Effect, EntryFormat, Handled, Letter,
+    MESSAGES_PER_ENTRY_MAX, Now, Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks,
+    Refusal, RequestError, StopOn, TopicId,
 };
+use crate::context::Ctx;
+use crate::ids::IdMap;
+use crate::subscription::Subscriptions;
 
-#[derive(Debug)]
-pub(crate) struct Producer {
-    pub(crate) serial: u32,
-    pub(crate) topic: u32,
-    /// Hash of its name, stored with each entry.
-    pub(crate) name_hash: u64,
-    /// Another one has taken the topic for itself.
-    pub(crate) fenced: bool,
-    pub(crate) stop_on: StopOn,
-    pub(crate) stopped: bool,
-    pub(crate) barrier: Option<Barrier>,
+/// The producers of a shard and their pending receipts. Every accepted publish gets exactly one
+/// receipt.
+#[derive(Debug, Default)]
+pub(crate) struct Producers {
+    by_port: IdMap<u32, Producer>,
+    receipts: ReceiptQueue,
+    closed: bool,
 }
 
-impl Producer {
-    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
-    fn admit(&mut self, numbered: Option<Numbered>, now_ns: u64) -> Result<(), Refusal> {
-        if self.fenced {
-            return Err(Refusal::Fenced);
-        }
-        if self.stopped {
-            return Err(Refusal::Closed);
-        }
-        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
-            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
-            self.barrier = None;
-        }
-        Ok(())
+/// Why a publish is not appended.
+enum Rejection {
+    Held,
+    Duplicate,
+    Refused(Refusal),
+}
+
+impl Producers {
+    /// Refuses all further publishes.
+    pub(crate) fn close(&mut self) {
+        self.closed = true;
     }
-}
 
-impl Topic {
-    /// Whether a publish has to be looked at closely: after each change of what that looks at.
-    pub(crate) fn look_at_gate(&mut self) {
-        self.gated = self.end != End::Open
-            || self.access.has_blocked()
-            || self.copying.is_some_and(|copying| copying.held)
-            || self.policy.deduplication_enabled
-            || self.policy.backlog_quota.is_limited();
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed
     }
-}
 
-impl Broker {
-    /// Appends one entry. The hot path: nothing here allocates.
-    #[inline(always)]
-    pub(crate) fn publish(&mut self, id: ProducerId, entry: &Publish<'_>) -> Handled {
-        let Some(producer) = self.producer(id).filter(|_| !self.closing()) else {
-            return self.refuse(id, entry, Refusal::Closed);
-        };
-        if entry.messages == 0 || entry.messages > MESSAGES_PER_ENTRY_MAX {
-            return self.refuse_invalid(id, entry);
-        }
-        let (index, name_hash) = (producer.topic, producer.name_hash);
-        let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
-        if self.topic_at(index).gated || is_timed || entry.chunk.is_some() {
-            return self.publish_gated(id, index, entry, name_hash);
-        }
-        self.append(id, index, entry, &self.new_entry(entry, name_hash))
+    pub(crate) fn receipts(&self) -> &ReceiptQueue {
+        &self.receipts
+    }
+
+    #[inline]
+    pub(crate) fn receipts_mut(&mut self) -> &mut ReceiptQueue {
+        &mut self.receipts
+    }
+
+    /// Adds a producer and binds it to `topic`.
+    pub(crate) fn insert(&mut self, mut producer: Producer, topic: TopicId) {
+        producer.rebind(topic);
+        self.by_port.insert(producer.id().slot, producer);
+    }
+
+    pub(crate) fn remove(&mut self, id: ProducerId) -> Option<Producer> {
+        self.get(id)?;
+        self.by_port.remove(id.slot)
     }
 
     #[inline(always)]
-    fn new_entry<'a>(&self, entry: &Publish<'a>, producer: u64) -> NewEntry<'a> {
-        NewEntry {
-            body: entry.body,
-            messages: entry.messages,
-            key_hash: entry.key_hash,
-            producer,
-            sequence: entry.sequence,
-            publish_ms: self.now.wall_ms,
-            arrived_ns: entry.arrived_ns,
-            ..NewEntry::default()
-        }
+    fn get(&self, id: ProducerId) -> Option<&Producer> {
+        self.by_port
+            .get(id.slot)
+            .filter(|it| it.id().serial == id.serial)
     }
 
-    /// As [`Broker::publish`], of a topic that does not take just anything, of a chunk, or with times.
-    #[cold]
-    fn publish_gated(
+    pub(crate) fn of(&self, topic: TopicId) -> impl Iterator<Item = ProducerId> {
+        let attached = self.by_port.values().filter(move |it| it.topic() == topic);
+        attached.map(Producer::id)
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Producer> {
+        self.by_port.values_mut()
+    }
+
+    /// Appends one entry. This is the hot path, and does not allocate.
+    #[inline(always)]
+    pub(crate) fn publish(
         &mut self,
         id: ProducerId,
-        index: u32,
         entry: &Publish<'_>,
-        name_hash: u64,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
     ) -> Handled {
-        let topic = self.topic_at(index);
-        if topic.copying.is_some_and(|copying| copying.held) {
-            return Handled::Held;
+        let Some(producer) = self.get(id).filter(|_| !self.closed) else {
+            return self.refuse(id, entry, Refusal::Closed, topics, cx);
+        };
+        let topic = &mut topics[producer.topic()];
+        let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
+        if !has_valid_count(entry) || topic.gate.slow_path || is_timed || entry.chunk.is_some() {
+            return self.publish_checked(id, entry, topics, subs, cx);
         }
-        if topic.end != End::Open {
-            return self.refuse(id, entry, Refusal::Terminated);
+        let new = new_entry(entry, producer.name_hash(), cx.now);
+        match self.append(id, entry.sequence, &new, topic, subs, cx) {
+            Ok(()) => Handled::Taken,
+            Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
         }
-        let (slot, stored, messages_before) =
-            (topic.slot, topic.durability.is_stored(), topic.messages);
-        let numbered = entry
-            .numbered
-            .filter(|_| topic.policy.deduplication_enabled);
-        let now_ns = self.now.mono_ns;
-        if let Err(why) = self.producer_mut(id).admit(numbered, now_ns) {
-            return self.refuse(id, entry, why);
-        }
-        let chunk = entry.numbered.and(entry.chunk).map(|chunk| {
-            let last_sequence = |producer| self.log.last_sequence(slot, producer);
-            RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body)
-        });
-        if (numbered.is_some() || chunk.is_some()) && stored && self.is_poisoned() {
-            return self.refuse(id, entry, Refusal::Poisoned);
-        }
-        if chunk == Some(ChunkAction::Duplicate)
-            || numbered.is_some_and(|it| self.is_duplicate(index, name_hash, it))
-        {
-            return self.duplicate(id, index, entry);
-        }
-        match self.may_take(index) {
-            Ok(()) => {}
-            Err(_)
-                if self
-                    .producer(id)
-                    .is_some_and(|it| it.stop_on != StopOn::Never) =>
-            {
-                return self.refuse(id, entry, Refusal::BacklogQuota);
+    }
+
+    /// Publishes an entry that is invalid, timed or a chunk, or whose topic has conditions to
+    /// check.
+    #[cold]
+    #[inline(never)]
+    fn publish_checked(
+        &mut self,
+        id: ProducerId,
+        entry: &Publish<'_>,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Handled {
+        let producer = &mut self.by_port[id.slot];
+        let (topic, name_hash) = (&mut topics[producer.topic()], producer.name_hash());
+        let chunk = match topic.check_publish(producer, entry, subs, cx) {
+            Ok(chunk) => chunk,
+            Err(Rejection::Held) => return Handled::Held,
+            Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
+            Err(Rejection::Duplicate) => {
+                let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
+                receipts.push_duplicate(topic.info.durability, id, entry.sequence, effects);
+                return Handled::Taken;
             }
-            Err(Excess::Holds) => return Handled::Held,
-            Err(Excess::Refused(why)) => return self.refuse(id, entry, why),
-        }
+        };
         let properties = entry.chunk.map(Chunk::properties).unwrap_or_default();
         let mut new = NewEntry {
             properties: &properties,
             deliver_at_ms: entry.deliver_at_ms,
             deadline_ms: entry.deadline_ms,
-            ..self.new_entry(entry, name_hash)
+            ..new_entry(entry, name_hash, cx.now)
         };
-        // The chunks of a message have one sequence, which is stored with the last of them.
+        // The chunks of a message share one sequence, which is stored with the last.
         let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
-        let numbered = numbered.filter(|_| is_last);
+        let numbered = topic.dedup_sequences(entry).filter(|_| is_last);
         if let Some(numbered) = numbered {
-            new.sequence = numbered.highest();
-            new.is_numbered = true;
+            (new.sequence, new.is_numbered) = (numbered.highest(), true);
         } else if let Some(ChunkAction::Track { producer, sequence }) = chunk {
             (new.producer, new.sequence, new.is_numbered) = (producer, sequence, true);
         }
-        let handled = self.append(id, index, entry, &new);
-        self.note_backlog(index, new.payload_bytes());
-        let topic = self.topic_mut(index);
-        if let Some(numbered) = numbered.filter(|_| topic.messages > messages_before) {
-            topic.refused.remove(name_hash, numbered);
+        let appended = self.append(id, entry.sequence, &new, topic, subs, cx);
+        topic.add_backlog(new.payload_bytes(), cx);
+        if let Err(error) = appended {
+            return self.on_append_failed(id, entry, error, topics, subs, cx);
         }
-        handled
-    }
-
-    /// The producer must be attached.
-    pub(crate) fn producer_mut(&mut self, id: ProducerId) -> &mut Producer {
-        self.producers[id.slot as usize].as_mut().expect("attached")
-    }
-
-    fn is_duplicate(&self, index: u32, name_hash: u64, numbered: Numbered) -> bool {
-        let topic = self.topic_at(index);
-        let highest = self.log.last_sequence(topic.slot, name_hash);
-        highest.is_some_and(|highest| numbered.first <= highest)
-            && !topic.refused.contains(name_hash, numbered)
-    }
-
-    fn duplicate(&mut self, id: ProducerId, index: u32, entry: &Publish<'_>) -> Handled {
-        let durability = self.topic_at(index).durability;
-        let (receipts, effects) = (&mut self.receipts, &mut self.effects);
-        receipts.owe_duplicate(durability, id, entry.sequence, effects);
+        if let Some(numbered) = numbered {
+            topic.gate.refused.remove(name_hash, numbered);
+        }
         Handled::Taken
     }
 
     #[inline(always)]
     fn append(
         &mut self,
-        id: ProducerId,
-        index: u32,
-        entry: &Publish<'_>,
+        producer: ProducerId,
+        sequence: u64,
         new: &NewEntry<'_>,
-    ) -> Handled {
-        let topic = self.topics[index as usize]
-            .as_mut()
-            .expect("a producer keeps its topic");
-        if new.deliver_at_ms != 0 && topic.policy.delays_too_long(new.deliver_at_ms, self.now) {
-            return self.refuse(id, entry, Refusal::DelayTooLong);
-        }
-        let appended = match self.log.append(topic.slot, new, self.now.mono_ns) {
-            Ok(appended) => appended,
-            Err(Refused::NoMemory) if topic.durability == Durability::NonPersistent => {
-                self.drop_entry(index, entry.messages);
-                let (receipts, effects) = (&mut self.receipts, &mut self.effects);
-                receipts.owe_apart(id, entry.sequence, Outcome::Unstored, effects);
-                return Handled::Taken;
-            }
-            Err(Refused::NoMemory) => {
-                self.give_way();
-                return Handled::Held;
-            }
-            Err(Refused::TooLarge) => return self.refuse(id, entry, Refusal::Invalid),
-            Err(Refused::DiskFull) => return self.refuse(id, entry, Refusal::DiskFull),
-            // A durable topic is not opened without a directory.
-            Err(Refused::NoDisk) => return self.refuse(id, entry, Refusal::Invalid),
-            Err(Refused::Poisoned) => return self.refuse(id, entry, Refusal::Poisoned),
-        };
-        topic.messages += u64::from(entry.messages);
-        topic.load.published(entry.body.len());
-        if !topic.woken && !topic.durability.is_stored() {
-            topic.woken = true;
-            self.woken.push(index);
-        }
-        if new.deliver_at_ms | new.deadline_ms != 0 || topic.times.is_some() {
-            let with = (&self.log, &mut self.wall_alarms);
-            topic.note_times(index, appended.ordinal, &new.hints(), with);
-        }
+        topic: &mut Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Result<(), Refused> {
+        let appended = cx.log.append(topic.info.slot, new, cx.now.mono_ns)?;
+        topic.on_appended(appended.ordinal, new, subs, cx);
         let append = Append {
-            producer: id,
-            sequence: entry.sequence,
+            producer,
+            sequence,
             position: appended.position,
             ticket: appended.ticket,
         };
         self.receipts
-            .owe(topic.durability, append, &mut self.effects);
-        if self.now.mono_ns >= self.next_sample_ns {
-            self.follow(index, appended.ordinal, entry.arrived_ns);
+            .push(topic.info.durability, append, &mut cx.effects);
+        if cx.sampler.is_due(cx.now.mono_ns) {
+            topic.sample(appended.ordinal, new.arrived_ns, subs, cx);
         }
-        Handled::Taken
+        Ok(())
     }
 
     #[cold]
-    fn refuse_invalid(&mut self, id: ProducerId, entry: &Publish<'_>) -> Handled {
-        let why = if self.producer_mut(id).stopped {
-            Refusal::Closed
-        } else if entry.messages == 0 && entry.body.is_empty() {
-            Refusal::Malformed
-        } else {
-            Refusal::Invalid
+    #[inline(never)]
+    fn on_append_failed(
+        &mut self,
+        id: ProducerId,
+        entry: &Publish<'_>,
+        error: Refused,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Handled {
+        let topic = &topics[self.by_port[id.slot].topic()];
+        let why = match error {
+            Refused::NoMemory if topic.info.durability == Durability::NonPersistent => {
+                for &sub in &topic.subs {
+                    subs[sub].count_dropped(entry.messages);
+                }
+                self.receipts
+                    .push_unstored(id, entry.sequence, Outcome::Unstored, &mut cx.effects);
+                return Handled::Taken;
+            }
+            Refused::NoMemory => {
+                topics.reclaim_memory(subs, cx);
+                return Handled::Held;
+            }
+            // `NoDisk` cannot occur: a durable topic is never opened without a directory.
+            Refused::TooLarge | Refused::NoDisk => Refusal::Invalid,
+            Refused::DiskFull => Refusal::DiskFull,
+            Refused::Poisoned => Refusal::Poisoned,
         };
-        self.refuse(id, entry, why)
+        self.refuse(id, entry, why, topics, cx)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn refuse(
+        &mut self,
+        id: ProducerId,
+        entry: &Publish<'_>,
+        why: Refusal,
+        topics: &mut Topics,
+        cx: &mut Ctx,
+    ) -> Handled {
+        if why != Refusal::Closed {
+            let producer = &mut self.by_port[id.slot];
+            topics[producer.topic()].prepare_for_resend(producer, entry, why, cx);
+        }
+        cx.effects.push_back(Effect::Receipts(Receipts {
+            producer: id,
+            first_sequence: entry.sequence,
+            count: 1,
+            outcome: Outcome::Refused(why),
+        }));
+        Handled::Taken
+    }
+}
+
+impl Topic {
+    /// Runs the admission checks. Returns how to store the entry if it is a chunk.
+    fn check_publish(
+        &mut self,
+        producer: &mut Producer,
+        entry: &Publish<'_>,
+        subs: &Subscriptions,
+        cx: &Ctx,
+    ) -> Result<Option<ChunkAction>, Rejection> {
+        let refuse = |why| Err(Rejection::Refused(why));
+        if !has_valid_count(entry) {
+            return refuse(match entry.messages {
+                _ if producer.stopped() => Refusal::Closed,
+                0 if entry.body.is_empty() => Refusal::Malformed,
+                _ => Refusal::Invalid,
+            });
+        }
+        if self.is_frozen() {
+            return Err(Rejection::Held);
+        }
+        if self.gate.terminated {
+            return refuse(Refusal::Terminated);
+        }
+        let (numbered, name_hash) = (self.dedup_sequences(entry), producer.name_hash());
+        producer
+            .admit(numbered, cx.now.mono_ns)
+            .map_err(Rejection::Refused)?;
+        let chunk = entry.numbered.and(entry.chunk).map(|chunk| {
+            let last_sequence = |producer| cx.log.last_sequence(self.info.slot, producer);
+            RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body)
+        });
+        if (numbered.is_some() || chunk.is_some()) && self.is_stored() && cx.is_poisoned() {
+            return refuse(Refusal::Poisoned);
+        }
+        if chunk == Some(ChunkAction::Duplicate)
+            || numbered.is_some_and(|it| self.is_duplicate(name_hash, it, cx))
+        {
+            return Err(Rejection::Duplicate);
+        }
+        match (self.check_quota(subs, cx), producer.stop_on()) {
+            (None, _) => {}
+            (Some(BacklogPolicy::ProducerRequestHold), StopOn::Never) => {
+                return Err(Rejection::Held);
+            }
+            (Some(_), _) => return refuse(Refusal::BacklogQuota),
+        }
+        let max_delay_ms = self.policy.delayed_delivery_max_delay_in_millis;
+        if max_delay_ms != 0 && entry.deliver_at_ms.saturating_sub(cx.now.wall_ms) > max_delay_ms {
+            return refuse(Refusal::DelayTooLong);
+        }
+        Ok(chunk)
+    }
+
+    fn dedup_sequences(&self, entry: &Publish<'_>) -> Option<Numbered> {
+        entry.numbered.filter(|_| self.policy.deduplication_enabled)
+    }
+
+    fn is_duplicate(&self, name_hash: u64, numbered: Numbered, cx: &Ctx) -> bool {
+        let highest = cx.log.last_sequence(self.info.slot, name_hash);
+        highest.is_some_and(|highest| numbered.first <= highest)
+            && !self.gate.refused.contains(name_hash, numbered)
     }
 
     /// Keeps later entries from overtaking a refused one, and its resend from being dropped.
-    fn prepare_for_resend(&mut self, id: ProducerId, entry: &Publish<'_>, why: Refusal) {
-        let &mut Producer {
-            topic,
-            name_hash,
-            stop_on,
-            ..
-        } = self.producer_mut(id);
-        let deduplicates = self.topic_at(topic).policy.deduplication_enabled;
+    fn prepare_for_resend(
+        &mut self,
+        producer: &mut Producer,
+        entry: &Publish<'_>,
+        why: Refusal,
+        cx: &Ctx,
+    ) {
+        let name_hash = producer.name_hash();
+        let deduplicates = self.policy.deduplication_enabled;
         let is_transient = matches!(why, Refusal::DiskFull | Refusal::BacklogQuota);
-        let stops = match stop_on {
+        let stops = match producer.stop_on() {
             StopOn::Never => false,
             StopOn::Quota => why == Refusal::BacklogQuota,
             StopOn::Refusal => is_transient || deduplicates || entry.chunk.is_some(),
         };
         if stops {
-            self.stop_producer(id);
+            self.stop_producer(producer);
         }
         if let Some(numbered) = entry.numbered.filter(|_| deduplicates)
-            && !self.is_duplicate(topic, name_hash, numbered)
+            && !self.is_duplicate(name_hash, numbered, cx)
         {
-            self.topic_mut(topic).refused.insert(name_hash, numbered);
+            self.gate.refused.insert(name_hash, numbered);
             if is_transient {
-                let barrier = Barrier::new(why, entry.sequence, numbered, self.now.mono_ns);
-                self.producer_mut(id).barrier.get_or_insert(barrier);
+                let barrier = Barrier::new(why, entry.sequence, numbered, cx.now.mono_ns);
+                producer.raise_barrier(barrier);
             }
         }
     }
 
-    #[cold]
-    fn refuse(&mut self, producer: ProducerId, entry: &Publish<'_>, why: Refusal) -> Handled {
-        if why != Refusal::Closed {
-            self.prepare_for_resend(producer, entry, why);
+    #[inline(always)]
+    fn on_appended(
+        &mut self,
+        ordinal: u64,
+        new: &NewEntry<'_>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.entries.messages += u64::from(new.messages);
+        self.load.count_published(new.body.len());
+        // A durable topic is woken by the commit instead.
+        if !self.entries.wake_queued && !self.is_stored() {
+            cx.scheduler
+                .published
+                .push(self.info.id, &mut self.entries.wake_queued);
         }
-        let outcome = Outcome::Refused(why);
-        let receipts = Receipts {
-            producer,
-            first_sequence: entry.sequence,
-            count: 1,
-            outcome,
+        if new.deliver_at_ms | new.deadline_ms != 0 || self.expiry.is_some() {
+            self.track_expiry(ordinal, &new.hints(), subs, cx);
+        }
+    }
+
+    /// Starts a latency sample on every subscription.
+    #[cold]
+    fn sample(&self, ordinal: u64, arrived_ns: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+        cx.sampler.restart(cx.now.mono_ns);
+        // A sample ends with an ack, and non-persistent topics have none.
+        if self.info.durability != Durability::NonPersistent {
+            for &id in &self.subs {
+                subs[id].start_sample(ordinal, arrived_ns, cx);
+            }
+        }
+    }
+
+    /// Appends a dead letter from another topic. Returns the commit that will contain it.
+    pub(crate) fn append_letter(
+        &mut self,
+        letter: &Letter,
+        format: EntryFormat,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Result<Ticket, RequestError> {
+        let refuse = |why| Err(RequestError::not_possible("topic", &letter.topic, why));
+        self.check_open()?;
+        if self.check_quota(subs, cx).is_some() {
+            return refuse("is at its backlog quota: the append will be retried");
+        }
+        let entry = NewEntry {
+            body: &letter.body,
+            messages: letter.messages,
+            key_hash: letter.key_hash,
+            publish_ms: cx.now.wall_ms,
+            arrived_ns: cx.now.mono_ns,
+            properties: &letter.properties,
+            ..NewEntry::default()
         };
-        self.effects.push_back(Effect::Receipts(receipts));
-        Handled::Taken
+        let appended = match cx.log.append(self.info.slot, &entry, cx.now.mono_ns) {
+            Ok(appended) => appended,
+            Err(Refused::Poisoned) => {
+                cx.check_log()?;
+                return Err(RequestError::Poisoned {
+                    error: String::new(),
+                });
+            }
+            Err(Refused::TooLarge) => return refuse("cannot hold an entry of that size"),
+            Err(Refused::NoMemory | Refused::DiskFull | Refused::NoDisk) => {
+                return refuse("has no room now: the append will be retried");
+            }
+        };
+        if !(format.accepts)(&letter.body) {
+            self.check_formats(format, subs, &cx.log);
+        }
+        self.on_appended(appended.ordinal, &entry, subs, cx);
+        if self.policy.backlog_quota.is_limited() {
+            self.add_backlog(entry.payload_bytes(), cx);
+        }
+        Ok(appended.ticket)
     }
 }
 
-/// The number that a producer's entries have in the log: its name by FNV-1a, 64 bits.
-#[must_use]
-pub fn producer_number(name: &str) -> u64 {
-    fnv1a(name.as_bytes())
+#[inline(always)]
+fn has_valid_count(entry: &Publish<'_>) -> bool {
+    (1..=MESSAGES_PER_ENTRY_MAX).contains(&entry.messages)
 }
 
-pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+#[inline(always)]
+fn new_entry<'a>(entry: &Publish<'a>, producer: u64, now: Now) -> NewEntry<'a> {
+    NewEntry {
+        body: entry.body,
+        messages: entry.messages,
+        key_hash: entry.key_hash,
+        producer,
+        sequence: entry.sequence,
+        publish_ms: now.wall_ms,
+        arrived_ns: entry.arrived_ns,
+        ..NewEntry::default()
+    }
 }

@@ -1,24 +1,24 @@
-//! Receipts owed to producers, in the order of their appends.
+//! Pending receipts, in append order.
 //!
-//! Entries of one producer that were appended one after the other for the same commit are answered as
-//! one run, so a saturated producer costs one effect a turn and not one a message.
+//! Consecutive entries of one producer in the same commit share a receipt, so a saturated producer
+//! costs one effect per turn.
 
 use std::collections::VecDeque;
 
 use pelton_storage::{Durability, Position, Ticket};
 
-use crate::{Effect, Outcome, ProducerId, Receipts};
+use crate::api::{Effect, Outcome, ProducerId, Receipts};
 
 #[derive(Debug, Default)]
-pub(crate) struct ReceiptBook {
-    /// Of memory topics: answered at once, gathered into runs.
-    ready: Option<Owed>,
-    written: VecDeque<Owed>,
-    synced: VecDeque<Owed>,
+pub(crate) struct ReceiptQueue {
+    /// The open run of receipts that need no commit.
+    ready: Option<Pending>,
+    written: VecDeque<Pending>,
+    synced: VecDeque<Pending>,
 }
 
 #[derive(Debug)]
-struct Owed {
+struct Pending {
     ticket: Ticket,
     receipts: Receipts,
 }
@@ -32,10 +32,10 @@ pub(crate) struct Append {
     pub(crate) ticket: Ticket,
 }
 
-impl ReceiptBook {
-    /// Owes a receipt; `effects` takes the run of a memory topic that this entry does not continue.
+impl ReceiptQueue {
+    /// Queues the receipt for an appended entry.
     #[inline(always)]
-    pub(crate) fn owe(
+    pub(crate) fn push(
         &mut self,
         durability: Durability,
         append: Append,
@@ -44,26 +44,33 @@ impl ReceiptBook {
         let queue = match durability {
             Durability::NonPersistent => {
                 let (producer, sequence) = (append.producer, append.sequence);
-                return self.owe_apart(producer, sequence, Outcome::Unstored, effects);
+                return self.push_unstored(producer, sequence, Outcome::Unstored, effects);
             }
             Durability::Memory => {
-                if self.ready.as_mut().is_none_or(|owed| !owed.join(&append)) {
+                if self
+                    .ready
+                    .as_mut()
+                    .is_none_or(|pending| !pending.join(&append))
+                {
                     self.flush_ready(effects);
-                    self.ready = Some(Owed::new(&append));
+                    self.ready = Some(Pending::new(&append));
                 }
                 return;
             }
             Durability::Written => &mut self.written,
             Durability::Synced => &mut self.synced,
         };
-        if queue.back_mut().is_none_or(|owed| !owed.join(&append)) {
-            queue.push_back(Owed::new(&append));
+        if queue
+            .back_mut()
+            .is_none_or(|pending| !pending.join(&append))
+        {
+            queue.push_back(Pending::new(&append));
         }
     }
 
-    /// Owes a receipt for an entry that is not stored again: it says so once what is stored is as
-    /// durable as its topic promises. That is owed a receipt in front of it, or has it.
-    pub(crate) fn owe_duplicate(
+    /// Queues the receipt for a duplicate. It follows the original's receipt, so it implies the
+    /// same durability.
+    pub(crate) fn push_duplicate(
         &mut self,
         durability: Durability,
         producer: ProducerId,
@@ -72,12 +79,12 @@ impl ReceiptBook {
     ) {
         let queue = match durability {
             Durability::NonPersistent | Durability::Memory => {
-                return self.owe_apart(producer, sequence, Outcome::Duplicate, effects);
+                return self.push_unstored(producer, sequence, Outcome::Duplicate, effects);
             }
             Durability::Written => &mut self.written,
             Durability::Synced => &mut self.synced,
         };
-        queue.push_back(Owed {
+        queue.push_back(Pending {
             ticket: Ticket::default(),
             receipts: Receipts {
                 producer,
@@ -88,15 +95,15 @@ impl ReceiptBook {
         });
     }
 
-    /// Owes a receipt without a position, answered at once.
-    pub(crate) fn owe_apart(
+    /// Queues a receipt that has no position and needs no commit.
+    pub(crate) fn push_unstored(
         &mut self,
         producer: ProducerId,
         sequence: u64,
         outcome: Outcome,
         effects: &mut VecDeque<Effect>,
     ) {
-        if let Some(Owed { receipts, .. }) = &mut self.ready
+        if let Some(Pending { receipts, .. }) = &mut self.ready
             && receipts.producer == producer
             && receipts.outcome == outcome
             && receipts.first_sequence + u64::from(receipts.count) == sequence
@@ -105,7 +112,7 @@ impl ReceiptBook {
             return;
         }
         self.flush_ready(effects);
-        self.ready = Some(Owed {
+        self.ready = Some(Pending {
             ticket: Ticket(0),
             receipts: Receipts {
                 producer,
@@ -116,15 +123,15 @@ impl ReceiptBook {
         });
     }
 
-    /// Emits the run of a memory topic that is still open.
+    /// Emits the open run.
     #[inline(always)]
     pub(crate) fn flush_ready(&mut self, effects: &mut VecDeque<Effect>) {
-        if let Some(owed) = self.ready.take() {
-            effects.push_back(Effect::Receipts(owed.receipts));
+        if let Some(pending) = self.ready.take() {
+            effects.push_back(Effect::Receipts(pending.receipts));
         }
     }
 
-    /// Emits what has become as durable as it was promised.
+    /// Emits the receipts whose commits are durable.
     pub(crate) fn settle(
         &mut self,
         done_through: impl Fn(Durability) -> Ticket,
@@ -136,33 +143,35 @@ impl ReceiptBook {
         ];
         for (durability, queue) in queues {
             let through = done_through(durability);
-            while queue.front().is_some_and(|owed| owed.ticket <= through) {
-                let owed = queue.pop_front().expect("a front was seen");
-                effects.push_back(Effect::Receipts(owed.receipts));
+            while queue
+                .front()
+                .is_some_and(|pending| pending.ticket <= through)
+            {
+                let pending = queue.pop_front().expect("queue is not empty");
+                effects.push_back(Effect::Receipts(pending.receipts));
             }
         }
     }
 
-    /// The log failed: nothing that is still owed is known to be stored.
+    /// Reports an unknown outcome for every pending receipt, after the log has failed.
     pub(crate) fn fail(&mut self, effects: &mut VecDeque<Effect>) {
-        for owed in self.written.drain(..).chain(self.synced.drain(..)) {
+        for pending in self.written.drain(..).chain(self.synced.drain(..)) {
             let outcome = Outcome::Unknown;
             effects.push_back(Effect::Receipts(Receipts {
                 outcome,
-                ..owed.receipts
+                ..pending.receipts
             }));
         }
     }
 
-    /// Whether a run of a topic that is not stored is still open.
-    pub(crate) fn owes_now(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         self.ready.is_some()
     }
 
-    /// Whether one of these producers, by port slot, waits for a commit.
-    pub(crate) fn owes_any_of(&self, producers: &[u32]) -> bool {
-        let mut owed = self.written.iter().chain(&self.synced);
-        owed.any(|owed| producers.contains(&owed.receipts.producer.slot))
+    /// Returns whether a producer at one of these ports waits for a commit.
+    pub(crate) fn has_pending_for(&self, producers: &[u32]) -> bool {
+        let mut pending = self.written.iter().chain(&self.synced);
+        pending.any(|pending| producers.contains(&pending.receipts.producer.slot))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -170,7 +179,7 @@ impl ReceiptBook {
     }
 }
 
-impl Owed {
+impl Pending {
     fn new(append: &Append) -> Self {
         let receipts = Receipts {
             producer: append.producer,
@@ -208,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_receipt_does_not_wait_for_a_later_commit_of_its_turn() {
-        let (mut book, mut effects) = (ReceiptBook::default(), VecDeque::new());
+        let (mut queue, mut effects) = (ReceiptQueue::default(), VecDeque::new());
         for (sequence, ticket) in [(0, 1), (1, 1), (2, 2)] {
             let append = Append {
                 producer: ProducerId { slot: 0, serial: 1 },
@@ -219,13 +228,13 @@ mod tests {
                 },
                 ticket: Ticket(ticket),
             };
-            book.owe(Durability::Synced, append, &mut effects);
+            queue.push(Durability::Synced, append, &mut effects);
         }
-        book.settle(|_| Ticket(1), &mut effects);
+        queue.settle(|_| Ticket(1), &mut effects);
         let Some(Effect::Receipts(receipts)) = effects.pop_front() else {
             panic!("the first commit is done")
         };
         assert_eq!((receipts.first_sequence, receipts.count), (0, 2));
-        assert!(effects.is_empty() && !book.is_empty());
+        assert!(effects.is_empty() && !queue.is_empty());
     }
 }

@@ -1,12 +1,12 @@
 //! Keeps deduplication correct after a refused publish.
 //!
-//! Deduplication compares with the highest stored sequence. If a later entry overtook a refused one,
-//! the resend would look like a duplicate. A [`Barrier`] prevents the overtaking, and
+//! Deduplication compares with the highest stored sequence. If a later entry overtook a refused
+//! one, the resend would look like a duplicate. A [`Barrier`] prevents the overtaking, and
 //! [`RefusedSequences`] recognizes the resend from a producer that moved on regardless.
 
 use std::collections::BTreeMap;
 
-use crate::{Numbered, Refusal};
+use crate::api::{Numbered, Refusal};
 
 /// A barrier expires, so that a producer that never reads its receipts is not blocked forever.
 const BARRIER_NS: u64 = 1_000_000_000;

@@ -1,128 +1,221 @@
-//! What is let go of: what every subscription has acked, and the topic's policy does not keep (rule
-//! D127).
+//! Trims the entries that every durable subscription has acked and that retention does not keep.
+//!
+//! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
+//! Topics share segments, so one entry of an idle topic would pin a whole file. Tails are therefore
+//! limited to the log's recent segments, and together pin at most one sealed segment.
 
-use pelton_storage::Durability;
+use std::collections::BTreeSet;
 
-use crate::alarms::{Armed, Sleeper};
-use crate::topic::Topic;
-use crate::{Broker, Retention};
+use pelton_storage::{Durability, RecentSegments};
 
-/// What is kept of a topic though it is acked.
+use super::Topic;
+use crate::api::{Options, Retention, TopicId};
+use crate::context::Ctx;
+use crate::ids::IdMap;
+use crate::scheduler::{Deadline, WallTimer};
+use crate::subscription::Subscriptions;
+
+/// The trimming state of one topic.
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
-    /// When the first entry is too old.
-    pub(crate) armed: Armed,
-    /// It is in memory alone, and that is wanted for new entries.
-    gives_way: bool,
+pub(super) struct Retained {
+    trim_queued: bool,
+    /// When the oldest retained entry becomes too old.
+    deadline: Deadline,
+    /// True if the next trim ignores retention because memory is short.
+    reclaim: bool,
     /// Entries before this ordinal exist only as the acked tail.
-    pub(crate) tail_end: u64,
+    tail_end: u64,
 }
 
-impl Broker {
-    /// Lets go of what every subscription has acked and the policy does not keep. Without durable
-    /// subscriptions everything is acked.
-    pub(crate) fn trim(&mut self) {
-        while let Some(index) = self.to_trim.pop() {
-            let Some(topic) = self.topics[index as usize].as_mut() else {
-                continue;
-            };
-            topic.trim = false;
-            let topic = self.topic_at(index);
-            let (slot, ready) = (topic.slot, self.log.ready_end(topic.slot));
-            let copied = topic.copying.map_or(ready, |copying| copying.next);
-            let mut lowest = ready;
-            let mut keeps_nothing = false;
-            let retention = self.retention_of(topic);
-            for index in &topic.subs {
-                let Some(sub) = self.subs[index.0 as usize].as_ref() else {
-                    continue;
-                };
-                keeps_nothing |= !sub.durable;
-                lowest = lowest.min(sub.holds_from().unwrap_or(ready));
-            }
-            if retention.keeps() {
-                lowest = self.kept_from(index, lowest, &retention);
-            }
-            if self.options.acked_tail_entries > 0 {
-                lowest = self.keep_tail(index, lowest);
-            }
-            if keeps_nothing {
-                self.let_jump(index, lowest);
-            }
-            self.log.trim(slot, lowest.min(copied));
+impl Retained {
+    pub(super) fn tail_end(&self) -> u64 {
+        self.tail_end
+    }
+}
+
+/// The trimming state that the topics of a shard share.
+#[derive(Debug)]
+pub(super) struct Trimmer {
+    unclaimed: Retention,
+    tail_entries: u64,
+    segments: RecentSegments,
+    /// Topics to trim again when `segments` changes. A stale id causes a harmless trim.
+    with_tail: BTreeSet<TopicId>,
+    /// In-memory topics that may be retaining acked entries.
+    in_memory: BTreeSet<TopicId>,
+}
+
+impl Trimmer {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            unclaimed: options.unclaimed,
+            tail_entries: options.acked_tail_entries,
+            segments: RecentSegments::default(),
+            with_tail: BTreeSet::new(),
+            in_memory: BTreeSet::new(),
         }
     }
 
-    /// What is kept though it is acked: as the policy of the topic says, or of one that nobody has
-    /// subscribed to for good as the engine does.
-    fn retention_of(&self, topic: &Topic) -> Retention {
-        let own = topic.policy.retention;
-        if own.keeps() || !self.options.unclaimed.keeps() {
-            return own;
-        }
-        let mut subs = topic.subs.iter().flat_map(|sub| &self.subs[sub.0 as usize]);
-        match subs.any(|sub| sub.durable) || topic.durability == Durability::NonPersistent {
-            true => own,
-            false => self.options.unclaimed,
-        }
+    #[inline]
+    pub(super) fn keeps_tails(&self) -> bool {
+        self.tail_entries > 0
     }
 
-    /// The first entry that is kept, of those before `acked_to` that nobody needs any more. As many
-    /// steps as entries go.
+    #[inline(always)]
+    pub(super) fn trim(&mut self, topic: &mut Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
+        topic.retained.trim_queued = false;
+        let ready = cx.log.ready_end(topic.info.slot);
+        let (mut lowest, mut has_readers) = (ready, false);
+        for sub in topic.subs_in(subs) {
+            has_readers |= !sub.info().durable;
+            lowest = lowest.min(sub.pinned_from().unwrap_or(ready));
+        }
+        if let Some(retention) = self.retention_of(topic, subs) {
+            lowest = self.first_retained(topic, lowest, &retention, cx);
+        }
+        if self.keeps_tails() {
+            lowest = self.keep_tail(topic, lowest, cx);
+        }
+        if has_readers {
+            topic.advance_readers(lowest, subs, cx);
+        }
+        cx.log
+            .trim(topic.info.slot, lowest.min(topic.exported_to()));
+    }
+
+    /// Returns the topic's retention, or the engine's if the topic has neither one nor a durable
+    /// subscription.
+    #[inline(always)]
+    fn retention_of(&self, topic: &Topic, subs: &Subscriptions) -> Option<Retention> {
+        if topic.policy.retention.keeps() {
+            return Some(topic.policy.retention);
+        }
+        let is_unclaimed = self.unclaimed.keeps()
+            && topic.info.durability != Durability::NonPersistent
+            && !topic.subs_in(subs).any(|sub| sub.info().durable);
+        is_unclaimed.then_some(self.unclaimed)
+    }
+
+    /// Returns the first entry to retain of those before `acked_to`. Linear in the entries trimmed.
     #[cold]
-    fn kept_from(&mut self, index: u32, acked_to: u64, retention: &Retention) -> u64 {
-        let topic = self.topics[index as usize].as_mut().expect("it is trimmed");
-        if std::mem::take(&mut topic.kept.gives_way) {
+    fn first_retained(
+        &mut self,
+        topic: &mut Topic,
+        acked_to: u64,
+        retention: &Retention,
+        cx: &mut Ctx,
+    ) -> u64 {
+        if std::mem::take(&mut topic.retained.reclaim) {
             return acked_to;
         }
-        let (oldest_ms, bytes_max) = (retention.oldest_ms(self.now.wall_ms), retention.bytes_max());
-        let tail_end = topic.kept.tail_end.min(acked_to);
-        let mut kept = self.log.first(topic.slot).max(tail_end);
+        let (oldest_ms, bytes_max) = (retention.oldest_ms(cx.now.wall_ms), retention.bytes_max());
+        let tail_end = topic.retained.tail_end.min(acked_to);
+        let mut kept = cx.log.first(topic.info.slot).max(tail_end);
         let mut bytes = match bytes_max {
             u64::MAX => 0,
-            _ => self.log.bytes_from(topic.slot, kept),
+            _ => cx.log.bytes_from(topic.info.slot, kept),
         };
         let mut due_ms = u64::MAX;
         while kept < acked_to
-            && let Some(hints) = self.log.hints(topic.slot, kept)
+            && let Some(hints) = cx.log.hints(topic.info.slot, kept)
         {
             if hints.publish_ms >= oldest_ms && bytes <= bytes_max {
                 let age_max_ms = retention.age_max_ms();
-                // One later, it is older than that.
+                // It exceeds the maximum age one millisecond after reaching it.
                 due_ms = hints
                     .publish_ms
                     .saturating_add(age_max_ms)
                     .saturating_add(1);
                 break;
             }
-            bytes = bytes.saturating_sub(self.log.bytes(topic.slot, kept).unwrap_or(0).into());
+            bytes = bytes.saturating_sub(cx.log.bytes(topic.info.slot, kept).unwrap_or(0).into());
             kept += 1;
         }
-        let who = Sleeper::Kept(index);
-        self.wall_alarms.set(who, &mut topic.kept.armed, due_ms);
-        if kept < acked_to && topic.durability == Durability::Memory {
-            self.kept_in_memory.insert(index);
+        let timer = WallTimer::Retention(topic.info.id);
+        cx.scheduler
+            .wall_timers
+            .set(timer, &mut topic.retained.deadline, due_ms);
+        if kept < acked_to && topic.info.durability == Durability::Memory {
+            self.in_memory.insert(topic.info.id);
         }
         kept
     }
 
-    /// Memory is wanted for a new entry: no topic in memory keeps what is acked.
-    #[cold]
-    pub(crate) fn give_way(&mut self) {
-        for index in std::mem::take(&mut self.kept_in_memory) {
-            if self.retention_of(self.topic_at(index)).keeps() {
-                self.topic_mut(index).kept.gives_way = true;
-                self.mark_trim(index);
+    /// Returns the first entry to keep, given that no subscription or policy needs those before
+    /// `end`.
+    #[inline(never)]
+    fn keep_tail(&mut self, topic: &mut Topic, end: u64, cx: &Ctx) -> u64 {
+        topic.retained.tail_end = end;
+        if !topic.info.durability.is_stored() || topic.policy.retention.keeps() {
+            return end;
+        }
+        let wanted = end.saturating_sub(self.tail_entries);
+        let wanted = wanted.max(cx.log.first(topic.info.slot))..end;
+        let start = self.segments.first_of(&cx.log, topic.info.slot, wanted);
+        if start < end {
+            self.with_tail.insert(topic.info.id);
+        }
+        start
+    }
+
+    /// Schedules every tail for trimming if the log has rolled or the disk has filled up.
+    #[inline(never)]
+    pub(super) fn refresh_tails(&mut self, topics: &mut IdMap<TopicId, Topic>, cx: &mut Ctx) {
+        if self.segments.refresh(&cx.log) {
+            for id in std::mem::take(&mut self.with_tail) {
+                if let Some(topic) = topics.get_mut(id) {
+                    topic.schedule_trim(cx);
+                }
             }
         }
     }
 
-    /// Who holds nothing back moves on.
-    fn let_jump(&mut self, topic: u32, to: u64) {
-        for at in 0..self.topic_at(topic).subs.len() {
-            let index = self.topic_at(topic).subs[at];
-            if self.sub(index).window.floor() < to {
-                self.jump(index, to);
+    pub(super) fn reclaim_memory(
+        &mut self,
+        topics: &mut IdMap<TopicId, Topic>,
+        subs: &Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        for id in std::mem::take(&mut self.in_memory) {
+            let topic = &mut topics[id];
+            if self.retention_of(topic, subs).is_some() {
+                topic.retained.reclaim = true;
+                topic.schedule_trim(cx);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, topic: &mut Topic, cx: &mut Ctx) {
+        self.in_memory.remove(&topic.info.id);
+        topic.retained.trim_queued = false;
+        let timer = WallTimer::Retention(topic.info.id);
+        cx.scheduler
+            .wall_timers
+            .cancel(timer, &mut topic.retained.deadline);
+    }
+}
+
+impl Topic {
+    #[inline(always)]
+    pub(crate) fn schedule_trim(&mut self, cx: &mut Ctx) {
+        cx.scheduler
+            .to_trim
+            .push(self.info.id, &mut self.retained.trim_queued);
+    }
+
+    pub(super) fn on_retention_timer(&mut self, cx: &mut Ctx) {
+        self.retained.deadline.clear();
+        self.schedule_trim(cx);
+    }
+
+    /// Moves non-durable subscriptions past the entries that are being trimmed.
+    #[inline(never)]
+    fn advance_readers(&self, to: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+        for &id in &self.subs {
+            let sub = &mut subs[id];
+            if sub.floor() < to {
+                sub.jump(to, cx);
+                self.notify_if_ended(sub, cx);
             }
         }
     }

@@ -38,8 +38,8 @@ impl TimeIndex {
         }
     }
 
-    /// Advances `ordinal` over entries that are known to be older than `since_ms`. The work is bounded:
-    /// call it until it makes no progress.
+    /// Advances `ordinal` over entries that are known to be older than `since_ms`. The work is
+    /// bounded: call it until it makes no progress.
     pub(crate) fn skip(&self, ordinal: u64, since_ms: u64) -> u64 {
         let groups = self.max_ms.iter().skip(self.group_of(ordinal));
         let older = groups

@@ -1,4 +1,4 @@
-//! Elections, rule by rule and at random.
+//! Example and property tests of elections.
 
 use super::*;
 use proptest::prelude::*;
@@ -16,32 +16,31 @@ fn topic(partition: Option<u32>) -> Election {
     )
 }
 
-fn told(election: &Election, step: Step) -> Vec<(u32, bool)> {
-    let mut told: Vec<_> = election.notices(step).collect();
-    told.sort_unstable();
-    told
+fn notified(election: &Election, step: Step) -> Vec<(u32, bool)> {
+    let mut notified: Vec<_> = election.notices(step).collect();
+    notified.sort_unstable();
+    notified
 }
 
 fn changed(old: Option<u32>, new: Option<u32>) -> Step {
     Step::Changed { old, new }
 }
 
-/// Case FAILOVER-FLAP, 1 and 2.
-/// The former active that is waited for, and until when.
+/// Returns the previous active consumer and the takeover deadline.
 fn waits_for(election: &Election) -> Option<(u32, u64)> {
     let takeover = election.takeover.as_ref();
     takeover.map(|takeover| (takeover.old, takeover.until_ns))
 }
 
 #[test]
-fn t40_others_come_and_go_and_the_active_stays() {
+fn standby_churn_keeps_the_active_consumer() {
     let mut election = topic(None);
     assert_eq!(election.join(26, "z", 0, 0), changed(None, Some(26)));
     assert_eq!(election.join(25, "y", 0, 100 * MS), Step::NotElected(25));
     let mut now = 200 * MS;
     for _ in 0..100 {
         let step = election.join(24, "x", 0, now);
-        assert_eq!(told(&election, step), [(24, false)]);
+        assert_eq!(notified(&election, step), [(24, false)]);
         assert_eq!(election.leave(24, now + 50 * MS), Step::Nothing);
         assert_eq!(
             (election.tick(now + 99 * MS), election.active),
@@ -59,17 +58,17 @@ fn t40_others_come_and_go_and_the_active_stays() {
     }
 }
 
-/// Case FAILOVER-FLAP, 3.
+/// Case FAILOVER-FLAP.
 #[test]
-fn d70_a_lower_priority_number_takes_over_at_once_and_an_equal_one_never() {
+fn a_lower_priority_number_takes_over_at_once_and_an_equal_one_never() {
     let mut election = topic(None);
     election.join(A, "p1", 1, 0);
     let step = election.join(B, "p0", 0, 5);
     assert_eq!(step, changed(Some(A), Some(B)));
-    assert_eq!(told(&election, step), [(A, false), (B, true)]);
+    assert_eq!(notified(&election, step), [(A, false), (B, true)]);
     let step = election.join(C, "a", 0, 6);
     assert_eq!(
-        (step, told(&election, step)),
+        (step, notified(&election, step)),
         (Step::NotElected(C), vec![(C, false)])
     );
     assert_eq!(election.tick(60 * SECOND_NS), Step::Nothing);
@@ -77,7 +76,7 @@ fn d70_a_lower_priority_number_takes_over_at_once_and_an_equal_one_never() {
 }
 
 #[test]
-fn d69_candidates_are_by_priority_name_bytes_and_arrival_and_k_counts_them() {
+fn candidates_are_ordered_by_priority_name_and_arrival() {
     for (partition, expected) in [(0, 4), (1, 3), (2, 1), (3, 4), (7, 3)] {
         let mut election = topic(Some(partition));
         for (slot, name, priority) in [(1, "b", 0), (2, "A", 1), (3, "a", 0), (4, "B", 0)] {
@@ -96,7 +95,7 @@ fn d69_candidates_are_by_priority_name_bytes_and_arrival_and_k_counts_them() {
 }
 
 #[test]
-fn d70_on_a_partition_the_elected_one_waits_for_quiet() {
+fn on_a_partition_the_elected_one_waits_for_quiet() {
     let mut election = topic(Some(0));
     election.join(B, "b", 0, 0);
     election.join(A, "a", 0, 300 * MS);
@@ -110,22 +109,22 @@ fn d70_on_a_partition_the_elected_one_waits_for_quiet() {
     assert_eq!(election.tick(1_900 * MS), changed(Some(B), Some(A)));
 }
 
-/// The election's part of T41 and of case FAILOVER-STALE-READ.
+/// The election's part of case FAILOVER-STALE-READ.
 #[test]
-fn t41_the_new_active_starts_when_the_old_one_is_done_or_gone_or_late() {
+fn the_new_active_starts_when_the_old_one_is_done_or_gone_or_late() {
     let preempted = || {
         let mut election = topic(None);
         election.join(A, "a", 1, 0);
         election.join(B, "b", 0, 100);
-        election.old_holds(A, 200);
+        election.report_unacked(A, 200);
         assert_eq!((election.active, election.may_start()), (Some(B), None));
         assert_eq!(waits_for(&election), Some((A, SECOND_NS + 100)));
         election
     };
     let mut acked = preempted();
-    acked.old_holds(A, 1);
+    acked.report_unacked(A, 1);
     assert_eq!(acked.may_start(), None);
-    acked.old_holds(A, 0);
+    acked.report_unacked(A, 0);
     assert_eq!(
         (acked.may_start(), acked.next_deadline_ns()),
         (Some(B), None)
@@ -146,7 +145,7 @@ fn t41_the_new_active_starts_when_the_old_one_is_done_or_gone_or_late() {
         (Step::Nothing, Some(B))
     );
 
-    // The one who waits leaves: the next one waits for the same, until the same instant.
+    // A successor inherits the takeover and its deadline.
     let mut third = preempted();
     assert_eq!(third.join(C, "c", -1, 300), changed(Some(B), Some(C)));
     assert_eq!(waits_for(&third), Some((A, SECOND_NS + 100)));
@@ -155,13 +154,13 @@ fn t41_the_new_active_starts_when_the_old_one_is_done_or_gone_or_late() {
         (third.may_start(), waits_for(&third)),
         (None, Some((A, SECOND_NS + 100)))
     );
-    // And the old one may become active again; it does not wait for itself.
+    // The previous consumer does not wait for itself.
     assert_eq!(third.leave(B, 500), changed(Some(B), Some(A)));
     assert_eq!(third.may_start(), Some(A));
 }
 
 #[test]
-fn d71_who_left_while_active_may_not_take_over_for_a_while() {
+fn a_flapping_consumer_is_damped() {
     let mut election = topic(None);
     election.join(A, "calm", 1, 0);
     let mut now = 0;
@@ -177,21 +176,21 @@ fn d71_who_left_while_active_may_not_take_over_for_a_while() {
             assert_eq!(election.tick(due), changed(Some(A), Some(B)));
             now = due;
         }
-        election.old_holds(A, 0);
+        election.report_unacked(A, 0);
         now += 10 * MS;
         assert_eq!(election.leave(B, now), changed(Some(B), Some(A)));
     }
-    // With no living active it is electable at once.
+    // Damping does not apply to a vacancy.
     election.leave(A, now);
     assert_eq!(election.join(B, "flapping", 0, now), changed(None, Some(B)));
-    // A departure long after the last one starts anew.
+    // Damping resets after a long stable period.
     now += 61 * SECOND_NS;
     election.leave(B, now);
     assert_eq!(election.departures.damping_ns("flapping"), SECOND_NS);
 }
 
 #[test]
-fn d71_of_several_better_ones_those_that_may_take_over_are_elected() {
+fn damped_candidates_are_skipped() {
     let mut election = topic(Some(0));
     election.departures.note("a".into(), 0);
     election.join(C, "c", 1, 0);
@@ -213,10 +212,10 @@ fn names_of_clients_that_never_return_are_forgotten() {
 }
 
 proptest! {
-    /// D72: an active exists whenever a consumer is attached, it is attached, and each change says so.
-    /// Nothing happens between deadlines, and a deadline that is due changes something.
+    /// An attached consumer is active whenever there is one, and every change is reported. State
+    /// changes at deadlines and not between them.
     #[test]
-    fn d72_somebody_is_active_whenever_somebody_is_attached(
+    fn one_attached_consumer_is_always_active(
         partition in prop::option::of(0u32..4),
         steps in prop::collection::vec((0u32..5, 0u32..3, 0u64..900), 1..80),
     ) {
@@ -238,11 +237,11 @@ proptest! {
             let step = match action {
                 0 if attached.insert(slot) => election.join(slot, name, (slot % 3) as i32, now),
                 1 if attached.remove(&slot) => election.leave(slot, now),
-                _ => { election.old_holds(slot, 0); Step::Nothing }
+                _ => { election.report_unacked(slot, 0); Step::Nothing }
             };
             if let Step::Changed { old, new } = step {
                 prop_assert_eq!((old, new), (before, election.active));
-                prop_assert_eq!(told(&election, step).len(), attached.len());
+                prop_assert_eq!(notified(&election, step).len(), attached.len());
             } else {
                 prop_assert_eq!(election.active, before);
             }

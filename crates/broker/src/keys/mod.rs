@@ -1,8 +1,7 @@
-//! Key_Shared: which consumer owns a key, and in which order the entries of a key may go.
+//! Key_Shared ownership and ordering.
 //!
-//! Everything here speaks of hashes of 16 bit ([`key_hash`]), never of keys. `owners.rs` answers who
-//! owns a hash, by one of three policies; `order.rs` answers whether an entry may go now and which
-//! waiting entry goes next.
+//! Keys are represented by their 16-bit [`key_hash`]. [`Owners`] assigns hashes to consumers, and
+//! [`KeyOrder`] decides which entries can be delivered.
 
 mod hash;
 mod lookup;

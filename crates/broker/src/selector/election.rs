@@ -1,7 +1,7 @@
-//! Who is active on a Failover subscription, and since when it may be sent to (rules D69 to D75).
+//! Elects the active consumer of a Failover subscription.
 //!
-//! The caller tells of attachments, of the time, and, while a new active waits for the old one, of
-//! what that still holds. It learns the active, whom to tell, and when to come back.
+//! The caller reports joins, leaves, the time, and the previous active consumer's unacked messages.
+//! The election returns the active consumer, the notifications to send, and its next deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,22 +10,22 @@ use crate::keys::murmur3_32;
 /// One Failover subscription. Times are monotonic nanoseconds.
 #[derive(Debug)]
 pub(crate) struct Election {
-    /// The k of "candidate k mod n".
+    /// Of n candidates, number k mod n is elected.
     k: u64,
-    /// Partitions only: the elected one takes over from an equal once membership was still for so long.
+    /// On partitions, how long membership must be stable before an equal-priority takeover.
     quiet_ns: Option<u64>,
-    /// How long a new active waits for what the old one holds (`activeConsumerFailoverDelayTimeMillis`).
+    /// How long a new active consumer waits for the previous one's acks.
     takeover_ns: u64,
     /// By priority, then name bytes, then arrival.
     members: Vec<Member>,
-    /// The last join or leave.
+    /// The time of the last join or leave.
     membership_ns: u64,
     active: Option<u32>,
     takeover: Option<Takeover>,
     departures: Departures,
 }
 
-/// Where a subscription's election differs from another's.
+/// The delays of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ElectionOptions {
     /// `failoverRebalanceQuietMillis`, in nanoseconds.
@@ -39,11 +39,11 @@ struct Member {
     slot: u32,
     priority: i32,
     name: Box<str>,
-    /// Until then it may not take over from a living active (rule D71).
+    /// Until then it cannot preempt an attached active consumer.
     damped_until_ns: u64,
 }
 
-/// The former active, which may hold entries that come before those of the new one.
+/// The wait for the previous active consumer, which may hold earlier entries.
 #[derive(Clone, Copy, Debug)]
 struct Takeover {
     old: u32,
@@ -51,7 +51,7 @@ struct Takeover {
     until_ns: u64,
 }
 
-/// A new active that waits for the former one.
+/// A takeover in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TakeoverWait {
     pub(crate) old: u32,
@@ -60,18 +60,18 @@ pub(crate) struct TakeoverWait {
     pub(crate) until_ns: u64,
 }
 
-/// What an attachment, an end or the time changed.
+/// The result of a join, leave or tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nobody is to be told.
+    /// No notification is needed.
     Nothing,
-    /// A newcomer is not the active.
+    /// This new consumer is on standby.
     NotElected(u32),
-    /// The active changed: raise the read epoch and restart at the first unacked message (rule D74).
+    /// The active consumer changed. Dispatch restarts at the first unacked message.
     Changed {
-        /// Who was; attached or not. It gets nothing any more.
+        /// The previous active consumer, which may have closed.
         old: Option<u32>,
-        /// Who is. [`Election::may_start`] tells when it may be sent to.
+        /// The new one. See [`Election::may_start`].
         new: Option<u32>,
     },
 }
@@ -88,7 +88,7 @@ impl Default for ElectionOptions {
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl Election {
-    /// Nobody is attached. `partition` is the number of the partition, or `None` if the topic is none.
+    /// Creates an election without members. `partition` is `None` for a non-partitioned topic.
     #[must_use]
     pub(crate) fn new(topic: &str, partition: Option<u32>, options: ElectionOptions) -> Self {
         let hashed = || murmur3_32(topic.as_bytes()) & 0x7fff_ffff;
@@ -104,7 +104,7 @@ impl Election {
         }
     }
 
-    /// Other times hold, for the waits that are under way too.
+    /// Changes the delays, including those in progress.
     pub(crate) fn set_options(&mut self, options: ElectionOptions) {
         self.quiet_ns = self.quiet_ns.map(|_| options.quiet_ns);
         self.takeover_ns = options.takeover_ns;
@@ -113,12 +113,11 @@ impl Election {
         }
     }
 
-    /// The active one.
     pub(crate) fn active(&self) -> Option<u32> {
         self.active
     }
 
-    /// A consumer attached. A lower `priority` number goes first.
+    /// Adds a consumer. Lower `priority` numbers take precedence.
     pub(crate) fn join(&mut self, slot: u32, name: &str, priority: i32, now_ns: u64) -> Step {
         let order = |member: &Member| (member.priority, &*member.name) <= (priority, name);
         let at = self.members.partition_point(order);
@@ -136,24 +135,24 @@ impl Election {
         }
     }
 
-    /// An attachment ended, and what it held went to replay.
+    /// Removes a consumer whose entries have been taken back.
     pub(crate) fn leave(&mut self, slot: u32, now_ns: u64) -> Step {
         let Some(at) = self.members.iter().position(|member| member.slot == slot) else {
             return Step::Nothing;
         };
         let member = self.members.remove(at);
         self.membership_ns = now_ns;
-        self.old_holds(slot, 0);
+        self.report_unacked(slot, 0);
         if self.active != Some(slot) {
             return self.elect(now_ns);
         }
         self.departures.note(member.name, now_ns);
         self.active = None;
-        let heir = self.elected().map(|member| member.slot);
-        self.change(Some(slot), heir)
+        let successor = self.elected().map(|member| member.slot);
+        self.change(Some(slot), successor)
     }
 
-    /// Time went on to `now_ns`: what [`Self::next_deadline_ns`] gave may be due.
+    /// Applies whatever is due at `now_ns`.
     pub(crate) fn tick(&mut self, now_ns: u64) -> Step {
         if self
             .takeover
@@ -164,20 +163,20 @@ impl Election {
         self.elect(now_ns)
     }
 
-    /// What the former active still holds: to be told after a change, and whenever it falls.
-    pub(crate) fn old_holds(&mut self, slot: u32, messages: u64) {
+    /// Reports the previous active consumer's unacked messages. Call it after a change and whenever
+    /// they fall.
+    pub(crate) fn report_unacked(&mut self, slot: u32, messages: u64) {
         if messages == 0 && self.takeover.is_some_and(|takeover| takeover.old == slot) {
             self.takeover = None;
         }
     }
 
-    /// The active, if it need not wait for the former one (rule D73).
+    /// Returns the active consumer, unless it waits for the previous one.
     #[must_use]
     pub(crate) fn may_start(&self) -> Option<u32> {
         self.active.filter(|_| self.takeover.is_none())
     }
 
-    /// Who waits for whom, if the active does.
     #[must_use]
     pub(crate) fn takeover(&self) -> Option<TakeoverWait> {
         let (new, takeover) = self.active.zip(self.takeover)?;
@@ -189,19 +188,19 @@ impl Election {
         })
     }
 
-    /// Whom to tell, before the new active's first message, whether it is active (rule D75).
+    /// Returns the consumers to notify, and whether each is active.
     pub(crate) fn notices(&self, step: Step) -> impl Iterator<Item = (u32, bool)> {
-        let told = move |slot| match step {
+        let notified = move |slot| match step {
             Step::Nothing => false,
             Step::NotElected(newcomer) => newcomer == slot,
             Step::Changed { .. } => true,
         };
         let slots = self.members.iter().map(|member| member.slot);
-        let told = slots.filter(move |&slot| told(slot));
-        told.map(|slot| (slot, self.active == Some(slot)))
+        let notified = slots.filter(move |&slot| notified(slot));
+        notified.map(|slot| (slot, self.active == Some(slot)))
     }
 
-    /// When [`Self::tick`] may change something, if nobody comes or goes before.
+    /// Returns when [`Self::tick`] may next change something.
     #[must_use]
     pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
         let takeover = self.takeover.map(|takeover| takeover.until_ns);
@@ -214,8 +213,8 @@ impl Election {
         [takeover, better, equal].into_iter().flatten().min()
     }
 
-    /// Rule D70: no living active is replaced at once, a living one only by one of a lower number,
-    /// or by the elected one of its own once that is due.
+    /// Fills a vacancy immediately. An attached active consumer is preempted only by a higher
+    /// priority, or by the elected equal after the quiet period.
     fn elect(&mut self, now_ns: u64) -> Step {
         let Some(active) = self.active else {
             return match self.elected().map(|member| member.slot) {
@@ -230,7 +229,8 @@ impl Election {
         let Some(slot) = elected.map(|member| member.slot) else {
             return Step::Nothing;
         };
-        // One that never started holds nothing; who is waited for stays the same, and so does the end.
+        // A consumer that never started holds nothing, so a takeover in progress keeps its target
+        // and deadline.
         self.takeover.get_or_insert(Takeover {
             old: active,
             since_ns: now_ns,
@@ -241,14 +241,14 @@ impl Election {
 
     fn change(&mut self, old: Option<u32>, new: Option<u32>) -> Step {
         self.active = new;
-        // Nobody waits for itself, and nobody waits if there is nobody.
+        // The wait ends if the previous consumer is active again, or none is.
         self.takeover = self
             .takeover
             .filter(|takeover| new.is_some_and(|new| takeover.old != new));
         Step::Changed { old, new }
     }
 
-    /// Those of the lowest priority number (rule D69).
+    /// Returns the members with the lowest priority number.
     fn candidates(&self) -> &[Member] {
         let lowest = self.members.first().map_or(0, |member| member.priority);
         let end = self
@@ -261,7 +261,7 @@ impl Election {
         pick(self.k, self.candidates().iter())
     }
 
-    /// The candidates, if their number is lower than that of the living active.
+    /// Returns the candidates if they outrank the active consumer.
     fn better(&self) -> &[Member] {
         let candidates = self.candidates();
         let is_one = |slot| candidates.iter().any(|member| member.slot == slot);
@@ -271,8 +271,7 @@ impl Election {
         }
     }
 
-    /// On a partition, the elected one that is to replace a living active of equal priority, and
-    /// from when on.
+    /// On a partition, returns the equal-priority consumer that is to take over, and when.
     fn equal(&self) -> Option<(&Member, u64)> {
         let quiet_ns = self.quiet_ns?;
         let active = self.active.filter(|_| self.better().is_empty())?;
@@ -282,18 +281,18 @@ impl Election {
     }
 }
 
-/// The member k mod n of n.
+/// Returns member k mod n.
 fn pick<'a>(k: u64, mut members: impl Iterator<Item = &'a Member> + Clone) -> Option<&'a Member> {
     let n = members.clone().count() as u64;
     let at = k.checked_rem(n)?;
     members.nth(usize::try_from(at).ok()?)
 }
 
-/// Names that left while they were active (rule D71), the latest ones.
+/// The names that recently disconnected while active, used to damp flapping.
 #[derive(Debug, Default)]
 struct Departures {
     by_name: BTreeMap<Box<str>, Departure>,
-    /// Names in order of their first departure that is still known.
+    /// The eviction order.
     order: VecDeque<Box<str>>,
 }
 
@@ -303,7 +302,7 @@ struct Departure {
     damping_ns: u64,
 }
 
-/// Names kept. Clients that take a fresh name each time would fill any memory.
+/// Bounds the memory used by clients that reconnect under random names.
 const DEPARTURES_MAX: usize = 256;
 const DAMPING_MIN_NS: u64 = SECOND_NS;
 const DAMPING_MAX_NS: u64 = 30 * SECOND_NS;

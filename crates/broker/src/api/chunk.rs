@@ -1,0 +1,32 @@
+//! Encodes a [`Chunk`] as an entry property.
+
+use std::num::NonZeroU32;
+
+use super::{Chunk, Properties, push_property};
+
+/// The value is `message:id:count`, with `message` in hexadecimal.
+const PROPERTY: &str = "PELTON_CHUNK";
+
+impl Chunk {
+    /// Returns the encoded properties to store with the entry.
+    pub(crate) fn properties(self) -> Vec<u8> {
+        let Chunk { message, id, count } = self;
+        let mut properties = Vec::new();
+        push_property(
+            &mut properties,
+            PROPERTY,
+            &format!("{message:x}:{id}:{count}"),
+        );
+        properties
+    }
+
+    #[cold]
+    pub(crate) fn read(properties: &[u8]) -> Option<Chunk> {
+        let mut parts = Properties::of(properties).get(PROPERTY)?.split(':');
+        Some(Chunk {
+            message: u64::from_str_radix(parts.next()?, 16).ok()?,
+            id: parts.next()?.parse().ok()?,
+            count: parts.next()?.parse::<NonZeroU32>().ok()?,
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! Messages that move a topic between shards.
+
+use std::sync::Arc;
+
+use pelton_storage::{Block, CopyStart, CopyState, Durability, TopicKey, TopicSlot};
+
+use super::TopicRecord;
+
+/// The resources that migrate with a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leaves {
+    /// Port slots of its consumers.
+    pub consumers: Vec<u32>,
+    /// Port slots of its producers.
+    pub producers: Vec<u32>,
+    /// The memory used by its entries; 0 for a durable topic.
+    pub memory_bytes: u64,
+}
+
+/// Why a topic cannot be released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Stays {
+    /// There is no topic of that name here.
+    #[error("there is no such topic")]
+    NotFound,
+    /// An operation is in progress. Retry in a later turn.
+    #[error("{0}")]
+    Busy(&'static str),
+}
+
+/// Describes the topic at the start of a copy.
+#[derive(Clone, Debug)]
+pub struct CopyHead {
+    pub(crate) name: String,
+    pub(crate) durability: Durability,
+    pub(crate) start: CopyStart,
+}
+
+impl CopyHead {
+    /// Returns the ordinal of the first entry.
+    #[must_use]
+    pub fn first(&self) -> u64 {
+        self.start.first
+    }
+}
+
+/// A topic in the log of a shard that does not own it yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyId {
+    pub(crate) slot: TopicSlot,
+    pub(crate) key: TopicKey,
+}
+
+/// The metadata and cursors that complete a copy.
+#[derive(Clone, Debug)]
+pub struct CopyEnd {
+    pub(crate) record: TopicRecord,
+    pub(crate) state: CopyState,
+}
+
+/// The next step of a copy.
+#[derive(Debug)]
+pub enum ToCopy {
+    /// Consecutive entries: their block, first slot and count.
+    Run(Arc<Block>, u32, u32),
+    /// The entries are being read. Retry in a later turn.
+    Later,
+    /// All durable entries have been copied.
+    Nothing,
+    /// An entry is damaged or temporarily unreadable.
+    Damaged,
+}

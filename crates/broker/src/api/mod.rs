@@ -1,0 +1,32 @@
+//! The types that cross the boundary of the core.
+
+mod ack_set;
+mod chunk;
+mod chunk_progress;
+mod event;
+mod migration;
+mod name;
+mod options;
+mod peer;
+mod policy;
+mod properties;
+mod reason;
+mod records;
+mod request;
+mod stats;
+mod waits;
+
+pub use ack_set::*;
+pub use chunk_progress::*;
+pub use event::*;
+pub use migration::*;
+pub use name::*;
+pub use options::*;
+pub use peer::*;
+pub use policy::*;
+pub use properties::*;
+pub use reason::*;
+pub use records::*;
+pub use request::*;
+pub use stats::*;
+pub use waits::*;

@@ -1,0 +1,71 @@
+//! Configuration of the core.
+
+use pelton_flow::DispatchRate;
+
+use super::Retention;
+
+/// The engine settings that a core needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// This shard's number, which is part of the durable keys it issues.
+    pub shard: u32,
+    /// The number of shards.
+    pub shards: u32,
+    /// Whether there is a directory; without one only memory topics can be opened.
+    pub durable: bool,
+    /// The engine's rate limit for this run, or `None` to use the stored one.
+    pub dispatch_rate: Option<DispatchRate>,
+    /// The retention for topics that have neither their own nor a durable subscription, so that a
+    /// late subscriber still finds their entries.
+    pub unclaimed: Retention,
+    /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
+    /// the log's two newest segments.
+    pub acked_tail_entries: u64,
+    /// How entry bodies are encoded.
+    pub format: EntryFormat,
+    /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
+    /// (`maxUnackedMessagesPerBroker`); 0 means unlimited.
+    pub max_unacked_messages: u64,
+}
+
+impl Default for Options {
+    /// A single in-memory shard.
+    fn default() -> Self {
+        Self {
+            shard: 0,
+            shards: 1,
+            durable: false,
+            dispatch_rate: None,
+            unclaimed: Retention::default(),
+            acked_tail_entries: 0,
+            format: EntryFormat::default(),
+            max_unacked_messages: 0,
+        }
+    }
+}
+
+/// Reads the producer's publish time from a body, in Unix milliseconds.
+pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
+
+/// How the clients of an engine encode entry bodies.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryFormat {
+    /// Whether consumers can decode a body. Must hold for everything that producers publish.
+    pub accepts: fn(&[u8]) -> bool,
+    /// Whether to refuse a consumer whose first entry is foreign, at the cost of reading that
+    /// entry.
+    pub check_on_subscribe: bool,
+    /// The time used for seeks. Defaults to the time at which an entry was stored.
+    pub publish_time: Option<PublishTimeFn>,
+}
+
+impl Default for EntryFormat {
+    /// Opaque bodies.
+    fn default() -> Self {
+        Self {
+            accepts: |_| true,
+            check_on_subscribe: false,
+            publish_time: None,
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Messages between the cores of different shards.
+
+use std::sync::Arc;
+
+use pelton_flow::{Ask, DispatchRate, Lease, Limits, ScopeKind, Unit};
+use pelton_storage::Durability;
+
+/// A copy of an entry for a dead-letter topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Letter {
+    /// The dead-letter topic, created if necessary.
+    pub topic: String,
+    /// The source topic's durability, used if the topic is created.
+    pub durability: Durability,
+    /// A subscription created at the earliest position before the append, so that the letter is
+    /// retained.
+    pub initial_subscription: String,
+    /// Messages in `body`, including acked ones.
+    pub messages: u32,
+    /// Hash of the entry's key, 0 without one.
+    pub key_hash: u32,
+    /// The entry's properties, plus its origin and the reason. See [`crate::Properties`].
+    pub properties: Vec<u8>,
+    /// The original body.
+    pub body: Vec<u8>,
+}
+
+/// A message between shards about a limit, delivered in order. Without a [`LimitKey`] it refers to
+/// the engine's limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LimitNews {
+    /// From shard 0: the engine's new rate.
+    Rate(DispatchRate),
+    /// To shard 0: the strictest rate of the sender's partitions, or `None` if it has none left.
+    Parts(Arc<LimitKey>, Option<Box<Limits>>),
+    /// To shard 0: the token level of a partition that previously had its own bucket.
+    Level(Arc<LimitKey>, Unit, i64),
+    /// To shard 0: requests or returns tokens.
+    Ask(Option<Arc<LimitKey>>, Unit, Ask),
+    /// From shard 0: the reply to `Ask`.
+    Lease(Option<Arc<LimitKey>>, Unit, Lease),
+    /// To all other shards: the sender's share of the engine's unacked messages.
+    Unacked(i64),
+}
+
+/// Identifies a rate limit shared by all partitions of a topic.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LimitKey {
+    /// The topic name without `-partition-N`.
+    topic: Box<str>,
+    /// `None` for the limit on all subscriptions together.
+    subscription: Option<Box<str>>,
+}
+
+impl LimitKey {
+    pub(crate) fn new(topic: &str, subscription: Option<&str>) -> Self {
+        Self {
+            topic: topic.into(),
+            subscription: subscription.map(Box::from),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> ScopeKind {
+        match self.subscription {
+            Some(_) => ScopeKind::Subscription,
+            None => ScopeKind::Topic,
+        }
+    }
+}

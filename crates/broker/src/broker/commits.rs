@@ -1,0 +1,185 @@
+//! Requests that wait for a log commit.
+
+use pelton_storage::{Durability, Log, SubKey, Ticket};
+
+use crate::api::{Effect, Reply, RequestError, RequestId, Response, TopicRecord};
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::metadata::{Change, Metadata};
+use crate::subscription::{Start, Subscription, Subscriptions};
+use crate::topic::Topics;
+
+/// A request that continues with `then` once `ticket` has reached `durability`.
+#[derive(Debug)]
+struct Waiter<T> {
+    id: RequestId,
+    ticket: Ticket,
+    durability: Durability,
+    then: T,
+}
+
+impl<T> Waiter<T> {
+    fn new(id: RequestId, ticket: Ticket, durability: Durability, then: T) -> Self {
+        Self {
+            id,
+            ticket,
+            durability,
+            then,
+        }
+    }
+
+    fn is_done(&self, log: &Log) -> bool {
+        self.ticket <= log.done_through(self.durability)
+    }
+}
+
+#[derive(Debug)]
+struct PendingSeek {
+    sub: SubId,
+    /// Distinguishes the subscription from a later one with the same id.
+    key: SubKey,
+    name: String,
+    start: Start,
+}
+
+impl PendingSeek {
+    /// Returns the subscription, unless it was deleted.
+    fn end<'a>(&self, subs: &'a mut Subscriptions) -> Option<&'a mut Subscription> {
+        let sub = subs
+            .get_mut(self.sub)
+            .filter(|sub| sub.info().key == self.key)?;
+        sub.end_seek();
+        Some(sub)
+    }
+}
+
+/// The waiting requests in order of arrival, so the last of several seeks wins.
+#[derive(Debug, Default)]
+pub(super) struct CommitWaiters {
+    flushes: Vec<Waiter<()>>,
+    /// Incoming migrations, fully copied and waiting for fsync.
+    imports: Vec<Waiter<TopicRecord>>,
+    seeks: Vec<Waiter<PendingSeek>>,
+}
+
+impl CommitWaiters {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.flushes.len() | self.imports.len() | self.seeks.len() == 0
+    }
+
+    pub(super) fn has_imports(&self) -> bool {
+        !self.imports.is_empty()
+    }
+
+    /// Replies now if `ticket` is durable, and otherwise once it is.
+    pub(super) fn flush(
+        &mut self,
+        id: RequestId,
+        ticket: Ticket,
+        durability: Durability,
+        cx: &Ctx,
+    ) -> Response {
+        let waiter = Waiter::new(id, ticket, durability, ());
+        if waiter.is_done(&cx.log) {
+            return Ok(Some(Reply::Done));
+        }
+        cx.check_log()?;
+        self.flushes.push(waiter);
+        Ok(None)
+    }
+
+    /// Stores `record` once the copy that it names is synced.
+    pub(super) fn import(&mut self, id: RequestId, ticket: Ticket, record: TopicRecord) {
+        self.imports
+            .push(Waiter::new(id, ticket, Durability::Synced, record));
+    }
+
+    /// Logs a seek, and moves the cursor once the record is durable.
+    pub(super) fn seek(
+        &mut self,
+        id: RequestId,
+        sub: &mut Subscription,
+        start: Start,
+        cx: &mut Ctx,
+    ) {
+        let ticket = sub.begin_seek(&start, cx);
+        let info = sub.info();
+        let seek = PendingSeek {
+            sub: info.id,
+            key: info.key,
+            name: info.name.to_string(),
+            start,
+        };
+        self.seeks
+            .push(Waiter::new(id, ticket, info.topic.durability, seek));
+        cx.log.commit_soon();
+    }
+
+    /// Continues the requests whose commit is durable.
+    #[inline(never)]
+    pub(super) fn settle(
+        &mut self,
+        metadata: &mut Metadata,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        for Waiter { id, .. } in self.flushes.extract_if(.., |it| it.is_done(&cx.log)) {
+            let reply = Ok(Reply::Done);
+            cx.effects.push_back(Effect::Reply { id, reply });
+        }
+        for import in std::mem::take(&mut self.imports) {
+            let (id, record) = (import.id, &import.then);
+            if import.is_done(&cx.log) {
+                cx.effects
+                    .push_back(metadata.put_topic(id, record, Change::FinishImport));
+            } else if let Err(error) = cx.check_log() {
+                cx.respond(id, Err(error));
+            } else if cx.log.stats().disk_full > 0 {
+                // The topic is unavailable while this waits, and space may never be freed.
+                let why = "cannot be copied: no room on the disk";
+                cx.respond(
+                    id,
+                    Err(RequestError::not_possible("topic", &record.name, why)),
+                );
+            } else {
+                self.imports.push(import);
+            }
+        }
+        self.settle_seeks(topics, subs, cx);
+    }
+
+    fn settle_seeks(&mut self, topics: &mut Topics, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let done = self.seeks.extract_if(.., |seek| seek.is_done(&cx.log));
+        for Waiter { id, then: seek, .. } in done.collect::<Vec<_>>() {
+            let Some(topic) = seek.end(subs).map(|sub| sub.info().topic.id) else {
+                cx.respond(id, Err(RequestError::not_found("subscription", seek.name)));
+                continue;
+            };
+            topics[topic].move_cursor(seek.sub, seek.start, subs, cx);
+            cx.respond(id, Ok(Some(Reply::Done)));
+        }
+    }
+
+    /// Fails the seeks and flushes after the log was poisoned. Cursors stay where they were.
+    pub(super) fn fail(
+        &mut self,
+        error: &RequestError,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.settle_seeks(topics, subs, cx);
+        for seek in self.seeks.drain(..) {
+            if let Some(sub) = seek.then.end(subs) {
+                topics[sub.info().topic.id].schedule_trim(cx);
+                sub.schedule(cx);
+            }
+            cx.respond(seek.id, Err(error.clone()));
+        }
+        for flush in self.flushes.drain(..) {
+            cx.respond(flush.id, Err(error.clone()));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Statistics, explanations, load reports and health checks.
+
+use pelton_metrics::ShardMetrics;
+use pelton_storage::SegmentId;
+
+use super::Broker;
+use crate::api::{BrokerStats, ConsumerId, Explanation, Now, Reason, Reply, Response, TopicId};
+use crate::topic::{HotTopic, Topic, TopicLoad};
+use crate::watchdog::{Faults, Watchdog};
+
+impl Broker {
+    pub(crate) fn stats(&self) -> BrokerStats {
+        let (limits, cx) = (&self.rate_limits, &self.cx);
+        let topics = self.topics.iter().map(|topic| {
+            let subs = topic.subs_in(&self.subs).map(|sub| {
+                let throttled = limits.throttled(sub.info().id, cx.now);
+                sub.stats(topic.messages(), throttled, cx)
+            });
+            topic.stats(subs.collect(), cx)
+        });
+        let (read_bytes, read_bytes_max) = cx.log.read_memory();
+        BrokerStats {
+            read_bytes,
+            read_bytes_max,
+            dispatch_rate: limits.engine_rate(),
+            tokens: limits.tokens(cx.now),
+            topics: topics.collect(),
+        }
+    }
+
+    pub(super) fn consumer_stats(&mut self, id: ConsumerId) -> Response {
+        let sub = self.sub_of(id)?;
+        let sub = &self.subs[sub];
+        Ok(Some(Reply::ConsumerStats {
+            stats: Box::new(self.cx.consumers[id.slot].stats(self.cx.now)),
+            backlog_messages: sub.backlog_messages(self.topics[sub.info().topic.id].messages()),
+        }))
+    }
+
+    /// Explains each subscription, of one topic or of all, that is stalled or has a stalled
+    /// consumer. `shard_reasons` adds what only the caller knows about a topic.
+    pub fn explain(
+        &mut self,
+        only: Option<TopicId>,
+        now: Now,
+        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+    ) -> Vec<Explanation> {
+        self.cx.now = now;
+        self.rate_limits.apply_claims(&mut self.cx);
+        let is_selected = |topic: &&Topic| only.is_none_or(|id| id == topic.info().id);
+        let mut explanations = Vec::new();
+        for topic in self.topics.iter().filter(is_selected) {
+            for sub in topic.subs_in(&self.subs) {
+                let rate_limits = self.rate_limits.reasons(sub, now);
+                let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
+                reasons.extend(topic.hot_reason(now));
+                reasons.extend(shard_reasons(&topic.info().name));
+                if !reasons.is_empty() {
+                    explanations.push(sub.explanation(reasons));
+                }
+            }
+        }
+        explanations
+    }
+
+    /// Runs the watchdog on some subscriptions. Call it before a tick, about ten times a second
+    /// while the shard is awake.
+    #[cold]
+    pub fn patrol(&mut self, now: Now) {
+        self.cx.now = now;
+        self.unacked_limit.arm(&mut self.cx);
+        self.watchdog
+            .patrol(&self.rate_limits, &mut self.subs, &mut self.cx);
+    }
+
+    /// Returns `topic/subscription` for a subscription that has entries to deliver, no scheduled
+    /// pass and no reason.
+    #[must_use]
+    pub fn unexplained(&self) -> Option<String> {
+        Watchdog::find_stuck(&self.rate_limits, &self.subs, &self.cx)
+    }
+
+    /// Returns the defects detected since the last call.
+    pub fn take_faults(&mut self) -> Faults {
+        self.watchdog.take_faults()
+    }
+
+    /// Adds the counters and timings since the last call to `into`.
+    pub fn take_tally(&mut self, into: &mut ShardMetrics) {
+        self.cx.metrics.drain_into(into);
+    }
+
+    /// Returns the topic name, file and byte offset of the next entry that failed verification.
+    /// Call it after each [`crate::Event::Disk`].
+    pub fn poll_damage(&mut self) -> Option<(&str, SegmentId, u32)> {
+        let (slot, segment, offset) = self.cx.log.poll_damage()?;
+        let topic = self.topics.at_slot(slot);
+        Some((
+            topic.map_or("", |topic| &topic.info().name),
+            segment,
+            offset,
+        ))
+    }
+
+    /// Returns whether a latency sample needs a clock reading through [`Broker::end_lap`].
+    #[inline]
+    #[must_use]
+    pub fn is_in_lap(&self) -> bool {
+        self.cx.sampler.needs_clock()
+    }
+
+    /// Records the monotonic time at which this turn's appends, or its deliveries, finished.
+    #[cold]
+    pub fn end_lap(&mut self, at_ns: u64) {
+        for id in self.cx.sampler.drain() {
+            if let Some(sub) = self.subs.get_mut(id) {
+                sub.time_samples(at_ns);
+            }
+        }
+    }
+
+    /// Returns the load of each topic that was active since the last call. Idle topics cost
+    /// nothing.
+    pub fn take_loads(&mut self) -> Vec<TopicLoad> {
+        let active = self.cx.scheduler.active.take().into_iter();
+        active
+            .filter_map(|id| Some(self.topics.get_mut(id)?.take_load(&self.subs)))
+            .collect()
+    }
+
+    /// Adds the time that a consumer's handler spent on the shard's thread to its topic's load.
+    pub fn note_handled(&mut self, consumer: ConsumerId, took_ns: u64) {
+        if let Some(consumer) = self.cx.consumers.attached(consumer) {
+            let sub = &self.subs[consumer.sub()];
+            self.topics[sub.info().topic.id].add_handler_time(took_ns);
+        }
+    }
+
+    /// Marks a topic as hot, which appears in its subscriptions' explanations until it expires.
+    pub fn set_hot(&mut self, topic: &str, hot: HotTopic) {
+        if let Some(topic) = self.topics.named_mut(topic) {
+            topic.set_hot(hot);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Requests for subscriptions and consumers.
+
+use pelton_flow::DispatchRate;
+use pelton_storage::{Durability, SubKey};
+
+use super::Broker;
+use crate::api::{
+    Acks, ConsumerId, Reply, RequestError, RequestId, Response, SeekTo, Subscribe,
+    SubscriptionRecord, TopicId, check_name,
+};
+use crate::ids::SubId;
+use crate::metadata::Change;
+use crate::subscription::Start;
+use crate::topic::NewSub;
+
+impl Broker {
+    pub(super) fn find_sub(&self, topic: TopicId, name: &str) -> Result<SubId, RequestError> {
+        let found = self.topics.find(topic)?.find_sub(name, &self.subs);
+        found.ok_or_else(|| RequestError::not_found("subscription", name))
+    }
+
+    pub(super) fn sub_of(&mut self, id: ConsumerId) -> Result<SubId, RequestError> {
+        let consumer = self.cx.consumers.attached(id);
+        Ok(consumer.ok_or_else(|| RequestError::no_consumer(id))?.sub())
+    }
+
+    pub(super) fn subscribe(&mut self, id: RequestId, request: Box<Subscribe>) -> Response {
+        check_name("subscription", &request.subscription)?;
+        let (topic, log) = (self.topics.find(request.topic)?, &self.cx.log);
+        if let Some(sub) = topic.find_sub(&request.subscription, &self.subs) {
+            self.subs[sub].check_subscribe(&request)?;
+            return self.attach_consumer(sub, *request);
+        }
+        // Do not store a subscription whose first consumer would be refused.
+        let mut selector = topic.info().new_selector(&request, topic.policy());
+        selector.assign_keys(&request, &topic.info().name)?;
+        let is_stored = topic.is_stored() && request.durable;
+        let start = topic.initial_ordinal(request.initial, log);
+        let key = SubKey(self.metadata.new_key());
+        let stored = SubscriptionRecord {
+            starts_after: Start::durable_predecessor(log, topic.info().slot, start),
+            ..SubscriptionRecord::new(&request.subscription, key)
+        };
+        let change = Change::NewSubscription(key, request);
+        self.change(id, topic.info().id, is_stored, change, |record| {
+            record.subscriptions.push(stored)
+        })
+    }
+
+    pub(super) fn create_subscription(&mut self, topic: TopicId, new: &NewSub<'_>) -> SubId {
+        let (topic, subs, cx) = (&mut self.topics[topic], &mut self.subs, &mut self.cx);
+        let id = topic.create_sub(new, self.serials, subs, cx);
+        self.rate_limits.configure_sub(id, topic, subs, cx);
+        id
+    }
+
+    pub(super) fn attach_consumer(&mut self, sub: SubId, request: Subscribe) -> Response {
+        let sub = &mut self.subs[sub];
+        let consumer = sub.attach(request, self.serials.issue(), &mut self.cx)?;
+        self.topics[sub.info().topic.id].notify_if_ended(sub, &mut self.cx);
+        Ok(Some(Reply::Consumer(consumer)))
+    }
+
+    /// Detaches a consumer. Idempotent, even if its port has been reused.
+    pub(super) fn close_consumer(&mut self, id: ConsumerId) {
+        let Some(consumer) = self.cx.consumers.attached(id) else {
+            return;
+        };
+        let (sub_id, has_resumed) = (consumer.sub(), consumer.has_resumed());
+        let sub = &mut self.subs[sub_id];
+        let balanced = sub.detach(id.slot, &mut self.cx);
+        self.watchdog.count_permit_violations(u64::from(!balanced));
+        if sub.info().durable || !sub.ports().is_empty() {
+            return;
+        }
+        // A remote client reconnects after a seek, so its subscription gets a grace period.
+        if has_resumed || sub.abandoned_at_ns().is_none() {
+            self.delete_subscription(sub_id);
+        } else {
+            sub.arm_timer(&mut self.cx);
+        }
+    }
+
+    pub(super) fn unsubscribe(&mut self, id: RequestId, sub: SubId) -> Response {
+        let sub = &self.subs[sub];
+        let (key, users) = (sub.info().key, sub.ports().len());
+        if users > 0 {
+            let (what, name) = ("subscription", sub.info().name.to_string());
+            return Err(RequestError::InUse { what, name, users });
+        }
+        let change = Change::Unsubscribe(sub.info().id);
+        self.change(id, sub.info().topic.id, sub.is_stored(), change, |record| {
+            record.subscriptions.retain(|it| it.key != key.0)
+        })
+    }
+
+    pub(super) fn delete_subscription(&mut self, id: SubId) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        self.rate_limits.remove_sub(id, subs, cx);
+        self.topics[subs[id].info().topic.id].delete_sub(id, subs, cx);
+    }
+
+    /// Changes a setting that is as durable as the subscription.
+    pub(super) fn change_sub(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        change: Change,
+        edit: impl FnOnce(&mut SubscriptionRecord),
+    ) -> Response {
+        let sub = &self.subs[sub];
+        let key = sub.info().key;
+        self.change(id, sub.info().topic.id, sub.is_stored(), change, |record| {
+            if let Some(stored) = record.subscriptions.iter_mut().find(|it| it.key == key.0) {
+                edit(stored);
+            }
+        })
+    }
+
+    pub(super) fn set_subscription_rate(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        rate: Option<DispatchRate>,
+    ) -> Response {
+        if let Err(why) = rate.unwrap_or_default().check() {
+            let topic = self.subs[sub].info().topic.name.to_string();
+            return Err(RequestError::InvalidPolicy { topic, why });
+        }
+        let change = Change::SubscriptionRate(sub, rate);
+        self.change_sub(id, sub, change, |it| it.dispatch_rate = rate)
+    }
+
+    pub(super) fn apply_acks(&mut self, id: RequestId, acks: &Acks) -> Response {
+        let sub = self
+            .find_sub(acks.topic, &acks.subscription)
+            .ok()
+            .filter(|&sub| self.subs[sub].accepts_acks_from(acks.consumer, self.serials))
+            .ok_or_else(|| RequestError::no_consumer(acks.consumer))?;
+        if self.topics[acks.topic].info().durability == Durability::NonPersistent {
+            return Ok(Some(Reply::Done));
+        }
+        self.subs[sub].apply_acks(acks, &mut self.cx)?;
+        self.flush_acks(id, sub)
+    }
+
+    /// Replies once every ack so far is as durable as the topic.
+    pub(super) fn flush_acks(&mut self, id: RequestId, sub: SubId) -> Response {
+        self.record_acks();
+        let sub = &self.subs[sub];
+        let Some(ticket) = sub.ack_ticket() else {
+            return Ok(Some(Reply::Done));
+        };
+        let durability = sub.info().topic.durability;
+        let reply = self.commits.flush(id, ticket, durability, &self.cx)?;
+        if reply.is_none() {
+            self.cx.log.commit_soon();
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
+        self.subs[sub_id].check_seekable(&self.cx)?;
+        // Earlier acks must precede the seek in the log.
+        self.record_acks();
+        let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
+        let start = Start::resolve(&cx.log, sub.info().topic.slot, to);
+        let violations = sub.reset_consumers(&mut self.serials, cx);
+        self.watchdog.count_permit_violations(violations);
+        if sub.is_stored() {
+            self.commits.seek(id, sub, start, cx);
+            return Ok(None);
+        }
+        self.topics[sub.info().topic.id].move_cursor(sub_id, start, &mut self.subs, cx);
+        Ok(Some(Reply::Done))
+    }
+}

@@ -1,0 +1,202 @@
+//! Requests for topics and producers.
+
+use std::sync::Arc;
+
+use pelton_storage::{Durability, SubKey, TopicKey};
+
+use super::Broker;
+use crate::api::{
+    Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId, Response,
+    SubscriptionRecord, TopicId, TopicRecord, check_name,
+};
+use crate::metadata::Change;
+use crate::topic::Admit;
+
+impl Broker {
+    pub(super) fn open_topic(
+        &mut self,
+        id: RequestId,
+        name: String,
+        durability: Durability,
+        subscriptions: impl IntoIterator<Item = String>,
+    ) -> Response {
+        check_name("topic", &name)?;
+        if durability.is_stored() && !self.options.durable {
+            return Err(RequestError::NoDirectory {
+                name,
+                asked: durability,
+            });
+        }
+        if let Some(topic) = self.topics.named(&name) {
+            let existing = topic.info().durability;
+            if existing != durability {
+                return Err(RequestError::DurabilityMismatch {
+                    name,
+                    existing,
+                    asked: durability,
+                });
+            }
+            return Ok(Some(Reply::Topic(topic.info().id)));
+        }
+        let mut record = self.new_record(&name, durability);
+        for name in subscriptions {
+            check_name("subscription", &name)?;
+            let key = SubKey(self.metadata.new_key());
+            record
+                .subscriptions
+                .push(SubscriptionRecord::new(&name, key));
+        }
+        let change = Change::NewTopic(Box::new(record.clone()), durability);
+        self.store(id, &record, change)
+    }
+
+    fn new_record(&mut self, name: &str, durability: Durability) -> TopicRecord {
+        let key = TopicKey(self.metadata.new_key());
+        TopicRecord::new(name, key, self.options.shard, durability)
+    }
+
+    pub(super) fn delete_topic(&mut self, id: RequestId, name: String) -> Response {
+        let what = "topic";
+        let Some(topic) = self.topics.named(&name) else {
+            return Err(RequestError::NotFound { what, name });
+        };
+        let users = topic.users(&self.subs);
+        if users > 0 {
+            return Err(RequestError::InUse { what, name, users });
+        }
+        let change = Change::DeleteTopic(topic.info().id);
+        if !topic.is_stored() {
+            return self.apply(id, change);
+        }
+        let write = self.metadata.delete_topic(id, &name, change);
+        self.cx.effects.push_back(write);
+        Ok(None)
+    }
+
+    pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
+        let is_stored = self.topics.find(topic)?.is_stored();
+        if let Err(why) = policy.check() {
+            let topic = self.topics[topic].info().name.to_string();
+            return Err(RequestError::InvalidPolicy { topic, why });
+        }
+        if let Some(dead_letter) = &policy.dead_letter {
+            check_name("subscription", &dead_letter.initial_subscription)?;
+            dead_letter
+                .topic
+                .as_deref()
+                .map_or(Ok(()), |name| check_name("topic", name))?;
+        }
+        let change = Change::Policy(topic, Arc::new(policy.clone()));
+        self.change(id, topic, is_stored, change, |record| {
+            record.policy = Some(policy);
+        })
+    }
+
+    pub(super) fn terminate(&mut self, id: RequestId, topic_id: TopicId) -> Response {
+        let topic = self.topics.find(topic_id)?;
+        if topic.info().durability == Durability::NonPersistent {
+            let why = "is non-persistent: it has no backlog to serve; close its producers instead";
+            return Err(RequestError::not_possible("topic", &topic.info().name, why));
+        }
+        if topic.is_terminated() {
+            return Ok(Some(Reply::Done));
+        }
+        let change = Change::Terminate(topic_id);
+        self.change(id, topic_id, topic.is_stored(), change, |record| {
+            record.terminated = true
+        })
+    }
+
+    pub(super) fn open_producer(&mut self, id: RequestId, request: OpenProducer) -> Response {
+        let topic = self.topics.find_mut(request.topic)?;
+        match topic.admit_producer(&request, &self.subs, &self.cx)? {
+            Admit::Shared => self.attach_producer(&request),
+            Admit::Exclusive => self.open_exclusive(id, request),
+            Admit::Queued => {
+                topic.queue_producer(id, request);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Attaches an exclusive producer once its epoch is stored.
+    fn open_exclusive(&mut self, id: RequestId, request: OpenProducer) -> Response {
+        let topic = &self.topics[request.topic];
+        let (epoch, is_new) = topic.epoch_for(&request);
+        let is_stored = topic.is_stored() && is_new;
+        let change = Change::ExclusiveProducer(Box::new(request), epoch);
+        self.change(id, topic.info().id, is_stored, change, |record| {
+            record.topic_epoch = Some(epoch)
+        })
+    }
+
+    pub(super) fn attach_producer(&mut self, request: &OpenProducer) -> Response {
+        let (topic, serial) = (&mut self.topics[request.topic], self.serials.issue());
+        let opened = topic.attach_producer(request, serial, &mut self.producers, &self.cx.log);
+        Ok(Some(Reply::Producer(opened)))
+    }
+
+    pub(super) fn close_producer(&mut self, id: ProducerId) {
+        if let Some(producer) = self.producers.remove(id) {
+            let topic = &mut self.topics[producer.topic()];
+            if topic.detach_producer(&producer) && !self.metadata.is_busy(&topic.info().name) {
+                self.admit_waiting_producer(producer.topic());
+            }
+        }
+    }
+
+    pub(super) fn admit_waiting_producer(&mut self, topic: TopicId) {
+        if let Some((id, request)) = self.topics[topic].pop_waiting_producer() {
+            let response = self.open_exclusive(id, request);
+            self.cx.respond(id, response);
+        }
+    }
+
+    /// Appends a dead letter, first creating its topic and initial subscription if necessary.
+    pub(super) fn receive_letter(&mut self, id: RequestId, letter: Box<Letter>) -> Response {
+        let refuse = |why| Err(RequestError::not_possible("topic", &letter.topic, why));
+        if self.producers.is_closed() {
+            return refuse("is closed: the engine is shutting down");
+        }
+        let initial = &letter.initial_subscription;
+        check_name("topic", &letter.topic)?;
+        check_name("subscription", initial)?;
+        let existing = self.topics.named(&letter.topic);
+        let durability = existing.map_or(letter.durability, |topic| topic.info().durability);
+        if durability == Durability::NonPersistent {
+            return refuse("is non-persistent: it stores nothing");
+        }
+        let (topic, mut record) = match existing {
+            Some(topic) if topic.find_sub(initial, &self.subs).is_some() => {
+                return self.append_letter(id, topic.info().id, &letter);
+            }
+            Some(topic) => (None, topic.record(self.options.shard, &self.subs)),
+            None => {
+                let record = self.new_record(&letter.topic, durability);
+                (Some(TopicKey(record.key)), record)
+            }
+        };
+        let subscription = SubKey(self.metadata.new_key());
+        record
+            .subscriptions
+            .push(SubscriptionRecord::new(initial, subscription));
+        let change = Change::DeadLetterTarget {
+            topic,
+            subscription,
+            letter,
+        };
+        self.store(id, &record, change)
+    }
+
+    /// Replies once the letter is as durable as the topic.
+    pub(super) fn append_letter(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        letter: &Letter,
+    ) -> Response {
+        let (topic, cx) = (&mut self.topics[topic], &mut self.cx);
+        let ticket = topic.append_letter(letter, self.options.format, &mut self.subs, cx)?;
+        self.commits.flush(id, ticket, topic.info().durability, cx)
+    }
+}

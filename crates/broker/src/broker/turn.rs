@@ -1,0 +1,207 @@
+//! The end of a turn: timers, dispatch, ack records, trimming and the commit.
+
+use pelton_storage::{Durability, LogEvent};
+
+use super::Broker;
+use crate::api::{Effect, LogState, RequestError, Wait};
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::rate_limit::RateLimits;
+use crate::scheduler::Timer;
+use crate::subscription::{Pass, Subscriptions};
+use crate::topic::Topic;
+
+impl Broker {
+    /// Runs one pass per scheduled subscription, then commits everything at once.
+    pub(super) fn tick(&mut self) {
+        while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
+            self.on_timer(timer);
+        }
+        if !self.cx.scheduler.wall_timers.is_empty() {
+            self.topics.fire_wall_timers(&mut self.subs, &mut self.cx);
+        }
+        if self.scans.is_runnable() {
+            self.run_scans();
+        }
+        while let Some(id) = self.cx.scheduler.published.pop() {
+            if let Some(topic) = self.topics.get_mut(id) {
+                topic.wake(&mut self.subs, &mut self.cx);
+            }
+        }
+        // A subscription that schedules itself again waits for the next turn.
+        for _ in 0..self.cx.scheduler.run_queue.len() {
+            if let Some(id) = self.cx.scheduler.run_queue.pop_front() {
+                self.dispatch(id);
+            }
+        }
+        if self.rate_limits.needs_renewal() {
+            self.rate_limits.renew_leases(&mut self.subs, &mut self.cx);
+        }
+        if !self.cx.dead_letters.is_empty() {
+            self.subs.send_dead_letters(&mut self.cx);
+        }
+        if !self.cx.scheduler.to_evict.is_empty() {
+            self.topics.evict(&mut self.subs, &mut self.cx);
+        }
+        self.record_acks();
+        self.topics.trim(&mut self.subs, &mut self.cx);
+        self.producers
+            .receipts_mut()
+            .flush_ready(&mut self.cx.effects);
+        self.cx.log.flush_turn(self.cx.now.mono_ns);
+        self.drain_log();
+    }
+
+    #[inline(always)]
+    fn dispatch(&mut self, id: SubId) {
+        let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
+        let Some(sub) = subs.get_mut(id) else {
+            return;
+        };
+        sub.dequeue();
+        let topic = &mut self.topics[sub.info().topic.id];
+        topic.mark_active(cx);
+        self.unacked_limit.arm(cx);
+        if !sub.info().durable || topic.info().durability == Durability::NonPersistent {
+            topic.schedule_trim(cx);
+        }
+        if sub.is_seeking() {
+            // The end of the seek schedules it again.
+            sub.change_wait(topic.messages(), || limits.wait(id), cx);
+            return limits.leave(id, subs, cx);
+        }
+        if topic.info().durability != Durability::NonPersistent {
+            sub.complete_failover(cx);
+        }
+        if sub.is_rate_limited() {
+            return dispatch_limited(id, topic, limits, subs, cx);
+        }
+        sub.dispatch(&mut Pass::new(sub.policy()), cx);
+        sub.update_wait(topic.messages(), || Wait::RateLimited, cx);
+        sub.update_samples(cx);
+    }
+
+    /// Writes this turn's acks to the log and schedules their topics for trimming.
+    #[inline(always)]
+    pub(super) fn record_acks(&mut self) {
+        let cx = &mut self.cx;
+        while let Some(id) = cx.scheduler.acked.pop() {
+            if let Some(sub) = self.subs.get_mut(id) {
+                sub.record_acks(cx);
+                let topic = &mut self.topics[sub.info().topic.id];
+                topic.schedule_trim(cx);
+                topic.notify_if_ended(sub, cx);
+                self.unacked_limit.arm(cx);
+            }
+        }
+    }
+
+    #[cold]
+    fn on_timer(&mut self, timer: Timer) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        match timer {
+            Timer::Subscription(id) => match subs[id].abandoned_at_ns() {
+                Some(at_ns) if at_ns <= cx.now.mono_ns => self.delete_subscription(id),
+                _ => subs[id].on_timer(cx),
+            },
+            Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
+            Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
+            Timer::Watchdog(id, ..) => {
+                if let Some(sub) = subs.get_mut(id) {
+                    self.watchdog.rescue(timer, sub, &self.rate_limits, cx);
+                }
+            }
+            Timer::ReadRetry(slot, ordinal) => {
+                cx.log.retry_read(slot, ordinal);
+                if let Some(topic) = self.topics.at_slot(slot) {
+                    for &id in topic.subs() {
+                        subs[id].retry_unreadable(&cx.log);
+                    }
+                    topic.on_entries_ready(subs, cx);
+                }
+            }
+        }
+    }
+
+    /// Handles the log's completed commits, reads and failures.
+    #[inline(always)]
+    pub(super) fn drain_log(&mut self) {
+        while let Some(event) = self.cx.log.poll_event() {
+            self.on_log_event(event);
+        }
+        self.settle_receipts();
+        self.topics.refresh_tails(&mut self.cx);
+        if !self.commits.is_empty() {
+            let (subs, cx) = (&mut self.subs, &mut self.cx);
+            self.commits
+                .settle(&mut self.metadata, &mut self.topics, subs, cx);
+        }
+    }
+
+    #[inline(always)]
+    fn settle_receipts(&mut self) {
+        let done_through = |durability| self.cx.log.done_through(durability);
+        self.producers
+            .receipts_mut()
+            .settle(done_through, &mut self.cx.effects);
+    }
+
+    #[inline(never)]
+    fn on_log_event(&mut self, event: LogEvent) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        match event {
+            LogEvent::Ready(slot) | LogEvent::Fetched(slot) => {
+                if let Some(topic) = self.topics.at_slot(slot) {
+                    topic.on_entries_ready(subs, cx);
+                }
+            }
+            LogEvent::ReadFailed(slot, ordinal) => {
+                if let Some(at_ns) = cx.log.plan_retry(slot, ordinal, cx.now.mono_ns) {
+                    cx.scheduler
+                        .timers
+                        .insert(Timer::ReadRetry(slot, ordinal), at_ns);
+                }
+            }
+            LogEvent::DiskFull(true) => cx.effects.push_back(Effect::LogState(LogState::DiskFull)),
+            LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
+            LogEvent::Room => {
+                self.scans.wake();
+                subs.wake_starved(cx);
+            }
+            // The log counts these itself.
+            LogEvent::SegmentAllocated(_) | LogEvent::Quarantined(_) => {}
+            LogEvent::Poisoned { error } => self.on_log_poisoned(error.to_string()),
+        }
+    }
+
+    #[cold]
+    fn on_log_poisoned(&mut self, error: String) {
+        self.settle_receipts();
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        cx.poison(error.clone());
+        // Report the cause before the receipts that it fails.
+        cx.effects
+            .push_back(Effect::LogState(LogState::Poisoned(error.clone())));
+        self.producers.receipts_mut().fail(&mut cx.effects);
+        let error = RequestError::Poisoned { error };
+        self.commits.fail(&error, &mut self.topics, subs, cx);
+    }
+}
+
+/// Runs a pass under rate limits. Kept out of line, so that other passes carry no code for tokens.
+#[inline(never)]
+fn dispatch_limited(
+    id: SubId,
+    topic: &Topic,
+    limits: &mut RateLimits,
+    subs: &mut Subscriptions,
+    cx: &mut Ctx,
+) {
+    let mut pass = Pass::new(topic.policy());
+    pass.allowance = limits.open(id, topic, subs, cx);
+    subs[id].dispatch(&mut pass, cx);
+    limits.close(id, &pass, subs, cx);
+    let sub = &mut subs[id];
+    sub.update_wait(topic.messages(), || limits.wait(id), cx);
+    sub.update_samples(cx);
+}

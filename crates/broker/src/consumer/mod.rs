@@ -1,0 +1,244 @@
+//! An attached consumer: its permits, its unacked messages and whether it can receive.
+
+mod activity;
+mod cap;
+
+use pelton_flow::{Account, Average, Entries, Granter, Messages};
+
+use self::activity::Activity;
+use crate::api::{ConsumerId, Effect, Subscribe};
+use crate::ids::{IdMap, SubId};
+
+pub(crate) use cap::Cap;
+
+/// The consumers of a shard, by port slot.
+pub(crate) type Consumers = IdMap<u32, Consumer>;
+
+impl Consumers {
+    /// Returns the consumer with exactly this id. A seek changes the id.
+    #[inline(always)]
+    pub(crate) fn current(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
+        self.get_mut(id.slot).filter(|it| it.id.serial == id.serial)
+    }
+
+    /// Returns the consumer that has this id or had it before a seek.
+    #[inline]
+    pub(crate) fn attached(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
+        self.get_mut(id.slot).filter(|it| {
+            let age = |serial: u32| serial.wrapping_sub(it.first_serial);
+            age(id.serial) <= age(it.id.serial)
+        })
+    }
+}
+
+/// One consumer. A consumer that dispatch skipped for lack of permits is always parked, so its next
+/// grant raises an event.
+#[derive(Debug)]
+pub(crate) struct Consumer {
+    id: ConsumerId,
+    /// The serial before any seek.
+    first_serial: u32,
+    name: String,
+    sub: SubId,
+    priority_level: i32,
+    account: Account,
+    /// True while the selector considers this consumer.
+    listed: bool,
+    parked: bool,
+    /// True while at the unacked cap.
+    blocked: bool,
+    /// True while writable and not paused.
+    open: bool,
+    unwritable_ns: Option<u64>,
+    end_notified: bool,
+    unacked: u64,
+    average: Average,
+    activity: Activity,
+    /// Permits revoked by seeks.
+    revoked_permits: i64,
+    /// The time of the last delivery, or of attaching.
+    sent_ns: u64,
+}
+
+impl Consumer {
+    pub(crate) fn new(request: Subscribe, serial: u32, sub: SubId, now_ns: u64) -> Self {
+        Self {
+            id: ConsumerId {
+                slot: request.slot,
+                serial,
+            },
+            first_serial: serial,
+            name: request.consumer,
+            sub,
+            priority_level: request.priority_level,
+            account: request.account,
+            listed: false,
+            parked: false,
+            blocked: false,
+            open: true,
+            unwritable_ns: None,
+            end_notified: false,
+            unacked: 0,
+            average: Average::default(),
+            activity: Activity::default(),
+            revoked_permits: 0,
+            sent_ns: now_ns,
+        }
+    }
+
+    pub(crate) fn id(&self) -> ConsumerId {
+        self.id
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn sub(&self) -> SubId {
+        self.sub
+    }
+
+    pub(crate) fn priority_level(&self) -> i32 {
+        self.priority_level
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    pub(crate) fn unacked(&self) -> u64 {
+        self.unacked
+    }
+
+    pub(crate) fn listed(&self) -> bool {
+        self.listed
+    }
+
+    fn first_id(&self) -> ConsumerId {
+        ConsumerId {
+            serial: self.first_serial,
+            ..self.id
+        }
+    }
+
+    /// Starts a new attachment without permits in the same port, after a seek. Returns the
+    /// notification.
+    pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Effect {
+        let (granter, account) = Granter::pair();
+        self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
+        self.account = account;
+        self.activity = Activity::default();
+        self.average = Average::default();
+        (self.parked, self.blocked, self.end_notified) = (false, false, false);
+        self.unacked = 0;
+        self.sent_ns = now_ns;
+        self.set_writable(true, paused, now_ns);
+        let consumer = self.id;
+        self.id.serial = serial;
+        Effect::Reset {
+            consumer,
+            becomes: self.id,
+            granter,
+        }
+    }
+
+    /// Revokes the remaining permits, including any debt.
+    pub(crate) fn close(mut self) {
+        debug_assert_eq!(self.unacked, 0, "closed with unacked messages");
+        let _revoked = self.account.revoke();
+    }
+
+    /// Rebinds the consumer after a migration. Returns true if a grant unparked it in transit.
+    pub(crate) fn rebind(&mut self, sub: SubId) -> bool {
+        self.sub = sub;
+        let unparked = self.parked && !self.account.park();
+        self.parked &= !unparked;
+        unparked
+    }
+
+    pub(crate) fn set_paused(&mut self, paused: bool) {
+        self.open = self.unwritable_ns.is_none() && !paused;
+    }
+
+    pub(crate) fn set_writable(&mut self, writable: bool, paused: bool, now_ns: u64) {
+        self.unwritable_ns = (!writable).then(|| self.unwritable_ns.unwrap_or(now_ns));
+        self.set_paused(paused);
+    }
+
+    /// Returns the previous value.
+    #[inline]
+    pub(crate) fn set_listed(&mut self, listed: bool) -> bool {
+        std::mem::replace(&mut self.listed, listed)
+    }
+
+    /// Returns false if a seek reset the consumer and it has granted no permits since.
+    pub(crate) fn has_resumed(&self) -> bool {
+        self.id.serial == self.first_serial || self.account.granted() > 0
+    }
+
+    /// Like [`Consumer::poll_ready`], without parking.
+    pub(crate) fn is_eligible(&self) -> bool {
+        !self.blocked && self.open && self.account.available() > 0
+    }
+
+    /// Returns whether the consumer can receive an entry, and parks it if it has no permits.
+    #[inline]
+    pub(crate) fn poll_ready(&mut self) -> bool {
+        if self.blocked || !self.open {
+            return false;
+        }
+        if self.account.available() > 0 || !self.account.park() {
+            return true;
+        }
+        self.parked = true;
+        false
+    }
+
+    /// Handles a grant. Returns true if the consumer was parked.
+    #[inline]
+    pub(crate) fn unpark(&mut self, now_ns: u64) -> bool {
+        self.activity.observe_grants(self.account.granted(), now_ns);
+        std::mem::take(&mut self.parked)
+    }
+
+    /// Debits the permits for a delivery.
+    #[inline(always)]
+    pub(crate) fn spend(&mut self, messages: Messages, bytes: u64, now_ns: u64) {
+        self.account.spend(messages);
+        self.count_sent(bytes, now_ns);
+    }
+
+    /// Updates the average batch size.
+    #[inline(always)]
+    pub(crate) fn observe_batches(&mut self, messages: Messages, entries: Entries) {
+        self.average.observe(messages, entries);
+    }
+
+    #[inline(always)]
+    pub(crate) fn add_unacked(&mut self, messages: u64, cap: &Cap) {
+        self.unacked += messages;
+        self.apply_cap(cap);
+    }
+
+    /// Returns true if this unblocks the consumer.
+    #[inline(always)]
+    pub(crate) fn remove_unacked(&mut self, messages: u64, cap: &Cap) -> bool {
+        self.unacked -= messages;
+        if !self.blocked {
+            return false;
+        }
+        self.apply_cap(cap);
+        !self.blocked
+    }
+
+    #[inline(always)]
+    pub(crate) fn apply_cap(&mut self, cap: &Cap) {
+        self.blocked = cap.blocks(self.blocked, self.unacked);
+    }
+
+    /// Returns the end-of-topic notification, once per attachment.
+    pub(crate) fn notify_end(&mut self) -> Option<Effect> {
+        let is_first = !std::mem::replace(&mut self.end_notified, true);
+        is_first.then_some(Effect::EndOfTopic { consumer: self.id })
+    }
+}

@@ -1,0 +1,102 @@
+//! The environment of a topic or subscription.
+
+use std::collections::VecDeque;
+
+use pelton_storage::Log;
+
+use crate::api::{Effect, Now, Reason, RequestError, RequestId, Response, Why};
+use crate::consumer::Consumers;
+use crate::dead_letter::DeadLetters;
+use crate::metrics::{Metrics, Sampler};
+use crate::scheduler::Scheduler;
+
+/// The log, the time, and the destinations for output.
+///
+/// It gives no access to topics, subscriptions, producers, limits or metadata. A method that needs
+/// one of those takes it as an argument.
+#[derive(Debug)]
+pub(crate) struct Ctx {
+    pub(crate) log: Log,
+    pub(crate) now: Now,
+    pub(crate) effects: VecDeque<Effect>,
+    pub(crate) consumers: Consumers,
+    pub(crate) dead_letters: DeadLetters,
+    pub(crate) scheduler: Scheduler,
+    pub(crate) metrics: Metrics,
+    pub(crate) sampler: Sampler,
+    /// The error that poisoned the log, and its monotonic time.
+    log_failure: Option<(String, u64)>,
+}
+
+impl Ctx {
+    pub(crate) fn new(log: Log) -> Self {
+        Self {
+            log,
+            now: Now::default(),
+            effects: VecDeque::new(),
+            consumers: Consumers::default(),
+            dead_letters: DeadLetters::default(),
+            scheduler: Scheduler::default(),
+            metrics: Metrics::default(),
+            sampler: Sampler::default(),
+            log_failure: None,
+        }
+    }
+
+    /// Emits the reply to a request, unless it is deferred.
+    pub(crate) fn respond(&mut self, id: RequestId, response: Response) {
+        if let Some(reply) = response.transpose() {
+            self.effects.push_back(Effect::Reply { id, reply });
+        }
+    }
+
+    pub(crate) fn poison(&mut self, error: String) {
+        self.log_failure = Some((error, self.now.mono_ns));
+    }
+
+    #[inline]
+    pub(crate) fn is_poisoned(&self) -> bool {
+        self.log_failure.is_some()
+    }
+
+    /// Fails if the log is poisoned.
+    pub(crate) fn check_log(&self) -> Result<(), RequestError> {
+        match self.log_failure.clone() {
+            Some((error, _)) => Err(RequestError::Poisoned { error }),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn poisoned_reason(&self) -> Option<Reason> {
+        let (error, since_ns) = self.log_failure.clone()?;
+        Some(self.now.reason(since_ns, Why::LogPoisoned { error }))
+    }
+}
+
+/// Issues the serial numbers that distinguish successive users of a port slot. They wrap around.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Serials(u32);
+
+impl Serials {
+    pub(crate) fn new() -> Self {
+        Self(1)
+    }
+
+    pub(crate) fn peek(self) -> u32 {
+        self.0
+    }
+
+    pub(crate) fn issue(&mut self) -> u32 {
+        let serial = self.0;
+        self.0 = serial.wrapping_add(1);
+        serial
+    }
+
+    /// Skips the serials that another shard has issued, so that those of a migrated slot keep
+    /// rising.
+    pub(crate) fn advance_to(&mut self, other: Self) {
+        if other.0.wrapping_sub(self.0).cast_signed() > 0 {
+            *self = other;
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Metadata transactions and durable keys.
+//!
+//! A change takes effect when its write is stored, and not at all if the write fails. Publishes,
+//! acks and closes continue meanwhile. Requests that depend on the outcome queue behind the write
+//! in order of arrival.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use pelton_flow::DispatchRate;
+use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
+
+use crate::api::{
+    CopyHead, Effect, Letter, MetaOp, OpenProducer, Options, Policy, Request, RequestId,
+    RestoreError, Subscribe, TOPIC_PREFIX, TopicId, TopicRecord,
+};
+use crate::ids::SubId;
+
+/// The prefix of the records that hold each shard's next durable key.
+const NEXT_KEY_PREFIX: &str = "next-key/";
+const DISPATCH_RATE_KEY: &str = "dispatch-rate";
+/// Stands in for the topic name in changes to the engine itself.
+pub(crate) const ENGINE_NAME: &str = "";
+/// The bits of a durable key below the shard number.
+const KEY_BITS: u32 = 48;
+const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
+
+/// A change to apply once it is stored.
+#[derive(Debug)]
+pub(crate) enum Change {
+    NewTopic(Box<TopicRecord>, Durability),
+    DeleteTopic(TopicId),
+    /// Creates a subscription and attaches its first consumer.
+    NewSubscription(SubKey, Box<Subscribe>),
+    Unsubscribe(SubId),
+    Policy(TopicId, Arc<Policy>),
+    SubscriptionRate(SubId, Option<DispatchRate>),
+    Paused(SubId, bool),
+    DispatchRate(DispatchRate),
+    /// Opens a copy of another shard's topic under this key.
+    BeginImport(TopicKey, Box<CopyHead>),
+    /// Makes the copy the authoritative topic.
+    FinishImport,
+    Terminate(TopicId),
+    /// Gives a producer exclusive access in this epoch.
+    ExclusiveProducer(Box<OpenProducer>, u64),
+    /// Creates the letter's initial subscription, and its topic if there is a key for it, then
+    /// appends the letter.
+    DeadLetterTarget {
+        topic: Option<TopicKey>,
+        subscription: SubKey,
+        letter: Box<Letter>,
+    },
+}
+
+/// Requests in order of arrival.
+pub(crate) type RequestQueue = VecDeque<(RequestId, Request)>;
+
+/// A write in flight.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    pub(crate) id: RequestId,
+    pub(crate) name: String,
+    pub(crate) change: Change,
+}
+
+/// The metadata writes of a shard.
+///
+/// Each topic has at most one write in flight, so every record is the current state plus one
+/// change. A key is stored before it is used, and never issued twice.
+#[derive(Debug, Default)]
+pub(crate) struct Metadata {
+    shard: u32,
+    next_key: u64,
+    last_token: u64,
+    in_flight: BTreeMap<u64, Transaction>,
+    /// The waiting requests of each topic with a write in flight.
+    busy: BTreeMap<String, RequestQueue>,
+}
+
+/// A recovered record that the rest of the core acts on.
+pub(crate) enum Restored {
+    Topic(Box<TopicRecord>),
+    EngineRate(DispatchRate),
+}
+
+impl Metadata {
+    pub(crate) fn new(shard: u32) -> Self {
+        Self {
+            shard,
+            next_key: 1,
+            ..Self::default()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub(crate) fn is_busy(&self, name: &str) -> bool {
+        self.busy.contains_key(name)
+    }
+
+    /// Returns the queue of a topic that has a write in flight.
+    pub(crate) fn queue_of(&mut self, name: &str) -> Option<&mut RequestQueue> {
+        self.busy.get_mut(name)
+    }
+
+    pub(crate) fn new_key(&mut self) -> u64 {
+        let key = u64::from(self.shard) << KEY_BITS | self.next_key;
+        self.next_key += 1;
+        key
+    }
+
+    fn next_key_name(&self) -> String {
+        format!("{NEXT_KEY_PREFIX}{}", self.shard)
+    }
+
+    fn next_key_write(&self) -> (String, Option<Vec<u8>>) {
+        (
+            self.next_key_name(),
+            Some(self.next_key.to_string().into_bytes()),
+        )
+    }
+
+    pub(crate) fn put_topic(
+        &mut self,
+        id: RequestId,
+        record: &TopicRecord,
+        change: Change,
+    ) -> Effect {
+        let write = (
+            format!("{TOPIC_PREFIX}{}", record.name),
+            Some(record.encode()),
+        );
+        self.begin(id, &record.name, vec![write, self.next_key_write()], change)
+    }
+
+    pub(crate) fn delete_topic(&mut self, id: RequestId, name: &str, change: Change) -> Effect {
+        self.begin(
+            id,
+            name,
+            vec![(format!("{TOPIC_PREFIX}{name}"), None)],
+            change,
+        )
+    }
+
+    pub(crate) fn put_engine_rate(&mut self, id: RequestId, rate: DispatchRate) -> Effect {
+        let value = serde_json::to_vec(&rate).expect("numbers serialize to JSON");
+        let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
+        self.begin(id, ENGINE_NAME, writes, Change::DispatchRate(rate))
+    }
+
+    /// Reserves a key for an incoming copy, so that no other topic gets it even if the copy is
+    /// abandoned.
+    pub(crate) fn reserve_import(&mut self, id: RequestId, head: Box<CopyHead>) -> Effect {
+        let name = head.name.clone();
+        let change = Change::BeginImport(TopicKey(self.new_key()), head);
+        self.begin(id, &name, vec![self.next_key_write()], change)
+    }
+
+    fn begin(
+        &mut self,
+        id: RequestId,
+        name: &str,
+        writes: Vec<(String, Option<Vec<u8>>)>,
+        change: Change,
+    ) -> Effect {
+        let before = self.busy.insert(name.to_owned(), RequestQueue::new());
+        assert!(before.is_none(), "concurrent metadata writes for {name:?}");
+        self.last_token += 1;
+        let (token, name) = (self.last_token, name.to_owned());
+        self.in_flight
+            .insert(token, Transaction { id, name, change });
+        Effect::Meta(MetaOp { token, writes })
+    }
+
+    /// Removes a completed write and the requests that waited for it.
+    pub(crate) fn finish(&mut self, token: u64) -> Option<(Transaction, RequestQueue)> {
+        let transaction = self.in_flight.remove(&token)?;
+        let queue = self.busy.remove(&transaction.name).unwrap_or_default();
+        Some((transaction, queue))
+    }
+
+    /// Decodes one stored record. Ignores other shards' records, and the engine's rate if `options`
+    /// override it.
+    pub(crate) fn restore(
+        &mut self,
+        key: &str,
+        value: &[u8],
+        options: &Options,
+    ) -> Result<Option<Restored>, RestoreError> {
+        let invalid = |error: &dyn std::error::Error| RestoreError {
+            key: key.to_owned(),
+            why: error.to_string(),
+        };
+        if key.starts_with(TOPIC_PREFIX) {
+            let record = Box::new(TopicRecord::decode(key, value)?);
+            return Ok((record.shard == self.shard).then_some(Restored::Topic(record)));
+        }
+        if key == DISPATCH_RATE_KEY && options.dispatch_rate.is_none() {
+            let rate = serde_json::from_slice(value).map_err(|error| invalid(&error))?;
+            return Ok(Some(Restored::EngineRate(rate)));
+        }
+        if key == self.next_key_name() {
+            let stored = String::from_utf8_lossy(value).parse::<u64>();
+            self.next_key = self.next_key.max(stored.map_err(|error| invalid(&error))?);
+        }
+        Ok(None)
+    }
+
+    /// Checks the restored keys against the log, and drops deleted topics from it.
+    pub(crate) fn reconcile(
+        &mut self,
+        cursors: &[CursorState],
+        log: &mut Log,
+    ) -> Result<(), RestoreError> {
+        // Keys are stored before use, so such a topic was not deleted: the metadata is stale.
+        if let Some(unknown) = log.unopened().find(|key| key.0 & KEY_MASK >= self.next_key) {
+            return Err(RestoreError {
+                key: self.next_key_name(),
+                why: format!(
+                    "it is older than the log, which has a topic with id {}",
+                    unknown.0
+                ),
+            });
+        }
+        // The log may hold a cursor whose metadata was lost in a crash. Its key must not be reused.
+        for cursor in cursors {
+            self.next_key = self.next_key.max((cursor.sub.0 & KEY_MASK) + 1);
+        }
+        log.forget_unopened();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_not_reissued_after_a_restart() {
+        let mut metadata = Metadata::new(3);
+        let key = metadata.new_key();
+        let record = TopicRecord::new("t", TopicKey(key), 3, Durability::Synced);
+        let Effect::Meta(op) = metadata.put_topic(RequestId(1), &record, Change::FinishImport)
+        else {
+            panic!("expected a metadata write")
+        };
+        assert!(metadata.is_busy("t") && metadata.finish(op.token).is_some());
+        assert!(metadata.is_idle() && !metadata.is_busy("t"));
+        let mut restarted = Metadata::new(3);
+        for (key, value) in op.writes {
+            restarted
+                .restore(&key, &value.unwrap(), &Options::default())
+                .unwrap();
+        }
+        assert_eq!(restarted.new_key(), key + 1);
+    }
+}

@@ -1,0 +1,116 @@
+//! Shard-wide counters and histograms, buffered until the shard collects them.
+
+use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics};
+
+use crate::ids::SubId;
+
+/// Passes that deliver fewer entries are counted with a single increment.
+const SMALL_PLANS: usize = 128;
+
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    counters: Counters,
+    /// Dispatch passes by the number of entries delivered.
+    small_plans: [u64; SMALL_PLANS],
+    /// Histograms are allocated on first use, since most shards never need them.
+    large_plans: Option<Histogram>,
+    lapses: [Option<Histogram>; Lapse::ALL.len()],
+}
+
+impl Default for Metrics {
+    fn default() -> Metrics {
+        Metrics {
+            counters: Counters::new(),
+            small_plans: [0; SMALL_PLANS],
+            large_plans: None,
+            lapses: Default::default(),
+        }
+    }
+}
+
+impl Metrics {
+    /// Adds everything to `into` and resets.
+    pub(crate) fn drain_into(&mut self, into: &mut ShardMetrics) {
+        let taken = std::mem::take(self);
+        into.counters.merge(&taken.counters);
+        for (entries, passes) in (0..).zip(taken.small_plans) {
+            if entries > 0 && passes > 0 {
+                into.plan_entries.record_n(entries, passes);
+            }
+        }
+        let lapses = into.lapses.iter_mut().zip(taken.lapses);
+        for (all, more) in lapses.chain([(&mut into.plan_entries, taken.large_plans)]) {
+            if let Some(more) = more {
+                all.merge(&more);
+            }
+        }
+    }
+
+    #[cold]
+    pub(crate) fn count(&mut self, counter: Counter) {
+        self.counters.increment(counter);
+    }
+
+    #[inline(always)]
+    pub(crate) fn plan(&mut self, entries: u64) {
+        match self.small_plans.get_mut(entries as usize) {
+            Some(passes) => *passes = passes.wrapping_add(1),
+            None => record(&mut self.large_plans, entries),
+        }
+    }
+
+    pub(crate) fn lapse_ns(&mut self, lapse: Lapse, ns: u64) {
+        record(&mut self.lapses[lapse as usize], ns);
+    }
+
+    pub(crate) fn lapse_ms(&mut self, lapse: Lapse, ms: u64) {
+        self.lapse_ns(lapse, ms.saturating_mul(1_000_000));
+    }
+}
+
+#[cold]
+fn record(histogram: &mut Option<Histogram>, value: u64) {
+    let histogram = histogram.get_or_insert_with(|| Histogram::new(SHARD_DIGITS));
+    histogram.record(value);
+}
+
+/// The first entry published after this interval is sampled.
+const SAMPLE_INTERVAL_NS: u64 = 1_000_000;
+
+/// Chooses the entries whose latency is broken down by stage.
+#[derive(Debug, Default)]
+pub(crate) struct Sampler {
+    next_ns: u64,
+    turn_ns: u64,
+    /// Subscriptions with a sample that passed through a stage in the turn at `turn_ns`.
+    untimed: Vec<SubId>,
+}
+
+impl Sampler {
+    #[inline(always)]
+    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
+        now_ns >= self.next_ns
+    }
+
+    pub(crate) fn restart(&mut self, now_ns: u64) {
+        self.next_ns = now_ns.saturating_add(SAMPLE_INTERVAL_NS);
+    }
+
+    /// Asks the shard for an extra clock reading in this turn.
+    pub(crate) fn request_clock(&mut self, sub: SubId, turn_ns: u64) {
+        if std::mem::replace(&mut self.turn_ns, turn_ns) != turn_ns {
+            // A driver without a clock never drains the list.
+            self.untimed.clear();
+        }
+        self.untimed.push(sub);
+    }
+
+    #[inline]
+    pub(crate) fn needs_clock(&self) -> bool {
+        !self.untimed.is_empty()
+    }
+
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = SubId> {
+        self.untimed.drain(..)
+    }
+}

@@ -1,0 +1,119 @@
+//! Statistics and explanations for rate limits.
+
+use pelton_flow::{Scope, ScopeKind, ThrottleCounts, Unit};
+use pelton_metrics::Throttled;
+
+use super::RateLimits;
+use crate::api::{Now, Reason, Tokens, Wait, Why};
+use crate::ids::SubId;
+use crate::subscription::Subscription;
+
+impl RateLimits {
+    pub(crate) fn throttled(&self, id: SubId, now: Now) -> Throttled {
+        let limits = self.subs.get(id);
+        let counts = limits.map(|limits| limits.throttle.counts(now.mono_ns));
+        let ThrottleCounts {
+            events,
+            throttled_ns,
+            withheld_messages,
+            withheld_bytes,
+        } = counts.unwrap_or_default();
+        Throttled {
+            events,
+            throttled_ns,
+            withheld_messages,
+            withheld_bytes,
+        }
+    }
+
+    /// Lists the limits that refuse a subscription, or the one at which it waits behind others.
+    pub(crate) fn reasons(&self, sub: &Subscription, now: Now) -> Vec<Reason> {
+        let id = sub.info().id;
+        let Some(limits) = self.subs.get(id) else {
+            return Vec::new();
+        };
+        let mut refusals: Vec<_> = limits.throttle.refusals().collect();
+        if refusals.is_empty()
+            && let Some(scope) = limits.throttle.waits_at()
+        {
+            let buckets = self.scope(id, scope);
+            let refuses = |unit: &Unit| !buckets.bucket(*unit).admits();
+            let unit = Unit::ALL.into_iter().find(refuses);
+            refusals.push((scope, unit.unwrap_or(Unit::Messages), sub.last_sent_ns()));
+        }
+        let reasons = refusals.into_iter().map(|(scope, unit, since_ns)| {
+            let bucket = self.scope(id, scope).bucket(unit);
+            let now_ns = now.mono_ns;
+            let why = match bucket.ready_at_ns(1) {
+                u64::MAX => Why::LeaseWait {
+                    unit,
+                    asked: self.scope(id, scope).claimants(),
+                    waited_us: self.shared_ids(id)[scope as usize]
+                        .and_then(|shared| self.shared.requested_ns(shared, unit))
+                        .map_or(0, |requested_ns| now.us_since(requested_ns)),
+                },
+                at_ns => Why::RateLimited {
+                    scope,
+                    unit,
+                    level: bucket.tokens(),
+                    rate: bucket.tokens_per_s(),
+                    next_token_in_us: at_ns.saturating_sub(now_ns).div_ceil(1_000),
+                },
+            };
+            now.reason(since_ns, why)
+        });
+        reasons.collect()
+    }
+
+    /// Sums the debt and the leased tokens of all buckets.
+    pub(crate) fn tokens(&self, now: Now) -> [[Tokens; 2]; 3] {
+        let topics = self
+            .topics
+            .values()
+            .map(|it| (ScopeKind::Topic, &it.local.scope, false));
+        let subs = self
+            .subs
+            .values()
+            .map(|it| (ScopeKind::Subscription, &it.local.scope, false));
+        let mut all = <[[Tokens; 2]; 3]>::default();
+        for (kind, scope, is_leased) in self.shared.iter().chain(topics).chain(subs) {
+            for (unit, sum) in Unit::ALL.into_iter().zip(&mut all[kind as usize]) {
+                let mut bucket = scope.bucket(unit).clone();
+                bucket.refill(now.mono_ns);
+                let tokens = bucket.tokens();
+                sum.debt = sum.debt.saturating_add(tokens.min(0).unsigned_abs());
+                if is_leased && bucket.is_on() {
+                    sum.leased = sum.leased.saturating_add(tokens.max(0).unsigned_abs());
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns whether a throttled subscription waits for time to pass or for a lease.
+    pub(crate) fn wait(&self, id: SubId) -> Wait {
+        let at = self.subs.get(id).and_then(|it| it.throttle.waits_at());
+        let needs_lease = |scope: &Scope| {
+            Unit::ALL
+                .iter()
+                .any(|&unit| scope.bucket(unit).ready_at_ns(1) == u64::MAX)
+        };
+        match at.map(|at| self.scope(id, at)).is_some_and(needs_lease) {
+            true => Wait::Lease,
+            false => Wait::RateLimited,
+        }
+    }
+
+    fn scope(&self, id: SubId, kind: ScopeKind) -> &Scope {
+        match (self.shared_ids(id)[kind as usize], kind) {
+            (Some(shared), _) => self.shared.scope(shared),
+            (None, ScopeKind::Topic) => &self.topics[self.subs[id].topic].local.scope,
+            (None, _) => &self.subs[id].local.scope,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn partitioned_limits(&self) -> usize {
+        self.shared.iter().count() - 1
+    }
+}

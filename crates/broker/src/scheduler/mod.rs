@@ -1,0 +1,86 @@
+//! Work deferred to the end of the turn or to a timer.
+
+mod due_queue;
+mod timers;
+
+use std::collections::VecDeque;
+
+use crate::api::{Now, TopicId};
+use crate::ids::SubId;
+
+pub(crate) use due_queue::DueQueue;
+pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
+
+/// The longest sleep while a wall-clock timer is set, since a clock step causes no wake-up.
+const WALL_CLOCK_POLL_MS: u64 = 1_000;
+
+/// Independent work lists and timers. Lists may hold stale ids: these resolve to nothing, or to a
+/// new owner for which the work is a no-op.
+#[derive(Debug, Default)]
+pub(crate) struct Scheduler {
+    /// Subscriptions that need a dispatch pass, in order.
+    pub(crate) run_queue: VecDeque<SubId>,
+    /// Rate-limited subscriptions that entered the run queue and have not claimed tokens yet.
+    pub(crate) claims: Vec<SubId>,
+    /// Subscriptions that wait for a read buffer.
+    pub(crate) starved: Vec<SubId>,
+    /// Subscriptions with acks to write to the log.
+    pub(crate) acked: WorkList<SubId>,
+    /// In-memory topics that were published to in this turn.
+    pub(crate) published: WorkList<TopicId>,
+    pub(crate) to_trim: WorkList<TopicId>,
+    pub(crate) to_evict: WorkList<TopicId>,
+    /// Topics with load to report.
+    pub(crate) active: WorkList<TopicId>,
+    pub(crate) timers: TimerSet<Timer>,
+    pub(crate) wall_timers: TimerSet<WallTimer>,
+}
+
+impl Scheduler {
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.run_queue.is_empty() && self.acked.is_empty() && self.to_trim.is_empty()
+    }
+
+    /// Returns when to check the wall-clock timers next, in monotonic nanoseconds.
+    #[inline]
+    pub(crate) fn next_wall_check_ns(&self, now: Now) -> Option<u64> {
+        let wait_ms = self.wall_timers.next_due()?.saturating_sub(now.wall_ms);
+        Some(now.mono_ns + wait_ms.min(WALL_CLOCK_POLL_MS) * 1_000_000)
+    }
+}
+
+/// A list without duplicates. Each item's owner stores the membership flag and clears it when it
+/// does the work.
+#[derive(Debug)]
+pub(crate) struct WorkList<T>(Vec<T>);
+
+impl<T> Default for WorkList<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T> WorkList<T> {
+    #[inline(always)]
+    pub(crate) fn push(&mut self, id: T, queued: &mut bool) {
+        if !*queued {
+            *queued = true;
+            self.0.push(id);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn pop(&mut self) -> Option<T> {
+        self.0.pop()
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<T> {
+        std::mem::take(&mut self.0)
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}

@@ -1,0 +1,121 @@
+//! Timers on the monotonic clock and on the wall clock.
+
+use std::collections::BTreeSet;
+
+use pelton_storage::{SubKey, TopicSlot};
+
+use crate::api::TopicId;
+use crate::ids::{LimitId, SubId};
+
+/// A timer on the monotonic clock, in nanoseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// A redelivery delay, election, throttle or seek grace period of a subscription.
+    Subscription(SubId),
+    /// The retry of a failed read at this ordinal.
+    ReadRetry(TopicSlot, u64),
+    /// The grant or return of a lease, or the removal of an unused limit.
+    SharedLimit(LimitId),
+    /// The periodic count of unacked messages.
+    CountUnacked,
+    /// The watchdog's second check of a subscription that had delivered this many messages.
+    Watchdog(SubId, SubKey, u64),
+}
+
+/// A timer in Unix milliseconds. It is kept in wall-clock time, so a clock step needs no
+/// recomputation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WallTimer {
+    DelayedDelivery(SubId),
+    Expiry(TopicId),
+    Retention(TopicId),
+    Quota(TopicId),
+}
+
+/// The time for which a timer is set, stored by the timer's owner. `u64::MAX` means never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Deadline(u64);
+
+impl Default for Deadline {
+    fn default() -> Self {
+        Self(u64::MAX)
+    }
+}
+
+impl Deadline {
+    pub(crate) fn at(self) -> u64 {
+        self.0
+    }
+
+    /// Records that the timer has fired.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// The timers of one clock, ordered by deadline.
+#[derive(Debug)]
+pub(crate) struct TimerSet<T>(BTreeSet<(u64, T)>);
+
+impl<T> Default for TimerSet<T> {
+    fn default() -> Self {
+        Self(BTreeSet::new())
+    }
+}
+
+impl<T: Copy + Ord> TimerSet<T> {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a timer that cannot be cancelled.
+    pub(crate) fn insert(&mut self, timer: T, at: u64) {
+        self.0.insert((at, timer));
+    }
+
+    /// Moves a timer from `deadline` to `at`.
+    pub(crate) fn set(&mut self, timer: T, deadline: &mut Deadline, at: u64) {
+        if deadline.0 == at {
+            return;
+        }
+        if deadline.0 != u64::MAX {
+            self.0.remove(&(deadline.0, timer));
+        }
+        if at != u64::MAX {
+            self.insert(timer, at);
+        }
+        deadline.0 = at;
+    }
+
+    pub(crate) fn cancel(&mut self, timer: T, deadline: &mut Deadline) {
+        self.set(timer, deadline, u64::MAX);
+    }
+
+    #[inline]
+    pub(crate) fn next_due(&self) -> Option<u64> {
+        self.0.first().map(|&(at, _)| at)
+    }
+
+    #[inline(always)]
+    pub(crate) fn pop_due(&mut self, now: u64) -> Option<T> {
+        self.next_due().filter(|&at| at <= now)?;
+        self.0.pop_first().map(|(_, timer)| timer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_a_timer_replaces_its_deadline() {
+        let (mut timers, mut deadline) = (TimerSet::default(), Deadline::default());
+        timers.set('a', &mut deadline, 5);
+        timers.set('a', &mut deadline, 9);
+        assert_eq!((timers.pop_due(8), timers.pop_due(9)), (None, Some('a')));
+        timers.set('a', &mut deadline, 12);
+        timers.cancel('a', &mut deadline);
+        assert!(timers.is_empty());
+    }
+}

@@ -1,0 +1,343 @@
+//! Unacked-message caps, holds and pausing.
+//!
+//! Caps are checked with every delivery. Holds come from limits that are checked periodically: the
+//! number of ack ranges and the engine's unacked messages. A blocked subscription reads no new
+//! entries, but still redelivers.
+
+use super::Subscription;
+use super::key_shared::hash_of;
+use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
+use crate::consumer::{Cap, Consumer, Consumers};
+use crate::context::Ctx;
+use crate::selector::Selector;
+
+/// Decides whether the subscription and its consumers are blocked. `unacked` is the sum over all
+/// its consumers.
+#[derive(Debug, Default)]
+pub(super) struct Backpressure {
+    unacked: u64,
+    /// True at the cap or under a hold.
+    blocked: bool,
+    consumer_cap: Cap,
+    cap: Cap,
+    holds: Holds,
+    /// Consumers that were unblocked and have yet to be woken.
+    unblocked: Vec<u32>,
+    /// True if something was unblocked since the last wake-up.
+    needs_pass: bool,
+    paused_ns: Option<u64>,
+    paused_by_operator: bool,
+}
+
+/// The start time of each active hold.
+#[derive(Clone, Copy, Debug, Default)]
+struct Holds {
+    ranges_ns: Option<u64>,
+    engine_ns: Option<u64>,
+    /// Whether the cap was reached when the holds last changed.
+    was_at_cap: bool,
+}
+
+impl Holds {
+    fn any(&self) -> bool {
+        self.ranges_ns.is_some() || self.engine_ns.is_some()
+    }
+}
+
+impl Backpressure {
+    pub(super) fn blocked(&self) -> bool {
+        self.blocked
+    }
+
+    pub(super) fn consumer_cap(&self) -> &Cap {
+        &self.consumer_cap
+    }
+
+    /// Exclusive and Failover subscriptions have no caps.
+    fn set_caps(&mut self, kind: SubscriptionKind, policy: &Policy) {
+        let cap = |limit| match kind.is_single() {
+            true => Cap::default(),
+            false => Cap::new(limit, policy.max_unacked_messages_unblock_ratio),
+        };
+        self.consumer_cap = cap(policy.max_unacked_messages_per_consumer);
+        self.cap = cap(policy.max_unacked_messages_per_subscription);
+        self.change_holds(|_| {});
+    }
+
+    /// Returns how many more messages a consumer with this many unacked ones may receive.
+    #[inline]
+    pub(super) fn headroom(&self, consumer_unacked: u64) -> i64 {
+        let own = self.consumer_cap.headroom(consumer_unacked);
+        i64::try_from(own.min(self.cap.headroom(self.unacked))).unwrap_or(i64::MAX)
+    }
+
+    pub(super) fn total_headroom(&self) -> i64 {
+        i64::try_from(self.cap.headroom(self.unacked)).unwrap_or(i64::MAX)
+    }
+
+    /// Returns whether even redeliveries have to wait.
+    #[inline(always)]
+    pub(super) fn is_full(&self) -> bool {
+        self.blocked && self.headroom(0) <= 0
+    }
+
+    pub(super) fn is_at_cap(&self) -> bool {
+        let was_at_cap = if self.holds.any() {
+            self.holds.was_at_cap
+        } else {
+            self.blocked
+        };
+        self.cap.is_reached(was_at_cap, self.unacked)
+    }
+
+    pub(super) fn has_too_many_ranges(&self) -> bool {
+        self.holds.ranges_ns.is_some()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused_ns.is_some()
+    }
+
+    pub(super) fn is_paused_by_operator(&self) -> bool {
+        self.paused_by_operator
+    }
+
+    /// A hold latches the cap, so dispatch needs no separate check for it.
+    fn change_holds(&mut self, change: impl FnOnce(&mut Holds)) {
+        self.holds.was_at_cap = self.is_at_cap();
+        change(&mut self.holds);
+        self.blocked = self.holds.was_at_cap || self.holds.any();
+        self.cap.latch(self.holds.any());
+    }
+
+    #[inline(always)]
+    pub(super) fn add(&mut self, consumer: &mut Consumer, messages: u64) {
+        consumer.add_unacked(messages, &self.consumer_cap);
+        self.unacked += messages;
+        self.blocked = self.cap.blocks(self.blocked, self.unacked);
+    }
+
+    #[inline(always)]
+    fn remove(&mut self, consumer: &mut Consumer, messages: u64) {
+        self.unacked -= messages;
+        if self.blocked {
+            self.blocked = self.cap.blocks(true, self.unacked);
+            self.needs_pass = true;
+        }
+        if consumer.remove_unacked(messages, &self.consumer_cap) {
+            self.unblocked.push(consumer.id().slot);
+            self.needs_pass = true;
+        }
+    }
+
+    /// Notes that entries waiting behind a removed one may now be deliverable.
+    pub(super) fn request_pass(&mut self) {
+        self.needs_pass = true;
+    }
+
+    pub(super) fn clear_wakeups(&mut self) {
+        self.needs_pass = false;
+        self.unblocked.clear();
+    }
+
+    pub(super) fn pause_reason(&self, now: Now) -> Option<Reason> {
+        let by = if self.paused_by_operator {
+            PausedBy::Operator
+        } else {
+            PausedBy::Policy
+        };
+        Some(now.reason(self.paused_ns?, Why::Paused { by }))
+    }
+}
+
+impl Subscription {
+    #[inline]
+    pub(crate) fn unacked(&self) -> u64 {
+        self.backpressure.unacked
+    }
+
+    /// Returns the unacked messages that count towards the engine's limit.
+    pub(crate) fn capped_unacked(&self) -> u64 {
+        if self.dispatcher.kind.is_single() {
+            0
+        } else {
+            self.unacked()
+        }
+    }
+
+    pub(super) fn apply_caps(&mut self, consumers: &mut Consumers) {
+        self.backpressure
+            .set_caps(self.dispatcher.kind, &self.policy);
+        for &port in &self.dispatcher.consumers {
+            consumers[port].apply_cap(&self.backpressure.consumer_cap);
+        }
+    }
+
+    /// Accounts for messages that the consumer at `port` no longer holds. Follow with
+    /// [`Self::wake_unblocked`].
+    #[inline(always)]
+    pub(super) fn release_held(&mut self, port: u32, ordinal: u64, messages: u32, cx: &mut Ctx) {
+        let holder = &mut cx.consumers[port];
+        self.backpressure.remove(holder, messages.into());
+        match &mut self.dispatcher.selector {
+            Selector::Failover(election) => {
+                // A new active consumer may be waiting for this one to finish.
+                election.report_unacked(port, holder.unacked());
+                self.backpressure.needs_pass |= holder.unacked() == 0;
+            }
+            Selector::KeyShared(order) => {
+                let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
+                if order.release(hash, messages.into()).is_some() {
+                    self.stats.drains.finish(hash);
+                    self.backpressure.request_pass();
+                }
+            }
+            Selector::Exclusive(_) | Selector::Shared(_) => {}
+        }
+    }
+
+    /// Schedules a pass if acks or returns have unblocked anything.
+    #[inline(always)]
+    pub(super) fn wake_unblocked(&mut self, cx: &mut Ctx) {
+        if self.backpressure.needs_pass {
+            self.wake_unblocked_slow(cx);
+        }
+    }
+
+    #[inline(never)]
+    fn wake_unblocked_slow(&mut self, cx: &mut Ctx) {
+        self.backpressure.needs_pass = false;
+        self.stats.drains.count_finished(cx);
+        if self.backpressure.has_too_many_ranges() {
+            self.check_ack_ranges(cx);
+        }
+        while let Some(port) = self.backpressure.unblocked.pop() {
+            self.wake_consumer(port, cx);
+        }
+        self.schedule(cx);
+    }
+
+    /// Starts or ends the hold for too many ack ranges.
+    #[cold]
+    pub(crate) fn check_ack_ranges(&mut self, cx: &mut Ctx) {
+        let limit = self.policy.managed_ledger_max_unacked_ranges_to_persist;
+        // Unread holes are delivered first, since nothing else would fill them.
+        let full =
+            limit > 0 && self.cursor.ack_ranges() >= limit && !self.cursor.has_unread_holes();
+        if full != self.backpressure.has_too_many_ranges() {
+            let since_ns = full.then_some(cx.now.mono_ns);
+            self.backpressure
+                .change_holds(|holds| holds.ranges_ns = since_ns);
+            self.schedule(cx);
+        }
+    }
+
+    pub(crate) fn has_engine_hold(&self) -> bool {
+        self.backpressure.holds.engine_ns.is_some()
+    }
+
+    pub(crate) fn set_engine_hold(&mut self, held: bool, cx: &mut Ctx) {
+        if held != self.has_engine_hold() {
+            let since_ns = held.then_some(cx.now.mono_ns);
+            self.backpressure
+                .change_holds(|holds| holds.engine_ns = since_ns);
+            self.schedule(cx);
+        }
+    }
+
+    pub(crate) fn set_paused(&mut self, paused: bool, cx: &mut Ctx) {
+        self.backpressure.paused_by_operator = paused;
+        self.update_pause(cx);
+    }
+
+    /// Applies the pause state and wakes every consumer. Acks, timers and elections continue during
+    /// a pause.
+    pub(crate) fn update_pause(&mut self, cx: &mut Ctx) {
+        let state = &mut self.backpressure;
+        let paused = state.paused_by_operator || self.policy.dispatch_paused;
+        state.paused_ns = paused.then(|| state.paused_ns.unwrap_or(cx.now.mono_ns));
+        for &port in &self.dispatcher.consumers {
+            cx.consumers[port].set_paused(paused);
+        }
+        self.wake_consumers(cx);
+    }
+
+    /// `engine_cap` describes the engine's unacked limit.
+    pub(super) fn backpressure_reasons(
+        &self,
+        engine_cap: Option<Why>,
+        now: Now,
+    ) -> impl Iterator<Item = Reason> {
+        let state = &self.backpressure;
+        let cap = state.cap.why(CapScope::Subscription, state.unacked);
+        let ranges = Why::AckRangesFull {
+            ranges: self.cursor.ack_ranges(),
+            limit: self.policy.managed_ledger_max_unacked_ranges_to_persist,
+        };
+        let active = [
+            state.is_at_cap().then_some((self.stats.sent_ns(), cap)),
+            state.holds.engine_ns.zip(engine_cap),
+            state.holds.ranges_ns.zip(Some(ranges)),
+        ];
+        active
+            .into_iter()
+            .flatten()
+            .map(move |(since_ns, why)| now.reason(since_ns, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_caps(kind: SubscriptionKind, policy: &Policy) -> Backpressure {
+        let mut state = Backpressure::default();
+        state.set_caps(kind, policy);
+        state
+    }
+
+    #[test]
+    fn blocks_at_the_limit_and_resumes_at_half() {
+        let policy = Policy {
+            max_unacked_messages_per_consumer: 50,
+            max_unacked_messages_per_subscription: 0,
+            ..Policy::default()
+        };
+        let mut caps = with_caps(SubscriptionKind::Shared, &policy);
+        let states = [49, 50, 72, 36, 26, 25, 49]
+            .iter()
+            .scan(false, |blocked, &unacked| {
+                *blocked = caps.consumer_cap.blocks(*blocked, unacked);
+                Some(*blocked)
+            });
+        let expected = [false, true, true, true, true, false, false];
+        assert!(states.eq(expected));
+        caps.unacked = 1 << 60;
+        assert_eq!(caps.headroom(48), 2);
+        caps.unacked = 72;
+        assert_eq!(caps.headroom(72), 0);
+        assert!(!caps.cap.blocks(false, u64::MAX - 1));
+    }
+
+    #[test]
+    fn a_limit_of_one_allows_one_message_at_a_time() {
+        let policy = Policy {
+            max_unacked_messages_per_consumer: 1,
+            ..Policy::default()
+        };
+        let caps = with_caps(SubscriptionKind::Shared, &policy);
+        assert!(caps.consumer_cap.blocks(false, 1));
+        assert!(!caps.consumer_cap.blocks(true, 0));
+        let single = with_caps(SubscriptionKind::Exclusive, &policy);
+        assert!(!single.consumer_cap.blocks(false, 1 << 50));
+    }
+
+    #[test]
+    fn acks_do_not_lift_a_hold() {
+        let mut state = with_caps(SubscriptionKind::Shared, &Policy::default());
+        state.change_holds(|holds| holds.engine_ns = Some(1));
+        assert!(state.cap.blocks(state.blocked, 0) && !state.is_at_cap());
+        state.change_holds(|holds| holds.engine_ns = None);
+        assert!(!state.blocked);
+    }
+}

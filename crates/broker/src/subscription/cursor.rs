@@ -1,0 +1,363 @@
+//! The position and ack state of a subscription, and its records in the log.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use pelton_storage::{AckDelta, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
+
+use super::Subscription;
+use super::seek::Start;
+use super::window::{State, Window};
+use crate::api::AckSet;
+
+/// The state of every entry from the mark-delete position on.
+///
+/// No entry before `read` is unread. `partial` holds only unacked entries. Every ack is in
+/// `journal` until the end of the turn.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    window: Window,
+    read: u64,
+    /// The unacked messages of partially acked batches.
+    partial: BTreeMap<u64, AckSet>,
+    /// Cumulative acks have visited the entries before this ordinal.
+    cumulative_end: u64,
+    /// The delivery-lag sweep has visited the entries before this ordinal.
+    swept: u64,
+    journal: Journal,
+}
+
+/// Acks that are not yet in the log, and the state of those that are.
+#[derive(Debug, Default)]
+struct Journal {
+    /// Runs of acked entries, as first ordinal and count.
+    acks: Vec<(u64, u64)>,
+    partial: Vec<u64>,
+    /// Scratch space for `acks` as positions.
+    ranges: Vec<(Position, u64)>,
+    floor: u64,
+    /// The commit that contains the latest record.
+    ticket: Option<Ticket>,
+    /// See [`SubscriptionRecord::starts_after`].
+    starts_after: Option<(u64, u64)>,
+}
+
+impl Cursor {
+    pub(super) fn new(floor: u64) -> Self {
+        Self {
+            window: Window::new(floor),
+            read: floor,
+            partial: BTreeMap::new(),
+            cumulative_end: 0,
+            swept: floor,
+            journal: Journal {
+                floor,
+                ..Journal::default()
+            },
+        }
+    }
+
+    pub(super) fn window(&self) -> &Window {
+        &self.window
+    }
+
+    pub(super) fn read(&self) -> u64 {
+        self.read
+    }
+
+    pub(super) fn starts_after(&self) -> Option<(u64, u64)> {
+        self.journal.starts_after
+    }
+
+    #[inline]
+    pub(super) fn state(&self, ordinal: u64) -> State {
+        self.window.get(ordinal)
+    }
+
+    /// Changes the state of an unacked entry that no consumer will hold.
+    #[inline]
+    pub(super) fn set_state(&mut self, ordinal: u64, state: State) {
+        self.window.set(ordinal, state, 0);
+    }
+
+    /// Marks consecutive entries as held by the consumer at `port`.
+    #[inline(always)]
+    pub(super) fn hold(
+        &mut self,
+        first: u64,
+        port: u32,
+        messages: impl ExactSizeIterator<Item = u32>,
+    ) {
+        self.window.hold(first, port, messages);
+    }
+
+    #[inline]
+    pub(super) fn read_to(&mut self, ordinal: u64) {
+        self.read = ordinal;
+    }
+
+    /// Advances the read position to the first unread entry before `ready_end` and returns it.
+    #[inline(always)]
+    pub(super) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
+        self.read = self.read.max(self.window.floor());
+        while self.read < ready_end && self.window.get(self.read) != State::Unread {
+            self.read += 1;
+        }
+        (self.read < ready_end).then_some(self.read)
+    }
+
+    /// Returns the first unread ordinal, which may not exist yet.
+    pub(super) fn first_unread(&self) -> u64 {
+        let mut next = self.read.max(self.window.floor());
+        while self.window.get(next) != State::Unread {
+            next += 1;
+        }
+        next
+    }
+
+    #[inline]
+    pub(super) fn has_partial(&self) -> bool {
+        !self.partial.is_empty()
+    }
+
+    #[inline(always)]
+    pub(super) fn partial(&self, ordinal: u64) -> Option<&AckSet> {
+        self.partial.get(&ordinal)
+    }
+
+    /// Returns the number of acked ranges and partially acked batches. Each needs a stored record.
+    pub(super) fn ack_ranges(&self) -> u64 {
+        self.window.acked_ranges() + self.partial.len() as u64
+    }
+
+    /// Returns whether an unread entry precedes an ack, as it can after a restart.
+    pub(super) fn has_unread_holes(&self) -> bool {
+        let partial_end = self
+            .partial
+            .last_key_value()
+            .map_or(0, |(last, _)| last + 1);
+        self.first_unread() < self.window.end().max(partial_end)
+    }
+
+    /// Counts the unacked entries before `end`, stopping at `most`.
+    pub(super) fn backlog_entries(&self, end: u64, most: u64) -> u64 {
+        let known = self.window.end().min(end);
+        let unread = (end - known).min(most);
+        let open = (self.window.floor()..known).filter(|&at| self.window.get(at) != State::Acked);
+        unread + open.take((most - unread) as usize).count() as u64
+    }
+
+    /// Marks an entry acked. Returns its previous state and, if it was held, its messages. Unless
+    /// it was acked already, [`Cursor::finish_ack`] must follow.
+    #[inline(always)]
+    pub(super) fn begin_ack(&mut self, ordinal: u64) -> (State, u32) {
+        self.window.ack(ordinal)
+    }
+
+    #[inline(always)]
+    pub(super) fn finish_ack(&mut self, ordinal: u64) {
+        if !self.partial.is_empty() {
+            self.partial.remove(&ordinal);
+        }
+        match self.journal.acks.last_mut() {
+            Some((first, count)) if *first + *count == ordinal => *count += 1,
+            _ => self.journal.acks.push((ordinal, 1)),
+        }
+    }
+
+    /// Records that only the messages in `unacked` remain of a batch.
+    pub(super) fn ack_partially(&mut self, ordinal: u64, unacked: AckSet) {
+        if let state @ State::Held(_) = self.state(ordinal) {
+            self.window.set(ordinal, state, unacked.left());
+        }
+        self.partial.insert(ordinal, unacked);
+        self.journal.partial.push(ordinal);
+    }
+
+    /// Returns the ordinals before `end` that no earlier call has returned.
+    pub(super) fn advance_cumulative(&mut self, end: u64) -> Range<u64> {
+        let first = self.window.floor().max(self.cumulative_end);
+        self.cumulative_end = first.max(end);
+        first..end
+    }
+
+    pub(super) fn swept(&self) -> u64 {
+        self.swept.max(self.window.floor())
+    }
+
+    pub(super) fn sweep_from(&mut self, ordinal: u64) {
+        self.swept = ordinal;
+    }
+
+    /// Forgets the entries before `ordinal` without recording acks.
+    pub(super) fn skip_to(&mut self, ordinal: u64) {
+        while let Some(first) = self.partial.first_entry()
+            && *first.key() < ordinal
+        {
+            first.remove();
+        }
+        self.window.skip_to(ordinal);
+    }
+
+    /// Moves the cursor: everything before `ordinal` is acked, and nothing after it.
+    pub(super) fn reset(&mut self, ordinal: u64, partial: Option<AckSet>) {
+        self.window = Window::new(ordinal);
+        self.read = ordinal;
+        self.cumulative_end = 0;
+        self.partial = partial.map(|set| (ordinal, set)).into_iter().collect();
+        self.journal.floor = ordinal;
+        self.clear_journal();
+    }
+
+    /// Writes the starting point to the log. Otherwise a crash could move it back to trimmed
+    /// entries that recovery finds again.
+    pub(super) fn open(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
+        let floor = self.window.floor();
+        let before = log.position_before(slot, floor);
+        self.journal.ticket = Some(log.open_sub(slot, key, before));
+        self.journal.starts_after = Start::durable_predecessor(log, slot, floor);
+    }
+
+    /// Applies a recovered cursor to a new one. Returns the number of acked messages.
+    pub(super) fn restore(&mut self, cursor: &CursorState, slot: TopicSlot, log: &Log) -> u64 {
+        let mut acked = 0;
+        if let Some(mark_delete) = cursor.mark_delete {
+            let floor = log
+                .ordinal_after(slot, mark_delete)
+                .max(self.window.floor());
+            for ordinal in self.window.floor()..floor {
+                acked += u64::from(log.messages(slot, ordinal).unwrap_or(0));
+            }
+            self.window.skip_to(floor);
+        }
+        for ordinal in cursor
+            .acked_positions()
+            .filter_map(|position| log.ordinal(slot, position))
+        {
+            if self.window.ack(ordinal).0 != State::Acked {
+                acked += u64::from(log.messages(slot, ordinal).unwrap_or(0));
+            }
+        }
+        for (position, words) in &cursor.partial {
+            let Some(ordinal) = log.ordinal(slot, *position) else {
+                continue;
+            };
+            let messages = log.messages(slot, ordinal).unwrap_or(0);
+            let set = AckSet::of(messages, words);
+            if self.window.get(ordinal) != State::Acked && set.left() > 0 {
+                acked += u64::from(messages - set.left());
+                self.partial.insert(ordinal, set);
+            }
+        }
+        self.read = self.window.floor();
+        self.journal.floor = self.window.floor();
+        acked
+    }
+
+    /// Like [`Cursor::restore`], from the metadata, if a crash came before the first cursor record.
+    pub(super) fn restore_start(
+        &mut self,
+        after: Position,
+        slot: TopicSlot,
+        key: SubKey,
+        log: &mut Log,
+    ) -> u64 {
+        let start = log.ordinal_after(slot, after);
+        self.write_reset(start, None, slot, key, log);
+        self.journal.starts_after = Start::durable_predecessor(log, slot, start);
+        log.cursor(slot, key)
+            .map_or(0, |state| self.restore(&state, slot, log))
+    }
+
+    /// Writes a seek to the log without moving the cursor.
+    pub(super) fn write_reset(
+        &mut self,
+        ordinal: u64,
+        partial: Option<&AckSet>,
+        slot: TopicSlot,
+        key: SubKey,
+        log: &mut Log,
+    ) -> Ticket {
+        let before = log.position_before(slot, ordinal);
+        let mut ticket = log.ack_record(slot, key, AckDelta::Reset(before));
+        if let Some(set) = partial
+            && let Some(position) = log.position(slot, ordinal)
+        {
+            ticket = log.ack_record(slot, key, AckDelta::Batch(&[(position, set.words())]));
+        }
+        *self.journal.ticket.insert(ticket)
+    }
+
+    #[inline(never)]
+    pub(super) fn write_journal(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
+        let journal = &mut self.journal;
+        let floor = self.window.floor();
+        if floor > journal.floor
+            && let Some(last) = log.position(slot, floor - 1)
+        {
+            journal.ticket = Some(log.ack_record(slot, key, AckDelta::MarkDelete(last)));
+            journal.floor = floor;
+        }
+        journal.ranges.clear();
+        for &(first, count) in &journal.acks {
+            for position in (first.max(floor)..first + count).filter_map(|o| log.position(slot, o))
+            {
+                match journal.ranges.last_mut() {
+                    Some((start, entries)) if position.is_behind(*start, *entries) => *entries += 1,
+                    _ => journal.ranges.push((position, 1)),
+                }
+            }
+        }
+        if !journal.ranges.is_empty() {
+            journal.ticket = Some(log.ack_record(slot, key, AckDelta::Ranges(&journal.ranges)));
+        }
+        // Batches that have since been fully acked are in the ranges.
+        let sets = journal.partial.iter().filter_map(|&ordinal| {
+            let set = self.partial.get(&ordinal)?;
+            Some((log.position(slot, ordinal)?, set.words()))
+        });
+        let sets: Vec<_> = sets.collect();
+        if !sets.is_empty() {
+            journal.ticket = Some(log.ack_record(slot, key, AckDelta::Batch(&sets)));
+        }
+    }
+
+    #[inline]
+    pub(super) fn clear_journal(&mut self) {
+        self.journal.acks.clear();
+        self.journal.partial.clear();
+    }
+}
+
+impl Subscription {
+    /// Returns the commit that contains the latest cursor record.
+    pub(crate) fn ack_ticket(&self) -> Option<Ticket> {
+        self.cursor.journal.ticket
+    }
+
+    /// Forgets the ticket once the cursor is synced to another log.
+    pub(crate) fn clear_ack_ticket(&mut self) {
+        self.cursor.journal.ticket = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_ack_replaces_a_partial_one_and_a_reset_forgets_both() {
+        let mut cursor = Cursor::new(0);
+        cursor.ack_partially(2, AckSet::of(4, &[0b1100]));
+        assert!(cursor.has_unread_holes());
+        for ordinal in [2, 3, 5] {
+            cursor.begin_ack(ordinal);
+            cursor.finish_ack(ordinal);
+        }
+        assert_eq!(cursor.journal.acks, [(2, 2), (5, 1)]);
+        assert_eq!((cursor.ack_ranges(), cursor.has_partial()), (2, false));
+        cursor.reset(3, None);
+        assert_eq!((cursor.ack_ranges(), cursor.first_unread()), (0, 3));
+        assert!(cursor.journal.acks.is_empty());
+    }
+}

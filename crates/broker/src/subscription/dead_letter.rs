@@ -1,0 +1,183 @@
+//! Turns entries into dead letters, and acks them once the copy is durable.
+
+use std::sync::Arc;
+
+use pelton_storage::{Block, Place};
+
+use super::Subscription;
+use super::stats::Removal;
+use super::table::Subscriptions;
+use super::window::State;
+use crate::api::{DeadLetter, Effect, Letter, NAME_BYTES_MAX, Reason, Why, push_property};
+use crate::context::Ctx;
+use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
+
+impl Subscriptions {
+    /// Sends the pending copies, as far as the outbox allows.
+    #[cold]
+    pub(crate) fn send_dead_letters(&mut self, cx: &mut Ctx) {
+        cx.dead_letters.requeue_due(cx.now.mono_ns);
+        while let Some((token, entry)) = cx.dead_letters.peek() {
+            let outcome = self[entry.sub].send_letter(token, &entry, cx);
+            if !cx.dead_letters.advance(token, outcome, cx.now.mono_ns) {
+                break;
+            }
+        }
+    }
+
+    pub(crate) fn on_dead_lettered(
+        &mut self,
+        token: u64,
+        stored: Result<(), String>,
+        cx: &mut Ctx,
+    ) {
+        if let Err(error) = stored {
+            cx.dead_letters.fail(token, error, cx.now.mono_ns);
+        } else if let Some(entry) = cx.dead_letters.complete(token) {
+            cx.metrics.count(entry.reason.counter());
+            let (sub, ordinal) = (&mut self[entry.sub], entry.ordinal);
+            if sub.cursor.state(ordinal) == State::DeadLettering {
+                sub.discard(ordinal..ordinal + 1, Removal::DeadLettered, cx);
+            }
+        }
+    }
+}
+
+impl Subscription {
+    /// Dead-letters an entry that no consumer holds, or discards it if there is no dead-letter
+    /// policy.
+    pub(super) fn dead_letter(&mut self, ordinal: u64, reason: DeadReason, cx: &mut Ctx) {
+        if self.policy.dead_letter.is_none() {
+            let cause = match reason {
+                DeadReason::Deadline => Removal::Late,
+                _ => Removal::Rejected,
+            };
+            return self.discard(ordinal..ordinal + 1, cause, cx);
+        }
+        match self.cursor.state(ordinal) {
+            State::Acked | State::DeadLettering | State::Damaged | State::Held(_) => return,
+            waiting => self.unlist(&cx.log, ordinal, waiting),
+        }
+        self.cursor.set_state(ordinal, State::DeadLettering);
+        cx.dead_letters.push(DeadEntry {
+            sub: self.info.id,
+            ordinal,
+            reason,
+            policy: Arc::clone(&self.policy),
+        });
+        self.schedule(cx);
+    }
+
+    fn send_letter(&mut self, token: u64, entry: &DeadEntry, cx: &mut Ctx) -> SendOutcome {
+        let ordinal = entry.ordinal;
+        if self.cursor.state(ordinal) != State::DeadLettering {
+            return SendOutcome::Obsolete; // Acked in the meantime.
+        }
+        let Some((block, at, _)) = cx.log.run(self.slot(), ordinal, 1) else {
+            match cx.log.locate(self.slot(), ordinal) {
+                Place::Gone => return SendOutcome::Obsolete,
+                Place::Failed => {
+                    self.mark_damaged(ordinal, cx.now.mono_ns);
+                    self.skip_damaged(cx);
+                    return SendOutcome::Obsolete;
+                }
+                Place::Resting => {
+                    let failure = cx.log.read_failure(self.slot(), ordinal);
+                    return SendOutcome::RetryAt(failure.map_or(0, |failure| failure.retry_ns));
+                }
+                Place::OnDisk => {
+                    cx.log.fetch(self.slot(), ordinal, 1, 0);
+                }
+                Place::Reading | Place::Memory(..) => {}
+            }
+            return SendOutcome::Reading;
+        };
+        let letter = self.letter(entry, &block, at);
+        if letter.topic == *self.info.topic.name {
+            return SendOutcome::Refused(
+                "it is the entry's own topic, which would loop: configure another",
+            );
+        }
+        let bytes = (letter.body.len() + letter.properties.len()) as u64;
+        let letter = Box::new(letter);
+        cx.effects.push_back(Effect::DeadLetter { token, letter });
+        SendOutcome::Sent(bytes)
+    }
+
+    /// Builds the copy, with properties that identify its origin.
+    fn letter(&self, entry: &DeadEntry, block: &Block, at: u32) -> Letter {
+        let (ordinal, reason) = (entry.ordinal, entry.reason);
+        let (origin_topic, meta) = (&self.info.topic, block.meta(at));
+        let policy = self.dead_letter_policy(entry);
+        let mut properties = block.properties(at).to_vec();
+        let mut add = |name, value: &str| push_property(&mut properties, name, value);
+        add("REAL_TOPIC", &origin_topic.name);
+        add("REAL_SUBSCRIPTION", &self.info.name);
+        let partition = origin_topic
+            .partition()
+            .map_or(-1, |(_, number)| i64::from(number));
+        let origin = format!(
+            "{}:{}:{partition}",
+            meta.position.ledger, meta.position.entry
+        );
+        add("ORIGIN_MESSAGE_ID", &origin);
+        add("PELTON_REASON", reason.name());
+        let count = self.redelivery_count(ordinal).to_string();
+        add("PELTON_REDELIVERY_COUNT", &count);
+        if let Some(set) = self.cursor.partial(ordinal) {
+            let words = set.words().iter().map(|word| format!("{word:016x}"));
+            add("PELTON_ACK_SET", &words.collect::<Vec<_>>().join(","));
+        }
+        Letter {
+            topic: self.dead_letter_topic(entry),
+            durability: origin_topic.durability,
+            initial_subscription: policy.initial_subscription.clone(),
+            messages: meta.messages,
+            key_hash: meta.key_hash,
+            properties,
+            body: block.body(at).to_vec(),
+        }
+    }
+
+    /// Prefers the current policy, which may correct the topic name.
+    fn dead_letter_policy<'a>(&'a self, entry: &'a DeadEntry) -> &'a DeadLetter {
+        let (current, original) = (&self.policy.dead_letter, &entry.policy.dead_letter);
+        current
+            .as_ref()
+            .or(original.as_ref())
+            .expect("dead-lettered under a policy")
+    }
+
+    /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
+    fn dead_letter_topic(&self, entry: &DeadEntry) -> String {
+        if let Some(name) = &self.dead_letter_policy(entry).topic {
+            return name.clone();
+        }
+        let origin = &self.info.topic;
+        let parent = origin
+            .partition()
+            .map_or(&*origin.name, |(parent, _)| parent);
+        let name = format!("{parent}-{}", self.info.name.replace('/', "_"));
+        let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
+        format!("{}-DLQ", &name[..fits])
+    }
+
+    /// Describes the oldest copy that could not be read or appended.
+    pub(super) fn dead_letter_reason(&self, cx: &Ctx) -> Option<Reason> {
+        cx.dead_letters
+            .pending(self.info.id)
+            .filter(|(entry, _)| self.cursor.state(entry.ordinal) == State::DeadLettering)
+            .find_map(|(entry, failure)| {
+                let Some(failure) = failure else {
+                    return self.read_failed(entry.ordinal, cx);
+                };
+                let why = Why::DeadLetterBlocked {
+                    topic: self.dead_letter_topic(entry),
+                    error: failure.error.clone(),
+                    attempt: failure.attempts,
+                    retry_in_ms: cx.now.ms_until(failure.retry_ns),
+                };
+                Some(cx.now.reason(failure.since_ns, why))
+            })
+    }
+}

@@ -1,0 +1,140 @@
+//! Delayed delivery: entries that wait for the time their producer set.
+
+use std::collections::BTreeMap;
+
+use pelton_metrics::Lapse;
+use pelton_storage::Log;
+
+use super::Subscription;
+use super::dispatch::Candidate;
+use super::window::State;
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::scheduler::{Deadline, DueQueue, Scheduler, WallTimer};
+
+/// The entries in [`State::DeliveryDelay`]. `batch_extra_sum` is the sum of `batch_extra`.
+#[derive(Debug, Default)]
+pub(super) struct DelayedIndex {
+    queue: DueQueue,
+    /// Messages beyond the first in each batch, so single messages take no space here.
+    batch_extra: BTreeMap<u64, u32>,
+    batch_extra_sum: u64,
+    /// The delivery time of the last entry that did not fit.
+    overflow_ms: u64,
+    deadline: Deadline,
+}
+
+impl DelayedIndex {
+    pub(super) fn queue(&self) -> &DueQueue {
+        &self.queue
+    }
+
+    pub(super) fn messages(&self) -> u64 {
+        self.queue.len() + self.batch_extra_sum
+    }
+
+    fn insert(&mut self, ordinal: u64, at_ms: u64, messages: u32) {
+        self.queue.arm(at_ms, ordinal);
+        self.set_messages(ordinal, messages);
+    }
+
+    pub(super) fn remove(&mut self, ordinal: u64, at_ms: u64) {
+        self.queue.disarm(at_ms, ordinal);
+        self.set_messages(ordinal, 0);
+    }
+
+    pub(super) fn set_messages(&mut self, ordinal: u64, messages: u32) {
+        self.batch_extra_sum -= u64::from(self.batch_extra.remove(&ordinal).unwrap_or(0));
+        if messages > 1 {
+            self.batch_extra.insert(ordinal, messages - 1);
+            self.batch_extra_sum += u64::from(messages - 1);
+        }
+    }
+
+    pub(super) fn cancel_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
+        scheduler
+            .wall_timers
+            .cancel(WallTimer::DelayedDelivery(id), &mut self.deadline);
+    }
+}
+
+impl Subscription {
+    pub(super) fn honors_delays(&self) -> bool {
+        !self.dispatcher.kind.is_single() && self.policy.delayed_delivery_enabled
+    }
+
+    /// Parks a candidate until `at_ms`. Returns false if the index is full.
+    pub(super) fn delay(
+        &mut self,
+        log: &Log,
+        Candidate { ordinal, state, .. }: Candidate,
+        at_ms: u64,
+    ) -> bool {
+        let limit = self.policy.delayed_delivery_max_entries_per_subscription;
+        if state == State::Replay {
+            self.cancel_replay(log, ordinal);
+        } else if self.delayed.queue.len() >= limit {
+            self.delayed.overflow_ms = at_ms;
+            return false;
+        } else {
+            self.cursor.read_to(ordinal + 1);
+        }
+        self.cursor.set_state(ordinal, State::DeliveryDelay);
+        let messages = self.unacked_in(log, ordinal).unwrap_or(0);
+        self.delayed.insert(ordinal, at_ms, messages);
+        true
+    }
+
+    pub(crate) fn on_delivery_timer(&mut self, cx: &mut Ctx) {
+        self.delayed.deadline.clear();
+        self.release_delayed(cx.now.wall_ms, cx);
+    }
+
+    pub(super) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
+        if !self.honors_delays() {
+            self.release_delayed(u64::MAX, cx);
+        }
+    }
+
+    fn release_delayed(&mut self, at_ms: u64, cx: &mut Ctx) {
+        while let Some(due_ms) = self.delayed.queue.next_due()
+            && let Some(ordinal) = self.delayed.queue.pop_due(at_ms)
+        {
+            if let Some(late_ms) = cx.now.wall_ms.checked_sub(due_ms) {
+                cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
+            }
+            self.delayed.set_messages(ordinal, 0);
+            self.queue_replay(&cx.log, ordinal);
+        }
+        self.arm_delayed(cx);
+        self.schedule(cx);
+    }
+
+    pub(super) fn arm_delayed(&mut self, cx: &mut Ctx) {
+        let index = &mut self.delayed;
+        let mut at_ms = index.queue.next_due().unwrap_or(u64::MAX);
+        if index.overflow_ms > cx.now.wall_ms {
+            at_ms = at_ms.min(index.overflow_ms);
+        }
+        let timer = WallTimer::DelayedDelivery(self.info.id);
+        cx.scheduler
+            .wall_timers
+            .set(timer, &mut index.deadline, at_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_count_follows_partial_acks_and_removals() {
+        let mut index = DelayedIndex::default();
+        index.insert(0, 50, 10);
+        index.insert(1, 60, 1);
+        index.set_messages(0, 4);
+        assert_eq!(index.messages(), 5);
+        index.remove(0, 50);
+        assert_eq!((index.messages(), index.queue.next_due()), (1, Some(60)));
+    }
+}

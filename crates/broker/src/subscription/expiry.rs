@@ -1,0 +1,121 @@
+//! Removes entries that are past their TTL or delivery deadline.
+
+use pelton_metrics::{Counter, Lapse};
+use pelton_storage::Log;
+
+use super::Subscription;
+use super::stats::Removal;
+use super::timing::{Lifetime, Timing, Undeliverable};
+use super::window::State;
+use crate::api::DeadlineAction;
+use crate::context::Ctx;
+use crate::dead_letter::DeadReason;
+
+/// The most entries that one sweep removes from a subscription. A later turn continues.
+pub(crate) const SWEEP_ENTRIES_MAX: u64 = 10_000;
+
+impl Subscription {
+    /// Removes expired entries. `late` lists those past their own deadline. Returns true if there
+    /// may be more.
+    pub(crate) fn sweep(&mut self, late: &[u64], cx: &mut Ctx) -> bool {
+        let more = self.sweep_expired(cx) | self.sweep_lag(cx);
+        for &ordinal in late {
+            self.discard_if_late(ordinal, cx);
+        }
+        more
+    }
+
+    pub(crate) fn restart_sweep(&mut self) {
+        self.cursor.sweep_from(self.floor());
+    }
+
+    /// Returns the earliest time at which the policy can make an entry undeliverable.
+    pub(crate) fn next_sweep_ms(&self, log: &Log) -> u64 {
+        let life = |ordinal| {
+            Some(Lifetime::of(
+                &log.hints(self.slot(), ordinal)?,
+                &self.policy,
+            ))
+        };
+        let ttl_ms = life(self.floor()).map_or(u64::MAX, |it| it.ttl_ms);
+        ttl_ms.min(life(self.cursor.swept()).map_or(u64::MAX, |it| it.lag_ms))
+    }
+
+    /// Applies the TTL, also to entries that consumers hold.
+    fn sweep_expired(&mut self, cx: &mut Ctx) -> bool {
+        let (slot, policy) = (self.info.topic.slot, &self.policy);
+        if policy.message_ttl_seconds == 0 {
+            return false;
+        }
+        let floor = self.floor();
+        let most = (floor + SWEEP_ENTRIES_MAX).min(cx.log.ready_end(slot));
+        let expired = |ordinal: &u64| {
+            let hints = cx.log.hints(slot, *ordinal);
+            hints.is_some_and(|hints| Lifetime::of(&hints, policy).ttl_ms <= cx.now.wall_ms)
+        };
+        let end = floor + (floor..most).take_while(expired).count() as u64;
+        if end > floor {
+            self.discard(floor..end, Removal::Expired, cx);
+        }
+        end == floor + SWEEP_ENTRIES_MAX
+    }
+
+    /// Applies the maximum delivery lag. Held entries are checked if they are returned.
+    fn sweep_lag(&mut self, cx: &mut Ctx) -> bool {
+        let slot = self.info.topic.slot;
+        if self.policy.max_delivery_lag_millis == 0 {
+            return false;
+        }
+        let first = self.cursor.swept();
+        let most = (first + SWEEP_ENTRIES_MAX).min(cx.log.ready_end(slot));
+        let mut at = first;
+        while at < most && self.timing(at, cx) == Timing::Undeliverable(Undeliverable::Late) {
+            self.discard_if_late(at, cx);
+            at += 1;
+        }
+        self.cursor.sweep_from(at);
+        at == first + SWEEP_ENTRIES_MAX
+    }
+
+    fn discard_if_late(&mut self, ordinal: u64, cx: &mut Ctx) {
+        let waits = matches!(
+            self.cursor.state(ordinal),
+            State::Unread | State::Replay | State::RedeliveryDelay | State::DeliveryDelay
+        );
+        if waits && self.timing(ordinal, cx) == Timing::Undeliverable(Undeliverable::Late) {
+            self.discard_undeliverable(ordinal, Undeliverable::Late, cx);
+        }
+    }
+
+    /// Disposes of an entry that no consumer holds.
+    #[cold]
+    pub(super) fn discard_undeliverable(&mut self, ordinal: u64, why: Undeliverable, cx: &mut Ctx) {
+        match why {
+            Undeliverable::Damaged => self.skip_damaged(cx),
+            Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
+            Undeliverable::Late => {
+                self.count_late(ordinal, cx);
+                match self.policy.deadline_action {
+                    DeadlineAction::DeadLetter => {
+                        self.dead_letter(ordinal, DeadReason::Deadline, cx)
+                    }
+                    DeadlineAction::Drop => self.discard(ordinal..ordinal + 1, Removal::Late, cx),
+                }
+            }
+        }
+    }
+
+    fn count_late(&self, ordinal: u64, cx: &mut Ctx) {
+        let policy = &self.policy;
+        let hints = cx.log.hints(self.slot(), ordinal).unwrap_or_default();
+        let at_ms = Lifetime::of(&hints, policy).late_ms;
+        if policy.deadline_action == DeadlineAction::Drop || policy.dead_letter.is_none() {
+            cx.metrics.count(match at_ms == hints.deadline_ms {
+                true => Counter::LateByMessage,
+                false => Counter::LateByPolicy,
+            });
+        }
+        let late_ms = cx.now.wall_ms.saturating_sub(at_ms);
+        cx.metrics.lapse_ms(Lapse::DeadlineLate, late_ms);
+    }
+}

@@ -1,0 +1,200 @@
+//! Attaches and detaches consumers, and applies Failover elections.
+
+use super::Subscription;
+use super::redelivery::Return;
+use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
+use crate::consumer::Consumer;
+use crate::context::Ctx;
+use crate::selector::{Selector, Step};
+
+impl Subscription {
+    /// Checks that a consumer is compatible with the subscription and its other consumers.
+    pub(crate) fn check_subscribe(&self, request: &Subscribe) -> Result<(), RequestError> {
+        let (topic, subscription) = (self.info.topic.name.to_string(), self.info.name.to_string());
+        let (kind, consumers) = (self.dispatcher.kind, self.dispatcher.consumers.len());
+        let limit = self.policy.max_consumers_per_subscription;
+        let conflicts = kind == SubscriptionKind::Exclusive || request.kind != kind;
+        if consumers > 0 && conflicts {
+            Err(RequestError::ConsumerBusy {
+                topic,
+                subscription,
+                kind,
+                consumers,
+            })
+        } else if consumers > 0
+            && !self
+                .dispatcher
+                .selector
+                .accepts_key_mode(&request.key_shared)
+        {
+            Err(RequestError::KeySharedMode {
+                topic,
+                subscription,
+            })
+        } else if limit > 0 && consumers >= limit as usize {
+            Err(RequestError::TooManyConsumers {
+                topic,
+                subscription,
+                limit,
+            })
+        } else if self.info.durable != request.durable {
+            Err(self.not_possible(
+                "already exists with a different durability (durable or non-durable)",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Attaches a consumer. The first one determines the subscription type.
+    pub(crate) fn attach(
+        &mut self,
+        request: Subscribe,
+        serial: u32,
+        cx: &mut Ctx,
+    ) -> Result<ConsumerId, RequestError> {
+        let (slot, is_first) = (request.slot, self.dispatcher.consumers.is_empty());
+        if is_first {
+            self.retry_unreadable(&cx.log);
+            self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
+            self.dispatcher.kind = request.kind;
+            if self.dispatcher.kind.is_single() {
+                // A cumulative ack would cover a delayed entry that the consumer never saw.
+                self.release_redeliveries(u64::MAX, &cx.log);
+            }
+            self.index_waiting_keys(&cx.log);
+        }
+        self.dispatcher
+            .selector
+            .assign_keys(&request, &self.info.topic.name)?;
+        let mut consumer = Consumer::new(request, serial, self.info.id, cx.now.mono_ns);
+        consumer.set_paused(self.backpressure.is_paused());
+        cx.consumers.insert(slot, consumer);
+        self.dispatcher.consumers.push(slot);
+        self.seeks.end_grace();
+        self.apply_caps(&mut cx.consumers);
+        if is_first {
+            self.release_delayed_if_disabled(cx);
+        }
+        let step = self
+            .dispatcher
+            .selector
+            .join(&cx.consumers[slot], cx.now.mono_ns);
+        self.wake_consumer(slot, cx);
+        self.apply_election(step, cx);
+        self.stats.drains.reconcile(&self.dispatcher.selector, cx);
+        Ok(ConsumerId { slot, serial })
+    }
+
+    /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
+    pub(crate) fn detach(&mut self, port: u32, cx: &mut Ctx) -> bool {
+        self.dispatcher.consumers.retain(|&other| other != port);
+        let is_last = self.dispatcher.consumers.is_empty();
+        if is_last {
+            self.stats.interrupt(Wait::NoConsumer, cx.now.mono_ns);
+        }
+        self.dispatcher
+            .selector
+            .remove(port, &mut cx.consumers[port]);
+        self.release_chunks(port);
+        if cx.consumers[port].unacked() > 0 {
+            self.take_back_all(Some(port), Return::Ended, cx);
+        }
+        if let Selector::Failover(election) = &mut self.dispatcher.selector {
+            let step = election.leave(port, cx.now.mono_ns);
+            self.apply_election(step, cx);
+        }
+        self.stats.drains.reconcile(&self.dispatcher.selector, cx);
+        let consumer = cx.consumers.remove(port).expect("consumer is attached");
+        let balanced = self.stats.settle(&consumer, is_last);
+        consumer.close();
+        self.wake_unblocked(cx);
+        self.schedule(cx);
+        balanced
+    }
+
+    /// Makes a consumer selectable again and schedules a pass.
+    pub(super) fn wake_consumer(&mut self, port: u32, cx: &mut Ctx) {
+        if let Some(consumer) = cx.consumers.get_mut(port) {
+            self.dispatcher.selector.list(port, consumer);
+            if self.dispatcher.chunks.parked() > 0 {
+                self.unpark_chunk(port);
+            }
+            self.schedule(cx);
+        }
+    }
+
+    pub(crate) fn wake_consumers(&mut self, cx: &mut Ctx) {
+        for port in self.dispatcher.consumers.clone() {
+            self.wake_consumer(port, cx);
+        }
+    }
+
+    pub(super) fn attached<'a>(&self, cx: &'a Ctx) -> impl Iterator<Item = &'a Consumer> {
+        self.dispatcher
+            .consumers
+            .iter()
+            .map(|&port| &cx.consumers[port])
+    }
+
+    /// Returns the consumer at `port`, unless the port now belongs to another subscription.
+    pub(super) fn consumer_at<'a>(&self, port: u32, cx: &'a Ctx) -> Option<&'a Consumer> {
+        cx.consumers.get(port).filter(|it| it.sub() == self.info.id)
+    }
+
+    /// Notifies consumers of an election result, before the new active consumer's first entry.
+    pub(super) fn apply_election(&mut self, step: Step, cx: &mut Ctx) {
+        let Selector::Failover(election) = &mut self.dispatcher.selector else {
+            return;
+        };
+        let mut notices: Vec<(u32, bool)> = election.notices(step).collect();
+        // Deactivate first, so that two consumers never appear active at once.
+        notices.sort_by_key(|&(_, active)| active);
+        if let Step::Changed { old, new } = step {
+            self.stats
+                .on_active_changed(old.and(new).is_some(), cx.now.mono_ns);
+            if let Some(old) = old {
+                let consumer = cx.consumers.get(old).filter(|it| it.sub() == self.info.id);
+                election.report_unacked(old, consumer.map_or(0, Consumer::unacked));
+            }
+        }
+        for (port, active) in notices {
+            let consumer = cx.consumers[port].id();
+            cx.effects.push_back(Effect::Active { consumer, active });
+        }
+        self.arm_timer(cx);
+        self.schedule(cx);
+    }
+
+    /// Takes back what former active consumers hold, once the new one has stopped waiting for them.
+    #[inline(always)]
+    pub(crate) fn complete_failover(&mut self, cx: &mut Ctx) {
+        if let Selector::Failover(election) = &self.dispatcher.selector
+            && let Some(active) = election.may_start()
+        {
+            self.take_over(active, cx);
+        }
+    }
+
+    #[inline(never)]
+    fn take_over(&mut self, active: u32, cx: &mut Ctx) {
+        for at in 0..self.dispatcher.consumers.len() {
+            let port = self.dispatcher.consumers[at];
+            if port != active && cx.consumers[port].unacked() > 0 {
+                self.take_back_all(Some(port), Return::Rewound, cx);
+            }
+        }
+        self.backpressure.clear_wakeups();
+        self.stats.on_failover_complete(cx);
+    }
+
+    /// Notifies the consumers of a terminated topic if no backlog remains.
+    #[cold]
+    pub(crate) fn notify_if_drained(&self, cx: &mut Ctx) {
+        if !self.is_seeking() && self.floor() >= cx.log.end(self.slot()) {
+            for &port in &self.dispatcher.consumers {
+                cx.effects.extend(cx.consumers[port].notify_end());
+            }
+        }
+    }
+}

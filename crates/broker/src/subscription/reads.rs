@@ -1,0 +1,248 @@
+//! Entries that dispatch cannot read.
+//!
+//! - An *unreadable* entry waits for the retry of a failed read. On Shared and Key_Shared
+//!   subscriptions, entries with other keys overtake it.
+//! - A *damaged* entry failed verification. It is skipped, and reported until it is acked.
+//! - A *foreign* entry was written by the server and is read by the library, or the reverse.
+//!   Dispatch stops in front of it, so it is never delivered, acked or dead-lettered.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use pelton_storage::{Block, Log, Place, Position};
+
+use super::Subscription;
+use super::dispatch::{Candidate, OfferOutcome};
+use super::stats::Removal;
+use super::window::State;
+use crate::api::{Effect, EntryFormat, Reason, Why};
+use crate::context::Ctx;
+use crate::keys::KeyOrder;
+
+/// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
+/// waits.
+const UNREADABLE_MAX: usize = 128;
+
+/// The entries of a topic that may be foreign. Those published in this run are not checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FormatCheck {
+    end: u64,
+    accepts: fn(&[u8]) -> bool,
+}
+
+impl Default for FormatCheck {
+    fn default() -> Self {
+        Self::new(0, EntryFormat::default())
+    }
+}
+
+impl FormatCheck {
+    pub(crate) fn new(end: u64, format: EntryFormat) -> Self {
+        Self {
+            end,
+            accepts: format.accepts,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn covers(&self, ordinal: u64) -> bool {
+        ordinal < self.end
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    /// When dispatch began to wait for the next entry to be read.
+    waiting_ns: Option<u64>,
+    /// True while waiting for a read buffer.
+    starved: bool,
+    /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
+    unreadable: BTreeSet<u64>,
+    /// Entries in [`State::Damaged`].
+    damaged: BTreeSet<u64>,
+    damaged_ns: u64,
+    format: FormatCheck,
+    /// The last foreign entry that dispatch stopped at.
+    foreign: Option<u64>,
+}
+
+impl Reads {
+    pub(super) fn unreadable(&self) -> &BTreeSet<u64> {
+        &self.unreadable
+    }
+
+    pub(super) fn damaged(&self) -> &BTreeSet<u64> {
+        &self.damaged
+    }
+
+    pub(super) fn format(&self) -> &FormatCheck {
+        &self.format
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting_ns.is_some()
+    }
+
+    pub(super) fn begin_wait(&mut self, now_ns: u64) {
+        self.waiting_ns.get_or_insert(now_ns);
+    }
+
+    #[inline]
+    pub(super) fn end_wait(&mut self) {
+        self.waiting_ns = None;
+    }
+
+    pub(super) fn set_starved(&mut self, starved: bool) {
+        self.starved = starved;
+    }
+
+    pub(super) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
+        self.unreadable.remove(&ordinal)
+    }
+
+    pub(super) fn forget_damaged(&mut self, ordinal: u64) {
+        self.damaged.remove(&ordinal);
+    }
+}
+
+impl Subscription {
+    pub(crate) fn set_format_check(&mut self, format: FormatCheck) {
+        self.reads.format = format;
+    }
+
+    /// Counts the entries of a run that precede the first foreign one. Notifies the consumers if
+    /// there are none.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn decodable(
+        &mut self,
+        ordinal: u64,
+        block: &Block,
+        first_slot: u32,
+        count: u32,
+        effects: &mut VecDeque<Effect>,
+    ) -> u32 {
+        let is_foreign = |at: &u32| !(self.reads.format.accepts)(block.body(first_slot + at));
+        let decodable = (0..count).find(is_foreign).unwrap_or(count);
+        if decodable == 0 {
+            self.reads.foreign = Some(ordinal);
+            let position = block.meta(first_slot).position;
+            let slots = self.dispatcher.consumers.iter();
+            effects.extend(slots.map(|&slot| Effect::ForeignEntry { slot, position }));
+        }
+        decodable
+    }
+
+    /// Handles a candidate that is not in memory.
+    #[cold]
+    pub(super) fn on_cache_miss(
+        &mut self,
+        candidate: Candidate,
+        log: &mut Log,
+        now_ns: u64,
+    ) -> OfferOutcome {
+        match log.locate(self.slot(), candidate.ordinal) {
+            Place::Failed | Place::Gone => {
+                self.mark_damaged(candidate.ordinal, now_ns);
+                self.pass_over(candidate);
+                OfferOutcome::Damaged
+            }
+            Place::Resting => self.wait_for_retry(log, candidate.ordinal, now_ns),
+            Place::Reading => {
+                self.reads.begin_wait(now_ns);
+                OfferOutcome::Pending
+            }
+            Place::OnDisk | Place::Memory(..) => OfferOutcome::OnDisk,
+        }
+    }
+
+    #[cold]
+    pub(super) fn wait_for_retry(&mut self, log: &Log, ordinal: u64, now_ns: u64) -> OfferOutcome {
+        if self.dispatcher.kind.is_single() || self.reads.unreadable.len() >= UNREADABLE_MAX {
+            self.reads.begin_wait(now_ns);
+            return OfferOutcome::Pending;
+        }
+        self.cursor.set_state(ordinal, State::Replay);
+        self.replay.remove(ordinal);
+        self.reads.unreadable.insert(ordinal);
+        self.update_key(log, ordinal, KeyOrder::insert_delayed);
+        OfferOutcome::Parked
+    }
+
+    /// Makes all unreadable entries candidates again. The next pass parks those that still have to
+    /// wait.
+    pub(crate) fn retry_unreadable(&mut self, log: &Log) {
+        while let Some(ordinal) = self.reads.unreadable.pop_first() {
+            self.queue_replay(log, ordinal);
+        }
+    }
+
+    #[cold]
+    pub(super) fn mark_damaged(&mut self, ordinal: u64, now_ns: u64) {
+        if self.reads.damaged.is_empty() {
+            self.reads.damaged_ns = now_ns;
+        }
+        self.reads.damaged.insert(ordinal);
+        self.cursor.set_state(ordinal, State::Damaged);
+    }
+
+    /// Discards the damaged entries if the policy allows it.
+    #[cold]
+    pub(super) fn skip_damaged(&mut self, cx: &mut Ctx) {
+        if self.policy.auto_skip_non_recoverable_data {
+            while let Some(ordinal) = self.reads.damaged.pop_first() {
+                self.discard(ordinal..ordinal + 1, Removal::Damaged, cx);
+            }
+        }
+    }
+
+    pub(super) fn first_damaged(&self, cx: &Ctx) -> Option<Position> {
+        cx.log.position(self.slot(), *self.reads.damaged.first()?)
+    }
+
+    pub(super) fn damage_reason(&self, cx: &Ctx) -> Option<Reason> {
+        let (position, entries) = (self.first_damaged(cx), self.reads.damaged.len() as u64);
+        let why = Why::Damaged { position, entries };
+        (entries > 0).then(|| cx.now.reason(self.reads.damaged_ns, why))
+    }
+
+    /// Describes an entry that is foreign, or that is not in memory and has a wake-up pending.
+    pub(super) fn read_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+        if self.reads.foreign == Some(ordinal) {
+            let position = cx.log.position(self.slot(), ordinal);
+            return Some(
+                cx.now
+                    .reason(self.stats.sent_ns(), Why::ForeignEntry { position }),
+            );
+        }
+        let since_ns = self.reads.waiting_ns?;
+        if let Some(failed) = self.read_failed(ordinal, cx) {
+            return Some(failed);
+        }
+        if self.reads.starved {
+            let (in_flight_bytes, limit) = cx.log.read_memory();
+            let why = Why::ReadMemoryFull {
+                in_flight_bytes,
+                limit,
+            };
+            return Some(cx.now.reason(since_ns, why));
+        }
+        let (reads, _) = cx.log.reads(self.slot());
+        let why = Why::AwaitDisk {
+            position: cx.log.position(self.slot(), ordinal),
+            age_us: cx.now.us_since(since_ns),
+            reads,
+        };
+        (reads > 0).then(|| cx.now.reason(since_ns, why))
+    }
+
+    pub(super) fn read_failed(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+        let failure = cx.log.read_failure(self.slot(), ordinal)?;
+        let why = Why::ReadFailed {
+            position: cx.log.position(self.slot(), ordinal),
+            error: failure.error.clone(),
+            attempt: failure.attempt,
+            retry_in_ms: cx.now.ms_until(failure.retry_ns),
+        };
+        Some(cx.now.reason(failure.since_ns, why))
+    }
+}

@@ -1,0 +1,204 @@
+//! The subscriptions of a shard.
+
+use std::ops::{Index, IndexMut};
+
+use pelton_metrics::Counter;
+use pelton_storage::Position;
+use slab::Slab;
+
+use super::Subscription;
+use super::redelivery::Return;
+use crate::api::ConsumerId;
+use crate::context::Ctx;
+use crate::ids::SubId;
+
+/// A slab in which every subscription is stored under its own id.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions(Slab<Subscription>);
+
+impl Subscriptions {
+    /// Returns the id that the next inserted subscription must have.
+    pub(crate) fn next_id(&self) -> SubId {
+        SubId(u32::try_from(self.0.vacant_key()).expect("fewer than 2^32 subscriptions"))
+    }
+
+    pub(crate) fn insert(&mut self, sub: Subscription) -> &mut Subscription {
+        debug_assert_eq!(sub.info.id, self.next_id());
+        self.0.vacant_entry().insert(sub)
+    }
+
+    /// Removes a subscription and cancels its timers. Its consumers stay in their table.
+    pub(crate) fn remove(&mut self, id: SubId, cx: &mut Ctx) -> Subscription {
+        let mut sub = self.0.remove(id.0 as usize);
+        sub.unschedule(cx);
+        sub
+    }
+
+    /// Deletes a subscription that has no consumers, including its cursor.
+    pub(crate) fn delete(&mut self, id: SubId, cx: &mut Ctx) {
+        let sub = self.remove(id, cx);
+        cx.log.drop_sub(sub.info.topic.slot, sub.info.key);
+        for &port in sub.ports() {
+            cx.consumers.remove(port);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn get_mut(&mut self, id: SubId) -> Option<&mut Subscription> {
+        self.0.get_mut(id.0 as usize)
+    }
+
+    /// Returns one past the highest id in use.
+    pub(crate) fn id_bound(&self) -> u32 {
+        let last = self.0.iter().next_back();
+        last.map_or(0, |(_, sub)| sub.info.id.0 + 1)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Subscription> {
+        self.0.iter().map(|(_, sub)| sub)
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Subscription> {
+        self.0.iter_mut().map(|(_, sub)| sub)
+    }
+
+    /// Returns the subscription that a consumer's ack or nack applies to. There is none during a
+    /// seek.
+    #[inline(always)]
+    fn of_consumer(
+        &mut self,
+        id: ConsumerId,
+        is_ack: bool,
+        cx: &mut Ctx,
+    ) -> Option<&mut Subscription> {
+        if let Some(consumer) = cx.consumers.current(id)
+            && let Some(sub) = self.get_mut(consumer.sub())
+            && !sub.is_seeking()
+        {
+            if is_ack {
+                consumer.count_ack(cx.now.mono_ns);
+            }
+            return Some(sub);
+        }
+        cx.metrics.count(Counter::AcksOfNobody);
+        None
+    }
+
+    #[inline(always)]
+    fn resolve(
+        &mut self,
+        id: ConsumerId,
+        position: Position,
+        is_ack: bool,
+        cx: &mut Ctx,
+    ) -> Option<(&mut Subscription, u64)> {
+        let sub = self.of_consumer(id, is_ack, cx)?;
+        let Some(ordinal) = cx.log.ordinal(sub.info.topic.slot, position) else {
+            cx.metrics.count(Counter::AcksOfNoEntry);
+            return None;
+        };
+        Some((sub, ordinal))
+    }
+
+    /// Acks an entry, whichever consumer holds it. Idempotent.
+    pub(crate) fn ack(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
+        if let Some((sub, ordinal)) = self.resolve(id, position, true, cx) {
+            sub.ack(ordinal..ordinal + 1, cx);
+        }
+    }
+
+    /// Acks consecutive entries of one ledger, ignoring those that do not exist.
+    pub(crate) fn ack_run(&mut self, id: ConsumerId, first: Position, entries: u32, cx: &mut Ctx) {
+        let Some(sub) = self.of_consumer(id, true, cx) else {
+            return;
+        };
+        let ordinals = cx.log.ordinals(sub.info.topic.slot, first, entries);
+        if ordinals.is_empty() {
+            return cx.metrics.count(Counter::AcksOfNoEntry);
+        }
+        sub.ack(ordinals, cx);
+    }
+
+    pub(crate) fn ack_batch(
+        &mut self,
+        id: ConsumerId,
+        position: Position,
+        unacked: &[u64],
+        cx: &mut Ctx,
+    ) {
+        if let Some((sub, ordinal)) = self.resolve(id, position, true, cx) {
+            sub.ack_batch(ordinal, unacked, cx);
+        }
+    }
+
+    pub(crate) fn ack_cumulative(
+        &mut self,
+        id: ConsumerId,
+        position: Position,
+        unacked: &[u64],
+        cx: &mut Ctx,
+    ) {
+        if let Some((sub, last)) = self.resolve(id, position, true, cx) {
+            sub.ack_cumulative(last, unacked, cx);
+        }
+    }
+
+    /// Handles a nack, release or reject.
+    pub(crate) fn nack(&mut self, id: ConsumerId, position: Position, why: Return, cx: &mut Ctx) {
+        if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
+            sub.nack(id.slot, ordinal, why, cx);
+        }
+    }
+
+    pub(crate) fn nack_all(&mut self, id: ConsumerId, cx: &mut Ctx) {
+        // A standby consumer holds nothing, and must not rewind the active one.
+        match cx.consumers.current(id).filter(|it| it.unacked() > 0) {
+            Some(consumer) => self[consumer.sub()].nack_all(id.slot, cx),
+            None => cx.metrics.count(Counter::NacksNotHeld),
+        }
+    }
+
+    pub(crate) fn on_grant(&mut self, id: ConsumerId, cx: &mut Ctx) {
+        if let Some(consumer) = cx.consumers.attached(id)
+            && consumer.unpark(cx.now.mono_ns)
+        {
+            self[consumer.sub()].wake_consumer(id.slot, cx);
+        }
+    }
+
+    pub(crate) fn set_writable(&mut self, id: ConsumerId, writable: bool, cx: &mut Ctx) {
+        let Some(consumer) = cx.consumers.current(id) else {
+            return;
+        };
+        let sub = &mut self[consumer.sub()];
+        consumer.set_writable(writable, sub.backpressure.is_paused(), cx.now.mono_ns);
+        if writable {
+            sub.wake_consumer(id.slot, cx);
+        }
+    }
+
+    /// Wakes the subscriptions that were waiting for a read buffer.
+    pub(crate) fn wake_starved(&mut self, cx: &mut Ctx) {
+        for id in std::mem::take(&mut cx.scheduler.starved) {
+            if let Some(sub) = self.get_mut(id) {
+                sub.reads.set_starved(false);
+                sub.schedule(cx);
+            }
+        }
+    }
+}
+
+impl Index<SubId> for Subscriptions {
+    type Output = Subscription;
+    #[inline(always)]
+    fn index(&self, id: SubId) -> &Subscription {
+        self.0.get(id.0 as usize).expect("stale subscription id")
+    }
+}
+
+impl IndexMut<SubId> for Subscriptions {
+    #[inline(always)]
+    fn index_mut(&mut self, id: SubId) -> &mut Subscription {
+        self.get_mut(id).expect("stale subscription id")
+    }
+}

@@ -1,0 +1,159 @@
+//! The subscription's side of rate limiting. The token buckets are in `rate_limit`.
+
+use pelton_flow::{
+    Allowance, Budget, Bytes, DispatchRate, Entries, Messages, Terms, Withheld, is_exempt,
+};
+use pelton_storage::{Durability, Log};
+
+use super::Subscription;
+use super::dispatch::{EXAMINED_MAX, Pass};
+use super::key_shared::hash_of;
+use super::timing::Timing;
+use super::window::State;
+use crate::context::Ctx;
+use crate::selector::Selector;
+
+#[derive(Debug, Default)]
+pub(super) struct RateState {
+    /// Overrides the policy's per-subscription rate.
+    own: Option<DispatchRate>,
+    /// Set once any limit has applied. Other subscriptions pay only for this check.
+    limited: bool,
+    /// True while queued for tokens.
+    waiting: bool,
+    wake_ns: Option<u64>,
+}
+
+impl RateState {
+    pub(super) fn wake_ns(&self) -> Option<u64> {
+        self.wake_ns
+    }
+
+    pub(super) fn expire(&mut self, now_ns: u64) {
+        self.wake_ns = self.wake_ns.filter(|&at_ns| at_ns > now_ns);
+    }
+}
+
+impl Subscription {
+    pub(crate) fn own_rate(&self) -> Option<DispatchRate> {
+        self.rate.own
+    }
+
+    pub(crate) fn set_own_rate(&mut self, rate: Option<DispatchRate>) {
+        self.rate.own = rate;
+        self.rate.limited |= rate.is_some();
+    }
+
+    #[inline]
+    pub(crate) fn is_rate_limited(&self) -> bool {
+        self.rate.limited
+    }
+
+    pub(crate) fn enable_rate_limits(&mut self) {
+        self.rate.limited = true;
+    }
+
+    #[inline]
+    pub(super) fn waits_for_tokens(&self) -> bool {
+        self.rate.waiting
+    }
+
+    /// Records whether the subscription is queued for tokens, and cancels its throttle timer.
+    #[inline]
+    pub(crate) fn reset_throttle(&mut self, waiting: bool, cx: &mut Ctx) {
+        self.rate.waiting = waiting;
+        if self.rate.wake_ns.take().is_some() {
+            self.arm_timer(cx);
+        }
+    }
+
+    pub(crate) fn throttle_until(&mut self, at_ns: u64, cx: &mut Ctx) {
+        if self.rate.wake_ns.replace(at_ns) != Some(at_ns) {
+            self.arm_timer(cx);
+        }
+    }
+
+    /// Returns how rate limits apply to the next pass.
+    #[inline]
+    pub(crate) fn rate_terms(&self, cx: &Ctx) -> Terms {
+        let policy = &self.policy;
+        let threshold = policy.managed_ledger_cursor_backlogged_threshold;
+        let throttles_all = policy.dispatch_throttling_on_non_backlog_consumer_enabled;
+        // Count only up to the threshold.
+        let backlog = if throttles_all {
+            0
+        } else {
+            self.cursor
+                .backlog_entries(cx.log.end(self.slot()), threshold.saturating_add(1))
+        };
+        Terms {
+            at_once: self.info.topic.durability == Durability::NonPersistent,
+            exempt: is_exempt(throttles_all, Entries(backlog), Entries(threshold)),
+            per_entry: policy.dispatch_throttling_on_batch_message_enabled,
+        }
+    }
+
+    /// Returns the cost of delivering an entry, from the index.
+    pub(super) fn cost(&self, log: &Log, ordinal: u64) -> (Messages, Bytes) {
+        let messages = self.unacked_in(log, ordinal);
+        let bytes = log.bytes(self.slot(), ordinal);
+        (
+            Messages(messages.unwrap_or(1).into()),
+            Bytes(bytes.unwrap_or(0).into()),
+        )
+    }
+
+    #[cold]
+    pub(super) fn is_allowed(&self, log: &Log, ordinal: u64, allowance: &Allowance) -> bool {
+        let (messages, bytes) = self.cost(log, ordinal);
+        let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
+        alone.admit(messages, bytes).is_ok()
+    }
+
+    /// Returns what the pass would still deliver without rate limits: the next entries that are due
+    /// and whose consumers have permits.
+    #[cold]
+    pub(super) fn withheld(&self, pass: &Pass, cx: &Ctx) -> Withheld {
+        if !pass.allowance.is_some_and(|allowance| allowance.counts()) {
+            return Withheld::default();
+        }
+        let log = &cx.log;
+        let capacity = |slot: u32| {
+            let consumer = cx.consumers.get(slot);
+            consumer.map_or(0, |consumer| {
+                let headroom = self.backpressure.headroom(consumer.unacked());
+                match consumer.listed() {
+                    true => consumer.account().available().min(headroom).max(0),
+                    false => 0,
+                }
+            })
+        };
+        let permits = match self.dispatcher.selector.active() {
+            Some(active) => capacity(active),
+            None => self
+                .dispatcher
+                .consumers
+                .iter()
+                .fold(0, |sum: i64, &slot| sum.saturating_add(capacity(slot))),
+        };
+        let is_deliverable = |ordinal: &u64| {
+            let owned = match &self.dispatcher.selector {
+                Selector::KeyShared(order) => {
+                    let owner = order.owners().owner(hash_of(log, self.slot(), *ordinal));
+                    owner.is_some_and(|owner| capacity(owner) > 0)
+                }
+                _ => true,
+            };
+            owned && self.timing(*ordinal, cx) == Timing::Due
+        };
+        let unread = (self.cursor.read().max(self.floor())..log.ready_end(self.slot()))
+            .filter(|&ordinal| self.cursor.state(ordinal) == State::Unread);
+        let next = self.replay.iter().chain(unread).take(EXAMINED_MAX as usize);
+        pass.budget(permits)
+            .with_headroom(self.backpressure.total_headroom())
+            .withheld(
+                next.filter(is_deliverable)
+                    .map(|ordinal| self.cost(log, ordinal)),
+            )
+    }
+}

@@ -1,0 +1,149 @@
+//! Classifies entries as early, due or undeliverable.
+//!
+//! Only the log's index is consulted, so the decision costs no permits or reads.
+
+use pelton_storage::Hints;
+
+use super::Subscription;
+use crate::api::Policy;
+use crate::context::Ctx;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timing {
+    Due,
+    /// Due at this Unix millisecond.
+    NotBefore(u64),
+    Undeliverable(Undeliverable),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Undeliverable {
+    /// Older than the topic's TTL.
+    Expired,
+    /// Past its delivery deadline.
+    Late,
+    Damaged,
+}
+
+/// The times at which an entry becomes undeliverable. `u64::MAX` means never.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lifetime {
+    pub(super) ttl_ms: u64,
+    /// The deadline from the policy's maximum delivery lag.
+    pub(super) lag_ms: u64,
+    /// The earlier of `lag_ms` and the entry's own deadline.
+    pub(super) late_ms: u64,
+}
+
+impl Lifetime {
+    #[inline]
+    pub(crate) fn of(hints: &Hints, policy: &Policy) -> Self {
+        let after = |span_ms| match span_ms {
+            0 => u64::MAX,
+            _ => hints.publish_ms.saturating_add(span_ms),
+        };
+        let lag_ms = after(policy.max_delivery_lag_millis);
+        Self {
+            ttl_ms: after(policy.message_ttl_seconds.saturating_mul(1_000)),
+            lag_ms,
+            late_ms: match hints.deadline_ms {
+                0 => lag_ms,
+                own_ms => own_ms.min(lag_ms),
+            },
+        }
+    }
+
+    pub(crate) fn end_ms(self) -> u64 {
+        self.ttl_ms.min(self.late_ms)
+    }
+}
+
+impl Timing {
+    #[inline]
+    fn of(hints: &Hints, policy: &Policy, now_ms: u64, delays: bool) -> Self {
+        let life = Lifetime::of(hints, policy);
+        if now_ms >= life.end_ms() {
+            Self::Undeliverable(match life.late_ms <= life.ttl_ms {
+                true => Undeliverable::Late,
+                false => Undeliverable::Expired,
+            })
+        } else if delays && hints.deliver_at_ms > now_ms {
+            Self::NotBefore(hints.deliver_at_ms)
+        } else {
+            Self::Due
+        }
+    }
+}
+
+impl Subscription {
+    /// Turns on the checks for delivery times, deadlines and TTL.
+    pub(crate) fn enable_timing(&mut self) {
+        self.dispatcher.timed = true;
+    }
+
+    pub(super) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
+        if !self.dispatcher.timed {
+            return Timing::Due;
+        }
+        let hints = cx.log.hints(self.slot(), ordinal).unwrap_or_default();
+        Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
+    }
+
+    /// Counts up to `most` consecutive due entries, given that the one at `first` is due.
+    #[inline(never)]
+    pub(super) fn due_run(&self, first: u64, most: u64, cx: &Ctx) -> u64 {
+        let is_due = |at: &u64| self.timing(first + at, cx) == Timing::Due;
+        1 + (1..most).take_while(is_due).count() as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_earliest_limit_applies_and_overrides_a_delay() {
+        let policy = Policy {
+            message_ttl_seconds: 1,
+            max_delivery_lag_millis: 500,
+            ..Policy::default()
+        };
+        let timing = |now_ms, deliver_at_ms, deadline_ms, delays| {
+            let hints = Hints {
+                publish_ms: 1_000,
+                deliver_at_ms,
+                deadline_ms,
+                ..Hints::default()
+            };
+            Timing::of(&hints, &policy, now_ms, delays)
+        };
+        assert_eq!(timing(1_499, 0, 0, true), Timing::Due);
+        assert_eq!(
+            timing(1_500, 0, 0, true),
+            Timing::Undeliverable(Undeliverable::Late)
+        );
+        assert_eq!(
+            timing(1_100, 0, 1_100, true),
+            Timing::Undeliverable(Undeliverable::Late)
+        );
+        assert_eq!(timing(1_099, 1_100, 0, true), Timing::NotBefore(1_100));
+        assert_eq!(timing(1_100, 1_100, 0, true), Timing::Due);
+        assert_eq!(timing(1_099, 1_100, 0, false), Timing::Due);
+        assert_eq!(
+            timing(1_500, 9_000, 0, true),
+            Timing::Undeliverable(Undeliverable::Late)
+        );
+        let policy = Policy {
+            max_delivery_lag_millis: 0,
+            ..policy.clone()
+        };
+        let hints = Hints {
+            publish_ms: 1_000,
+            ..Hints::default()
+        };
+        assert_eq!(
+            Timing::of(&hints, &policy, 2_000, true),
+            Timing::Undeliverable(Undeliverable::Expired)
+        );
+    }
+}

@@ -1,0 +1,88 @@
+//! The source side of copying a durable topic to another shard's log.
+
+use pelton_storage::{Fetch, Log, Place};
+
+use super::Topic;
+use crate::api::{CopyHead, CopyId, ToCopy};
+use crate::context::Ctx;
+
+/// The size of one read.
+const READ_ENTRIES: u32 = 4_096;
+const READ_BYTES: u64 = 1 << 20;
+
+/// The progress of a copy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Export {
+    /// The first entry that is not copied yet. Trimming stops here.
+    next: u64,
+    /// True while publishes are held.
+    frozen: bool,
+}
+
+impl Topic {
+    pub(super) fn is_frozen(&self) -> bool {
+        self.gate.export.is_some_and(|export| export.frozen)
+    }
+
+    #[inline]
+    pub(super) fn exported_to(&self) -> u64 {
+        self.gate.export.map_or(u64::MAX, |export| export.next)
+    }
+
+    pub(crate) fn begin_export(&mut self, log: &mut Log) -> CopyHead {
+        let start = log.copy_start(self.info.slot);
+        self.gate.export = Some(Export {
+            next: start.first,
+            frozen: false,
+        });
+        CopyHead {
+            name: self.info.name.to_string(),
+            durability: self.info.durability,
+            start,
+        }
+    }
+
+    pub(crate) fn export_from(&mut self, next: u64, log: &mut Log) -> ToCopy {
+        let slot = self.info.slot;
+        let Some(export) = &mut self.gate.export else {
+            return ToCopy::Damaged;
+        };
+        export.next = next;
+        if next >= log.ready_end(slot) {
+            return ToCopy::Nothing;
+        }
+        if let Some((block, first, count)) = log.run(slot, next, READ_ENTRIES) {
+            return ToCopy::Run(block, first, count);
+        }
+        match log.locate(slot, next) {
+            Place::Failed | Place::Resting | Place::Gone => ToCopy::Damaged,
+            Place::Memory(..) | Place::Reading => ToCopy::Later,
+            Place::OnDisk => {
+                let _: Fetch = log.fetch(slot, next, READ_ENTRIES, READ_BYTES);
+                ToCopy::Later
+            }
+        }
+    }
+
+    pub(crate) fn freeze(&mut self, cx: &mut Ctx) {
+        if let Some(export) = &mut self.gate.export {
+            export.frozen = true;
+        }
+        self.update_gate();
+        self.schedule_trim(cx);
+    }
+
+    pub(crate) fn cancel_export(&mut self, cx: &mut Ctx) {
+        self.gate.export = None;
+        self.update_gate();
+        self.schedule_trim(cx);
+    }
+
+    /// Points the topic at its copy. Returns the original.
+    pub(crate) fn switch_to(&mut self, copy: CopyId) -> CopyId {
+        CopyId {
+            slot: std::mem::replace(&mut self.info.slot, copy.slot),
+            key: std::mem::replace(&mut self.key, copy.key),
+        }
+    }
+}

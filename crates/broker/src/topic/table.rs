@@ -1,0 +1,238 @@
+//! The topics of a shard, and the maintenance that runs across them.
+
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
+
+use super::Topic;
+use super::retention::Trimmer;
+use crate::api::{Options, Policy, RequestError, TopicId};
+use crate::context::Ctx;
+use crate::ids::IdMap;
+use crate::scheduler::WallTimer;
+use crate::subscription::{Subscription, Subscriptions, TopicInfo};
+
+/// Topics by id, name and log slot. The three indices always list the same topics.
+///
+/// This is not a slab: clients hold topic ids, so the id of a deleted topic is never reused.
+#[derive(Debug)]
+pub(crate) struct Topics {
+    by_id: IdMap<TopicId, Topic>,
+    by_name: BTreeMap<Arc<str>, TopicId>,
+    by_slot: IdMap<TopicSlot, TopicId>,
+    /// The ids of topics that migrated away. Only arriving topics reuse them.
+    vacated: Vec<TopicId>,
+    default_policy: Arc<Policy>,
+    trimmer: Trimmer,
+    /// The time of the latest expiry sweep, to detect a backward step of the wall clock.
+    swept_ms: u64,
+}
+
+impl Topics {
+    pub(crate) fn new(options: &Options) -> Self {
+        Self {
+            by_id: IdMap::default(),
+            by_name: BTreeMap::new(),
+            by_slot: IdMap::default(),
+            vacated: Vec::new(),
+            default_policy: Arc::default(),
+            trimmer: Trimmer::new(options),
+            swept_ms: 0,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
+        self.by_id.get_mut(id)
+    }
+
+    pub(crate) fn find(&self, id: TopicId) -> Result<&Topic, RequestError> {
+        self.by_id.get(id).ok_or_else(|| Self::not_found(id))
+    }
+
+    pub(crate) fn find_mut(&mut self, id: TopicId) -> Result<&mut Topic, RequestError> {
+        self.get_mut(id).ok_or_else(|| Self::not_found(id))
+    }
+
+    fn not_found(id: TopicId) -> RequestError {
+        RequestError::not_found("topic", format!("#{}", id.0))
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Topic> {
+        self.by_id.get(*self.by_name.get(name)?)
+    }
+
+    pub(crate) fn named_mut(&mut self, name: &str) -> Option<&mut Topic> {
+        self.get_mut(*self.by_name.get(name)?)
+    }
+
+    #[inline]
+    pub(crate) fn at_slot(&mut self, slot: TopicSlot) -> Option<&mut Topic> {
+        self.get_mut(*self.by_slot.get(slot)?)
+    }
+
+    /// Iterates in name order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
+        self.by_name.values().map(|&id| &self[id])
+    }
+
+    fn unused_id(&self) -> TopicId {
+        TopicId(u32::try_from(self.by_id.end()).expect("fewer than 2^32 topics"))
+    }
+
+    pub(crate) fn create(
+        &mut self,
+        name: &str,
+        key: TopicKey,
+        durability: Durability,
+        log: &mut Log,
+    ) -> &mut Topic {
+        let info = TopicInfo {
+            id: self.unused_id(),
+            name: name.into(),
+            slot: log.open_topic(key, durability),
+            durability,
+        };
+        self.insert(Topic::new(info, key, Arc::clone(&self.default_policy)))
+    }
+
+    fn insert(&mut self, topic: Topic) -> &mut Topic {
+        self.by_slot.insert(topic.info.slot, topic.info.id);
+        self.by_name
+            .insert(Arc::clone(&topic.info.name), topic.info.id);
+        self.by_id.insert(topic.info.id, topic)
+    }
+
+    /// Removes a topic from the indices and cancels its timers and queued work.
+    fn remove(&mut self, id: TopicId, cx: &mut Ctx) -> Topic {
+        let mut topic = self.by_id.remove(id).expect("stale topic id");
+        self.by_name.remove(&topic.info.name);
+        self.by_slot.remove(topic.info.slot);
+        self.trimmer.remove(&mut topic, cx);
+        topic.cancel_sweep(cx);
+        topic.cancel_eviction(cx);
+        topic.load.leave_shard();
+        topic.entries.wake_queued = false;
+        topic
+    }
+
+    /// Deletes a topic with its subscriptions and entries.
+    pub(crate) fn delete(&mut self, id: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let topic = self.remove(id, cx);
+        for &sub in &topic.subs {
+            subs.delete(sub, cx);
+        }
+        cx.log.drop_topic(topic.info.slot);
+    }
+
+    /// Takes out a topic and its subscriptions for migration.
+    pub(crate) fn release(
+        &mut self,
+        id: TopicId,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> (Topic, Vec<Subscription>) {
+        let mut topic = self.remove(id, cx);
+        self.vacated.push(id);
+        topic.gate.export = None;
+        topic.update_gate();
+        let released = topic.subs.drain(..).map(|id| subs.remove(id, cx)).collect();
+        (topic, released)
+    }
+
+    /// Adds a migrated topic, whose entries are at `slot`, and its subscriptions.
+    pub(crate) fn adopt(
+        &mut self,
+        mut topic: Topic,
+        slot: TopicSlot,
+        arrived: Vec<Subscription>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> &Topic {
+        topic.info.id = self.vacated.pop().unwrap_or(self.unused_id());
+        topic.info.slot = slot;
+        for mut sub in arrived {
+            sub.rebind(subs.next_id(), topic.info.clone(), &cx.log);
+            topic.subs.push(sub.info().id);
+            subs.insert(sub);
+        }
+        self.swept_ms = self.swept_ms.max(topic.last_sweep_ms());
+        topic.arm_next_sweep(subs, cx);
+        // Report the load from the old shard now, so that no later window includes it.
+        topic.mark_active(cx);
+        topic.schedule_trim(cx);
+        topic.recheck_quota(cx);
+        self.insert(topic)
+    }
+
+    /// Trims the topics queued in this turn.
+    #[inline(always)]
+    pub(crate) fn trim(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        while let Some(id) = cx.scheduler.to_trim.pop() {
+            self.refresh_tails(cx);
+            if let Some(topic) = self.by_id.get_mut(id) {
+                self.trimmer.trim(topic, subs, cx);
+            }
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn refresh_tails(&mut self, cx: &mut Ctx) {
+        if self.trimmer.keeps_tails() {
+            self.trimmer.refresh_tails(&mut self.by_id, cx);
+        }
+    }
+
+    /// Drops the acked entries of in-memory topics, to make room for new ones.
+    #[cold]
+    pub(super) fn reclaim_memory(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
+        self.trimmer.reclaim_memory(&mut self.by_id, subs, cx);
+    }
+
+    #[cold]
+    pub(crate) fn evict(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        for id in cx.scheduler.to_evict.take() {
+            if let Some(topic) = self.get_mut(id) {
+                topic.evict(subs, cx);
+            }
+        }
+    }
+
+    #[cold]
+    pub(crate) fn fire_wall_timers(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if cx.now.wall_ms < self.swept_ms {
+            self.swept_ms = 0;
+            for topic in self.by_id.values_mut() {
+                topic.on_clock_set_back(subs, cx);
+            }
+        }
+        while let Some(timer) = cx.scheduler.wall_timers.pop_due(cx.now.wall_ms) {
+            match timer {
+                WallTimer::DelayedDelivery(id) => subs[id].on_delivery_timer(cx),
+                WallTimer::Expiry(id) => {
+                    self.swept_ms = cx.now.wall_ms;
+                    self[id].sweep(subs, cx);
+                }
+                WallTimer::Retention(id) => self[id].on_retention_timer(cx),
+                WallTimer::Quota(id) => self[id].on_quota_timer(cx),
+            }
+        }
+    }
+}
+
+impl Index<TopicId> for Topics {
+    type Output = Topic;
+    #[inline(always)]
+    fn index(&self, id: TopicId) -> &Topic {
+        &self.by_id[id]
+    }
+}
+
+impl IndexMut<TopicId> for Topics {
+    #[inline(always)]
+    fn index_mut(&mut self, id: TopicId) -> &mut Topic {
+        &mut self.by_id[id]
+    }
+}

@@ -142,49 +142,39 @@
 
 mod port;
 
-mod balance;
-mod driver;
 mod engine;
-mod simulated;
 mod topic;
 
 mod message;
 mod producer;
-mod receipt;
 
 mod consumer;
-mod delivery;
-mod handler;
-mod partitioned;
-mod position;
-mod reader;
 
 mod acks;
 mod error;
 mod pending;
-mod stats;
 mod wait;
 
-pub use balance::Balance;
+pub use consumer::delivery::{Delivery, Entry, OnDrop};
+pub use consumer::handler::{Forwarder, HandlerDelivery, HandlerGuard};
+pub use consumer::position::LastPosition;
+pub use consumer::reader::{Reader, ReaderBuilder};
 pub use consumer::{Consumer, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX};
-pub use delivery::{Delivery, Entry, OnDrop};
-pub use driver::Driver;
+pub use engine::balance::Balance;
+pub use engine::driver::Driver;
+pub use engine::simulated::Simulation;
+pub use engine::stats::EngineStats;
 pub use engine::{Builder, Engine};
 pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, PauseError, PolicyError,
     PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError,
     SubscribeError, TerminateError, TopicError, TrySendError,
 };
-pub use handler::{Forwarder, HandlerDelivery, HandlerGuard};
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
-pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 pub use pending::Pending;
-pub use position::LastPosition;
+pub use producer::receipt::Receipt;
 pub use producer::{Producer, ProducerBuilder, QUEUE_ENTRIES_MAX};
-pub use reader::{Reader, ReaderBuilder};
-pub use receipt::Receipt;
-pub use simulated::Simulation;
-pub use stats::EngineStats;
+pub use topic::partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 pub use topic::{Topic, TopicBuilder};
 
 // Of the crates below: what appears in the signatures above, and what tools of this repository use.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Consumer, Parts};
-use crate::delivery::{OnDrop, Source};
+use crate::consumer::delivery::{OnDrop, Source};
+use crate::consumer::handler::{HandlerDelivery, HandlerGuard, wrap};
 use crate::error::SubscribeError;
-use crate::handler::{HandlerDelivery, HandlerGuard, wrap};
 use crate::pending::{Pending, ask};
 use crate::port::{
     Account, ConsumerSignal, Granter, KeyShared, NoReply, Ports, Reply, Request, RequestError,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Consumer;
-use crate::delivery::{Entry, Source};
+use crate::consumer::delivery::{Entry, Source};
 use crate::error::RecvError;
 use crate::port::Data;
 use crate::{Position, Verdict};

@@ -9,7 +9,7 @@ use crate::pending::{Pending, ask};
 use crate::port::{
     NoReply, OpenProducer, Ports, ProducerSignal, Publish, Reply, RequestError, slots,
 };
-use crate::receipt::Pages;
+use crate::producer::receipt::Pages;
 use crate::topic::TopicInner;
 use crate::wait::Waiter;
 

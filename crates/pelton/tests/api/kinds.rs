@@ -10,7 +10,7 @@ use pelton::{
 };
 
 use crate::common::{eventually, receive, shared, some_turns};
-use crate::scene::{Scene, letters};
+use crate::fixture::{Scene, letters};
 
 const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
 

@@ -5,7 +5,7 @@
 )]
 
 mod common;
-mod scene;
+mod fixture;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
 
@@ -17,11 +17,10 @@ mod durable;
 mod errors;
 mod explain;
 mod handlers;
-mod keeping;
 mod kinds;
 mod messages;
 mod moves;
-mod moves_by_chance;
+mod moves_random;
 mod moves_staged;
 mod partitions;
 mod permits;
@@ -29,6 +28,7 @@ mod positions;
 mod producers;
 mod rates;
 mod redelivery;
+mod retention;
 mod shutdown;
 mod simulated;
 mod slow;

@@ -7,7 +7,7 @@ use pelton::metrics::Counter;
 use pelton::{Fault, Position, SeekTo};
 
 use crate::common::{memory, subscribed};
-use crate::scene::Scene;
+use crate::fixture::Scene;
 
 #[test]
 fn a_seek_by_id_drops_what_is_in_the_ring_and_acks_of_before_are_counted_as_ignored() {

@@ -7,7 +7,7 @@ use pelton::{
     Simulation, SubscriptionKind, Topic, Unhealthy, Why,
 };
 
-use crate::scene::Scene;
+use crate::fixture::Scene;
 
 fn open(world: &Simulation) -> (Engine, Driver, Topic) {
     let (engine, mut driver) = world.open().unwrap();

@@ -1,19 +1,23 @@
 //! Consumers: permits out, deliveries in.
 
+pub(crate) mod delivery;
+pub(crate) mod handler;
+pub(crate) mod position;
+pub(crate) mod reader;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::delivery::{Delivery, Source};
+use crate::consumer::delivery::{Delivery, Source};
+use crate::consumer::position::Asking;
 use crate::error::{AckError, GrantError, RecvError};
 use crate::pending::{Pending, ask};
 use crate::port::{
     AckPart, AckSet, Arrival, ConsumerId, ConsumerSignal, Data, Grant, Granter, Ports, Receiver,
     Request, RequestError, Run,
 };
-use crate::position::Asking;
 use crate::wait::{self, Waiter};
 use crate::{Position, acks};
 

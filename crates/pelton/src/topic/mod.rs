@@ -1,5 +1,6 @@
 //! Topics and subscriptions: where producers and consumers come from.
 
+pub(crate) mod partitioned;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

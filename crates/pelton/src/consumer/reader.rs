@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::consumer::delivery::{Delivery, OnDrop};
+use crate::consumer::position::{LastPosition, would_block};
 use crate::consumer::{Consumer, SubscribeBuilder};
-use crate::delivery::{Delivery, OnDrop};
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
-use crate::position::{LastPosition, would_block};
 use crate::topic::Topic;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 

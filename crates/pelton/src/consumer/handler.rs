@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::Verdict;
 use crate::acks;
-use crate::delivery::Entry;
+use crate::consumer::delivery::Entry;
 use crate::error::{ForwardError, ProducerError, RecvError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::pending::{Pending, ask};

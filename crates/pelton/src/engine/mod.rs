@@ -1,5 +1,9 @@
 //! The engine: open, topics, statistics, and an orderly end.
 
+pub(crate) mod balance;
+pub(crate) mod driver;
+pub(crate) mod simulated;
+pub(crate) mod stats;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,12 +11,12 @@ use std::time::Duration;
 
 use pelton_shard::{EngineOptions, Runtime, World};
 
-use crate::balance::Balance;
-use crate::driver::Driver;
+use crate::engine::balance::Balance;
+use crate::engine::driver::Driver;
+use crate::engine::stats::EngineStats;
 use crate::error::{DeleteError, RateError, StatsError};
 use crate::pending::{Call, Pending, ask};
 use crate::port::{Control, MoveTopic, Ports, Request, ShardHandle, reply};
-use crate::stats::{self, EngineStats};
 use crate::topic::{EntryLimit, EntryLimits, Settings, TopicBuilder, deleted, rate_changed};
 use crate::{
     Clock, Disk, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle,

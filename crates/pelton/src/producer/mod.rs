@@ -1,5 +1,6 @@
 //! Producers: entries in, receipts out.
 
+pub(crate) mod receipt;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use crate::port::{
     MESSAGES_PER_ENTRY_MAX, Numbered, OpenedProducer, ProducerSignal, ProducerState, Publish,
     PublishExtras, Request, SlotSender,
 };
-use crate::receipt::{Pages, Receipt};
+use crate::producer::receipt::{Pages, Receipt};
 use crate::topic::{EntryLimit, Settings, TopicInner};
 use crate::wait::{self, Waiter};
 use crate::{Clock, acks};

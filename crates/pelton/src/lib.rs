@@ -140,31 +140,23 @@
 //! see [`Messages`]. `pelton log dump` shows them.
 #![forbid(unsafe_code)]
 
-mod port;
-
-mod engine;
-mod topic;
-
-mod message;
-mod producer;
-
 mod consumer;
-
-mod acks;
+mod context;
+mod engine;
 mod error;
+mod message;
 mod pending;
+mod port;
+mod producer;
+mod shards;
+mod topic;
 mod wait;
 
-pub use consumer::delivery::{Delivery, Entry, OnDrop};
-pub use consumer::handler::{Forwarder, HandlerDelivery, HandlerGuard};
-pub use consumer::position::LastPosition;
-pub use consumer::reader::{Reader, ReaderBuilder};
-pub use consumer::{Consumer, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX};
-pub use engine::balance::Balance;
-pub use engine::driver::Driver;
-pub use engine::simulated::Simulation;
-pub use engine::stats::EngineStats;
-pub use engine::{Builder, Engine};
+pub use consumer::{
+    Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, LastPosition, OnDrop, Reader,
+    ReaderBuilder, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX,
+};
+pub use engine::{Balance, Builder, Driver, Engine, EngineStats, Simulation};
 pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, PauseError, PolicyError,
     PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError,
@@ -172,10 +164,8 @@ pub use error::{
 };
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
-pub use producer::receipt::Receipt;
-pub use producer::{Producer, ProducerBuilder, QUEUE_ENTRIES_MAX};
-pub use topic::partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
-pub use topic::{Topic, TopicBuilder};
+pub use producer::{Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
+pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
 // Of the crates below: what appears in the signatures above, and what tools of this repository use.
 /// Strategies of balancing, with their parameters.

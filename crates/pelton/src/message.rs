@@ -43,35 +43,35 @@ pub struct Message<'a> {
     pub key: Option<&'a [u8]>,
     /// The message itself, any bytes.
     pub payload: &'a [u8],
-    /// When it was meant to be sent, on [`crate::Clock`]; 0 means "now". Not part of what is stored.
+    /// Timestamp it was meant to be sent, on [`crate::Clock`]; 0 means "now". Not part of what is stored.
     pub(crate) intended_ns: u64,
-    pub(crate) deliver: When,
-    pub(crate) deadline: When,
+    pub(crate) deliver: Timestamp,
+    pub(crate) deadline: Timestamp,
     pub(crate) sequence: Option<u64>,
 }
 
 /// An instant of the wall clock that a message may name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum When {
+pub(crate) enum Timestamp {
     #[default]
-    Unsaid,
+    Unset,
     /// Unix milliseconds.
     At(u64),
     /// Milliseconds from when it is sent.
     After(u64),
 }
 
-impl When {
-    fn after(span: Duration) -> When {
-        When::After(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
+impl Timestamp {
+    fn after(span: Duration) -> Timestamp {
+        Timestamp::After(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Unix milliseconds; 0 if nothing is said. Reads the clock only for a span.
     pub(crate) fn unix_ms(self, clock: &Clock) -> u64 {
         match self {
-            When::Unsaid => 0,
-            When::At(unix_ms) => unix_ms,
-            When::After(ms) => clock.wall_ms().saturating_add(ms),
+            Timestamp::Unset => 0,
+            Timestamp::At(unix_ms) => unix_ms,
+            Timestamp::After(ms) => clock.wall_ms().saturating_add(ms),
         }
     }
 }
@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// When it was meant to be sent, in nanoseconds of [`crate::Clock::now_ns`]; 0 means "now".
+    /// Timestamp it was meant to be sent, in nanoseconds of [`crate::Clock::now_ns`]; 0 means "now".
     ///
     /// Generators of load with a rate give it, so that times count from there
     /// ([`crate::Delivery::arrived_ns`]) and a stalled generator is not hidden
@@ -113,14 +113,14 @@ impl<'a> Message<'a> {
     /// [`Policy::delayed_delivery_max_delay_in_millis`](crate::Policy).
     #[must_use]
     pub fn deliver_at_ms(mut self, unix_ms: u64) -> Message<'a> {
-        self.deliver = When::At(unix_ms);
+        self.deliver = Timestamp::At(unix_ms);
         self
     }
 
     /// As [`Message::deliver_at_ms`], so long after it is sent; whole milliseconds.
     #[must_use]
     pub fn deliver_after(mut self, delay: Duration) -> Message<'a> {
-        self.deliver = When::after(delay);
+        self.deliver = Timestamp::after(delay);
         self
     }
 
@@ -131,14 +131,14 @@ impl<'a> Message<'a> {
     /// The topic's policy may give every message one; the earlier counts.
     #[must_use]
     pub fn deadline_ms(mut self, unix_ms: u64) -> Message<'a> {
-        self.deadline = When::At(unix_ms);
+        self.deadline = Timestamp::At(unix_ms);
         self
     }
 
     /// As [`Message::deadline_ms`], so long after it is sent; whole milliseconds.
     #[must_use]
     pub fn deadline_after(mut self, span: Duration) -> Message<'a> {
-        self.deadline = When::after(span);
+        self.deadline = Timestamp::after(span);
         self
     }
 
@@ -149,7 +149,7 @@ impl<'a> Message<'a> {
     /// and however long ago that one was acked. Of a batch the lowest number is looked at, and the
     /// highest kept.
     ///
-    /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of
+    /// Timestamp a full disk or the backlog quota refuses a numbered message, later numbered messages of
     /// that producer fail with the same error, so that resending them keeps their order. This ends
     /// once the program has seen the error or resends, and after one second at most. Until the engine
     /// stops, a number whose receipt was a refusal can be resent even after higher ones were stored.
@@ -162,7 +162,9 @@ impl<'a> Message<'a> {
     /// Whether it says more than most: a time or a sequence.
     #[inline]
     pub(crate) fn has_extras(&self) -> bool {
-        self.deliver != When::Unsaid || self.deadline != When::Unsaid || self.sequence.is_some()
+        self.deliver != Timestamp::Unset
+            || self.deadline != Timestamp::Unset
+            || self.sequence.is_some()
     }
 
     /// Bytes this message takes in an entry body.
@@ -227,7 +229,7 @@ pub struct Messages<'a> {
     rest: &'a [u8],
     intact: bool,
     /// The messages to show, a bit each; `None`: all.
-    still: Option<&'a [u64]>,
+    unacked: Option<&'a [u64]>,
     index: u32,
 }
 
@@ -238,14 +240,14 @@ impl<'a> Messages<'a> {
         Messages {
             rest: body,
             intact: true,
-            still: None,
+            unacked: None,
             index: 0,
         }
     }
 
-    /// Only those whose bit in `still` is 1.
-    pub(crate) fn only(self, still: Option<&'a [u64]>) -> Messages<'a> {
-        Messages { still, ..self }
+    /// Only those whose bit in `unacked` is 1.
+    pub(crate) fn only(self, unacked: Option<&'a [u64]>) -> Messages<'a> {
+        Messages { unacked, ..self }
     }
 
     /// Place within the entry of the message that came last, 0 first.
@@ -296,8 +298,9 @@ impl<'a> Iterator for Messages<'a> {
             self.rest = rest;
             let (word, bit) = (self.index / 64, self.index % 64);
             self.index += 1;
-            let shown = |still: &[u64]| still.get(word as usize).copied().unwrap_or(0) >> bit & 1;
-            if self.still.is_none_or(|still| shown(still) == 1) {
+            let selected =
+                |unacked: &[u64]| unacked.get(word as usize).copied().unwrap_or(0) >> bit & 1;
+            if self.unacked.is_none_or(|unacked| selected(unacked) == 1) {
                 return Some(message);
             }
         }
@@ -398,11 +401,11 @@ mod tests {
         let messages: Vec<_> = texts.iter().map(|text| Message::from(&**text)).collect();
         let body = body(&messages);
         let mut rest = Messages::of(&body).only(Some(&[1 << 3 | 1 << 63, 1 << 1]));
-        let mut shown = Vec::new();
+        let mut selected = Vec::new();
         while let Some(message) = rest.next() {
-            shown.push((rest.index(), std::str::from_utf8(message.payload).unwrap()));
+            selected.push((rest.index(), std::str::from_utf8(message.payload).unwrap()));
         }
-        assert_eq!(shown, [(3, "3"), (63, "63"), (65, "65")]);
+        assert_eq!(selected, [(3, "3"), (63, "63"), (65, "65")]);
         assert!(rest.intact());
     }
 }

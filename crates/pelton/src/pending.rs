@@ -9,25 +9,21 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::Idle;
-use crate::port::{
-    Answer, Control, NoReply, Ports, PushError, ReplyFrom, Request, ShardHandle, reply,
-};
-use crate::wait::{self, Waiter};
+use crate::port::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, Request, ShardHandle};
+use crate::wait::{WaitPolicy, Waiter};
 
 /// The answer to a control call, on its way. The call itself is sent at once, by whatever made this.
 ///
 /// As a future it needs no runtime and must not be polled again after it gave its value. Dropped, the
 /// call still takes place, and what it would have attached is detached again.
-#[must_use = "the answer is lost; what the call attached is detached again"]
+#[must_use = "dropping a `Pending` discards its result and closes any handle it opens"]
 pub struct Pending<T> {
     /// `None` once it gave its value.
     attempt: Option<Attempt<T>>,
     ready: Option<T>,
     /// What happens to the attempt of a call that attaches something, if nobody waits for it.
     adopt: Option<fn(Attempt<T>)>,
-    idle: Idle,
-    engine_id: u64,
+    wait: WaitPolicy,
 }
 
 type Attempt<T> = Box<dyn FnMut(Option<&Waker>) -> Option<T> + Send>;
@@ -35,8 +31,7 @@ type Attempt<T> = Box<dyn FnMut(Option<&Waker>) -> Option<T> + Send>;
 impl<T> Pending<T> {
     /// Makes the first attempt at once: that sends the call.
     pub(crate) fn new(
-        engine_id: u64,
-        idle: Idle,
+        wait: WaitPolicy,
         attempt: impl FnMut(Option<&Waker>) -> Option<T> + Send + 'static,
     ) -> Pending<T> {
         let attempt: Option<Attempt<T>> = Some(Box::new(attempt));
@@ -44,27 +39,24 @@ impl<T> Pending<T> {
             attempt,
             ready: None,
             adopt: None,
-            idle,
-            engine_id,
+            wait,
         };
-        pending.ready = pending.look(None);
+        pending.ready = pending.attempt(None);
         pending
     }
 
     /// An answer that needs no shard.
     pub(crate) fn ready(value: T) -> Pending<T> {
-        let (ready, idle) = (Some(value), Idle::Park);
         Pending {
             attempt: None,
-            ready,
+            ready: Some(value),
             adopt: None,
-            idle,
-            engine_id: 0,
+            wait: WaitPolicy::DETACHED,
         }
     }
 
     /// The value detaches something when it is dropped: if this is dropped before, that still happens.
-    pub(crate) fn attaches(mut self) -> Pending<T>
+    pub(crate) fn complete_on_drop(mut self) -> Pending<T>
     where
         T: 'static,
     {
@@ -81,29 +73,29 @@ impl<T> Pending<T> {
         if let Some(value) = self.try_take() {
             return Ok(value);
         }
-        if !wait::may_block(self.engine_id) {
+        if !self.wait.may_block() {
             return Err(self);
         }
-        let value = Waiter::new(self.idle).wait(None, |waker| self.look(waker));
-        Ok(value.expect("without a time-out there is an end"))
+        let value = Waiter::new(self.wait).wait(None, |waker| self.attempt(waker));
+        Ok(value.expect("a wait without a timeout returns a value"))
     }
 
     /// Blocks until the answer is there, at most for `timeout`; `None` when that passed, or if this
     /// thread runs the shard. It can be asked again.
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<T> {
         let value = self.try_take();
-        if value.is_some() || !wait::may_block(self.engine_id) {
+        if value.is_some() || !self.wait.may_block() {
             return value;
         }
-        Waiter::new(self.idle).wait(Some(timeout), |waker| self.look(waker))
+        Waiter::new(self.wait).wait(Some(timeout), |waker| self.attempt(waker))
     }
 
     /// The answer, once, if it is there.
     pub fn try_take(&mut self) -> Option<T> {
-        self.look(None)
+        self.attempt(None)
     }
 
-    fn look(&mut self, waker: Option<&Waker>) -> Option<T> {
+    fn attempt(&mut self, waker: Option<&Waker>) -> Option<T> {
         if self.ready.is_some() {
             return self.ready.take();
         }
@@ -112,6 +104,13 @@ impl<T> Pending<T> {
             self.attempt = None;
         }
         value
+    }
+}
+
+impl<T, E> Pending<Result<T, E>> {
+    /// Blocks for the result, or returns `would_block` on a thread that runs a shard.
+    pub(crate) fn wait_or(self, would_block: E) -> Result<T, E> {
+        self.wait().unwrap_or(Err(would_block))
     }
 }
 
@@ -132,7 +131,7 @@ impl<T> Future for Pending<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        self.look(Some(context.waker()))
+        self.attempt(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 }
@@ -166,10 +165,10 @@ impl<T: 'static> Orphan<T> {
             take,
             woken: AtomicBool::new(false),
         })
-        .make();
+        .run();
     }
 
-    fn make(self: Arc<Self>) {
+    fn run(self: Arc<Self>) {
         let waker = Waker::from(Arc::clone(&self));
         for _ in 0..Self::ATTEMPTS {
             let Ok(mut attempt) = self.take.try_recv() else {
@@ -192,7 +191,7 @@ impl<T: 'static> Orphan<T> {
 impl<T: 'static> Wake for Orphan<T> {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::Release);
-        self.make();
+        self.run();
     }
 }
 
@@ -201,6 +200,13 @@ pub(crate) struct Call<A> {
     handle: ShardHandle,
     unsent: Option<Control>,
     answer: ReplyFrom<A>,
+}
+
+impl Call<Answer> {
+    pub(crate) fn request(shard: &ShardHandle, request: Request, ports: Ports) -> Call<Answer> {
+        let (control, reply) = Control::request(request, ports);
+        Call::new(shard.clone(), control, reply)
+    }
 }
 
 impl<A> Call<A> {
@@ -212,7 +218,7 @@ impl<A> Call<A> {
         }
     }
 
-    pub(crate) fn look(&mut self, waker: Option<&Waker>) -> Option<Result<A, NoReply>> {
+    pub(crate) fn poll(&mut self, waker: Option<&Waker>) -> Option<Result<A, NoReply>> {
         if let Some(control) = self.unsent.take() {
             match self.handle.control(control) {
                 Ok(()) => {}
@@ -227,12 +233,12 @@ impl<A> Call<A> {
                 }
             }
         }
-        answered(&self.answer, waker)
+        poll_reply(&self.answer, waker)
     }
 }
 
 /// The answer if it is there; else `waker` is woken once it is, or will never be.
-pub(crate) fn answered<A>(
+pub(crate) fn poll_reply<A>(
     answer: &ReplyFrom<A>,
     waker: Option<&Waker>,
 ) -> Option<Result<A, NoReply>> {
@@ -243,26 +249,4 @@ pub(crate) fn answered<A>(
             Poll::Ready(answer) => Some(answer),
         },
     }
-}
-
-/// Asks the core of a shard and turns its answer into what the user asked for.
-pub(crate) fn ask<T: 'static>(
-    (engine_id, idle): (u64, Idle),
-    handle: &ShardHandle,
-    request: Request,
-    ports: Ports,
-    finish: impl FnOnce(Result<Answer, NoReply>) -> T + Send + 'static,
-) -> Pending<T> {
-    let (to, from) = reply();
-    let control = Control::Request {
-        request,
-        ports,
-        reply: to,
-    };
-    let mut call = Call::new(handle.clone(), control, from);
-    let mut finish = Some(finish);
-    Pending::new(engine_id, idle, move |waker| {
-        let answer = call.look(waker)?;
-        finish.take().map(|finish| finish(answer))
-    })
 }

@@ -7,7 +7,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
@@ -27,25 +27,62 @@ const MISSES_MAX: u32 = 8;
 /// So many waits park at once after [`MISSES_MAX`].
 const SKIPPED_WAITS: u32 = 64;
 
+/// Determines whether and how a thread waits for one engine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitPolicy {
+    engine_id: u64,
+    idle: Idle,
+}
+
+impl WaitPolicy {
+    /// The policy for results that involve no engine.
+    pub(crate) const DETACHED: WaitPolicy = WaitPolicy {
+        engine_id: 0,
+        idle: Idle::Park,
+    };
+
+    pub(crate) fn for_new_engine(idle: Idle) -> WaitPolicy {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        let engine_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        WaitPolicy { engine_id, idle }
+    }
+
+    /// Returns `false` if waiting for the engine could deadlock the current thread.
+    pub(crate) fn may_block(self) -> bool {
+        let drives = |ids: &RefCell<Vec<u64>>| ids.borrow().contains(&self.engine_id);
+        !on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)
+    }
+
+    /// Records that the current thread drives the engine.
+    pub(crate) fn register_driver(self) {
+        DRIVES.with_borrow_mut(|ids| ids.push(self.engine_id));
+    }
+
+    pub(crate) fn unregister_driver(self) {
+        // The thread-local may already be destroyed during thread exit.
+        let _ = DRIVES.try_with(|ids| ids.borrow_mut().retain(|id| *id != self.engine_id));
+    }
+}
+
 /// Waits on behalf of one handle, and remembers whether spinning has been worth it lately.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
-    idle: Idle,
+    policy: WaitPolicy,
     misses: u32,
     skip: u32,
 }
 
 impl Waiter {
-    pub(crate) fn new(idle: Idle) -> Waiter {
+    pub(crate) fn new(policy: WaitPolicy) -> Waiter {
         Waiter {
-            idle,
+            policy,
             misses: 0,
             skip: 0,
         }
     }
 
-    pub(crate) fn idle(&self) -> Idle {
-        self.idle
+    pub(crate) fn may_block(&self) -> bool {
+        self.policy.may_block()
     }
 
     /// Repeats `attempt` until it gives something, or the time is over. `attempt(None)` only looks;
@@ -91,7 +128,7 @@ impl Waiter {
         deadline_ns: Option<u64>,
         attempt: &mut impl FnMut(Option<&Waker>) -> Option<T>,
     ) -> Option<T> {
-        let ceiling_ns = match self.idle {
+        let ceiling_ns = match self.policy.idle {
             Idle::Park => return None,
             Idle::Adaptive { .. } if self.skip > 0 => {
                 self.skip -= 1;
@@ -182,23 +219,4 @@ fn this_thread() -> ThreadWaker {
     WAKER
         .try_with(Clone::clone)
         .unwrap_or_else(|_| ThreadWaker::new())
-}
-
-/// False if waiting for this engine on this thread could wait for itself.
-pub(crate) fn may_block(engine_id: u64) -> bool {
-    !on_shard_thread()
-        && !DRIVES
-            .try_with(|ids| ids.borrow().contains(&engine_id))
-            .unwrap_or(false)
-}
-
-/// Notes that this thread drives the engine. The driver cannot leave its thread.
-pub(crate) fn drives(engine_id: u64) {
-    DRIVES.with_borrow_mut(|ids| ids.push(engine_id));
-}
-
-/// Takes back [`drives`].
-pub(crate) fn drives_no_more(engine_id: u64) {
-    // The thread-local may be gone already if the driver is dropped by a thread that ends.
-    let _ = DRIVES.try_with(|ids| ids.borrow_mut().retain(|id| *id != engine_id));
 }

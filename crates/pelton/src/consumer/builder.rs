@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use super::{Consumer, Parts};
-use crate::consumer::delivery::{OnDrop, Source};
-use crate::consumer::handler::{HandlerDelivery, HandlerGuard, wrap};
-use crate::error::SubscribeError;
-use crate::pending::{Pending, ask};
+use super::Consumer;
+use super::acks::{Acker, OnDrop};
+use super::handler::{HandlerDelivery, HandlerGuard, wrap};
+use super::window::Window;
+use crate::context::TopicContext;
+use crate::error::{Failure, SubscribeError};
+use crate::pending::Pending;
 use crate::port::{
-    Account, ConsumerSignal, Granter, KeyShared, NoReply, Ports, Reply, Request, RequestError,
-    Subscribe, spsc,
+    Account, ConsumerId, ConsumerSignal, Granter, KeyShared, Ports, Reply, Request, Subscribe,
+    UnattachedConsumer,
 };
-use crate::topic::TopicInner;
 use crate::wait::Waiter;
 use crate::{InitialPosition, KeyRange, SubscriptionKind, Verdict};
 
@@ -25,7 +26,7 @@ const WINDOW_MESSAGES: u32 = 1_000;
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct SubscribeBuilder {
-    topic: Arc<TopicInner>,
+    topic: Arc<TopicContext>,
     subscription: String,
     kind: SubscriptionKind,
     initial: InitialPosition,
@@ -39,7 +40,7 @@ pub struct SubscribeBuilder {
 }
 
 impl SubscribeBuilder {
-    pub(crate) fn new(topic: Arc<TopicInner>, subscription: String) -> SubscribeBuilder {
+    pub(crate) fn new(topic: Arc<TopicContext>, subscription: String) -> SubscribeBuilder {
         SubscribeBuilder {
             topic,
             subscription,
@@ -130,8 +131,8 @@ impl SubscribeBuilder {
     /// # Errors
     /// [`SubscribeError`]; nothing was changed.
     pub fn open(self) -> Result<Consumer, SubscribeError> {
-        let would_block = self.would_block();
-        self.begin().wait().unwrap_or(Err(would_block))
+        let would_block = self.error(Failure::WouldBlock);
+        self.begin().wait_or(would_block)
     }
 
     /// As [`SubscribeBuilder::open`], to be waited for, awaited or driven.
@@ -140,64 +141,34 @@ impl SubscribeBuilder {
     }
 
     /// The same, for what is made of a consumer.
-    pub(crate) fn begin_as<T: 'static>(
+    pub(super) fn begin_as<T: 'static>(
         self,
-        make: fn(Consumer) -> T,
+        convert: fn(Consumer) -> T,
     ) -> Pending<Result<T, SubscribeError>> {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
         // Each entry holds a message or more and is handed over only against a permit, so a ring of
         // the window's size is never full (runtime 5.10).
-        let (sender, receiver) = spsc((self.window as usize).next_power_of_two().max(2));
-        let signal = Arc::new(ConsumerSignal::that_follows());
-        let (mut granter, account) = Granter::pair();
-        if self.auto {
-            let _nobody_waits_yet = granter.grant(self.window);
-        }
-        let ports = Ports::Consumer {
-            ring: sender,
-            signal: Arc::clone(&signal),
-        };
-        let request = self.request(account);
-        let handle = self.topic.shard().clone();
-        ask(
-            self.topic.asking(),
-            &handle,
-            request,
-            ports,
-            move |answer| {
-                let id = match answer {
-                    Ok(Ok(Reply::Consumer(id))) => id,
-                    other => return Err(self.refused(other)),
-                };
-                let settings = &self.topic.settings;
-                let source = Source::new(
-                    (settings.owners.clone(), Arc::clone(&signal)),
-                    id,
-                    (self.on_drop, self.kind),
-                    settings.engine_id,
-                    (
-                        self.topic.id,
-                        self.topic.name.clone(),
-                        self.subscription.into(),
-                    ),
-                );
-                let waiter = Waiter::new(settings.waiting);
-                let (name, window, auto) = (self.name.into(), self.window, self.auto);
-                let parts = Parts {
-                    ring: receiver,
-                    signal,
-                    granter,
-                    name,
-                    window,
-                    auto,
-                    waiter,
-                };
-                Ok(make(Consumer::new(parts, source)))
-            },
-        )
-        .attaches()
+        let runs = self.window as usize;
+        let window = Window::new(self.window, self.auto);
+        let (unattached, account, ports) = UnattachedConsumer::new(runs, window.initial_permits(0));
+        self.subscribe(account, ports, move |builder, id| {
+            let shards = builder.topic.shards();
+            let handle = unattached.attach(id, shards.clone());
+            convert(Consumer {
+                acker: Acker::new(&handle, shards, builder.on_drop),
+                handle,
+                window,
+                current: None,
+                interrupted: None,
+                waiter: Waiter::new(shards.wait_policy()),
+                topic: builder.topic,
+                subscription: builder.subscription,
+                kind: builder.kind,
+                name: builder.name,
+            })
+        })
     }
 
     /// Attaches a handler instead of a consumer: it is called for each entry on the shard's own
@@ -213,10 +184,8 @@ impl SubscribeBuilder {
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
     ) -> Result<HandlerGuard, SubscribeError> {
-        let would_block = self.would_block();
-        self.begin_handler(handler)
-            .wait()
-            .unwrap_or(Err(would_block))
+        let would_block = self.error(Failure::WouldBlock);
+        self.begin_handler(handler).wait_or(would_block)
     }
 
     /// As [`SubscribeBuilder::handler`], to be waited for, awaited or driven.
@@ -229,27 +198,15 @@ impl SubscribeBuilder {
         }
         let signal = Arc::new(ConsumerSignal::that_follows());
         let (mut granter, account) = Granter::pair();
-        let _nobody_waits_yet = granter.grant(self.window);
+        let _no_shard_to_notify = granter.grant(self.window);
         let ports = Ports::Handler {
             handler: wrap(handler),
             granter,
             signal: Arc::clone(&signal),
         };
-        let request = self.request(account);
-        let handle = self.topic.shard().clone();
-        ask(
-            self.topic.asking(),
-            &handle,
-            request,
-            ports,
-            move |answer| match answer {
-                Ok(Ok(Reply::Consumer(id))) => {
-                    Ok(HandlerGuard::new(self.topic, self.subscription, id, signal))
-                }
-                other => Err(self.refused(other)),
-            },
-        )
-        .attaches()
+        self.subscribe(account, ports, |builder, id| {
+            HandlerGuard::new(builder.topic, builder.subscription, id, signal)
+        })
     }
 
     fn check(&self) -> Result<(), SubscribeError> {
@@ -257,15 +214,20 @@ impl SubscribeBuilder {
             return Ok(());
         }
         Err(SubscribeError::InvalidWindow {
-            topic: self.topic.name.to_string(),
+            topic: self.topic.name.clone(),
             subscription: self.subscription.clone(),
             window: self.window,
             max: WINDOW_MESSAGES_MAX,
         })
     }
 
-    fn request(&self, account: Account) -> Request {
-        Request::Subscribe(Box::new(Subscribe {
+    fn subscribe<T: 'static>(
+        self,
+        account: Account,
+        ports: Ports,
+        attach: impl FnOnce(SubscribeBuilder, ConsumerId) -> T + Send + 'static,
+    ) -> Pending<Result<T, SubscribeError>> {
+        let request = Request::Subscribe(Box::new(Subscribe {
             topic: self.topic.id,
             subscription: self.subscription.clone(),
             kind: self.kind,
@@ -276,80 +238,14 @@ impl SubscribeBuilder {
             slot: 0,
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
-        }))
+        }));
+        Arc::clone(&self.topic).request(request, ports, |result| match result {
+            Ok(Reply::Consumer(id)) => Ok(attach(self, id)),
+            other => Err(self.error(Failure::from_result(other))),
+        })
     }
 
-    fn would_block(&self) -> SubscribeError {
-        SubscribeError::WouldBlock {
-            topic: self.topic.name.to_string(),
-            subscription: self.subscription.clone(),
-        }
-    }
-
-    fn refused(&self, answer: Result<Result<Reply, RequestError>, NoReply>) -> SubscribeError {
-        let topic = self.topic.name.to_string();
-        let subscription = self.subscription.clone();
-        match answer {
-            Err(_) => SubscribeError::EngineClosed {
-                topic,
-                subscription,
-            },
-            Ok(Err(RequestError::InvalidName { name, why, .. })) => SubscribeError::InvalidName {
-                topic,
-                subscription: name,
-                why,
-            },
-            Ok(Err(RequestError::ConsumerBusy {
-                kind, consumers, ..
-            })) => SubscribeError::ConsumerBusy {
-                topic,
-                subscription,
-                kind,
-                consumers,
-            },
-            Ok(Err(RequestError::TooManyConsumers { limit, .. })) => {
-                SubscribeError::TooManyConsumers {
-                    topic,
-                    subscription,
-                    limit,
-                }
-            }
-            Ok(Err(RequestError::KeyRanges { why, .. })) => SubscribeError::KeyRanges {
-                topic,
-                subscription,
-                why: why.to_string(),
-            },
-            Ok(Err(RequestError::KeySharedMode { .. })) => SubscribeError::KeySharedMode {
-                topic,
-                subscription,
-            },
-            Ok(Err(RequestError::NotFound { .. })) => SubscribeError::TopicGone {
-                topic,
-                subscription,
-            },
-            Ok(Err(RequestError::Metadata { error, .. })) => SubscribeError::Metadata {
-                topic,
-                subscription,
-                error,
-            },
-            Ok(Err(RequestError::Poisoned { error })) => SubscribeError::Poisoned {
-                topic,
-                subscription,
-                error,
-            },
-            Ok(Err(error)) => SubscribeError::Refused {
-                topic,
-                subscription,
-                why: error.to_string(),
-            },
-            Ok(Ok(reply)) => {
-                let why = format!("the shard answered {reply:?}");
-                SubscribeError::Refused {
-                    topic,
-                    subscription,
-                    why,
-                }
-            }
-        }
+    fn error(&self, failure: Failure) -> SubscribeError {
+        SubscribeError::new(self.topic.name.clone(), self.subscription.clone(), failure)
     }
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::Consumer;
-use crate::consumer::delivery::{Entry, Source};
+use super::acks::Acker;
+use super::{Consumer, Entry};
 use crate::error::RecvError;
-use crate::port::Data;
+use crate::port::{AckCoalescer, Data};
 use crate::{Position, Verdict};
 
 impl Consumer {
@@ -26,7 +26,7 @@ impl Consumer {
             return Ok(0);
         }
         self.wait_for_entry(None)?;
-        Ok(self.show(max, handle))
+        Ok(self.drain(max, handle))
     }
 
     /// As [`Consumer::for_each`], but never blocks: 0 while there is no entry.
@@ -45,36 +45,37 @@ impl Consumer {
                 return end.map_or(Ok(0), Err);
             }
         }
-        Ok(self.show(max, handle))
+        Ok(self.drain(max, handle))
     }
 
-    fn show(&mut self, max: usize, mut handle: impl FnMut(Entry<'_>) -> Verdict) -> usize {
+    fn drain(&mut self, max: usize, mut handle: impl FnMut(Entry<'_>) -> Verdict) -> usize {
         let mut verdicts = Verdicts {
-            source: Arc::clone(&self.source),
+            acker: Arc::clone(&self.acker),
             current: None,
-            run: None,
+            acks: AckCoalescer::default(),
         };
-        let (mut count, mut resets) = (0, self.resets);
+        let (mut count, mut resets) = (0, self.handle.resets());
         while count < max && self.next_slot().is_some() {
-            if self.resets != resets {
-                verdicts.send_run();
-                (verdicts.source, resets) = (Arc::clone(&self.source), self.resets);
+            if self.handle.resets() != resets {
+                verdicts.flush();
+                (verdicts.acker, resets) = (Arc::clone(&self.acker), self.handle.resets());
             }
             let Some(run) = &self.current else { break };
             let (block, slot) = (&run.block, run.first_slot);
-            let (meta, still) = (block.meta(slot), run.still.as_deref());
+            let (meta, unacked) = (block.meta(slot), run.still.as_deref());
             let entry = Entry::new(
-                (block.properties(slot), block.body(slot)),
+                block.properties(slot),
+                block.body(slot),
                 meta,
                 run.redeliveries,
-                still,
+                unacked,
             );
             let messages = entry.message_count();
-            self.shown = Some(messages);
+            self.interrupted = Some(messages);
             verdicts.current = Some(entry.position());
             let verdict = handle(entry);
-            self.shown = None;
-            verdicts.end(verdict);
+            self.interrupted = None;
+            verdicts.settle(verdict);
             self.advance(messages);
             count += 1;
         }
@@ -85,55 +86,44 @@ impl Consumer {
 /// Acks and nacks of [`Consumer::for_each`]: acks of consecutive entries travel as one item, and
 /// whatever is left goes when it ends, panic included.
 struct Verdicts {
-    source: Arc<Source>,
+    acker: Arc<Acker>,
     /// The entry that is being handled: nacked if nothing else is said of it.
     current: Option<Position>,
-    /// Acked and not yet sent: the first entry, and how many.
-    run: Option<(Position, u32)>,
+    acks: AckCoalescer,
 }
 
 impl Verdicts {
-    fn end(&mut self, verdict: Verdict) {
+    fn settle(&mut self, verdict: Verdict) {
         let Some(position) = self.current.take() else {
             return;
         };
-        let consumer = self.source.id;
+        let consumer = self.acker.id();
         match verdict {
             Verdict::Ack => {}
             Verdict::Nack => {
-                self.send_run();
-                return self.source.push(Data::Nack { consumer, position });
+                self.flush();
+                return self.acker.push(Data::Nack { consumer, position });
             }
             Verdict::Reject => {
-                self.send_run();
-                return self.source.push(Data::Reject { consumer, position });
+                self.flush();
+                return self.acker.push(Data::Reject { consumer, position });
             }
         }
-        match &mut self.run {
-            Some((first, entries)) if position.is_behind(*first, u64::from(*entries)) => {
-                *entries += 1;
-            }
-            _ => {
-                self.send_run();
-                self.run = Some((position, 1));
-            }
+        if let Some(acks) = self.acks.push(consumer, position) {
+            self.acker.push_ack(acks);
         }
     }
 
-    fn send_run(&mut self) {
-        if let Some((first, entries)) = self.run.take() {
-            self.source.push_ack(Data::AckRun {
-                consumer: self.source.id,
-                first,
-                entries,
-            });
+    fn flush(&mut self) {
+        if let Some(acks) = self.acks.flush(self.acker.id()) {
+            self.acker.push_ack(acks);
         }
     }
 }
 
 impl Drop for Verdicts {
     fn drop(&mut self) {
-        self.end(Verdict::Nack);
-        self.send_run();
+        self.settle(Verdict::Nack);
+        self.flush();
     }
 }

@@ -4,26 +4,23 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::entry::Entry;
 use crate::Verdict;
-use crate::acks;
-use crate::consumer::delivery::Entry;
-use crate::error::{ForwardError, ProducerError, RecvError};
-use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
-use crate::pending::{Pending, ask};
+use crate::context::TopicContext;
+use crate::error::{ForwardError, RecvError};
+use crate::message::Message;
+use crate::pending::Pending;
 use crate::port::{
-    CloseReason, ConsumerId, ConsumerSignal, ForwardTo, Handler, OpenProducer, Ports, Reply,
-    Request, ShardDelivery, ShardForwardError, ShardHandle,
+    CloseReason, ConsumerId, ConsumerSignal, ForwardTo, Handler, Ports, Request, ShardDelivery,
+    ShardHandle,
 };
-use crate::producer::refused;
-use crate::topic::{Topic, TopicInner};
+use crate::producer::{ForwardFn, Forwarder};
 
 /// One entry as a handler sees it: an [`Entry`], and the way to send something on from it.
 pub struct HandlerDelivery<'a> {
     entry: Entry<'a>,
     forward: &'a ForwardFn<'a>,
 }
-
-type ForwardFn<'a> = dyn Fn(&ForwardTo, &[u8], u32, u32) -> Result<(), ShardForwardError> + 'a;
 
 impl HandlerDelivery<'_> {
     /// Sends a message on to another topic, over the mesh if another shard owns that. The entry the
@@ -34,9 +31,7 @@ impl HandlerDelivery<'_> {
     /// # Errors
     /// [`ForwardError`]: nothing was sent; nack to try again later.
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
-        to.frame(&message)?;
-        let hash = message.key.map_or(0, key_hash);
-        (self.forward)(&to.to, &to.body, 1, hash).map_err(|error| to.refused(error))
+        to.send(self.forward, &message)
     }
 
     /// Sends the whole entry on, as it is.
@@ -44,14 +39,12 @@ impl HandlerDelivery<'_> {
     /// # Errors
     /// As [`HandlerDelivery::forward`].
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
-        let entry = &self.entry;
-        (self.forward)(
-            &to.to,
-            entry.body(),
-            entry.message_count(),
-            entry.key_hash(),
+        to.send_body(
+            self.forward,
+            self.body(),
+            self.message_count(),
+            self.key_hash(),
         )
-        .map_err(|error| to.refused(error))
     }
 }
 
@@ -70,7 +63,7 @@ impl fmt::Debug for HandlerDelivery<'_> {
 }
 
 /// The user's function as the shard calls it.
-pub(crate) fn wrap(
+pub(super) fn wrap(
     mut handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
 ) -> Handler {
     Handler::new(move |delivery: &ShardDelivery<'_>| {
@@ -78,12 +71,13 @@ pub(crate) fn wrap(
             delivery.forward(to, body, messages, hash)
         };
         let redeliveries = delivery.redelivery_count();
-        let still = delivery.still();
+        let unacked = delivery.still();
         let entry = Entry::new(
-            (delivery.properties(), delivery.body()),
+            delivery.properties(),
+            delivery.body(),
             delivery.meta(),
             redeliveries,
-            still,
+            unacked,
         );
         handler(&HandlerDelivery {
             entry,
@@ -92,121 +86,18 @@ pub(crate) fn wrap(
     })
 }
 
-/// A topic that handlers forward to, wherever its owner is: [`Topic::forwarder`]. Move it into the
-/// handler. Dropped, it is detached.
-pub struct Forwarder {
-    to: ForwardTo,
-    topic: Arc<TopicInner>,
-    /// The message being framed.
-    body: Vec<u8>,
-}
-
-impl Topic {
-    /// A way for handlers to send to this topic. Blocks until the shard has answered: open it before
-    /// the handler, not inside.
-    ///
-    /// # Errors
-    /// [`ProducerError`]; nothing was changed.
-    pub fn forwarder(&self) -> Result<Forwarder, ProducerError> {
-        let topic = self.inner.name.to_string();
-        self.begin_forwarder()
-            .wait()
-            .unwrap_or(Err(ProducerError::WouldBlock { topic }))
-    }
-
-    /// As [`Topic::forwarder`], to be waited for, awaited or driven.
-    pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, ProducerError>> {
-        let topic = Arc::clone(&self.inner);
-        let request = OpenProducer::shared(topic.id, "").into();
-        let handle = topic.shard().clone();
-        ask(
-            topic.asking(),
-            &handle,
-            request,
-            Ports::Forward,
-            move |answer| match answer {
-                Ok(Ok(Reply::Producer(opened))) => {
-                    let to = ForwardTo {
-                        // It cannot move while somebody forwards to it.
-                        shard: topic.shard().index(),
-                        producer: opened.id,
-                    };
-                    Ok(Forwarder {
-                        to,
-                        topic,
-                        body: Vec::new(),
-                    })
-                }
-                other => Err(refused(&topic.name, other)),
-            },
-        )
-        .attaches()
-    }
-}
-
-impl Forwarder {
-    /// Name of the topic.
-    #[must_use]
-    pub fn topic(&self) -> &str {
-        &self.topic.name
-    }
-
-    fn frame(&mut self, message: &Message<'_>) -> Result<(), ForwardError> {
-        let (bytes, max) = (
-            message.framed_bytes(),
-            self.topic.settings.entry_limit.bytes,
-        );
-        if bytes > max || message.key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
-            return Err(ForwardError::TooLarge {
-                topic: self.topic.name.to_string(),
-                bytes,
-                max,
-            });
-        }
-        self.body.clear();
-        frame(&mut self.body, message);
-        Ok(())
-    }
-
-    fn refused(&self, error: ShardForwardError) -> ForwardError {
-        let topic = self.topic.name.to_string();
-        match error {
-            ShardForwardError::Full(_) => ForwardError::Full { topic },
-            error => ForwardError::Refused {
-                topic,
-                why: error.to_string(),
-            },
-        }
-    }
-}
-
-impl Drop for Forwarder {
-    fn drop(&mut self) {
-        let request = Request::CloseProducer {
-            producer: self.to.producer,
-        };
-        acks::detach(self.topic.shard(), request, self.topic.settings.engine_id);
-    }
-}
-
-impl fmt::Debug for Forwarder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Forwarder").field(&self.topic.name).finish()
-    }
-}
-
 /// Keeps a handler attached; dropped, it detaches it and does not wait. The subscription stays.
-#[must_use = "dropped, the handler is detached"]
+#[must_use = "dropping the guard detaches the handler"]
 pub struct HandlerGuard {
-    topic: Arc<TopicInner>,
+    topic: Arc<TopicContext>,
     subscription: String,
     id: ConsumerId,
     signal: Arc<ConsumerSignal>,
 }
 
 impl HandlerGuard {
-    pub(crate) fn new(
-        topic: Arc<TopicInner>,
+    pub(super) fn new(
+        topic: Arc<TopicContext>,
         subscription: String,
         id: ConsumerId,
         signal: Arc<ConsumerSignal>,
@@ -221,7 +112,7 @@ impl HandlerGuard {
 
     /// The shard that it runs on now.
     fn shard(&self) -> &ShardHandle {
-        self.topic.settings.owners.at(self.signal.home())
+        self.topic.shards().at(self.signal.home())
     }
 
     /// Why the handler is not called any more; `None` while it is attached.
@@ -236,7 +127,7 @@ impl HandlerGuard {
     pub fn error(&self) -> Option<RecvError> {
         Some(RecvError::ForeignEntry {
             position: self.signal.foreign_entry()?,
-            topic: self.topic.name.to_string(),
+            topic: self.topic.name.clone(),
             subscription: self.subscription.clone(),
         })
     }
@@ -251,22 +142,17 @@ impl HandlerGuard {
     /// was given and did not ack is delivered to others. True unless the engine was closed already.
     pub fn close(self) -> Pending<bool> {
         let request = Request::CloseConsumer { consumer: self.id };
-        let handle = self.shard().clone();
-        // The drop of `self` asks once more, which changes nothing (rule D15).
-        ask(
-            self.topic.asking(),
-            &handle,
-            request,
-            Ports::None,
-            |answer| matches!(answer, Ok(Ok(_))),
-        )
+        // Dropping `self` repeats the request, which is harmless.
+        self.topic
+            .shards()
+            .request(self.shard(), request, Ports::None, |result| result.is_ok())
     }
 }
 
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
         let request = Request::CloseConsumer { consumer: self.id };
-        acks::detach(self.shard(), request, self.topic.settings.engine_id);
+        self.topic.shards().detach(self.shard(), request);
     }
 }
 

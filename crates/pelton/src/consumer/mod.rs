@@ -1,30 +1,39 @@
 //! Consumers: permits out, deliveries in.
 
-pub(crate) mod delivery;
-pub(crate) mod handler;
+mod acks;
+mod builder;
+mod delivery;
+mod each;
+mod entry;
+mod handler;
 pub(crate) mod position;
-pub(crate) mod reader;
+mod reader;
+mod window;
+
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::consumer::delivery::{Delivery, Source};
-use crate::consumer::position::Asking;
-use crate::error::{AckError, GrantError, RecvError};
-use crate::pending::{Pending, ask};
-use crate::port::{
-    AckPart, AckSet, Arrival, ConsumerId, ConsumerSignal, Data, Grant, Granter, Ports, Receiver,
-    Request, RequestError, Run,
-};
-use crate::wait::{self, Waiter};
-use crate::{Position, acks};
+use self::acks::Acker;
+use self::position::Cursor;
+use self::window::Window;
+use crate::context::TopicContext;
+use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
+use crate::pending::Pending;
+use crate::port::{AckSet, ConsumerHandle, Data, Popped, Request, Run};
+use crate::shards::Shards;
+use crate::wait::Waiter;
+use crate::{Position, SeekTo, SubscriptionKind};
 
-mod builder;
-mod each;
-
+pub use acks::OnDrop;
 pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
+pub use delivery::Delivery;
+pub use entry::Entry;
+pub use handler::{HandlerDelivery, HandlerGuard};
+pub use position::LastPosition;
+pub use reader::{Reader, ReaderBuilder};
 
 /// Receives the entries of a subscription, as fast as it grants permits: a permit is one message.
 ///
@@ -35,70 +44,22 @@ pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
 ///
 /// Dropped or closed, it gives back what it received and did not ack.
 pub struct Consumer {
-    ring: Receiver<Arrival>,
-    signal: Arc<ConsumerSignal>,
-    granter: Granter,
-    source: Arc<Source>,
-    name: Box<str>,
-    /// The run being received, with the next slot of it.
+    handle: ConsumerHandle<Shards>,
+    acker: Arc<Acker>,
+    window: Window,
+    /// The unread remainder of the last run popped.
     current: Option<Run>,
-    /// Messages of the entry that a closure is being shown. Left over only by one that panicked: that
-    /// entry is nacked and not looked at again.
-    shown: Option<u32>,
-    window: u32,
-    /// Messages per automatic grant; `None` if permits are granted by hand.
-    chunk: Option<u32>,
-    /// Messages received since the last automatic grant.
-    owed: u32,
-    /// Marks of seeks taken from the ring.
-    resets: u32,
-    /// The number of a seek whose mark was still to be taken, and what was granted since that seek.
-    early: (u32, u32),
+    /// The message count of the entry that a `for_each` closure is handling. If the closure panics,
+    /// that entry is nacked and the next receive skips it.
+    interrupted: Option<u32>,
     waiter: Waiter,
-}
-
-/// What a subscription's builder gives to the consumer it makes.
-pub(crate) struct Parts {
-    pub(crate) ring: Receiver<Arrival>,
-    pub(crate) signal: Arc<ConsumerSignal>,
-    pub(crate) granter: Granter,
-    pub(crate) name: Box<str>,
-    pub(crate) window: u32,
-    pub(crate) auto: bool,
-    pub(crate) waiter: Waiter,
+    topic: Arc<TopicContext>,
+    subscription: String,
+    kind: SubscriptionKind,
+    name: String,
 }
 
 impl Consumer {
-    pub(crate) fn new(parts: Parts, source: Source) -> Consumer {
-        let Parts {
-            ring,
-            signal,
-            granter,
-            name,
-            window,
-            auto,
-            waiter,
-        } = parts;
-        let chunk = auto.then_some((window / 2).max(1));
-        let source = Arc::new(source);
-        let current = None;
-        Consumer {
-            ring,
-            signal,
-            granter,
-            source,
-            name,
-            current,
-            shown: None,
-            window,
-            chunk,
-            owed: 0,
-            resets: 0,
-            early: (0, 0),
-            waiter,
-        }
-    }
-
     /// Its name, as shown in statistics.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -108,13 +69,13 @@ impl Consumer {
     /// Name of the topic.
     #[must_use]
     pub fn topic(&self) -> &str {
-        &self.source.topic
+        &self.topic.name
     }
 
     /// Name of the subscription.
     #[must_use]
     pub fn subscription(&self) -> &str {
-        &self.source.subscription
+        &self.subscription
     }
 
     /// Blocks until an entry arrives. Spins briefly, then parks ([`crate::Builder::waiting`]).
@@ -126,7 +87,7 @@ impl Consumer {
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         Ok(self
             .recv_at_most(None)?
-            .expect("without a time-out there is an end"))
+            .expect("a wait without a timeout returns a value"))
     }
 
     /// An entry if there is one now. Never blocks, and makes no system call.
@@ -199,19 +160,12 @@ impl Consumer {
     /// [`GrantError`] if more than the window would be outstanding; nothing was granted.
     pub fn grant(&mut self, n: u32) -> Result<(), GrantError> {
         let seeks = self.seeks();
-        let outstanding = self.permits_after(seeks);
-        if outstanding + i64::from(n) > i64::from(self.window) {
-            return Err(GrantError::Window {
-                asked: n,
-                outstanding,
-                window: self.window,
-            });
-        }
-        if seeks == self.resets {
-            self.give(n);
+        self.window.check_grant(self.permits_after(seeks), n)?;
+        if seeks == self.handle.resets() {
+            self.handle.grant(n);
         } else {
-            self.early = (seeks, outstanding as u32 + n);
-            self.come_to_reset();
+            self.window.defer_grant(seeks, n);
+            self.skip_to_reset();
         }
         Ok(())
     }
@@ -225,25 +179,16 @@ impl Consumer {
 
     /// Those of an attachment that a seek has ended count no more.
     fn permits_after(&self, seeks: u32) -> i64 {
-        if seeks == self.resets {
-            self.granter.outstanding()
+        if seeks == self.handle.resets() {
+            self.handle.permits()
         } else {
-            i64::from(self.first_grant(seeks))
-        }
-    }
-
-    /// What the attachment begins with that the seek of this number makes.
-    fn first_grant(&self, seek: u32) -> u32 {
-        match (self.chunk, self.early) {
-            (Some(_), _) => self.window,
-            (None, (of, granted)) if of == seek => granted,
-            (None, _) => 0,
+            i64::from(self.window.initial_permits(seeks))
         }
     }
 
     /// Seeks of its subscription, whether it has come to them or not.
-    pub(crate) fn seeks(&self) -> u32 {
-        self.signal.resets()
+    fn seeks(&self) -> u32 {
+        self.handle.signal().resets()
     }
 
     /// Seeks of its subscription that it has come to. With each of them its permits start again, and
@@ -251,13 +196,13 @@ impl Consumer {
     /// between two receives, so whoever keeps state beside the deliveries can tell which are of before.
     #[must_use]
     pub fn resets(&self) -> u32 {
-        self.resets
+        self.handle.resets()
     }
 
     /// Whether the topic was terminated ([`crate::Topic::terminate`]) and everything of the
     /// subscription is acked: nothing more comes, unless somebody seeks.
     pub fn reached_end(&mut self) -> bool {
-        self.signal.at_end() && !self.has_entry()
+        self.handle.signal().at_end() && !self.has_entry()
     }
 
     /// Acks everything of the subscription up to and including this delivery, whoever received it.
@@ -266,9 +211,9 @@ impl Consumer {
     /// # Errors
     /// [`AckError::CumulativeOnShared`]; [`AckError::Foreign`] if it is another consumer's delivery.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
-        if self.may_ack_through(delivery)? {
-            self.source.push_ack(Data::AckCumulative {
-                consumer: self.source.id,
+        if self.check_cumulative(delivery)? {
+            self.acker.push_ack(Data::AckCumulative {
+                consumer: self.acker.id(),
                 position: delivery.position(),
             });
         }
@@ -276,21 +221,21 @@ impl Consumer {
     }
 
     /// Whether a cumulative ack of it has anything to act on: a seek may have undone it.
-    fn may_ack_through(&self, delivery: &Delivery) -> Result<bool, AckError> {
+    fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, AckError> {
         let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
-        if !self.source.kind.is_single() {
+        if !self.kind.is_single() {
             return Err(AckError::CumulativeOnShared {
                 topic,
                 subscription,
             });
         }
-        if !delivery.source().is_of(&self.source) {
+        if !delivery.acker().is_same_consumer(&self.acker) {
             return Err(AckError::Foreign {
                 topic,
                 subscription,
             });
         }
-        Ok(Arc::ptr_eq(delivery.source(), &self.source))
+        Ok(Arc::ptr_eq(delivery.acker(), &self.acker))
     }
 
     /// As [`Consumer::ack_cumulative`], but of this delivery only the messages up to and including
@@ -304,13 +249,9 @@ impl Consumer {
         if set.left() == 0 {
             return self.ack_cumulative(delivery);
         }
-        if self.may_ack_through(delivery)? {
-            self.source.push(Data::AckPart(Box::new(AckPart {
-                consumer: self.source.id,
-                position: delivery.position(),
-                still: set.words().into(),
-                cumulative: true,
-            })));
+        if self.check_cumulative(delivery)? {
+            self.acker
+                .ack_part(delivery.position(), set.words().into(), true);
         }
         Ok(())
     }
@@ -318,23 +259,20 @@ impl Consumer {
     /// Everything received and not acked is delivered again. Counts rise; an Exclusive or Failover
     /// subscription starts again at its first unacked entry.
     pub fn redeliver_unacked(&mut self) {
-        let consumer = self.source.id;
-        self.source.push(Data::NackAll { consumer });
+        let consumer = self.acker.id();
+        self.acker.push(Data::NackAll { consumer });
     }
 
     /// Whether this is the active consumer of a Failover subscription: the one that gets entries.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.signal.is_active()
+        self.handle.signal().is_active()
     }
 
     /// Acks an entry by position, for deliveries that were kept ([`Delivery::keep`]). A position that
     /// is acked already, or that does not exist, changes nothing.
     pub fn ack_position(&mut self, position: Position) {
-        self.source.push_ack(Data::Ack {
-            consumer: self.source.id,
-            position,
-        });
+        self.acker.ack(position);
     }
 
     /// Blocks until every ack given before, on this thread or ordered before this call, is as durable
@@ -343,47 +281,35 @@ impl Consumer {
     /// # Errors
     /// [`AckError`]: then some may be lost, and their entries come again.
     pub fn flush_acks(&mut self) -> Result<(), AckError> {
-        let would_block = AckError::WouldBlock {
-            topic: self.topic().to_owned(),
-            subscription: self.subscription().to_owned(),
-        };
-        self.begin_flush_acks().wait().unwrap_or(Err(would_block))
+        let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
+        self.begin_flush_acks()
+            .wait_or(AckError::new(topic, subscription, Failure::WouldBlock))
     }
 
     /// As [`Consumer::flush_acks`], to be waited for, awaited or driven.
     pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
-        let source = Arc::clone(&self.source);
+        let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
         let request = Request::FlushAcks {
-            consumer: self.source.id,
+            consumer: self.handle.id(),
         };
-        let asked = (source.engine_id, self.waiter.idle());
-        ask(
-            asked,
-            self.source.shard(),
-            request,
-            Ports::None,
-            move |answer| {
-                let topic = source.topic.clone().into_string();
-                let subscription = source.subscription.clone().into_string();
-                match answer {
-                    Ok(Ok(_)) => Ok(()),
-                    Ok(Err(RequestError::Poisoned { error })) => Err(AckError::NotDurable {
-                        topic,
-                        subscription,
-                        why: error,
-                    }),
-                    Ok(Err(error)) => Err(AckError::NotDurable {
-                        topic,
-                        subscription,
-                        why: error.to_string(),
-                    }),
-                    Err(_) => Err(AckError::EngineClosed {
-                        topic,
-                        subscription,
-                    }),
-                }
-            },
-        )
+        let to_error = |failure| AckError::new(topic, subscription, failure);
+        self.topic
+            .shards()
+            .command(self.handle.shard(), request, to_error)
+    }
+
+    /// As [`Topic::seek`] of its subscription; the next delivery is the first one behind it.
+    ///
+    /// # Errors
+    /// As [`Topic::seek`].
+    pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+        let cursor = Cursor::new(&self.topic, &self.subscription);
+        cursor.wait(cursor.seek(to.into()))
+    }
+
+    /// As [`Consumer::seek`], to be waited for, awaited or driven.
+    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+        Cursor::new(&self.topic, &self.subscription).seek(to.into())
     }
 
     /// Flushes acks, then detaches. What it received and did not ack is delivered again, to others or
@@ -395,16 +321,6 @@ impl Consumer {
     /// As [`Consumer::flush_acks`]; the consumer is detached all the same.
     pub fn close(mut self) -> Result<(), AckError> {
         self.flush_acks()
-    }
-
-    pub(crate) fn asking(&self) -> Asking<'_> {
-        Asking {
-            handle: self.source.owners.of(self.topic()),
-            asking: (self.source.engine_id, self.waiter.idle()),
-            id: self.source.topic_id,
-            topic: self.topic(),
-            subscription: self.subscription(),
-        }
     }
 
     fn recv_at_most(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
@@ -420,17 +336,17 @@ impl Consumer {
 
     /// True once there is an entry to take, false when the time is over.
     fn wait_for_entry(&mut self, timeout: Option<Duration>) -> Result<bool, RecvError> {
-        self.skip_shown();
+        self.skip_interrupted();
         if self.has_entry() {
             return Ok(true);
         }
-        if !wait::may_block(self.source.engine_id) {
+        if !self.waiter.may_block() {
             return Err(self.end().unwrap_or_else(|| self.would_block()));
         }
         let mut waiter = self.waiter.clone();
         let arrived = waiter.wait(timeout, |waker| {
             if let Some(waker) = waker {
-                self.signal.wait_for_delivery(waker);
+                self.handle.signal().wait_for_delivery(waker);
             }
             // The end is looked at first: what was pushed before it is seen after it.
             let end = self.end();
@@ -449,7 +365,7 @@ impl Consumer {
         waker: Option<&Waker>,
     ) -> Option<Result<Delivery, RecvError>> {
         if let Some(waker) = waker {
-            self.signal.wait_for_delivery(waker);
+            self.handle.signal().wait_for_delivery(waker);
         }
         if let Some(delivery) = self.take() {
             return Some(Ok(delivery));
@@ -465,16 +381,16 @@ impl Consumer {
 
     /// Why nothing comes behind what is in the ring.
     fn end(&self) -> Option<RecvError> {
-        if self.signal.closed().is_some() || self.ring.is_closed() {
+        if self.handle.is_closed() {
             return Some(self.closed());
         }
-        if let Some(position) = self.signal.foreign_entry() {
+        if let Some(position) = self.handle.signal().foreign_entry() {
             return Some(self.foreign_entry(position));
         }
-        self.signal.at_end().then(|| self.end_of_topic())
+        self.handle.signal().at_end().then(|| self.end_of_topic())
     }
 
-    pub(crate) fn has_entry(&mut self) -> bool {
+    fn has_entry(&mut self) -> bool {
         self.next_slot().is_some()
     }
 
@@ -488,63 +404,49 @@ impl Consumer {
             .as_deref()
             .map(|still| AckSet::of(batch_messages, still));
         let messages = part.as_ref().map_or(batch_messages, AckSet::left);
-        let delivery = Delivery::new(block, slot, redeliveries, part, Arc::clone(&self.source));
+        let delivery = Delivery::new(block, slot, redeliveries, part, Arc::clone(&self.acker));
         self.advance(messages);
         Some(delivery)
     }
 
     fn next_slot(&mut self) -> Option<(&Run, u32)> {
-        self.skip_shown();
-        if self.signal.resets() != self.resets {
-            self.come_to_reset();
+        self.skip_interrupted();
+        if self.handle.is_reset_pending() {
+            self.skip_to_reset();
         }
         while self.current.is_none() {
-            let arrival = self.ring.pop();
-            if self.signal.is_held_back() {
-                self.ask_for_more();
-            }
-            match arrival? {
-                Arrival::Run(run) => self.current = Some(run),
-                Arrival::Reset { becomes, granter } => self.begin_again(becomes, granter),
+            let popped = self.handle.pop();
+            self.handle.resume_dispatch();
+            match popped? {
+                Popped::Run(run) => self.current = Some(run),
+                Popped::Reset => self.restart(),
             }
         }
         self.current.as_ref().map(|run| (run, run.first_slot))
     }
 
-    /// Its shard waits until it has taken most of what was handed over.
-    #[cold]
-    fn ask_for_more(&mut self) {
-        if self.signal.take_held_back(self.ring.len()) {
-            self.source.shard().granted(self.source.id.slot);
-        }
-    }
-
     /// Drops what came before the marks that are on their way.
     #[cold]
-    fn come_to_reset(&mut self) {
+    fn skip_to_reset(&mut self) {
         self.current = None;
-        while self.signal.resets() != self.resets {
-            match self.ring.pop() {
-                Some(Arrival::Run(_)) => {}
-                Some(Arrival::Reset { becomes, granter }) => self.begin_again(becomes, granter),
-                None => return, // the mark follows
-            }
+        while self.handle.is_reset_pending()
+            && let Some(Popped::Reset) = self.handle.pop()
+        {
+            self.restart();
         }
     }
 
     /// A seek has ended the attachment; the new one is granted its window, or what was granted by hand.
     #[cold]
-    fn begin_again(&mut self, becomes: ConsumerId, granter: Granter) {
-        self.source = Arc::new(self.source.after_seek(becomes));
-        self.granter = granter;
-        self.resets = self.resets.wrapping_add(1);
-        self.owed = 0;
-        self.give(self.first_grant(self.resets));
+    fn restart(&mut self) {
+        self.acker = self.acker.after_reset(&self.handle);
+        let permits = self.window.reset(self.handle.resets());
+        self.handle.grant(permits);
     }
 
     /// Behind the entry at which a closure panicked.
-    fn skip_shown(&mut self) {
-        if let Some(messages) = self.shown.take() {
+    fn skip_interrupted(&mut self) {
+        if let Some(messages) = self.interrupted.take() {
             self.advance(messages);
         }
     }
@@ -558,18 +460,9 @@ impl Consumer {
                 self.current = None;
             }
         }
-        self.granter.received(messages);
-        let Some(chunk) = self.chunk else { return };
-        self.owed += messages;
-        if self.owed >= chunk {
-            let owed = std::mem::take(&mut self.owed);
-            self.give(owed);
-        }
-    }
-
-    fn give(&mut self, n: u32) {
-        if self.granter.grant(n) == Grant::Ring {
-            self.source.shard().granted(self.source.id.slot);
+        self.handle.received(messages);
+        if let Some(permits) = self.window.receive(messages) {
+            self.handle.grant(permits);
         }
     }
 
@@ -609,12 +502,9 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        if self.source.close() {
-            let request = Request::CloseConsumer {
-                consumer: self.source.id,
-            };
-            acks::detach(self.source.shard(), request, self.source.engine_id);
-        }
+        self.acker.close();
+        let request = self.handle.close_request();
+        self.topic.shards().detach(self.handle.shard(), request);
     }
 }
 

@@ -1,16 +1,16 @@
 //! Readers: a topic read from a position on, without a subscription that is kept.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::consumer::delivery::{Delivery, OnDrop};
-use crate::consumer::position::{LastPosition, would_block};
-use crate::consumer::{Consumer, SubscribeBuilder};
+use super::position::{Cursor, End, LastPosition};
+use super::{Consumer, Delivery, OnDrop, SubscribeBuilder};
+use crate::context::TopicContext;
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
-use crate::topic::Topic;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 
 /// How a reader is opened: [`Topic::reader`].
@@ -20,23 +20,18 @@ pub struct ReaderBuilder {
     subscribe: SubscribeBuilder,
 }
 
-impl Topic {
-    /// A reader that starts there: an Exclusive consumer of a subscription of its own that is not kept
-    /// ([`SubscribeBuilder::non_durable`]).
-    pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {
+impl ReaderBuilder {
+    pub(crate) fn new(topic: Arc<TopicContext>, start: InitialPosition) -> ReaderBuilder {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let name = format!("reader-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let subscribe = self
-            .subscribe(name)
+        let subscribe = SubscribeBuilder::new(topic, name)
             .kind(SubscriptionKind::Exclusive)
             .initial(start)
             .on_drop(OnDrop::Keep)
             .non_durable();
         ReaderBuilder { subscribe }
     }
-}
 
-impl ReaderBuilder {
     /// The reader's name, shown in statistics. Empty by default.
     pub fn name(mut self, name: impl Into<String>) -> ReaderBuilder {
         self.subscribe = self.subscribe.name(name);
@@ -101,7 +96,7 @@ impl Reader {
     /// As [`Consumer::recv`].
     pub fn read(&mut self) -> Result<Delivery, RecvError> {
         let delivery = self.consumer.recv()?;
-        Ok(self.done_with(delivery))
+        Ok(self.mark_read(delivery))
     }
 
     /// An entry if there is one now. Never blocks.
@@ -110,7 +105,7 @@ impl Reader {
     /// As [`Consumer::try_recv`].
     pub fn try_read(&mut self) -> Result<Option<Delivery>, RecvError> {
         let delivery = self.consumer.try_recv()?;
-        Ok(delivery.map(|delivery| self.done_with(delivery)))
+        Ok(delivery.map(|delivery| self.mark_read(delivery)))
     }
 
     /// As [`Reader::read`], but `None` once `timeout` has passed.
@@ -119,7 +114,7 @@ impl Reader {
     /// As [`Consumer::recv`].
     pub fn read_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
         let delivery = self.consumer.recv_timeout(timeout)?;
-        Ok(delivery.map(|delivery| self.done_with(delivery)))
+        Ok(delivery.map(|delivery| self.mark_read(delivery)))
     }
 
     /// As [`Reader::read`], for futures. The last waker is woken.
@@ -128,7 +123,7 @@ impl Reader {
     /// As [`Consumer::recv`].
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
         let read = self.consumer.poll_recv(context);
-        read.map_ok(|delivery| self.done_with(delivery))
+        read.map_ok(|delivery| self.mark_read(delivery))
     }
 
     /// Whether there is an entry behind the last one that was read, whether it has arrived yet or not.
@@ -140,10 +135,14 @@ impl Reader {
         if self.consumer.has_entry() {
             return Ok(true);
         }
-        let names = (self.topic().to_owned(), self.subscription().to_owned());
-        let asked = self.consumer.begin_last_deliverable().wait();
+        let Consumer {
+            topic,
+            subscription,
+            ..
+        } = &self.consumer;
+        let cursor = Cursor::new(topic, subscription);
         let LastPosition { last, mark_delete } =
-            asked.unwrap_or_else(|_| Err(would_block(names.0, names.1)))?;
+            cursor.wait(cursor.last_position(End::Deliverable))?;
         // Its own acks may still be on their way.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
         // An entry may have been handed over and trimmed while the shard was asked.
@@ -163,7 +162,7 @@ impl Reader {
         self.consumer.reached_end()
     }
 
-    fn done_with(&mut self, delivery: Delivery) -> Delivery {
+    fn mark_read(&mut self, delivery: Delivery) -> Delivery {
         let position = delivery.position();
         self.consumer.ack_position(position);
         (self.read, self.resets) = (Some(position), self.consumer.resets());

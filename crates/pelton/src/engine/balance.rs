@@ -3,10 +3,11 @@
 use pelton_shard::balance::Policy;
 use pelton_shard::{Balancer, Outlook, Rounds, TopicMoved};
 
+use super::Engine;
+use crate::MoveError;
 use crate::error::BalanceError;
-use crate::pending::{Pending, answered};
+use crate::pending::{Pending, poll_reply};
 use crate::port::ReplyFrom;
-use crate::{Engine, MoveError};
 
 /// The balancer of an engine: [`Engine::balance`].
 ///
@@ -31,7 +32,7 @@ pub struct Balance<'e> {
 }
 
 impl<'e> Balance<'e> {
-    pub(crate) fn new(engine: &'e Engine) -> Balance<'e> {
+    pub(super) fn new(engine: &'e Engine) -> Balance<'e> {
         Balance { engine }
     }
 
@@ -43,12 +44,12 @@ impl<'e> Balance<'e> {
     /// [`BalanceError`].
     pub fn plan(&self) -> Result<Outlook, BalanceError> {
         let pending = self.begin_plan();
-        pending.wait().unwrap_or(Err(BalanceError::WouldBlock))
+        pending.wait_or(BalanceError::WouldBlock)
     }
 
     /// As [`Balance::plan`], to be waited for, awaited or driven.
     pub fn begin_plan(&self) -> Pending<Result<Outlook, BalanceError>> {
-        self.ask(Balancer::look)
+        self.request(Balancer::look)
     }
 
     /// Looks at the load of every shard once a second from now on, and moves topics that should live
@@ -87,12 +88,12 @@ impl<'e> Balance<'e> {
     /// [`BalanceError`].
     pub fn history(&self) -> Result<Vec<TopicMoved>, BalanceError> {
         let pending = self.begin_history();
-        pending.wait().unwrap_or(Err(BalanceError::WouldBlock))
+        pending.wait_or(BalanceError::WouldBlock)
     }
 
     /// As [`Balance::history`], to be waited for, awaited or driven.
     pub fn begin_history(&self) -> Pending<Result<Vec<TopicMoved>, BalanceError>> {
-        self.ask(Balancer::history)
+        self.request(Balancer::history)
     }
 
     /// Changes strategy and parameters from the next second on. What was counted until then is forgotten.
@@ -136,23 +137,22 @@ impl<'e> Balance<'e> {
         Ok(())
     }
 
-    fn ask<A: Send + 'static>(
+    fn request<A: Send + 'static>(
         &self,
-        what: impl FnOnce(&Balancer) -> ReplyFrom<A>,
+        send: impl FnOnce(&Balancer) -> ReplyFrom<A>,
     ) -> Pending<Result<A, BalanceError>> {
         let answer = match self.balancer() {
-            Ok(balancer) => what(&balancer),
+            Ok(balancer) => send(&balancer),
             Err(error) => return Pending::ready(Err(error)),
         };
-        let (engine_id, idle) = self.engine.asking();
-        Pending::new(engine_id, idle, move |waker| {
-            let found = answered(&answer, waker)?;
+        Pending::new(self.engine.wait_policy(), move |waker| {
+            let found = poll_reply(&answer, waker)?;
             Some(found.map_err(|_| BalanceError::EngineClosed))
         })
     }
 
     fn balancer(&self) -> Result<Balancer, BalanceError> {
-        let started = self.engine.runtime().balancer();
+        let started = self.engine.runtime.balancer();
         started.map_err(|error| BalanceError::NotStarted {
             error: error.to_string(),
         })

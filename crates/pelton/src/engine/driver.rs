@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use crate::context::EngineContext;
 use crate::port::{ShardHandle, nanos};
-use crate::{Clock, ShardReport, Work, wait};
+use crate::wait::WaitPolicy;
+use crate::{Clock, ShardReport, Work};
 
 /// How long a dropped [`Driver`] takes at most to stop its shard in an orderly way.
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
-const NOTHING_WILL_HAPPEN: &str = "the future waits for something that will never happen: the simulated \
+const DEADLOCK: &str = "the future waits for something that will never happen: the simulated \
      engine has nothing to do, nothing in flight and no deadline";
 
 /// Turns the one shard of an engine from [`crate::Builder::open_driven`], on the thread that opened it; it
@@ -24,28 +26,25 @@ const NOTHING_WILL_HAPPEN: &str = "the future waits for something that will neve
 /// Dropped, it stops the shard in an orderly way, for at most 5 s.
 pub struct Driver {
     inner: pelton_shard::Driver,
-    bell: Arc<Bell>,
+    waker: Arc<DriverWaker>,
     clock: Clock,
-    engine_id: u64,
+    wait: WaitPolicy,
 }
 
 impl Driver {
     /// On the thread that will drive it.
-    pub(crate) fn new(
-        inner: pelton_shard::Driver,
-        handle: ShardHandle,
-        (engine_id, clock): (u64, Clock),
-    ) -> Driver {
-        wait::drives(engine_id);
-        let bell = Arc::new(Bell {
-            rung: AtomicBool::new(false),
-            handle,
+    pub(super) fn new(inner: pelton_shard::Driver, engine: &EngineContext) -> Driver {
+        let wait = engine.shards.wait_policy();
+        wait.register_driver();
+        let waker = Arc::new(DriverWaker {
+            woken: AtomicBool::new(false),
+            handle: engine.shards.at(0).clone(),
         });
         Driver {
             inner,
-            bell,
-            clock,
-            engine_id,
+            waker,
+            clock: engine.clock.clone(),
+            wait,
         }
     }
 
@@ -61,31 +60,35 @@ impl Driver {
     /// # Panics
     /// The engine is simulated, and nothing that the future waits for will ever happen.
     pub fn run_until<F: Future>(&mut self, future: F) -> F::Output {
-        /// A wake-up from another thread that comes between the look at the bell and the sleep rings
+        /// A wake-up from another thread that comes between the look at the waker and the sleep rings
         /// a doorbell that nobody has announced; then this ends the sleep.
-        const LOOK_AGAIN: Duration = Duration::from_millis(5);
+        const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
         let simulated = self.inner.is_simulated();
-        let at_most = if simulated { Duration::MAX } else { LOOK_AGAIN };
+        let at_most = if simulated {
+            Duration::MAX
+        } else {
+            RECHECK_INTERVAL
+        };
         let mut future = pin!(future);
-        let waker = Waker::from(Arc::clone(&self.bell));
+        let waker = Waker::from(Arc::clone(&self.waker));
         loop {
-            self.bell.rung.store(false, Ordering::Release);
+            self.waker.woken.store(false, Ordering::Release);
             if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return value;
             }
             loop {
                 let work = self.run_once();
-                if self.bell.rung.load(Ordering::Acquire) {
+                if self.waker.woken.load(Ordering::Acquire) {
                     break;
                 }
-                let goes_on = if self.inner.is_done() {
+                let can_progress = if self.inner.is_done() {
                     // Only other threads can wake the future now.
-                    std::thread::park_timeout(LOOK_AGAIN);
+                    std::thread::park_timeout(RECHECK_INTERVAL);
                     !simulated
                 } else {
                     work.items > 0 || work.more || self.inner.park(at_most)
                 };
-                assert!(goes_on, "{NOTHING_WILL_HAPPEN}");
+                assert!(can_progress, "{DEADLOCK}");
             }
         }
     }
@@ -106,7 +109,7 @@ impl Driver {
     }
 
     /// Ends the shard as a crash does: what is queued and in flight is lost.
-    pub(crate) fn abort(&mut self) {
+    pub(super) fn abort(&mut self) {
         self.inner.abort();
     }
 
@@ -129,7 +132,7 @@ impl Drop for Driver {
         if !std::thread::panicking() {
             self.shutdown(DROP_DEADLINE);
         }
-        wait::drives_no_more(self.engine_id);
+        self.wait.unregister_driver();
     }
 }
 
@@ -142,18 +145,18 @@ impl fmt::Debug for Driver {
 }
 
 /// The waker of futures that a driver drives.
-struct Bell {
-    rung: AtomicBool,
+struct DriverWaker {
+    woken: AtomicBool,
     handle: ShardHandle,
 }
 
-impl Wake for Bell {
+impl Wake for DriverWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.rung.store(true, Ordering::Release);
+        self.woken.store(true, Ordering::Release);
         self.handle.wake();
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use pelton_shard::{Fault, World, nanos};
 
-use crate::{Driver, Engine, OpenError};
+use super::{Driver, Engine};
+use crate::OpenError;
 
 /// Bytes of a segment: small, so that a short run fills some.
 const SEGMENT_BYTES: u64 = 1 << 20;

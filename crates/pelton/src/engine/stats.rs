@@ -7,7 +7,8 @@ use pelton_shard::Router;
 use crate::error::StatsError;
 use crate::pending::{Call, Pending};
 use crate::port::{Answer, Control, Ports, Reply, Request, ShardHandle, ShardStats, reply};
-use crate::{Explanation, Idle, ShardMetrics, SubscriptionStats, TopicStats};
+use crate::wait::WaitPolicy;
+use crate::{Explanation, ShardMetrics, SubscriptionStats, TopicStats};
 
 /// Statistics of all shards, taken one after the other within microseconds. A topic that moves just then
 /// may be listed by no shard, or by two.
@@ -50,9 +51,8 @@ impl EngineStats {
 }
 
 /// Statistics of every shard.
-pub(crate) fn begin(
-    engine_id: u64,
-    idle: Idle,
+pub(super) fn begin(
+    wait: WaitPolicy,
     handles: &[ShardHandle],
 ) -> Pending<Result<EngineStats, StatsError>> {
     let call = |handle: &ShardHandle| {
@@ -61,45 +61,34 @@ pub(crate) fn begin(
         Call::new(handle.clone(), Control::Stats { spare, reply: to }, from)
     };
     let calls = handles.iter().map(call).collect();
-    Pending::new(
-        engine_id,
-        idle,
-        ask_all(calls, |shards| EngineStats { shards }),
-    )
+    Pending::new(wait, join_all(calls, |shards| EngineStats { shards }))
 }
 
 /// What waits on every shard, and why.
-pub(crate) fn begin_explain(
-    engine_id: u64,
-    idle: Idle,
+pub(super) fn begin_explain(
+    wait: WaitPolicy,
     handles: &[ShardHandle],
     router: Router,
 ) -> Pending<Result<Vec<Explanation>, StatsError>> {
-    let call = |handle: &ShardHandle| {
-        let (to, from) = reply();
-        let control = Control::Request {
-            request: Request::Explain { topic: None },
-            ports: Ports::None,
-            reply: to,
-        };
-        Call::new(handle.clone(), control, from)
-    };
+    let call =
+        |handle: &ShardHandle| Call::request(handle, Request::Explain { topic: None }, Ports::None);
     let handles = handles.to_vec();
-    let ask = move || {
-        ask_all(handles.iter().map(call).collect(), |shards: Vec<Answer>| {
+    let start_round = move || {
+        join_all(handles.iter().map(call).collect(), |shards: Vec<Answer>| {
             let explained = shards.into_iter().filter_map(|answer| match answer {
                 Ok(Reply::Explain(all)) => Some(all),
-                _ => None, // a shard refuses no such request
+                _ => None, // this request cannot fail
             });
             explained.flatten().collect::<Vec<_>>()
         })
     };
-    let (mut moves, mut round, mut retries) = (router.moves(), ask(), Router::EXPLAIN_RETRIES);
-    Pending::new(engine_id, idle, move |waker| {
+    let (mut moves, mut round, mut retries) =
+        (router.moves(), start_round(), Router::EXPLAIN_RETRIES);
+    Pending::new(wait, move |waker| {
         loop {
             match round(waker)? {
                 Ok(all) if retries > 0 && !router.explains_all(moves, &all) => {
-                    (moves, round, retries) = (router.moves(), ask(), retries - 1);
+                    (moves, round, retries) = (router.moves(), start_round(), retries - 1);
                 }
                 answer => return Some(answer),
             }
@@ -107,28 +96,28 @@ pub(crate) fn begin_explain(
     })
 }
 
-/// Asks every shard at once; `whole` makes one value of their answers, by index.
-fn ask_all<A: Send + 'static, T: 'static>(
+/// Asks every shard at once; `combine` makes one value of their replies, by index.
+fn join_all<A: Send + 'static, T: 'static>(
     mut calls: Vec<Call<A>>,
-    whole: fn(Vec<A>) -> T,
+    combine: fn(Vec<A>) -> T,
 ) -> impl FnMut(Option<&Waker>) -> Option<Result<T, StatsError>> {
-    let mut answers: Vec<Option<A>> = calls.iter().map(|_| None).collect();
+    let mut replies: Vec<Option<A>> = calls.iter().map(|_| None).collect();
     move |waker| {
-        for (shard, (call, answer)) in calls.iter_mut().zip(&mut answers).enumerate() {
+        for (shard, (call, answer)) in calls.iter_mut().zip(&mut replies).enumerate() {
             if answer.is_some() {
                 continue;
             }
-            match call.look(waker) {
-                Some(Ok(given)) => *answer = Some(given),
+            match call.poll(waker) {
+                Some(Ok(value)) => *answer = Some(value),
                 Some(Err(_)) => return Some(Err(StatsError::EngineClosed { shard })),
                 None => {}
             }
         }
-        if answers.iter().any(Option::is_none) {
+        if replies.iter().any(Option::is_none) {
             return None;
         }
-        Some(Ok(whole(
-            answers.iter_mut().filter_map(Option::take).collect(),
+        Some(Ok(combine(
+            replies.iter_mut().filter_map(Option::take).collect(),
         )))
     }
 }

@@ -3,13 +3,17 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::request::{Failure, WOULD_DEADLOCK, poisoned};
+use crate::port::RequestError;
+
 /// Why an entry was not handed to the shard. It was not stored and never will be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
     /// The entry is larger than the engine takes.
     #[error(
-        "sending {bytes} bytes to {topic:?} failed: an entry takes at most {max}; send less at once, or raise Builder::{option}"
+        "sending {bytes} bytes to {topic:?} failed: an entry may have at most {max}; send less \
+         at once, or raise Builder::{option}"
     )]
     TooLarge {
         /// The topic.
@@ -23,7 +27,8 @@ pub enum SendError {
     },
     /// The key is longer than [`crate::KEY_BYTES_MAX`].
     #[error(
-        "sending to {topic:?} failed: a key of {bytes} bytes is too long, at most {max}; shorten it or put it in the payload"
+        "sending to {topic:?} failed: a key of {bytes} bytes is too long, at most {max}; shorten \
+         it or put it in the payload"
     )]
     KeyTooLong {
         /// The topic.
@@ -35,7 +40,8 @@ pub enum SendError {
     },
     /// A batch of no messages, or of more than [`crate::MESSAGES_PER_ENTRY_MAX`].
     #[error(
-        "sending a batch of {messages} messages to {topic:?} failed: a batch has 1 to {max}; split it"
+        "sending a batch of {messages} messages to {topic:?} failed: a batch has 1 to {max}; \
+         split it"
     )]
     BatchSize {
         /// The topic.
@@ -47,7 +53,7 @@ pub enum SendError {
     },
     /// The disk is full.
     #[error(
-        "sending to {topic:?} failed: the disk under {} is full; ack or delete backlog, or make space",
+        "sending to {topic:?} failed: the disk under {} is full; ack or delete backlog, or free space",
         dir.display()
     )]
     DiskFull {
@@ -58,16 +64,15 @@ pub enum SendError {
     },
     /// The log can make no new segment file, though not for want of space.
     #[error(
-        "sending to {topic:?} failed: no segment file can be made under the data directory, and not for want of space; the notes of the engine's statistics say why"
+        "sending to {topic:?} failed: cannot create a segment file; see the notes of \
+         Engine::stats for the cause"
     )]
     NoSegment {
         /// The topic.
         topic: String,
     },
     /// A write or sync failed; the log takes nothing more.
-    #[error(
-        "sending to {topic:?} failed: the log of its shard is poisoned ({error}); open the engine again"
-    )]
+    #[error("sending to {topic:?} failed: {}", poisoned(error))]
     Poisoned {
         /// The topic.
         topic: String,
@@ -75,24 +80,21 @@ pub enum SendError {
         error: String,
     },
     /// The producer or the engine is closed.
-    #[error(
-        "sending to {topic:?} failed: the producer is closed, by close() or with its engine; open a new one"
-    )]
+    #[error("sending to {topic:?} failed: the producer or its engine is closed; open a new one")]
     Closed {
         /// The topic.
         topic: String,
     },
     /// The topic was terminated.
-    #[error(
-        "sending to {topic:?} failed: the topic was terminated and takes nothing more; use another topic"
-    )]
+    #[error("sending to {topic:?} failed: the topic was terminated; use another topic")]
     Terminated {
         /// The topic.
         topic: String,
     },
     /// Another producer has taken the topic for itself.
     #[error(
-        "sending to {topic:?} failed: another producer has taken the topic for itself; open a new producer if this one is to go on"
+        "sending to {topic:?} failed: fenced by an exclusive producer; open a new producer to \
+         continue"
     )]
     ProducerFenced {
         /// The topic.
@@ -100,7 +102,8 @@ pub enum SendError {
     },
     /// The ring is full, and this thread runs the shard that would empty it.
     #[error(
-        "sending to {topic:?} was not waited for: the queue is full and this thread runs the engine; call Driver::run_once, or try_send"
+        "sending to {topic:?} would deadlock: the queue is full and this thread drives the \
+         engine; call Driver::run_once, or try_send"
     )]
     WouldBlock {
         /// The topic.
@@ -114,7 +117,8 @@ pub enum SendError {
     },
     /// A newer owner has fenced this one off. Not given by an embedded engine.
     #[error(
-        "sending to {topic:?} failed: a newer owner has taken the topic; look it up again and send what has no receipt"
+        "sending to {topic:?} failed: a newer owner has taken the topic; look it up again and \
+         resend entries that have no receipt"
     )]
     Fenced {
         /// The topic.
@@ -186,55 +190,59 @@ impl<T> std::error::Error for TrySendError<T> {}
 pub enum ReceiptError {
     /// Not stored: the disk is full.
     #[error(
-        "storing an entry failed: the disk under the data directory is full; ack or delete backlog, or make space, then send it again"
+        "storing an entry failed: the disk under the data directory is full; ack or delete \
+         backlog, or free disk space, then send it again"
     )]
     DiskFull,
     /// Not stored: the log can make no new segment file, though not for want of space.
     #[error(
-        "storing an entry failed: no segment file can be made under the data directory, and not for want of space; the notes of the engine's statistics say why; send it again then"
+        "storing an entry failed: cannot create a segment file; fix the cause given in the notes \
+         of Engine::stats, and resend"
     )]
     NoSegment,
     /// Not stored: the log had been poisoned before.
-    #[error(
-        "storing an entry failed: the log of its shard is poisoned ({error}); open the engine again, then send it again"
-    )]
+    #[error("storing an entry failed: {} and resend", poisoned(error))]
     Poisoned {
         /// The first failure.
         error: String,
     },
     /// Not stored: larger than the engine takes.
-    #[error(
-        "storing an entry failed: it is larger than the engine takes, or has too many messages; send less at once"
-    )]
+    #[error("storing an entry failed: it is too large or has too many messages; send less at once")]
     Invalid,
     /// Not stored: the producer or the engine was closed before the shard took the entry.
     #[error(
-        "storing an entry failed: the producer or its engine was closed before the entry was taken; send it again on a new producer"
+        "storing an entry failed: the producer or its engine was closed before the entry was \
+         accepted; send it again on a new producer"
     )]
     Closed,
     /// Not stored: the topic was terminated before the shard took the entry.
     #[error(
-        "storing an entry failed: its topic was terminated before the entry was taken; use another topic"
+        "storing an entry failed: its topic was terminated before the entry was accepted; use \
+         another topic"
     )]
     Terminated,
     /// Not stored: another producer had taken the topic for itself before the shard took the entry.
     #[error(
-        "storing an entry failed: another producer has taken its topic for itself; open a new producer if this one is to go on"
+        "storing an entry failed: fenced by an exclusive producer; open a new producer to \
+         continue"
     )]
     Fenced,
     /// It was to be delivered later than the topic's policy allows.
     #[error(
-        "storing an entry failed: it asks to be delivered later than delayedDeliveryMaxDelayInMillis of its topic's policy allows; deliver it sooner, or raise that"
+        "storing an entry failed: its delay exceeds delayedDeliveryMaxDelayInMillis; shorten the \
+         delay or raise the limit"
     )]
     DelayTooLong,
     /// Not stored: the topic's backlog is as large as its policy allows.
     #[error(
-        "storing an entry failed: the backlog of its topic is as large as backlogQuota of its policy allows; consume it, raise that, or let producers wait with policy producer_request_hold"
+        "storing an entry failed: the backlog quota is exceeded; consume the backlog, raise \
+         backlogQuota, or use producer_request_hold"
     )]
     BacklogQuota,
     /// A write or sync failed with this entry in it: it may or may not be stored.
     #[error(
-        "whether an entry is stored is unknown: {error}; open the engine again and read the topic's end before sending it again"
+        "the entry may or may not be stored: {error}; reopen the engine and check the end of the \
+         topic before resending"
     )]
     Unknown {
         /// The failure.
@@ -242,7 +250,8 @@ pub enum ReceiptError {
     },
     /// This thread runs the shard it would wait for. The receipt is still good.
     #[error(
-        "a receipt was not waited for: this thread runs the engine; use Driver::run_until, or another thread"
+        "waiting for a receipt would deadlock: this thread drives the engine; use \
+         Driver::run_until, or another thread"
     )]
     WouldBlock,
 }
@@ -253,7 +262,8 @@ pub enum ReceiptError {
 pub enum RecvError {
     /// The topic was terminated, and everything of the subscription is acked.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} ended: the topic was terminated and all of it is acked; close the consumer, or seek"
+        "receiving from subscription {subscription:?} of {topic:?} ended: the topic was \
+         terminated and every entry is acknowledged; close the consumer, or seek"
     )]
     EndOfTopic {
         /// The topic.
@@ -263,7 +273,8 @@ pub enum RecvError {
     },
     /// The consumer or the engine is closed, and everything handed over before has been received.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: the consumer is closed, by close() or with its engine; subscribe again"
+        "receiving from subscription {subscription:?} of {topic:?} failed: the consumer or its \
+         engine is closed; subscribe again"
     )]
     Closed {
         /// The topic.
@@ -273,7 +284,9 @@ pub enum RecvError {
     },
     /// This thread runs the shard it would wait for.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} was not waited for: this thread runs the engine; use try_recv with Driver::run_once, or recv_async with Driver::run_until"
+        "receiving from subscription {subscription:?} of {topic:?} would deadlock: this thread \
+         drives the engine; use try_recv with Driver::run_once, or recv_async with \
+         Driver::run_until"
     )]
     WouldBlock {
         /// The topic.
@@ -304,7 +317,8 @@ pub enum RecvError {
 pub enum AckError {
     /// Cumulative acks need the order that only Exclusive has (rule D97).
     #[error(
-        "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared; ack each delivery, or subscribe as Exclusive"
+        "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared \
+         or KeyShared; ack each delivery, or subscribe as Exclusive"
     )]
     CumulativeOnShared {
         /// The topic.
@@ -314,7 +328,8 @@ pub enum AckError {
     },
     /// The delivery came from another consumer.
     #[error(
-        "acking on subscription {subscription:?} of {topic:?} failed: the delivery came from another consumer; ack it there"
+        "acking on subscription {subscription:?} of {topic:?} failed: the delivery came from \
+         another consumer; ack it there"
     )]
     Foreign {
         /// The topic.
@@ -324,7 +339,8 @@ pub enum AckError {
     },
     /// The engine is closed; the entries come again after it is opened.
     #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} failed: the engine is closed; what was not flushed is delivered again after it is opened"
+        "flushing acks of subscription {subscription:?} of {topic:?} failed: the engine is \
+         closed; entries with unflushed acks are redelivered after a restart"
     )]
     EngineClosed {
         /// The topic.
@@ -334,7 +350,8 @@ pub enum AckError {
     },
     /// The log failed: acks given before may or may not be kept.
     #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; open the engine again, what was not kept is delivered again"
+        "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; reopen the \
+         engine; entries with lost acks are redelivered"
     )]
     NotDurable {
         /// The topic.
@@ -346,7 +363,8 @@ pub enum AckError {
     },
     /// This thread runs the shard it would wait for.
     #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} was not waited for: this thread runs the engine; use begin_flush_acks with Driver::run_until, or another thread"
+        "flushing acks of subscription {subscription:?} of {topic:?} would deadlock: \
+         {WOULD_DEADLOCK}"
     )]
     WouldBlock {
         /// The topic.
@@ -356,13 +374,40 @@ pub enum AckError {
     },
 }
 
+impl AckError {
+    pub(crate) fn new(topic: String, subscription: String, failure: Failure) -> AckError {
+        let why = match failure {
+            Failure::EngineClosed => {
+                return AckError::EngineClosed {
+                    topic,
+                    subscription,
+                };
+            }
+            Failure::WouldBlock => {
+                return AckError::WouldBlock {
+                    topic,
+                    subscription,
+                };
+            }
+            Failure::Refused(RequestError::Poisoned { error }) => error,
+            other => other.describe(),
+        };
+        AckError::NotDurable {
+            topic,
+            subscription,
+            why,
+        }
+    }
+}
+
 /// Why permits were not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GrantError {
     /// More would be outstanding than the consumer's window holds.
     #[error(
-        "granting {asked} messages failed: {outstanding} are outstanding and the window is {window}; receive first, or subscribe with a larger window"
+        "granting {asked} messages failed: {outstanding} are outstanding and the window is \
+         {window}; receive first, or subscribe with a larger window"
     )]
     Window {
         /// Messages asked for.
@@ -380,7 +425,8 @@ pub enum GrantError {
 pub enum ForwardError {
     /// Too much is on its way to the topic's shard.
     #[error(
-        "forwarding to {topic:?} failed: too much is on its way to its shard; nack, and the entry comes again"
+        "forwarding to {topic:?} failed: the queue to its shard is full; nack the entry to \
+         retry"
     )]
     Full {
         /// The topic.
@@ -388,7 +434,8 @@ pub enum ForwardError {
     },
     /// The message is larger than the engine takes, or its key too long.
     #[error(
-        "forwarding {bytes} bytes to {topic:?} failed: an entry takes at most {max}; forward less at once"
+        "forwarding {bytes} bytes to {topic:?} failed: an entry may have at most {max}; forward \
+         less at once"
     )]
     TooLarge {
         /// The topic.

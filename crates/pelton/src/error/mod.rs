@@ -4,18 +4,16 @@
 //! `NotOwner`, `Fenced` and `OwnerChanging` are there from the first release: an embedded engine
 //! owns all its topics and never gives them, a distributed one will.
 
-mod control;
 mod data;
-mod pause;
-mod position;
-mod rate;
+mod engine;
+mod request;
+mod subscription;
+mod topic;
 
-pub use control::{
-    BalanceError, DeleteError, PolicyError, ProducerError, StatsError, SubscribeError, TopicError,
-};
 pub use data::{
     AckError, ForwardError, GrantError, ReceiptError, RecvError, SendError, TrySendError,
 };
-pub use pause::PauseError;
-pub use position::{PositionError, TerminateError};
-pub use rate::RateError;
+pub use engine::{BalanceError, StatsError};
+pub(crate) use request::Failure;
+pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
+pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};

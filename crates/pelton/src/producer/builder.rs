@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use super::Producer;
 use crate::ProducerAccess;
-use crate::error::ProducerError;
-use crate::pending::{Pending, ask};
-use crate::port::{
-    NoReply, OpenProducer, Ports, ProducerSignal, Publish, Reply, RequestError, slots,
-};
-use crate::producer::receipt::Pages;
-use crate::topic::TopicInner;
+use crate::context::TopicContext;
+use crate::error::{Failure, ProducerError};
+use crate::pending::Pending;
+use crate::port::{OpenProducer, Reply, UnattachedProducer};
 use crate::wait::Waiter;
 
 /// Largest queue of a producer, in entries.
@@ -23,7 +20,7 @@ const QUEUE_ENTRIES: usize = 1_024;
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct ProducerBuilder {
-    topic: Arc<TopicInner>,
+    topic: Arc<TopicContext>,
     name: String,
     access: ProducerAccess,
     topic_epoch: Option<u64>,
@@ -31,7 +28,7 @@ pub struct ProducerBuilder {
 }
 
 impl ProducerBuilder {
-    pub(crate) fn new(topic: Arc<TopicInner>) -> ProducerBuilder {
+    pub(crate) fn new(topic: Arc<TopicContext>) -> ProducerBuilder {
         ProducerBuilder {
             topic,
             name: String::new(),
@@ -75,10 +72,8 @@ impl ProducerBuilder {
     /// # Errors
     /// [`ProducerError`]; nothing was changed.
     pub fn open(self) -> Result<Producer, ProducerError> {
-        let topic = self.topic.name.to_string();
-        self.begin()
-            .wait()
-            .unwrap_or(Err(ProducerError::WouldBlock { topic }))
+        let topic = self.topic.name.clone();
+        self.begin().wait_or(ProducerError::WouldBlock { topic })
     }
 
     /// As [`ProducerBuilder::open`], to be waited for, awaited or driven.
@@ -91,66 +86,30 @@ impl ProducerBuilder {
             queue,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
-            let topic = topic.name.to_string();
+            let topic = topic.name.clone();
             let max = QUEUE_ENTRIES_MAX;
             return Pending::ready(Err(ProducerError::InvalidQueue { topic, queue, max }));
         }
-        let (sender, receiver) = slots::<Publish>(queue.next_power_of_two());
-        let signal = Arc::new(ProducerSignal::that_follows());
-        let ports = Ports::Producer {
-            ring: receiver,
-            signal: Arc::clone(&signal),
-        };
+        let (unattached, ports) = UnattachedProducer::new(queue);
         let request = OpenProducer {
             access,
             topic_epoch,
             ..OpenProducer::shared(topic.id, name.clone())
         };
-        let request = request.into();
-        let handle = topic.shard().clone();
-        ask(topic.asking(), &handle, request, ports, move |answer| {
-            let opened = match answer {
-                Ok(Ok(Reply::Producer(opened))) => opened,
-                other => return Err(refused(&topic.name, other)),
-            };
-            let waiter = Waiter::new(topic.settings.waiting);
-            Ok(Producer {
-                pages: Pages::new(Arc::clone(&signal)),
-                clock: topic.settings.clock.clone(),
-                ring: sender,
-                signal,
+        Arc::clone(&topic).request(request.into(), ports, |result| match result {
+            Ok(Reply::Producer(opened)) => Ok(Producer {
+                handle: unattached.attach(opened.id, topic.shards().clone()),
+                clock: topic.engine.clock.clone(),
+                waiter: Waiter::new(topic.shards().wait_policy()),
+                batch: Vec::new(),
                 opened,
                 topic,
-                name: name.into(),
-                next: 0,
-                batch: Vec::new(),
-                waiter,
-            })
+                name,
+            }),
+            other => Err(ProducerError::new(
+                topic.name.clone(),
+                Failure::from_result(other),
+            )),
         })
-        .attaches()
-    }
-}
-
-pub(crate) fn refused(
-    topic: &str,
-    answer: Result<Result<Reply, RequestError>, NoReply>,
-) -> ProducerError {
-    let topic = topic.to_owned();
-    match answer {
-        Err(_) => ProducerError::EngineClosed { topic },
-        Ok(Err(RequestError::NotFound { .. })) => ProducerError::TopicGone { topic },
-        Ok(Err(RequestError::Terminated { .. })) => ProducerError::Terminated { topic },
-        Ok(Err(RequestError::ProducerBusy { .. })) => ProducerError::Busy { topic },
-        Ok(Err(RequestError::ProducerFenced { .. })) => ProducerError::Fenced { topic },
-        Ok(Err(RequestError::BacklogQuota { .. })) => ProducerError::BacklogQuota { topic },
-        Ok(Err(RequestError::Poisoned { error })) => ProducerError::Poisoned { topic, error },
-        Ok(Err(error)) => ProducerError::Refused {
-            topic,
-            why: error.to_string(),
-        },
-        Ok(Ok(reply)) => ProducerError::Refused {
-            topic,
-            why: format!("the shard answered {reply:?}"),
-        },
     }
 }

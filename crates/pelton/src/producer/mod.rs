@@ -1,26 +1,30 @@
 //! Producers: entries in, receipts out.
 
-pub(crate) mod receipt;
+mod builder;
+mod forwarder;
+mod receipt;
+
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use self::receipt::ReceiptTracker;
+use crate::Clock;
+use crate::context::{EntryLimit, TopicContext};
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::port::{
-    MESSAGES_PER_ENTRY_MAX, Numbered, OpenedProducer, ProducerSignal, ProducerState, Publish,
-    PublishExtras, Request, SlotSender,
+    MESSAGES_PER_ENTRY_MAX, Numbered, OpenedProducer, ProducerHandle, ProducerSignal,
+    ProducerState, PublishExtras,
 };
-use crate::producer::receipt::{Pages, Receipt};
-use crate::topic::{EntryLimit, Settings, TopicInner};
-use crate::wait::{self, Waiter};
-use crate::{Clock, acks};
+use crate::shards::Shards;
+use crate::wait::Waiter;
 
-mod builder;
-
-pub(crate) use builder::refused;
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
+pub(crate) use forwarder::ForwardFn;
+pub use forwarder::Forwarder;
+pub use receipt::Receipt;
 
 /// Publishes entries to one topic, in order. One thread at a time uses it (`&mut self`); several
 /// producers of a topic are independent of each other.
@@ -28,16 +32,12 @@ pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 /// A send copies the message into a slot shared with the shard: no allocation, no system call unless
 /// the shard sleeps. What is sent before it is dropped or closed is published.
 pub struct Producer {
-    ring: SlotSender<Publish>,
-    pages: Pages,
-    signal: Arc<ProducerSignal>,
+    handle: ProducerHandle<Shards, ReceiptTracker>,
     opened: OpenedProducer,
-    topic: Arc<TopicInner>,
-    name: Box<str>,
+    topic: Arc<TopicContext>,
+    name: String,
     clock: Clock,
-    /// The sequence of the next entry.
-    next: u64,
-    /// The batch being framed; its memory is exchanged with that of a slot.
+    /// The batch being encoded. Swapped with a slot's buffer to avoid a copy.
     batch: Vec<u8>,
     waiter: Waiter,
 }
@@ -86,7 +86,7 @@ impl Producer {
         self.check(&message)?;
         self.wait_for_room()?;
         self.push_one(&message);
-        self.tell();
+        self.handle.notify();
         Ok(self.receipt())
     }
 
@@ -106,16 +106,16 @@ impl Producer {
     ///
     /// # Errors
     /// As [`Producer::try_send`].
-    #[expect(clippy::result_large_err, reason = "it gives the message back")]
+    #[expect(clippy::result_large_err, reason = "returns the unsent message")]
     pub fn try_send_message<'m>(
         &mut self,
         message: Message<'m>,
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
-        let checked = self.check(&message).and_then(|()| self.look_for_room());
+        let checked = self.check(&message).and_then(|()| self.has_room());
         match checked {
             Ok(true) => {
                 self.push_one(&message);
-                self.tell();
+                self.handle.notify();
                 Ok(self.receipt())
             }
             Ok(false) => Err(TrySendError::Full(message)),
@@ -138,22 +138,22 @@ impl Producer {
         messages: &mut impl Iterator<Item = M>,
     ) -> Result<(usize, Option<Receipt>), SendError> {
         /// Tells the shard whatever ends the loop: an iterator may panic.
-        struct Pushed<'p>(&'p mut Producer, usize);
-        impl Drop for Pushed<'_> {
+        struct NotifyOnDrop<'p>(&'p mut Producer, usize);
+        impl Drop for NotifyOnDrop<'_> {
             fn drop(&mut self) {
                 if self.1 > 0 {
-                    self.0.tell();
+                    self.0.handle.notify();
                 }
             }
         }
-        let mut room = self.look_for_room()?;
-        let mut pushed = Pushed(self, 0);
+        let mut room = self.has_room()?;
+        let mut pushed = NotifyOnDrop(self, 0);
         while room && let Some(message) = messages.next() {
             let message = message.into();
             pushed.0.check(&message)?;
             pushed.0.push_one(&message);
             pushed.1 += 1;
-            room = pushed.0.ring.has_room();
+            room = pushed.0.handle.has_room();
         }
         let sent = pushed.1;
         drop(pushed);
@@ -171,14 +171,12 @@ impl Producer {
     ) -> Result<Receipt, SendError> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.clear();
-        let framed = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
+        let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
         self.batch = batch;
-        let framed = framed?;
+        let attributes = attributes?;
         self.wait_for_room()?;
-        self.push(&framed, |producer, slot| {
-            std::mem::swap(&mut slot.body, producer)
-        });
-        self.tell();
+        self.push(&attributes, std::mem::swap);
+        self.handle.notify();
         Ok(self.receipt())
     }
 
@@ -196,7 +194,7 @@ impl Producer {
     /// # Errors
     /// As [`Producer::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
-        self.room(Some(context.waker()))
+        self.poll_room(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -207,16 +205,16 @@ impl Producer {
     /// not: their own receipts tell. `WouldBlock` on a thread that runs the shard: use
     /// [`Producer::poll_flush`] with [`crate::Driver::run_until`].
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
-        if let Some(flushed) = self.flushed(None) {
+        if let Some(flushed) = self.try_flush(None) {
             return flushed;
         }
-        if !wait::may_block(self.topic.settings.engine_id) {
+        if !self.waiter.may_block() {
             return Err(ReceiptError::WouldBlock);
         }
         let mut waiter = self.waiter.clone();
-        let flushed = waiter.wait(None, |waker| self.flushed(waker));
+        let flushed = waiter.wait(None, |waker| self.try_flush(waker));
         self.waiter = waiter;
-        flushed.expect("without a time-out there is an end")
+        flushed.expect("a wait without a timeout returns a value")
     }
 
     /// As [`Producer::flush`], for futures. The last waker is woken. Cancel safe.
@@ -224,14 +222,14 @@ impl Producer {
     /// # Errors
     /// As [`Producer::flush`], without `WouldBlock`.
     pub fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ReceiptError>> {
-        self.flushed(Some(context.waker()))
+        self.try_flush(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 
     /// Entries sent so far.
     #[must_use]
     pub fn sent(&self) -> u64 {
-        self.next
+        self.handle.sent()
     }
 
     /// Flushes, then detaches. Dropping a producer detaches it without waiting: what it sent is
@@ -244,13 +242,13 @@ impl Producer {
     }
 
     fn check(&self, message: &Message<'_>) -> Result<(), SendError> {
-        let EntryLimit { bytes: max, option } = self.topic.settings.entry_limit;
+        let EntryLimit { bytes: max, option } = self.topic.entry_limit;
         let bytes = message.framed_bytes();
         let key_bytes = message.key.map_or(0, <[u8]>::len);
         if bytes <= max && key_bytes <= KEY_BYTES_MAX {
             return Ok(());
         }
-        let topic = self.topic.name.to_string();
+        let topic = self.topic.name.clone();
         if key_bytes > KEY_BYTES_MAX {
             return Err(SendError::KeyTooLong {
                 topic,
@@ -270,21 +268,16 @@ impl Producer {
         &self,
         body: &mut Vec<u8>,
         messages: impl Iterator<Item = Message<'m>>,
-    ) -> Result<Framed, SendError> {
-        let topic = || self.topic.name.to_string();
-        let EntryLimit { bytes: max, option } = self.topic.settings.entry_limit;
-        let mut framed = Framed {
-            messages: 0,
-            key_hash: 0,
-            intended_ns: 0,
-            extras: PublishExtras::default(),
-        };
+    ) -> Result<EntryAttributes, SendError> {
+        let topic = || self.topic.name.clone();
+        let EntryLimit { bytes: max, option } = self.topic.entry_limit;
+        let mut attributes = EntryAttributes::default();
         for message in messages {
             self.check(&message)?;
-            framed.messages += 1;
-            framed.add(&message, &self.clock);
-            if framed.messages > MESSAGES_PER_ENTRY_MAX {
-                let (messages, max) = (framed.messages, MESSAGES_PER_ENTRY_MAX);
+            attributes.messages += 1;
+            attributes.add(&message, &self.clock);
+            if attributes.messages > MESSAGES_PER_ENTRY_MAX {
+                let (messages, max) = (attributes.messages, MESSAGES_PER_ENTRY_MAX);
                 return Err(SendError::BatchSize {
                     topic: topic(),
                     messages,
@@ -300,16 +293,17 @@ impl Producer {
                     option,
                 });
             }
-            if framed.messages == 1 {
-                framed.key_hash = message.key.map_or(0, key_hash);
+            if attributes.messages == 1 {
+                attributes.key_hash = message.key.map_or(0, key_hash);
             }
-            let earliest = framed.intended_ns == 0 || message.intended_ns < framed.intended_ns;
+            let earliest =
+                attributes.intended_ns == 0 || message.intended_ns < attributes.intended_ns;
             if message.intended_ns != 0 && earliest {
-                framed.intended_ns = message.intended_ns;
+                attributes.intended_ns = message.intended_ns;
             }
             frame(body, &message);
         }
-        if framed.messages == 0 {
+        if attributes.messages == 0 {
             let max = MESSAGES_PER_ENTRY_MAX;
             return Err(SendError::BatchSize {
                 topic: topic(),
@@ -317,29 +311,29 @@ impl Producer {
                 max,
             });
         }
-        Ok(framed)
+        Ok(attributes)
     }
 
     fn wait_for_room(&mut self) -> Result<(), SendError> {
-        if self.look_for_room()? {
+        if self.has_room()? {
             return Ok(());
         }
-        if !wait::may_block(self.topic.settings.engine_id) {
+        if !self.waiter.may_block() {
             return Err(SendError::WouldBlock {
-                topic: self.topic.name.to_string(),
+                topic: self.topic.name.clone(),
             });
         }
         let mut waiter = self.waiter.clone();
-        let room = waiter.wait(None, |waker| self.room(waker));
+        let room = waiter.wait(None, |waker| self.poll_room(waker));
         self.waiter = waiter;
-        room.expect("without a time-out there is an end")
+        room.expect("a wait without a timeout returns a value")
     }
 
-    fn room(&mut self, waker: Option<&Waker>) -> Option<Result<(), SendError>> {
+    fn poll_room(&mut self, waker: Option<&Waker>) -> Option<Result<(), SendError>> {
         if let Some(waker) = waker {
-            self.signal.wait_for_space(waker);
+            self.handle.signal().wait_for_space(waker);
         }
-        match self.look_for_room() {
+        match self.has_room() {
             Ok(true) => Some(Ok(())),
             Ok(false) => None,
             Err(error) => Some(Err(error)),
@@ -347,32 +341,33 @@ impl Producer {
     }
 
     /// Whether a push would succeed now.
-    fn look_for_room(&mut self) -> Result<bool, SendError> {
+    fn has_room(&mut self) -> Result<bool, SendError> {
         // Read once: a disk that is full now may have room at a second look.
-        let state = self.signal.state();
+        let state = self.handle.signal().state();
         if state != ProducerState::Open {
-            return Err(self.shut(state));
+            return Err(self.state_error(state));
         }
-        if self.ring.is_closed() {
-            return Err(self.shut(self.signal.state()));
+        if self.handle.is_closed() {
+            return Err(self.state_error(self.handle.signal().state()));
         }
-        Ok(self.ring.has_room())
+        Ok(self.handle.has_room())
     }
 
     #[cold]
-    fn shut(&self, state: ProducerState) -> SendError {
-        self.signal.report_failure(self.next);
-        let topic = self.topic.name.to_string();
+    fn state_error(&self, state: ProducerState) -> SendError {
+        self.handle.signal().report_failure(self.handle.sent());
+        let topic = self.topic.name.clone();
         match state {
             ProducerState::DiskFull => SendError::DiskFull {
                 topic,
-                dir: self.topic.settings.dir.to_path_buf(),
+                dir: self.topic.engine.dir.to_path_buf(),
             },
             ProducerState::NoSegment => SendError::NoSegment { topic },
             ProducerState::Poisoned => SendError::Poisoned {
                 topic,
                 error: self
-                    .signal
+                    .handle
+                    .signal()
                     .reason()
                     .unwrap_or("a write or sync failed")
                     .to_owned(),
@@ -384,82 +379,71 @@ impl Producer {
     }
 
     fn push_one(&mut self, message: &Message<'_>) {
-        let mut framed = Framed {
+        let mut attributes = EntryAttributes {
             messages: 1,
             key_hash: message.key.map_or(0, key_hash),
             intended_ns: message.intended_ns,
             extras: PublishExtras::default(),
         };
-        framed.add(message, &self.clock);
-        self.push(&framed, |_, slot| {
-            slot.body.clear();
-            frame(&mut slot.body, message);
-        });
+        attributes.add(message, &self.clock);
+        self.push(&attributes, |_, body| frame(body, message));
     }
 
     /// Publishes an entry for which there is room; `fill` writes its body.
-    fn push(&mut self, framed: &Framed, fill: impl FnOnce(&mut Vec<u8>, &mut Publish)) {
-        let sequence = self.next;
-        let arrived_ns = if framed.intended_ns == 0 {
-            self.clock.now_ns()
-        } else {
-            framed.intended_ns
+    fn push(
+        &mut self,
+        attributes: &EntryAttributes,
+        fill: impl FnOnce(&mut Vec<u8>, &mut Vec<u8>),
+    ) {
+        let arrived_ns = match attributes.intended_ns {
+            0 => self.clock.now_ns(),
+            intended_ns => intended_ns,
         };
-        let (page, first) = self.pages.page_of(sequence);
-        self.ring.peek_free(PREFETCH_AHEAD, Publish::prefetch);
-        let batch = &mut self.batch;
-        let pushed = self.ring.push_with(|slot| {
-            fill(batch, slot);
-            slot.messages = framed.messages;
-            slot.key_hash = framed.key_hash;
-            slot.sequence = sequence;
-            slot.arrived_ns = arrived_ns;
-            slot.extras = framed.boxed_extras(&self.signal);
-            slot.page = first.then(|| Arc::clone(page));
+        let extras = attributes.boxed_extras(self.handle.signal());
+        self.handle.prefetch();
+        self.handle.push(arrived_ns, |slot| {
+            fill(&mut self.batch, &mut slot.body);
+            slot.messages = attributes.messages;
+            slot.key_hash = attributes.key_hash;
+            slot.extras = extras;
         });
-        assert!(
-            pushed.is_ok(),
-            "only this handle pushes, and there was room"
-        );
-        self.next += 1;
     }
 
     /// The receipt of the entry pushed last.
-    fn receipt(&self) -> Receipt {
-        let settings = &self.topic.settings;
-        self.pages
-            .receipt(self.next - 1, settings.waiting, settings.engine_id)
+    fn receipt(&mut self) -> Receipt {
+        let sequence = self.sent() - 1;
+        self.handle
+            .pages()
+            .receipt(sequence, self.topic.shards().wait_policy())
     }
 
-    /// Tells the shard that there is something: once per call, however much it was.
-    fn tell(&self) {
-        let shard = self.topic.settings.owners.at(self.signal.home());
-        shard.published(self.opened.id.slot);
-    }
-
-    fn flushed(&mut self, waker: Option<&Waker>) -> Option<Result<(), ReceiptError>> {
+    fn try_flush(&mut self, waker: Option<&Waker>) -> Option<Result<(), ReceiptError>> {
         if let Some(waker) = waker {
-            self.signal.wait_for_progress(waker);
+            self.handle.signal().wait_for_progress(waker);
         }
-        if !self.pages.answered(self.next) {
+        let sent = self.sent();
+        let receipts = self.handle.pages();
+        if !receipts.all_complete(sent) {
             return None;
         }
-        Some(self.pages.take_failure(self.next).map_or(Ok(()), Err))
+        let Some(error) = receipts.take_failure(sent) else {
+            return Some(Ok(()));
+        };
+        self.handle.signal().report_failure(sent);
+        Some(Err(error))
     }
 }
 
-/// Pushes that take about as long as a cache line does from one core to another.
-const PREFETCH_AHEAD: usize = 4;
-
 /// What is known of an entry besides its body.
-struct Framed {
+#[derive(Default)]
+struct EntryAttributes {
     messages: u32,
     key_hash: u32,
     intended_ns: u64,
     extras: PublishExtras,
 }
 
-impl Framed {
+impl EntryAttributes {
     fn add(&mut self, message: &Message<'_>, clock: &Clock) {
         if !message.has_extras() {
             self.extras.deadline_ms = 0;
@@ -506,13 +490,8 @@ impl Framed {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        let request = Request::CloseProducer {
-            producer: self.opened.id,
-        };
-        let Settings {
-            owners, engine_id, ..
-        } = &self.topic.settings;
-        acks::detach(owners.at(self.signal.home()), request, *engine_id);
+        let request = self.handle.close_request();
+        self.topic.shards().detach(self.handle.shard(), request);
     }
 }
 
@@ -521,7 +500,7 @@ impl fmt::Debug for Producer {
         f.debug_struct("Producer")
             .field("topic", &self.topic.name)
             .field("name", &self.name)
-            .field("sent", &self.next)
+            .field("sent", &self.handle.sent())
             .finish_non_exhaustive()
     }
 }

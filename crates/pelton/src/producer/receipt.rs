@@ -5,15 +5,18 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use crate::Position;
 use crate::error::ReceiptError;
-use crate::port::{ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Refusal};
-use crate::wait::{self, Waiter};
-use crate::{Idle, Position};
+use crate::port::{
+    ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
+};
+use crate::wait::{WaitPolicy, Waiter};
 
 /// Where one published entry was stored, once that is known: wait for it, poll it, await it, or drop
 /// it (the entry is stored all the same; [`crate::Producer::flush`] waits for all).
@@ -23,15 +26,14 @@ use crate::{Idle, Position};
 pub struct Receipt {
     page: Arc<ReceiptPage>,
     index: u8,
-    idle: Idle,
-    engine_id: u64,
+    wait: WaitPolicy,
 }
 
 impl Receipt {
     /// The answer if it is there.
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
-        self.look(None)
+        self.poll_result(None)
     }
 
     /// Blocks until the entry is as durable as its topic, and gives its position
@@ -41,7 +43,7 @@ impl Receipt {
     /// [`ReceiptError`]; all but `Unknown` and `WouldBlock` mean that it was not stored, for sure.
     pub fn wait(&self) -> Result<Position, ReceiptError> {
         self.wait_at_most(None)
-            .map(|position| position.expect("without a time-out there is an end"))
+            .map(|position| position.expect("a wait without a timeout returns a value"))
     }
 
     /// As [`Receipt::wait`], but `None` after `timeout`. The receipt is still good then.
@@ -56,15 +58,15 @@ impl Receipt {
         if let Some(answer) = self.try_get() {
             return answer.map(Some);
         }
-        if !wait::may_block(self.engine_id) {
+        if !self.wait.may_block() {
             return Err(ReceiptError::WouldBlock);
         }
-        Waiter::new(self.idle)
-            .wait(timeout, |waker| self.look(waker))
+        Waiter::new(self.wait)
+            .wait(timeout, |waker| self.poll_result(waker))
             .transpose()
     }
 
-    fn look(&self, waker: Option<&Waker>) -> Option<Result<Position, ReceiptError>> {
+    fn poll_result(&self, waker: Option<&Waker>) -> Option<Result<Position, ReceiptError>> {
         let state = match waker {
             None => self.page.get(self.index),
             Some(waker) => self.page.poll(self.index, waker),
@@ -81,7 +83,7 @@ impl Future for Receipt {
     type Output = Result<Position, ReceiptError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.look(Some(context.waker()))
+        self.poll_result(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 }
@@ -99,19 +101,14 @@ fn outcome(
     state: ReceiptState,
     producer: &ProducerSignal,
 ) -> Option<Result<Position, ReceiptError>> {
-    let reason = || {
-        producer
-            .reason()
-            .unwrap_or("no reason was given")
-            .to_owned()
-    };
+    let reason = || producer.reason().unwrap_or("unknown cause").to_owned();
     Some(match state {
         ReceiptState::Pending => return None,
         ReceiptState::Stored(position) => Ok(position),
         ReceiptState::Unknown => Err(ReceiptError::Unknown {
             error: producer
                 .reason()
-                .unwrap_or("the engine stopped before it knew")
+                .unwrap_or("the engine stopped before the write completed")
                 .to_owned(),
         }),
         ReceiptState::Refused(Refusal::DiskFull) => Err(ReceiptError::DiskFull),
@@ -128,130 +125,93 @@ fn outcome(
 
 const PAGE: u64 = RECEIPTS_PER_PAGE as u64;
 
-/// The pages of one producer: those that still wait for answers, and those that can be used again.
-pub(crate) struct Pages {
-    signal: Arc<ProducerSignal>,
-    /// In order of their first sequence.
-    recent: VecDeque<Page>,
-    /// Every sequence before this one has been looked at by `take_failure`.
-    seen: u64,
-    /// The first failure since the last flush.
+/// Completed pages beyond this number are not kept for reuse.
+const PAGES_KEPT: usize = 64;
+
+/// Owns a producer's receipt pages, and finds the first failure since the last flush.
+///
+/// A page is checked for failures before it leaves `pages`, so a flush also reports failures whose
+/// receipts were dropped.
+#[derive(Default)]
+pub(super) struct ReceiptTracker {
+    /// Ordered by first sequence.
+    pages: VecDeque<Arc<ReceiptPage>>,
+    /// Sequences below this were covered by an earlier flush.
+    flushed: u64,
+    /// The first failure on a page that was removed since then.
     failure: Option<ReceiptError>,
 }
 
-struct Page {
-    first: u64,
-    page: Arc<ReceiptPage>,
+impl ReceiptPages for ReceiptTracker {
+    fn start_page(&mut self, producer: &Arc<ProducerSignal>, first: u64) -> Arc<ReceiptPage> {
+        let page = ReceiptPage::recycle(self.retire_page(first), producer, first);
+        self.pages.push_back(Arc::clone(&page));
+        page
+    }
 }
 
-/// Pages beyond this many are not kept for use again.
-const PAGES_KEPT: usize = 64;
-
-impl Pages {
-    pub(crate) fn new(signal: Arc<ProducerSignal>) -> Pages {
-        Pages {
-            signal,
-            recent: VecDeque::new(),
-            seen: 0,
-            failure: None,
-        }
-    }
-
-    /// The page for this sequence, and whether it has to be given to the shard with it.
-    pub(crate) fn page_of(&mut self, sequence: u64) -> (&Arc<ReceiptPage>, bool) {
-        let first = sequence - sequence % PAGE;
-        if self.recent.back().is_none_or(|page| page.first != first) {
-            let page = self.fresh(first);
-            self.recent.push_back(Page { first, page });
-        }
-        let page = &self.recent.back().expect("pushed if there was none").page;
-        (page, sequence == first)
-    }
-
-    /// A page nobody holds any more, else a new one. The shard lets go of a page once every answer
-    /// is on it, receipts when they are dropped.
-    fn fresh(&mut self, first: u64) -> Arc<ReceiptPage> {
-        let unused = self
-            .recent
+impl ReceiptTracker {
+    /// Removes a page that neither the shard nor a receipt holds or, if there are too many pages, the
+    /// oldest one once it is complete.
+    fn retire_page(&mut self, end: u64) -> Option<Arc<ReceiptPage>> {
+        let unshared = self
+            .pages
             .iter_mut()
-            .position(|page| Arc::get_mut(&mut page.page).is_some());
-        if let Some(mut page) = unused.and_then(|at| self.recent.remove(at)) {
-            self.look_at(&page);
-            if let Some(memory) = Arc::get_mut(&mut page.page) {
-                memory.reset();
-                memory.first_sequence = first;
-                return page.page;
-            }
+            .position(|page| Arc::get_mut(page).is_some());
+        let index = match unshared {
+            Some(index) => index,
+            None if self.pages.len() >= PAGES_KEPT && is_complete(&self.pages[0], end) => 0,
+            None => return None,
+        };
+        let page = self.pages.remove(index)?;
+        if self.failure.is_none() {
+            self.failure = first_failure(&page, self.flushed..end);
         }
-        // Old receipts that somebody keeps hold their pages themselves.
-        let answered =
-            |page: &Page| (0..=u8::MAX).all(|i| page.page.get(i) != ReceiptState::Pending);
-        if self.recent.len() >= PAGES_KEPT
-            && self.recent.front().is_some_and(answered)
-            && let Some(page) = self.recent.pop_front()
-        {
-            self.look_at(&page);
-        }
-        let mut page = ReceiptPage::new(Arc::clone(&self.signal));
-        page.first_sequence = first;
-        Arc::new(page)
+        Some(page)
     }
 
-    /// Remembers the first failure on a page that is about to be forgotten.
-    fn look_at(&mut self, page: &Page) {
-        if self.failure.is_some() || page.page.no_failure() {
-            return;
-        }
-        for index in 0..PAGE {
-            if page.first + index < self.seen {
-                continue;
-            }
-            let state = page.page.get(index as u8);
-            if let Some(Err(error)) = outcome(state, &self.signal) {
-                self.failure = Some(error);
-                return;
-            }
-        }
+    /// Returns `true` if no sequence below `end` is pending.
+    pub(super) fn all_complete(&self, end: u64) -> bool {
+        self.pages.iter().rev().all(|page| is_complete(page, end))
     }
 
-    /// True once every sequence below `end` has its answer.
-    pub(crate) fn answered(&self, end: u64) -> bool {
-        // The newest first: it is the last one to be answered.
-        self.recent.iter().rev().all(|page| {
-            let count = end.saturating_sub(page.first).min(PAGE);
-            (0..count)
-                .rev()
-                .all(|index| page.page.get(index as u8) != ReceiptState::Pending)
-        })
+    /// Returns the first failure below `end` since the previous call.
+    pub(super) fn take_failure(&mut self, end: u64) -> Option<ReceiptError> {
+        let start = std::mem::replace(&mut self.flushed, end);
+        let mut failures = self
+            .pages
+            .iter()
+            .filter_map(|page| first_failure(page, start..end));
+        self.failure.take().or_else(|| failures.next())
     }
 
-    /// Takes the first failure of any sequence below `end` since this was last asked.
-    pub(crate) fn take_failure(&mut self, end: u64) -> Option<ReceiptError> {
-        for page in &self.recent {
-            for index in 0..end.saturating_sub(page.first).min(PAGE) {
-                if self.failure.is_some() || page.first + index < self.seen {
-                    continue;
-                }
-                let state = page.page.get(index as u8);
-                if let Some(Err(error)) = outcome(state, &self.signal) {
-                    self.failure = Some(error);
-                }
-            }
-        }
-        self.seen = end;
-        self.failure
-            .take()
-            .inspect(|_| self.signal.report_failure(end))
+    /// Returns the receipt of `sequence`, which must be the last one pushed.
+    pub(super) fn receipt(&self, sequence: u64, wait: WaitPolicy) -> Receipt {
+        let page = Arc::clone(self.pages.back().expect("an entry was pushed"));
+        let index = (sequence % PAGE) as u8;
+        Receipt { page, index, wait }
     }
+}
 
-    /// The receipt of the sequence that [`Pages::page_of`] was asked for last.
-    pub(crate) fn receipt(&self, sequence: u64, idle: Idle, engine_id: u64) -> Receipt {
-        let last = self.recent.back().expect("it was given a page");
-        Receipt {
-            page: Arc::clone(&last.page),
-            index: (sequence % PAGE) as u8,
-            idle,
-            engine_id,
-        }
+/// Returns the states of those `sequences` that are on `page`.
+fn states(
+    page: &ReceiptPage,
+    sequences: Range<u64>,
+) -> impl DoubleEndedIterator<Item = ReceiptState> {
+    let index = |sequence: u64| sequence.saturating_sub(page.first_sequence).min(PAGE);
+    (index(sequences.start)..index(sequences.end)).map(|index| page.get(index as u8))
+}
+
+fn is_complete(page: &ReceiptPage, end: u64) -> bool {
+    // Newest first, because it is the most likely to be pending.
+    states(page, 0..end)
+        .rev()
+        .all(|state| state != ReceiptState::Pending)
+}
+
+fn first_failure(page: &ReceiptPage, sequences: Range<u64>) -> Option<ReceiptError> {
+    if page.no_failure() {
+        return None;
     }
+    states(page, sequences).find_map(|state| outcome(state, &page.producer)?.err())
 }

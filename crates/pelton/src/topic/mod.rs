@@ -1,224 +1,23 @@
 //! Topics and subscriptions: where producers and consumers come from.
 
-pub(crate) mod partitioned;
-use std::collections::BTreeSet;
-use std::path::Path;
+mod builder;
+mod partitioned;
+
 use std::sync::Arc;
 
-use pelton_shard::broker::check_name;
+use crate::consumer::position::{Cursor, End};
+use crate::consumer::{LastPosition, ReaderBuilder, SubscribeBuilder};
+use crate::context::TopicContext;
+use crate::error::{
+    DeleteError, PauseError, PolicyError, PositionError, ProducerError, RateError, TerminateError,
+};
+use crate::pending::Pending;
+use crate::port::Request;
+use crate::producer::{Forwarder, ProducerBuilder};
+use crate::{DispatchRate, Durability, InitialPosition, Policy, SeekTo};
 
-use crate::consumer::SubscribeBuilder;
-use crate::error::{DeleteError, PauseError, PolicyError, RateError, TerminateError, TopicError};
-use crate::pending::{Pending, ask};
-use crate::port::{NoReply, Owners, Ports, Reply, Request, RequestError, ShardHandle, TopicId};
-use crate::producer::ProducerBuilder;
-use crate::{Clock, DispatchRate, Durability, Idle, PartitionedTopic, Policy};
-
-/// What handles need to know of their engine.
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    pub(crate) engine_id: u64,
-    pub(crate) clock: Clock,
-    pub(crate) waiting: Idle,
-    pub(crate) owners: Owners,
-    /// The data directory; empty in memory.
-    pub(crate) dir: Arc<Path>,
-    pub(crate) entry_limit: EntryLimit,
-}
-
-/// The longest entry in bytes, framing included, and the option of [`crate::Builder`] that says so.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryLimit {
-    pub(crate) bytes: usize,
-    pub(crate) option: &'static str,
-}
-
-/// The longest entries: one must fit into a segment, or into the memory for memory topics.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryLimits {
-    pub(crate) stored: EntryLimit,
-    pub(crate) memory: EntryLimit,
-}
-
-/// Makes or opens a topic: [`crate::Engine::topic`].
-#[derive(Debug)]
-#[must_use = "a builder does nothing until it is opened"]
-pub struct TopicBuilder {
-    name: String,
-    durability: Durability,
-    settings: Settings,
-    limits: EntryLimits,
-}
-
-impl TopicBuilder {
-    pub(crate) fn new(
-        name: String,
-        durability: Durability,
-        settings: Settings,
-        limits: EntryLimits,
-    ) -> TopicBuilder {
-        TopicBuilder {
-            name,
-            durability,
-            settings,
-            limits,
-        }
-    }
-
-    /// When a receipt is given: [`Durability::Synced`] (after fdatasync; the default with a
-    /// directory), `Written` (after the write), `Memory` (never on disk; the default without one) or
-    /// `NonPersistent` (kept nowhere: an entry goes at once to the consumers that can take it, and its
-    /// receipt has [`crate::Position::NOWHERE`]). A topic keeps the durability it was made with:
-    /// each open asks for the same.
-    pub fn durability(mut self, durability: Durability) -> TopicBuilder {
-        self.durability = durability;
-        self
-    }
-
-    /// Opens the topic, made if it does not exist, and blocks until the shard has answered; a new
-    /// durable topic is on disk then.
-    ///
-    /// # Errors
-    /// [`TopicError`]; nothing was changed.
-    pub fn open(self) -> Result<Topic, TopicError> {
-        let name = self.name.clone();
-        self.begin()
-            .wait()
-            .unwrap_or(Err(TopicError::WouldBlock { name }))
-    }
-
-    /// Opens so many topics, `<name>-partition-0` and on, as [`TopicBuilder::open`] does. Their number
-    /// may grow from one call to the next; keys then change their partitions. A new partition is created
-    /// atomically with every durable subscription of the existing ones, at the earliest position.
-    ///
-    /// # Errors
-    /// [`TopicError::Refused`] for none, or fewer than there are: the others would never be read. Else
-    /// that of the first partition that cannot be opened; those before it stay.
-    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
-        let TopicBuilder {
-            name,
-            durability,
-            settings,
-            limits,
-        } = self;
-        let name_of = |number| format!("{name}-partition-{number}");
-        // The last name is the longest, so an invalid name is refused before anything is created.
-        if let Err(error) = check_name("topic", &name_of(partitions.saturating_sub(1))) {
-            return Err(topic_refused(name, Ok(Err(error))));
-        }
-        let find = |number| {
-            let partition = name_of(number);
-            let (asked, shard) = (
-                (settings.engine_id, settings.waiting),
-                settings.owners.of(&partition),
-            );
-            let request = Request::FindTopic { name: partition };
-            let found = ask(asked, shard, request, Ports::None, |answer| match answer {
-                Ok(Ok(Reply::Found(found))) => Some(found.subscriptions),
-                _ => None,
-            });
-            found
-                .wait()
-                .map_err(|_| TopicError::WouldBlock { name: name.clone() })
-        };
-        if find(partitions)?.is_some() || partitions == 0 {
-            let why = format!("{partitions} partitions are too few; ask for all it has, or more");
-            return Err(TopicError::Refused { name, why });
-        }
-        let mut subscriptions = BTreeSet::new();
-        for number in 0..partitions {
-            subscriptions.extend(find(number)?.unwrap_or_default());
-        }
-        let open = |number| {
-            let builder = TopicBuilder::new(name_of(number), durability, settings.clone(), limits);
-            let opened = builder.begin_with(subscriptions.clone()).wait();
-            opened.unwrap_or_else(|_| {
-                Err(TopicError::WouldBlock {
-                    name: name_of(number),
-                })
-            })
-        };
-        let partitions = (0..partitions).map(open).collect::<Result<_, _>>()?;
-        Ok(PartitionedTopic { partitions })
-    }
-
-    /// As [`TopicBuilder::open`], to be waited for, awaited or driven.
-    pub fn begin(self) -> Pending<Result<Topic, TopicError>> {
-        self.begin_with(BTreeSet::new())
-    }
-
-    /// Opens the topic; a new one is created with `subscriptions`.
-    fn begin_with(self, subscriptions: BTreeSet<String>) -> Pending<Result<Topic, TopicError>> {
-        let TopicBuilder {
-            name,
-            durability,
-            mut settings,
-            limits,
-        } = self;
-        settings.entry_limit = match durability.is_stored() {
-            true => limits.stored,
-            false => limits.memory,
-        };
-        let request = Request::CreateTopic {
-            name: name.clone(),
-            durability,
-            subscriptions,
-        };
-        let asked = (settings.engine_id, settings.waiting);
-        let shard = settings.owners.of(&name).clone();
-        ask(
-            asked,
-            &shard,
-            request,
-            Ports::None,
-            move |answer| match answer {
-                Ok(Ok(Reply::Topic(id))) => {
-                    let name = name.into_boxed_str();
-                    Ok(Topic {
-                        inner: Arc::new(TopicInner {
-                            name,
-                            id,
-                            durability,
-                            settings,
-                        }),
-                    })
-                }
-                other => Err(topic_refused(name, other)),
-            },
-        )
-    }
-}
-
-fn topic_refused(name: String, answer: Result<Result<Reply, RequestError>, NoReply>) -> TopicError {
-    match answer {
-        Err(_) => TopicError::EngineClosed { name },
-        Ok(Err(RequestError::InvalidName { name, why, .. })) => {
-            TopicError::InvalidName { name, why }
-        }
-        Ok(Err(RequestError::DurabilityMismatch {
-            name,
-            existing,
-            asked,
-        })) => TopicError::DurabilityMismatch {
-            name,
-            existing,
-            asked,
-        },
-        Ok(Err(RequestError::NoDirectory { name, asked })) => {
-            TopicError::NoDirectory { name, asked }
-        }
-        Ok(Err(RequestError::Metadata { error, .. })) => TopicError::Metadata { name, error },
-        Ok(Err(RequestError::Poisoned { error })) => TopicError::Poisoned { name, error },
-        Ok(Err(error)) => TopicError::Refused {
-            name,
-            why: error.to_string(),
-        },
-        Ok(Ok(reply)) => TopicError::Refused {
-            name,
-            why: format!("the shard answered {reply:?}"),
-        },
-    }
-}
+pub use builder::TopicBuilder;
+pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 
 /// A topic of this engine: a list of entries, and the subscriptions that go through it. Cheap to
 /// clone, usable from any thread; it does not keep the engine open.
@@ -226,26 +25,7 @@ fn topic_refused(name: String, answer: Result<Result<Reply, RequestError>, NoRep
 /// A topic without subscriptions keeps nothing: subscribe before publishing.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    pub(crate) inner: Arc<TopicInner>,
-}
-
-#[derive(Debug)]
-pub(crate) struct TopicInner {
-    pub(crate) name: Box<str>,
-    pub(crate) id: TopicId,
-    pub(crate) durability: Durability,
-    pub(crate) settings: Settings,
-}
-
-impl TopicInner {
-    /// The shard that owns it now.
-    pub(crate) fn shard(&self) -> &ShardHandle {
-        self.settings.owners.of(&self.name)
-    }
-
-    pub(crate) fn asking(&self) -> (u64, Idle) {
-        (self.settings.engine_id, self.settings.waiting)
-    }
+    inner: Arc<TopicContext>,
 }
 
 impl Topic {
@@ -277,6 +57,71 @@ impl Topic {
         SubscribeBuilder::new(Arc::clone(&self.inner), subscription.into())
     }
 
+    /// A reader that starts there: an Exclusive consumer of a subscription of its own that is not kept
+    /// ([`SubscribeBuilder::non_durable`]).
+    pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {
+        ReaderBuilder::new(Arc::clone(&self.inner), start)
+    }
+
+    /// A way for handlers to send to this topic. Blocks until the shard has answered: open it before
+    /// the handler, not inside.
+    ///
+    /// # Errors
+    /// [`ProducerError`]; nothing was changed.
+    pub fn forwarder(&self) -> Result<Forwarder, ProducerError> {
+        let topic = self.inner.name.clone();
+        self.begin_forwarder()
+            .wait_or(ProducerError::WouldBlock { topic })
+    }
+
+    /// As [`Topic::forwarder`], to be waited for, awaited or driven.
+    pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, ProducerError>> {
+        Forwarder::begin(Arc::clone(&self.inner))
+    }
+
+    /// Moves a subscription, back or forth, and blocks until that is as durable as the topic:
+    ///
+    /// - to where a new one would start ([`crate::InitialPosition`]): `Earliest`, `Latest`, `At` an
+    ///   entry, or `Since` a publish time, which finds the first entry in the order of positions;
+    /// - to a message of a batch ([`SeekTo::Message`]), or to some of its messages ([`SeekTo::Part`]).
+    ///
+    /// Its consumers and handlers stay. What they held, acked or not, is dropped; permits start again
+    /// (a consumer with manual permits grants anew), redelivery counts too, and acks given before
+    /// change nothing. Seeks are carried out one after the other.
+    ///
+    /// # Errors
+    /// [`PositionError`]; the subscription is where it was.
+    pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+        let cursor = Cursor::new(&self.inner, subscription);
+        cursor.wait(cursor.seek(to.into()))
+    }
+
+    /// As [`Topic::seek`], to be waited for, awaited or driven.
+    pub fn begin_seek(
+        &self,
+        subscription: &str,
+        to: impl Into<SeekTo>,
+    ) -> Pending<Result<(), PositionError>> {
+        Cursor::new(&self.inner, subscription).seek(to.into())
+    }
+
+    /// Where the topic ends, and how far a subscription is. Blocks until the shard has answered.
+    ///
+    /// # Errors
+    /// [`PositionError`].
+    pub fn last_position(&self, subscription: &str) -> Result<LastPosition, PositionError> {
+        let cursor = Cursor::new(&self.inner, subscription);
+        cursor.wait(cursor.last_position(End::Stored))
+    }
+
+    /// As [`Topic::last_position`], to be waited for, awaited or driven.
+    pub fn begin_last_position(
+        &self,
+        subscription: &str,
+    ) -> Pending<Result<LastPosition, PositionError>> {
+        Cursor::new(&self.inner, subscription).last_position(End::Stored)
+    }
+
     /// Ends the topic for good: it takes no entry any more and serves what it has. Blocks until that is
     /// as durable as the topic. Consumers are told when they have acked all of it
     /// ([`crate::Consumer::reached_end`]). Again, it changes nothing.
@@ -284,39 +129,19 @@ impl Topic {
     /// # Errors
     /// [`TerminateError`]; nothing was changed.
     pub fn terminate(&self) -> Result<(), TerminateError> {
-        let topic = self.inner.name.to_string();
+        let topic = self.inner.name.clone();
         self.begin_terminate()
-            .wait()
-            .unwrap_or(Err(TerminateError::WouldBlock { topic }))
+            .wait_or(TerminateError::WouldBlock { topic })
     }
 
     /// As [`Topic::terminate`], to be waited for, awaited or driven.
     pub fn begin_terminate(&self) -> Pending<Result<(), TerminateError>> {
-        let topic = self.inner.name.to_string();
+        let topic = self.inner.name.clone();
         let request = Request::Terminate {
             topic: self.inner.id,
         };
-        ask(
-            self.inner.asking(),
-            self.inner.shard(),
-            request,
-            Ports::None,
-            move |answer| match answer {
-                Ok(Ok(_)) => Ok(()),
-                Err(_) => Err(TerminateError::EngineClosed { topic }),
-                Ok(Err(RequestError::NotFound { .. })) => Err(TerminateError::TopicGone { topic }),
-                Ok(Err(RequestError::NotPossible { why, .. })) => {
-                    Err(TerminateError::NotPossible { topic, why })
-                }
-                Ok(Err(RequestError::Metadata { error, .. })) => {
-                    Err(TerminateError::Metadata { topic, error })
-                }
-                Ok(Err(error)) => {
-                    let why = error.to_string();
-                    Err(TerminateError::Refused { topic, why })
-                }
-            },
-        )
+        self.inner
+            .command(request, |failure| TerminateError::new(topic, failure))
     }
 
     /// Changes what the topic's subscriptions go by, from now on, and blocks until that is durable.
@@ -324,42 +149,20 @@ impl Topic {
     /// # Errors
     /// [`PolicyError`]; nothing was changed.
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
-        let topic = self.inner.name.to_string();
+        let topic = self.inner.name.clone();
         let pending = self.begin_set_policy(policy);
-        pending
-            .wait()
-            .unwrap_or(Err(PolicyError::WouldBlock { topic }))
+        pending.wait_or(PolicyError::WouldBlock { topic })
     }
 
     /// As [`Topic::set_policy`], to be waited for, awaited or driven.
     pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
-        let topic = self.inner.name.to_string();
+        let topic = self.inner.name.clone();
         let request = Request::SetPolicy {
             topic: self.inner.id,
             policy: Box::new(policy.clone()),
         };
-        let answered = move |answer: Result<Result<Reply, RequestError>, NoReply>| match answer {
-            Ok(Ok(_)) => Ok(()),
-            Err(_) => Err(PolicyError::EngineClosed { topic }),
-            Ok(Err(RequestError::NotFound { .. })) => Err(PolicyError::TopicGone { topic }),
-            Ok(Err(RequestError::Metadata { error, .. })) => {
-                Err(PolicyError::Metadata { topic, error })
-            }
-            Ok(Err(RequestError::InvalidPolicy { why, .. })) => {
-                Err(PolicyError::Invalid { topic, why })
-            }
-            Ok(Err(error)) => {
-                let why = error.to_string();
-                Err(PolicyError::Refused { topic, why })
-            }
-        };
-        ask(
-            self.inner.asking(),
-            self.inner.shard(),
-            request,
-            Ports::None,
-            answered,
-        )
+        self.inner
+            .command(request, |failure| PolicyError::new(topic, failure))
     }
 
     /// Gives one subscription a rate limit of its own from now on, instead of that of the topic's
@@ -373,9 +176,9 @@ impl Topic {
         subscription: &str,
         rate: Option<DispatchRate>,
     ) -> Result<(), RateError> {
-        let of = self.name_of(subscription);
+        let of = self.describe(subscription);
         let pending = self.begin_set_subscription_dispatch_rate(subscription, rate);
-        pending.wait().unwrap_or(Err(RateError::WouldBlock { of }))
+        pending.wait_or(RateError::WouldBlock { of })
     }
 
     /// As [`Topic::set_subscription_dispatch_rate`], to be waited for, awaited or driven.
@@ -384,16 +187,14 @@ impl Topic {
         subscription: &str,
         rate: Option<DispatchRate>,
     ) -> Pending<Result<(), RateError>> {
-        let of = self.name_of(subscription);
+        let of = self.describe(subscription);
         let request = Request::SetSubscriptionRate {
             topic: self.inner.id,
             subscription: subscription.to_owned(),
             rate,
         };
-        let (asked, shard) = (self.inner.asking(), self.inner.shard());
-        ask(asked, shard, request, Ports::None, move |answer| {
-            rate_changed(of, answer)
-        })
+        self.inner
+            .command(request, |failure| RateError::new(of, failure))
     }
 
     /// Pauses a subscription, or with `false` resumes it, and blocks until that is as durable as the
@@ -403,9 +204,9 @@ impl Topic {
     /// # Errors
     /// [`PauseError`]; nothing was changed.
     pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
-        let of = self.name_of(subscription);
+        let of = self.describe(subscription);
         let pending = self.begin_set_paused(subscription, paused);
-        pending.wait().unwrap_or(Err(PauseError::WouldBlock { of }))
+        pending.wait_or(PauseError::WouldBlock { of })
     }
 
     /// As [`Topic::set_paused`], to be waited for, awaited or driven.
@@ -414,34 +215,17 @@ impl Topic {
         subscription: &str,
         paused: bool,
     ) -> Pending<Result<(), PauseError>> {
-        let of = self.name_of(subscription);
+        let of = self.describe(subscription);
         let request = Request::SetPaused {
             topic: self.inner.id,
             subscription: subscription.to_owned(),
             paused,
         };
-        let (asked, shard) = (self.inner.asking(), self.inner.shard());
-        ask(
-            asked,
-            shard,
-            request,
-            Ports::None,
-            move |answer| match answer {
-                Ok(Ok(_)) => Ok(()),
-                Err(_) => Err(PauseError::EngineClosed { of }),
-                Ok(Err(RequestError::NotFound { .. })) => Err(PauseError::NotFound { of }),
-                Ok(Err(RequestError::Metadata { error, .. })) => {
-                    Err(PauseError::Metadata { of, error })
-                }
-                Ok(Err(error)) => {
-                    let why = error.to_string();
-                    Err(PauseError::Refused { of, why })
-                }
-            },
-        )
+        self.inner
+            .command(request, |failure| PauseError::new(of, failure))
     }
 
-    fn name_of(&self, subscription: &str) -> String {
+    fn describe(&self, subscription: &str) -> String {
         format!("subscription {subscription:?} of topic {:?}", self.name())
     }
 
@@ -453,9 +237,7 @@ impl Topic {
     pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
         let (what, name) = ("subscription", subscription.to_owned());
         let pending = self.begin_unsubscribe(subscription);
-        pending
-            .wait()
-            .unwrap_or(Err(DeleteError::WouldBlock { what, name }))
+        pending.wait_or(DeleteError::WouldBlock { what, name })
     }
 
     /// As [`Topic::unsubscribe`], to be waited for, awaited or driven.
@@ -465,55 +247,8 @@ impl Topic {
             topic: self.inner.id,
             subscription: name.clone(),
         };
-        ask(
-            self.inner.asking(),
-            self.inner.shard(),
-            request,
-            Ports::None,
-            move |answer| deleted("subscription", name, answer),
-        )
-    }
-}
-
-/// What the change of a rate limit was answered with.
-pub(crate) fn rate_changed(
-    of: String,
-    answer: Result<Result<Reply, RequestError>, NoReply>,
-) -> Result<(), RateError> {
-    match answer {
-        Ok(Ok(_)) => Ok(()),
-        Err(_) => Err(RateError::EngineClosed { of }),
-        Ok(Err(RequestError::NotFound { .. })) => Err(RateError::NotFound { of }),
-        Ok(Err(RequestError::Metadata { error, .. })) => Err(RateError::Metadata { of, error }),
-        Ok(Err(error)) => {
-            let why = error.to_string();
-            Err(RateError::Refused { of, why })
-        }
-    }
-}
-
-/// What a deletion was answered with.
-pub(crate) fn deleted(
-    what: &'static str,
-    name: String,
-    answer: Result<Result<Reply, RequestError>, NoReply>,
-) -> Result<(), DeleteError> {
-    match answer {
-        Ok(Ok(Reply::Done)) => Ok(()),
-        Err(_) => Err(DeleteError::EngineClosed { what, name }),
-        Ok(Err(RequestError::NotFound { .. })) => Err(DeleteError::NotFound { what, name }),
-        Ok(Err(RequestError::InUse { users, .. })) => Err(DeleteError::InUse { what, name, users }),
-        Ok(Err(RequestError::Metadata { error, .. })) => {
-            Err(DeleteError::Metadata { what, name, error })
-        }
-        Ok(Err(error)) => Err(DeleteError::Refused {
-            what,
-            name,
-            why: error.to_string(),
-        }),
-        Ok(Ok(reply)) => {
-            let why = format!("the shard answered {reply:?}");
-            Err(DeleteError::Refused { what, name, why })
-        }
+        self.inner.command(request, |failure| {
+            DeleteError::new("subscription", name, failure)
+        })
     }
 }

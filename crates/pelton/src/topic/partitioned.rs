@@ -4,18 +4,22 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::port::murmur3_32;
-use crate::wait::{self, Waiter};
-use crate::{
-    Consumer, Delivery, Message, Policy, PolicyError, Producer, ProducerBuilder, ProducerError,
-    Receipt, ReceiptError, RecvError, SendError, SubscribeBuilder, SubscribeError, Topic,
+use super::Topic;
+use crate::Policy;
+use crate::consumer::{Consumer, Delivery, SubscribeBuilder};
+use crate::error::{
+    PolicyError, ProducerError, ReceiptError, RecvError, SendError, SubscribeError,
 };
+use crate::message::Message;
+use crate::port::murmur3_32;
+use crate::producer::{Producer, ProducerBuilder, Receipt};
+use crate::wait::Waiter;
 
 /// The partitions of a topic: [`crate::TopicBuilder::open_partitioned`].
 #[derive(Clone, Debug)]
 pub struct PartitionedTopic {
     /// One at least.
-    pub(crate) partitions: Vec<Topic>,
+    pub(super) partitions: Vec<Topic>,
 }
 
 impl PartitionedTopic {
@@ -64,12 +68,11 @@ impl PartitionedTopic {
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
     ) -> Result<PartitionedConsumer, SubscribeError> {
         let open = |topic: &Topic| with(topic.subscribe(subscription)).open();
-        let (engine_id, waiting) = self.partitions[0].inner.asking();
+        let wait = self.partitions[0].inner.shards().wait_policy();
         Ok(PartitionedConsumer {
             consumers: self.partitions.iter().map(open).collect::<Result<_, _>>()?,
             last: 0,
-            engine_id,
-            waiter: Waiter::new(waiting),
+            waiter: Waiter::new(wait),
         })
     }
 }
@@ -119,7 +122,6 @@ impl PartitionedProducer {
 pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,
     last: usize,
-    engine_id: u64,
     waiter: Waiter,
 }
 
@@ -134,7 +136,8 @@ impl PartitionedConsumer {
     /// # Errors
     /// As [`Consumer::recv`], once nothing more comes from any partition.
     pub fn recv(&mut self) -> Result<(usize, Delivery), RecvError> {
-        self.wait(None).expect("without a time-out there is an end")
+        self.wait(None)
+            .expect("a wait without a timeout returns a value")
     }
 
     /// As [`PartitionedConsumer::recv`], but `None` once `timeout` has passed.
@@ -153,7 +156,7 @@ impl PartitionedConsumer {
     /// # Errors
     /// As [`PartitionedConsumer::recv`].
     pub fn try_recv(&mut self) -> Result<Option<(usize, Delivery)>, RecvError> {
-        self.look(None).transpose()
+        self.poll_partitions(None).transpose()
     }
 
     /// As [`PartitionedConsumer::recv`], for futures. The last waker is woken.
@@ -164,25 +167,30 @@ impl PartitionedConsumer {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<(usize, Delivery), RecvError>> {
-        let found = self.look(None).or_else(|| self.look(Some(context.waker())));
+        let found = self
+            .poll_partitions(None)
+            .or_else(|| self.poll_partitions(Some(context.waker())));
         found.map_or(Poll::Pending, Poll::Ready)
     }
 
     fn wait(&mut self, timeout: Option<Duration>) -> Option<Result<(usize, Delivery), RecvError>> {
-        if let Some(found) = self.look(None) {
+        if let Some(found) = self.poll_partitions(None) {
             return Some(found);
         }
-        if !wait::may_block(self.engine_id) {
+        if !self.waiter.may_block() {
             return Some(Err(self.consumers[0].would_block()));
         }
         let mut waiter = self.waiter.clone();
-        let found = waiter.wait(timeout, |waker| self.look(waker));
+        let found = waiter.wait(timeout, |waker| self.poll_partitions(waker));
         self.waiter = waiter;
         found
     }
 
     /// Once round, from behind the partition that gave the last entry.
-    fn look(&mut self, waker: Option<&Waker>) -> Option<Result<(usize, Delivery), RecvError>> {
+    fn poll_partitions(
+        &mut self,
+        waker: Option<&Waker>,
+    ) -> Option<Result<(usize, Delivery), RecvError>> {
         let (mut end, mut foreign, mut all_ended) = (None, None, true);
         for _ in 0..self.consumers.len() {
             self.last = (self.last + 1) % self.consumers.len();

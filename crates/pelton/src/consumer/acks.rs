@@ -1,0 +1,116 @@
+//! Sends a consumer's acknowledgments from any thread.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::Position;
+use crate::port::{AckPart, ConsumerHandle, ConsumerId, ConsumerSignal, Data};
+use crate::shards::Shards;
+
+/// The action taken when a [`Delivery`](crate::Delivery) is dropped without being settled.
+///
+/// Set with [`SubscribeBuilder::on_drop`](crate::SubscribeBuilder::on_drop).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnDrop {
+    /// Redeliver the entry, like [`Delivery::nack`](crate::Delivery::nack). This is the default.
+    #[default]
+    Nack,
+    /// Redeliver the entry without increasing its redelivery count.
+    Release,
+    /// Leave the entry unacknowledged until the consumer closes or calls
+    /// [`ack_position`](crate::Consumer::ack_position).
+    Keep,
+}
+
+/// Shared by a consumer and its deliveries.
+///
+/// A seek gives the consumer a new `Acker`. Older deliveries keep the old one, whose id the broker
+/// ignores.
+#[derive(Debug)]
+pub(super) struct Acker {
+    shards: Shards,
+    signal: Arc<ConsumerSignal>,
+    id: ConsumerId,
+    on_drop: OnDrop,
+    closed: AtomicBool,
+}
+
+impl Acker {
+    pub(super) fn new(
+        handle: &ConsumerHandle<Shards>,
+        shards: &Shards,
+        on_drop: OnDrop,
+    ) -> Arc<Acker> {
+        Arc::new(Acker {
+            shards: shards.clone(),
+            signal: Arc::clone(handle.signal()),
+            id: handle.id(),
+            on_drop,
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the replacement for this `Acker` after a seek.
+    pub(super) fn after_reset(&self, handle: &ConsumerHandle<Shards>) -> Arc<Acker> {
+        Acker::new(handle, &self.shards, self.on_drop)
+    }
+
+    /// Returns `true` if both belong to one consumer, even across a seek.
+    pub(super) fn is_same_consumer(&self, other: &Acker) -> bool {
+        Arc::ptr_eq(&self.signal, &other.signal)
+    }
+
+    #[inline]
+    pub(super) fn id(&self) -> ConsumerId {
+        self.id
+    }
+
+    pub(super) fn push(&self, data: Data) {
+        self.shards.push(self.shards.at(self.signal.home()), data);
+    }
+
+    /// Pushes an idempotent item. If the topic migrated meanwhile, pushes it to the new shard too, so
+    /// that later items cannot overtake it while it is being forwarded.
+    #[inline]
+    pub(super) fn push_ack(&self, data: Data) {
+        let (home, copy) = (self.signal.home(), data.clone());
+        self.shards.push(self.shards.at(home), data);
+        if self.signal.home() != home {
+            self.push(copy);
+        }
+    }
+
+    #[inline]
+    pub(super) fn ack(&self, position: Position) {
+        let consumer = self.id;
+        self.push_ack(Data::Ack { consumer, position });
+    }
+
+    /// Acknowledges the messages of a batch whose bit in `unacked` is clear.
+    pub(super) fn ack_part(&self, position: Position, unacked: Box<[u64]>, cumulative: bool) {
+        self.push(Data::AckPart(Box::new(AckPart {
+            consumer: self.id,
+            position,
+            still: unacked,
+            cumulative,
+        })));
+    }
+
+    /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
+    pub(super) fn dropped(&self, position: Position) {
+        if self.closed.load(Ordering::Acquire) {
+            return;
+        }
+        let consumer = self.id;
+        match self.on_drop {
+            OnDrop::Nack => self.push(Data::Nack { consumer, position }),
+            OnDrop::Release => self.push(Data::Release { consumer, position }),
+            OnDrop::Keep => {}
+        }
+    }
+
+    /// Must be called before the consumer's close request is sent.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+}

@@ -1,0 +1,299 @@
+//! Errors of requests about subscriptions.
+
+use super::request::{metadata, poisoned, request_error};
+use crate::SubscriptionKind;
+use crate::port::RequestError;
+
+request_error! {
+    /// Why a consumer was not attached. Nothing was changed.
+    pub enum SubscribeError {
+        /// The subscription's name is not valid.
+        #[error("subscribing {subscription:?} to {topic:?} failed: the subscription's name {why}")]
+        InvalidName {
+            /// The topic.
+            topic: String,
+            /// As given, cut to 64 characters.
+            subscription: String,
+            /// What is wrong and what would be right.
+            why: &'static str,
+        },
+        /// The window is out of range.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: invalid window {window}; use 1 to \
+             {max} messages"
+        )]
+        InvalidWindow {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// What was asked, in messages.
+            window: u32,
+            /// The largest that can be had.
+            max: u32,
+        },
+        /// Another consumer holds an Exclusive subscription, or others use another kind.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: {}",
+            busy(*kind, *consumers)
+        )]
+        ConsumerBusy {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The kind in use.
+            kind: SubscriptionKind,
+            /// Consumers attached.
+            consumers: usize,
+        },
+        /// The subscription has as many consumers as the topic's policy allows.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: it is limited to {limit} \
+             consumer(s); close one, or raise max_consumers_per_subscription"
+        )]
+        TooManyConsumers {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// Consumers it may have.
+            limit: u32,
+        },
+        /// The key ranges asked for cannot be this consumer's own.
+        #[error("subscribing {subscription:?} to {topic:?} failed: {why}; choose unused ranges")]
+        KeyRanges {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// Which range, and what is in its way.
+            why: String,
+        },
+        /// Its consumers share its keys in another way.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: existing consumers use a \
+             different KeyShared mode; match their key range and ordering options, or close them \
+             first"
+        )]
+        KeySharedMode {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+        /// The topic was deleted.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: the topic was deleted; reopen the \
+             topic"
+        )]
+        TopicGone {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+        /// The metadata could not be written.
+        #[error("subscribing {subscription:?} to {topic:?} failed: {}", metadata(error))]
+        Metadata {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The store's own words.
+            error: String,
+        },
+        /// The shard's log takes nothing more.
+        #[error("subscribing {subscription:?} to {topic:?} failed: {}", poisoned(error))]
+        Poisoned {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The first failure.
+            error: String,
+        },
+        /// Another engine owns the topic. Not given by an embedded engine.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: this engine does not own the \
+             topic; look it up again"
+        )]
+        NotOwner {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+        /// A newer owner has fenced this one off. Not given by an embedded engine.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: a newer owner has taken the \
+             topic; look it up again"
+        )]
+        Fenced {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+        /// The topic is on the move. Not given by an embedded engine.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: the topic is moving to another \
+             owner; try again shortly"
+        )]
+        OwnerChanging {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+    }
+    action "subscribing {subscription:?} to {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::TopicGone { topic, subscription },
+        RequestError::Metadata { error, .. } => Self::Metadata { topic, subscription, error },
+        RequestError::Poisoned { error } => Self::Poisoned { topic, subscription, error },
+        RequestError::InvalidName { name, why, .. } =>
+            Self::InvalidName { topic, subscription: name, why },
+        RequestError::ConsumerBusy { kind, consumers, .. } =>
+            Self::ConsumerBusy { topic, subscription, kind, consumers },
+        RequestError::TooManyConsumers { limit, .. } =>
+            Self::TooManyConsumers { topic, subscription, limit },
+        RequestError::KeyRanges { why, .. } =>
+            Self::KeyRanges { topic, subscription, why: why.to_string() },
+        RequestError::KeySharedMode { .. } => Self::KeySharedMode { topic, subscription },
+    }
+}
+
+/// Why a consumer cannot join those of another kind, or the one of an Exclusive subscription.
+fn busy(kind: SubscriptionKind, consumers: usize) -> String {
+    match kind {
+        SubscriptionKind::Exclusive => {
+            "it is Exclusive (the default) and already has a consumer; close that one first, \
+             or have both subscribe with kind(SubscriptionKind::Shared)"
+                .to_owned()
+        }
+        _ => format!(
+            "its {consumers} consumer(s) are {kind:?}; subscribe with kind(SubscriptionKind::{kind:?}), or \
+             close them first"
+        ),
+    }
+}
+
+request_error! {
+    /// Why a subscription was not moved, or was not said where it is. Nothing was changed.
+    pub enum PositionError {
+        /// No such topic or subscription.
+        #[error(
+            "accessing the cursor of {subscription:?} on {topic:?} failed: not found; subscribe \
+             first"
+        )]
+        NotFound {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
+        /// It has no position.
+        #[error("accessing the cursor of {subscription:?} on {topic:?} failed: it {why}")]
+        NotPossible {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// What it is instead.
+            why: &'static str,
+        },
+        /// The log failed: the subscription is where it was, and what was handed over comes again.
+        #[error(
+            "seeking in subscription {subscription:?} of {topic:?} failed: {}",
+            poisoned(error)
+        )]
+        Poisoned {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The first failure.
+            error: String,
+        },
+    }
+    action "accessing the cursor of {subscription:?} on {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::NotFound { topic, subscription },
+        RequestError::Poisoned { error } => Self::Poisoned { topic, subscription, error },
+        RequestError::NotPossible { why, .. } => Self::NotPossible { topic, subscription, why },
+    }
+}
+
+request_error! {
+    /// Why a subscription was not paused or resumed. Nothing was changed.
+    pub enum PauseError {
+        /// There is no such subscription, or no such topic any more.
+        #[error("pausing or resuming {of} failed: not found; check the names, or subscribe first")]
+        NotFound {
+            /// The subscription and its topic.
+            of: String,
+        },
+        /// The metadata could not be written.
+        #[error("pausing or resuming {of} failed: {}", metadata(error))]
+        Metadata {
+            /// The subscription and its topic.
+            of: String,
+            /// The store's own words.
+            error: String,
+        },
+    }
+    action "pausing or resuming {of}"
+    subject {
+        /// The subscription and its topic.
+        of: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::NotFound { of },
+        RequestError::Metadata { error, .. } => Self::Metadata { of, error },
+    }
+}
+
+request_error! {
+    /// Why a rate limit was not changed. Nothing was changed.
+    pub enum RateError {
+        /// There is no such subscription, or no such topic any more.
+        #[error(
+            "changing the rate limit of {of} failed: not found; check the names, or subscribe \
+             first"
+        )]
+        NotFound {
+            /// Whose limit it is.
+            of: String,
+        },
+        /// The metadata could not be written.
+        #[error("changing the rate limit of {of} failed: {}", metadata(error))]
+        Metadata {
+            /// Whose limit it is.
+            of: String,
+            /// The store's own words.
+            error: String,
+        },
+    }
+    action "changing the rate limit of {of}"
+    subject {
+        /// Whose limit it is.
+        of: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::NotFound { of },
+        RequestError::Metadata { error, .. } => Self::Metadata { of, error },
+    }
+}

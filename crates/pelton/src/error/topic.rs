@@ -1,0 +1,281 @@
+//! Errors of requests about topics.
+
+use super::request::{metadata, poisoned, request_error};
+use crate::Durability;
+use crate::port::RequestError;
+
+request_error! {
+    /// Why a topic was not opened. Nothing was changed.
+    pub enum TopicError {
+        /// The name is not valid.
+        #[error("opening topic {name:?} failed: its name {why}")]
+        InvalidName {
+            /// As given, cut to 64 characters.
+            name: String,
+            /// What is wrong and what would be right.
+            why: &'static str,
+        },
+        /// The topic exists with another durability.
+        #[error(
+            "opening topic {name:?} failed: it has durability {existing:?}, not {asked:?} \
+             (requested or default); open it with durability(Durability::{existing:?}), or delete \
+             it first"
+        )]
+        DurabilityMismatch {
+            /// The topic.
+            name: String,
+            /// What it was made with.
+            existing: Durability,
+            /// What was asked.
+            asked: Durability,
+        },
+        /// A durable topic was asked of an engine in memory.
+        #[error(
+            "opening topic {name:?} with durability {asked:?} failed: the engine has no data \
+             directory; use Engine::builder(dir), or Durability::Memory"
+        )]
+        NoDirectory {
+            /// The topic.
+            name: String,
+            /// What was asked.
+            asked: Durability,
+        },
+        /// The metadata could not be written.
+        #[error("opening topic {name:?} failed: {}", metadata(error))]
+        Metadata {
+            /// The topic.
+            name: String,
+            /// The store's own words.
+            error: String,
+        },
+        /// The shard's log takes nothing more.
+        #[error("opening topic {name:?} failed: {}", poisoned(error))]
+        Poisoned {
+            /// The topic.
+            name: String,
+            /// The first failure.
+            error: String,
+        },
+    }
+    action "opening topic {name:?}"
+    subject {
+        /// The topic.
+        name: String,
+    }
+    from {
+        RequestError::InvalidName { name, why, .. } => Self::InvalidName { name, why },
+        RequestError::DurabilityMismatch { name, existing, asked } =>
+            Self::DurabilityMismatch { name, existing, asked },
+        RequestError::NoDirectory { name, asked } => Self::NoDirectory { name, asked },
+        RequestError::Metadata { error, .. } => Self::Metadata { name, error },
+        RequestError::Poisoned { error } => Self::Poisoned { name, error },
+    }
+}
+
+request_error! {
+    /// Why a topic's policy was not changed. Nothing was changed.
+    pub enum PolicyError {
+        /// The metadata could not be written.
+        #[error("changing the policy of topic {topic:?} failed: {}", metadata(error))]
+        Metadata {
+            /// The topic.
+            topic: String,
+            /// The store's own words.
+            error: String,
+        },
+        /// It cannot be gone by.
+        #[error("changing the policy of topic {topic:?} failed: invalid policy: {why}")]
+        Invalid {
+            /// The topic.
+            topic: String,
+            /// Which part, and what would be valid.
+            why: &'static str,
+        },
+        /// The topic was deleted.
+        #[error("changing the policy of topic {topic:?} failed: it was deleted; reopen the topic")]
+        TopicGone {
+            /// The topic.
+            topic: String,
+        },
+    }
+    action "changing the policy of topic {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::TopicGone { topic },
+        RequestError::Metadata { error, .. } => Self::Metadata { topic, error },
+        RequestError::InvalidPolicy { why, .. } => Self::Invalid { topic, why },
+    }
+}
+
+request_error! {
+    /// Why a topic was not terminated. Nothing was changed.
+    pub enum TerminateError {
+        /// The topic was deleted.
+        #[error("terminating {topic:?} failed: it was deleted")]
+        TopicGone {
+            /// The topic.
+            topic: String,
+        },
+        /// It has no end.
+        #[error("terminating {topic:?} failed: it {why}")]
+        NotPossible {
+            /// The topic.
+            topic: String,
+            /// What it is instead.
+            why: &'static str,
+        },
+        /// The metadata could not be written.
+        #[error("terminating {topic:?} failed: {}", metadata(error))]
+        Metadata {
+            /// The topic.
+            topic: String,
+            /// The store's own words.
+            error: String,
+        },
+    }
+    action "terminating {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::TopicGone { topic },
+        RequestError::Metadata { error, .. } => Self::Metadata { topic, error },
+        RequestError::NotPossible { why, .. } => Self::NotPossible { topic, why },
+    }
+}
+
+request_error! {
+    /// Why a topic or a subscription was not deleted. Nothing was changed.
+    pub enum DeleteError {
+        /// No such topic or subscription.
+        #[error("deleting {what} {name:?} failed: not found; check the name")]
+        NotFound {
+            /// "topic" or "subscription".
+            what: &'static str,
+            /// As asked.
+            name: String,
+        },
+        /// Something is still attached.
+        #[error(
+            "deleting {what} {name:?} failed: {users} producer(s) or consumer(s) use it; close \
+             them first"
+        )]
+        InUse {
+            /// "topic" or "subscription".
+            what: &'static str,
+            /// As asked.
+            name: String,
+            /// How many are attached.
+            users: usize,
+        },
+        /// The metadata could not be written.
+        #[error("deleting {what} {name:?} failed: {}", metadata(error))]
+        Metadata {
+            /// "topic" or "subscription".
+            what: &'static str,
+            /// As asked.
+            name: String,
+            /// The store's own words.
+            error: String,
+        },
+    }
+    action "deleting {what} {name:?}"
+    subject {
+        /// "topic" or "subscription".
+        what: &'static str,
+        /// As asked.
+        name: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::NotFound { what, name },
+        RequestError::Metadata { error, .. } => Self::Metadata { what, name, error },
+        RequestError::InUse { users, .. } => Self::InUse { what, name, users },
+    }
+}
+
+request_error! {
+    /// Why a producer was not attached. Nothing was changed.
+    pub enum ProducerError {
+        /// The queue's size is out of range.
+        #[error(
+            "opening a producer on {topic:?} failed: invalid queue size {queue}; use 2 to {max} \
+             entries"
+        )]
+        InvalidQueue {
+            /// The topic.
+            topic: String,
+            /// What was asked.
+            queue: usize,
+            /// The largest that can be had.
+            max: usize,
+        },
+        /// The topic was deleted.
+        #[error("opening a producer on {topic:?} failed: the topic was deleted; reopen the topic")]
+        TopicGone {
+            /// The topic.
+            topic: String,
+        },
+        /// The shard's log takes nothing more.
+        #[error("opening a producer on {topic:?} failed: {}", poisoned(error))]
+        Poisoned {
+            /// The topic.
+            topic: String,
+            /// The first failure.
+            error: String,
+        },
+        /// The topic was terminated.
+        #[error(
+            "opening a producer on {topic:?} failed: the topic was terminated; use another \
+             topic"
+        )]
+        Terminated {
+            /// The topic.
+            topic: String,
+        },
+        /// Another producer has the topic for itself, or waits for that.
+        #[error(
+            "opening a producer on {topic:?} failed: another producer holds or is waiting for \
+             exclusive access; close it, or open with access ExclusiveWithFencing"
+        )]
+        Busy {
+            /// The topic.
+            topic: String,
+        },
+        /// It was to have the topic for itself, and there are others, or one had it since.
+        #[error(
+            "opening an exclusive producer on {topic:?} failed: other producers are attached or \
+             the topic epoch is stale; close them, or use WaitForExclusive or \
+             ExclusiveWithFencing"
+        )]
+        Fenced {
+            /// The topic.
+            topic: String,
+        },
+        /// The topic's backlog is as large as its policy allows.
+        #[error(
+            "opening a producer on {topic:?} failed: the backlog quota is exceeded; consume the \
+             backlog or raise backlogQuota"
+        )]
+        BacklogQuota {
+            /// The topic.
+            topic: String,
+        },
+    }
+    action "opening a producer on {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+    }
+    from {
+        RequestError::NotFound { .. } => Self::TopicGone { topic },
+        RequestError::Poisoned { error } => Self::Poisoned { topic, error },
+        RequestError::Terminated { .. } => Self::Terminated { topic },
+        RequestError::ProducerBusy { .. } => Self::Busy { topic },
+        RequestError::ProducerFenced { .. } => Self::Fenced { topic },
+        RequestError::BacklogQuota { .. } => Self::BacklogQuota { topic },
+    }
+}

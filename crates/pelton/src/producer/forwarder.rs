@@ -1,0 +1,104 @@
+//! Publishing from inside a handler.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::context::TopicContext;
+use crate::error::{Failure, ForwardError, ProducerError};
+use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
+use crate::pending::Pending;
+use crate::port::{ForwardTo, OpenProducer, Ports, Reply, Request, ShardForwardError};
+
+/// Queues a body with its message count and key hash on the handler's shard.
+pub(crate) type ForwardFn<'a> =
+    dyn Fn(&ForwardTo, &[u8], u32, u32) -> Result<(), ShardForwardError> + 'a;
+
+/// A topic that handlers forward to, wherever its owner is: [`Topic::forwarder`]. Move it into the
+/// handler. Dropped, it is detached.
+pub struct Forwarder {
+    to: ForwardTo,
+    topic: Arc<TopicContext>,
+    /// The message being framed.
+    body: Vec<u8>,
+}
+
+impl Forwarder {
+    pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
+        let request = OpenProducer::shared(topic.id, "").into();
+        Arc::clone(&topic).request(request, Ports::Forward, |result| match result {
+            Ok(Reply::Producer(opened)) => Ok(Forwarder {
+                to: ForwardTo {
+                    // A topic cannot migrate while it has a forwarder.
+                    shard: topic.shard().index(),
+                    producer: opened.id,
+                },
+                topic,
+                body: Vec::new(),
+            }),
+            other => Err(ProducerError::new(
+                topic.name.clone(),
+                Failure::from_result(other),
+            )),
+        })
+    }
+
+    /// Name of the topic.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.topic.name
+    }
+
+    pub(crate) fn send(
+        &mut self,
+        forward: &ForwardFn<'_>,
+        message: &Message<'_>,
+    ) -> Result<(), ForwardError> {
+        let (bytes, max) = (message.framed_bytes(), self.topic.entry_limit.bytes);
+        if bytes > max || message.key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+            return Err(ForwardError::TooLarge {
+                topic: self.topic.name.clone(),
+                bytes,
+                max,
+            });
+        }
+        self.body.clear();
+        frame(&mut self.body, message);
+        self.send_body(forward, &self.body, 1, message.key.map_or(0, key_hash))
+    }
+
+    pub(crate) fn send_body(
+        &self,
+        forward: &ForwardFn<'_>,
+        body: &[u8],
+        messages: u32,
+        key_hash: u32,
+    ) -> Result<(), ForwardError> {
+        forward(&self.to, body, messages, key_hash).map_err(|error| self.refused(error))
+    }
+
+    fn refused(&self, error: ShardForwardError) -> ForwardError {
+        let topic = self.topic.name.clone();
+        match error {
+            ShardForwardError::Full(_) => ForwardError::Full { topic },
+            error => ForwardError::Refused {
+                topic,
+                why: error.to_string(),
+            },
+        }
+    }
+}
+
+impl Drop for Forwarder {
+    fn drop(&mut self) {
+        let request = Request::CloseProducer {
+            producer: self.to.producer,
+        };
+        self.topic.shards().detach(self.topic.shard(), request);
+    }
+}
+
+impl fmt::Debug for Forwarder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Forwarder").field(&self.topic.name).finish()
+    }
+}

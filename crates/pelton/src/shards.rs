@@ -1,0 +1,135 @@
+//! Sends requests and acks to shards, and handles full lanes.
+
+use std::time::Duration;
+
+use crate::error::Failure;
+use crate::pending::{Call, Pending};
+use crate::port::{Control, Data, Owners, Ports, PushError, Reply, Request, Route, ShardHandle};
+use crate::wait::WaitPolicy;
+
+/// The shards of one engine, as its handles see them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Shards {
+    owners: Owners,
+    wait: WaitPolicy,
+}
+
+/// The library's handles follow a migrated topic to its new shard.
+impl Route for Shards {
+    #[inline]
+    fn shard(&self, home: impl FnOnce() -> u32) -> &ShardHandle {
+        self.at(home())
+    }
+}
+
+impl Shards {
+    pub(crate) fn new(owners: Owners, wait: WaitPolicy) -> Shards {
+        Shards { owners, wait }
+    }
+
+    #[inline]
+    pub(crate) fn at(&self, index: u32) -> &ShardHandle {
+        self.owners.at(index)
+    }
+
+    /// Returns the shard that owns `topic`, or would own it once created.
+    pub(crate) fn owner_of(&self, topic: &str) -> &ShardHandle {
+        self.owners.of(topic)
+    }
+
+    #[inline]
+    pub(crate) fn wait_policy(&self) -> WaitPolicy {
+        self.wait
+    }
+
+    /// Sends a request, and converts its result with `finish`.
+    ///
+    /// If the request attaches `ports`, dropping the converted value must detach them. That value is
+    /// then created and dropped even if the [`Pending`] is dropped first.
+    pub(crate) fn request<T: 'static>(
+        &self,
+        shard: &ShardHandle,
+        request: Request,
+        ports: Ports,
+        finish: impl FnOnce(Result<Reply, Failure>) -> T + Send + 'static,
+    ) -> Pending<T> {
+        let attaches = !matches!(ports, Ports::None);
+        let mut call = Call::request(shard, request, ports);
+        let mut finish = Some(finish);
+        let pending = Pending::new(self.wait, move |waker| {
+            let result = match call.poll(waker)? {
+                Ok(result) => result.map_err(Failure::Refused),
+                Err(_) => Err(Failure::EngineClosed),
+            };
+            finish.take().map(|finish| finish(result))
+        });
+        if attaches {
+            pending.complete_on_drop()
+        } else {
+            pending
+        }
+    }
+
+    /// Sends a request whose reply carries no value.
+    pub(crate) fn command<E: 'static>(
+        &self,
+        shard: &ShardHandle,
+        request: Request,
+        to_error: impl FnOnce(Failure) -> E + Send + 'static,
+    ) -> Pending<Result<(), E>> {
+        self.request(shard, request, Ports::None, |result| {
+            result.map(drop).map_err(to_error)
+        })
+    }
+
+    /// Pushes into the data lane. If the lane is full, this waits, or uses the overflow queue on a
+    /// thread that must not block. The item is discarded if the shard has stopped.
+    pub(crate) fn push(&self, shard: &ShardHandle, data: Data) {
+        if let Err(PushError::Full(data)) = shard.data(data) {
+            self.retry(
+                data,
+                |data| shard.data(data),
+                |data| drop(shard.keep_data(data)),
+            );
+        }
+    }
+
+    /// Sends a close request without waiting for its reply. A full lane is handled as in
+    /// [`Shards::push`].
+    #[expect(clippy::result_large_err, reason = "a full lane returns the item")]
+    pub(crate) fn detach(&self, shard: &ShardHandle, request: Request) {
+        let (control, _reply) = Control::request(request, Ports::None);
+        if let Err(PushError::Full(control)) = shard.control(control) {
+            self.retry(
+                control,
+                |control| shard.control(control),
+                |control| drop(shard.keep_control(control)),
+            );
+        }
+    }
+
+    /// Retries with backoff, because lanes do not signal free space.
+    #[cold]
+    fn retry<T>(
+        &self,
+        mut item: T,
+        push: impl Fn(T) -> Result<(), PushError<T>>,
+        overflow: impl FnOnce(T),
+    ) {
+        if !self.wait.may_block() {
+            return overflow(item);
+        }
+        for attempt in 0u32.. {
+            match attempt {
+                0..100 => std::hint::spin_loop(),
+                100..200 => std::thread::yield_now(),
+                // A shard drains a full lane of 16,384 items in about a millisecond.
+                _ => std::thread::park_timeout(Duration::from_micros(100)),
+            }
+            match push(item) {
+                Ok(()) | Err(PushError::Closed(_)) => return,
+                Err(PushError::Full(returned)) => item = returned,
+            }
+        }
+    }
+}

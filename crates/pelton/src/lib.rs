@@ -1,143 +1,145 @@
-//! Pelton, a message dispatch engine, inside your own process: topics that keep entries on disk (or
-//! in memory), subscriptions that push them to consumers exactly as fast as those ask for them. No
-//! server, no async runtime, no daemon.
+//! An embeddable message dispatch engine.
+//!
+//! Pelton stores messages in topics, on disk or in memory, and pushes them to consumers as fast as
+//! those grant permits. Subscriptions follow Apache Pulsar's model. The engine runs inside your
+//! process and needs neither a server nor an async runtime.
+//!
+//! # Quick start
 //!
 //! ```
-//! use pelton::{Engine, Message};
+//! use pelton::Engine;
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let engine = Engine::in_memory().open()?; // Engine::builder("data") keeps everything on disk
+//! // Use `Engine::builder("data")` to store topics on disk.
+//! let engine = Engine::in_memory().open()?;
 //! let orders = engine.topic("orders").open()?;
 //!
-//! // Subscribe first: a topic without subscriptions keeps nothing, and a new one starts at the end.
+//! // Subscribe first: by default, a topic without subscriptions retains nothing.
 //! let mut consumer = orders.subscribe("billing").open()?;
-//! let mut producer = orders.producer().name("shop").open()?;
+//! let mut producer = orders.producer().open()?;
 //!
 //! let receipt = producer.send("order 1")?;
-//! producer.send_batch([Message::from("order 2").key(b"ada"), Message::from("order 3")])?;
-//! println!("stored at {:?}", receipt.wait()?); // or await it, or drop it
+//! println!("stored at {:?}", receipt.wait()?);
 //!
-//! for _ in 0..2 {
-//!     let delivery = consumer.recv()?; // one entry: a message, or a batch
-//!     for message in delivery.messages() {
-//!         println!("{}", String::from_utf8_lossy(message.payload));
-//!     }
-//!     delivery.ack();
-//! }
-//! # Ok(())
-//! # }
+//! let delivery = consumer.recv()?;
+//! assert_eq!(delivery.payload(), b"order 1");
+//! delivery.ack();
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # Overview
+//!
+//! | To | Use |
+//! |---|---|
+//! | open and configure an engine | [`Engine`], [`Builder`] |
+//! | create and configure topics | [`Topic`], [`PartitionedTopic`], [`Policy`] |
+//! | publish | [`Producer`], [`Message`], [`Receipt`] |
+//! | consume | [`Consumer`], [`Delivery`], [`SubscriptionKind`] |
+//! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
+//! | replay a topic | [`Reader`], [`Topic::seek`] |
+//! | monitor, or find out why a consumer is idle | [`Engine::stats`], [`Engine::explain`] |
+//! | run the engine in your own event loop | [`Driver`] |
+//! | test your code against crashes and disk faults | [`Simulation`] |
 //!
 //! # Entries and messages
 //!
-//! An **entry** is what is stored, delivered and acked as a whole: one message ([`Producer::send`]) or
-//! a batch of up to 100,000 ([`Producer::send_batch`]). Permits, windows, rates and backlog count
-//! **messages**; positions, receipts and deliveries are of entries. Batches are what makes it fast:
-//! everything but the copy of the bytes is paid per entry.
+//! An **entry** is the unit of storage and delivery. It holds one message ([`Producer::send`]) or a
+//! batch of up to 100,000 ([`Producer::send_batch`]). Positions, receipts and deliveries refer to
+//! entries; permits, windows and rates count **messages**. All costs except copying the bytes are per
+//! entry, so batching raises throughput. [`Messages`] describes the encoding.
 //!
 //! # Durability
 //!
-//! A property of a topic, given when it is made ([`TopicBuilder::durability`]):
+//! A topic's durability is fixed when it is created ([`TopicBuilder::durability`]).
 //!
-//! | | a receipt means | a crash of the process | of the machine |
+//! | Durability | A receipt means | Survives a process crash | Survives power loss |
 //! |---|---|---|---|
-//! | [`Durability::Synced`] (default) | written and fdatasync'ed | loses nothing receipted | loses nothing receipted |
-//! | [`Durability::Written`] | written to the kernel | loses nothing receipted | may lose the newest |
-//! | [`Durability::Memory`] | in memory | loses everything | loses everything |
-//! | [`Durability::NonPersistent`] | it went to who could take it | keeps nothing anyway | keeps nothing anyway |
+//! | [`Durability::Synced`] | written and synced | yes | yes |
+//! | [`Durability::Written`] | written to the kernel | yes | all but the newest entries |
+//! | [`Durability::Memory`] | held in memory | no | no |
+//! | [`Durability::NonPersistent`] | offered to ready consumers | no | no |
 //!
-//! An entry can be delivered once it is as durable as its topic. Acks ride on the next commit;
-//! [`Consumer::flush_acks`] waits for it, as does an orderly [`Engine::shutdown`]. So delivery is *at
-//! least once*: after a crash, entries whose acks were not durable come again.
+//! An entry is dispatched only after it has reached this durability. Acknowledgments are written with
+//! a later commit, which [`Consumer::flush_acks`] and [`Engine::shutdown`] wait for. Delivery from
+//! disk is therefore *at least once*: entries whose acks are lost in a crash are redelivered.
 //!
-//! If a write or sync fails the log is poisoned: nothing more is receipted, sends fail with the reason,
-//! and entries on the way end as [`ReceiptError::Unknown`]. Open the engine again: what had a receipt
-//! is there.
+//! ## Disk failures
 //!
-//! An entry that cannot be read any more, because the disk has changed it, is passed over: it is not
-//! delivered, not acked, and stays in the backlog. [`SubscriptionStats::damaged_entries`] counts such
-//! entries and the notes of [`Engine::stats`] name the first; no receive fails for it. A read that the
-//! disk refuses is no damage: the subscription waits at that entry, which is tried again after 10 ms,
-//! doubling to 10 s ([`Why::ReadFailed`]).
+//! - A failed write or sync *poisons* the shard's log. Entries in flight fail with
+//!   [`ReceiptError::Unknown`], and later sends with [`SendError::Poisoned`]. Reopen the engine to
+//!   recover the entries that had receipts.
+//! - A corrupt entry is skipped without failing a receive, and stays in the backlog.
+//!   [`SubscriptionStats::damaged_entries`] counts such entries, and [`ShardStats::notes`] identifies
+//!   the first.
+//! - A failed read is retried with exponential backoff from 10 ms to 10 s, while the subscription
+//!   waits at that entry ([`Why::ReadFailed`]).
 //!
-//! # Permits
+//! # Flow control
 //!
-//! A consumer is sent what it asked for. By default it grants its window (1,000 messages) and, as it
-//! receives, grants again in halves. With [`SubscribeBuilder::manual_permits`] it grants by hand
-//! ([`Consumer::grant`]). While one permit is left the next entry comes whole; what it overshoots by is
-//! debt that later grants pay first. So `delivered - granted < largest batch`, always, and a slow
-//! consumer delays nobody but itself. What waits to be received is kept in memory, up to 64 MiB per
-//! shard beside the newest entries; beyond that, who has 16 reads' worth waiting gets more only when it
-//! has received. A [`Delivery`] that is kept keeps its block: 64 KiB, or 256 KiB if it was read from disk.
+//! A consumer grants one **permit** for each message it is ready to receive. By default it grants a
+//! [window](SubscribeBuilder::window) of 1,000 and replenishes it half a window at a time. Use
+//! [`SubscribeBuilder::manual_permits`] to grant permits yourself.
+//!
+//! Entries are never split. One permit is enough for a whole batch, and later grants repay the
+//! overshoot, so `delivered - granted` is always less than the largest batch.
+//!
+//! A slow consumer does not delay others. Entries waiting to be received may use 64 MiB per shard, in
+//! addition to the [tail cache](Builder::tail_bytes). Above that, dispatch pauses for consumers that
+//! have 16 reads' worth of entries queued.
 //!
 //! # Rate limits
 //!
-//! A [`DispatchRate`] says how many messages and stored bytes may go a second, for all subscriptions of
-//! a topic together ([`Policy::dispatch_rate`]), for each ([`Policy::subscription_dispatch_rate`]) or one
-//! of them ([`Topic::set_subscription_dispatch_rate`]), and for the engine ([`Builder::dispatch_rate`]).
-//! All hold at once. While a whole token is left the next entry comes whole, and what it overshoots by is
-//! paid first: over any time T at most rate x T + burst + one entry. Who waits is woken at the instant of
-//! its next token; [`SubscriptionStats::throttled`] counts what was kept back, and [`Engine::explain`]
-//! says by which limit and until when.
+//! A [`DispatchRate`] limits the messages and stored bytes dispatched per second. Limits on the
+//! [engine](Builder::dispatch_rate), a [topic](Policy::dispatch_rate) and a
+//! [subscription](Topic::set_subscription_dispatch_rate) all apply at once.
 //!
-//! # Positions
+//! As with permits, one token admits a whole entry and the overshoot is repaid, so at most
+//! `rate * T + burst` plus one entry is dispatched in any period `T`. Dispatch resumes as soon as a
+//! token is available. [`SubscriptionStats::throttled`] and [`Engine::explain`] report throttling.
 //!
-//! A new subscription starts where it asks ([`SubscribeBuilder::initial`]); [`Topic::seek`] moves one,
-//! back or forth, to a position, a message of a batch, a time or an end. Consumers and handlers stay:
-//! what they held is dropped, their permits start again, and [`Consumer::resets`] counts it. A
-//! [`Reader`] ([`Topic::reader`]) reads without a subscription that is kept. Who goes back finds what
-//! some subscription still keeps: entries that all of them have acked are gone.
+//! # Delays, deadlines and expiry
 //!
-//! # Times
-//!
-//! A message may name a time before which it is not delivered ([`Message::deliver_at_ms`],
-//! [`Message::deliver_after`]; Shared and KeyShared subscriptions) and one from which it is worth
-//! nothing ([`Message::deadline_ms`]). A topic's [`Policy`] may give every message a time to live or a
-//! deadline: what expires is acked, held or not; what misses its deadline is given to nobody. Both are
-//! counted in [`SubscriptionStats`], and cost neither permits nor reads. The times are the wall
-//! clock's, so a step of it changes what is due.
+//! A message can have a [delivery time](Message::deliver_at_ms) and a
+//! [deadline](Message::deadline_ms). A [`Policy`] can give every message a deadline or a time to
+//! live. A message past its deadline is not dispatched. An expired message is acknowledged, even
+//! while a consumer holds it. Both are counted in [`SubscriptionStats`] and cost neither permits nor
+//! reads. These times use the wall clock, so adjusting it changes which messages are due.
 //!
 //! # Dead letters
 //!
-//! With [`Policy::dead_letter`] an entry that is rejected ([`Delivery::reject`], [`Verdict::Reject`]),
-//! nacked or handed over too often is copied to a topic of its own, `<topic>-<subscription>-DLQ` by
-//! default, and acked once the copy is as durable as the topic. Its [`Entry::properties`] say where it
-//! comes from and why. A crash in between leaves a second copy at worst.
+//! With [`Policy::dead_letter`], an entry that is [rejected](Delivery::reject) or redelivered too
+//! often is copied to a dead-letter topic, `<topic>-<subscription>-DLQ` by default. The copy's
+//! [`Entry::properties`] record its origin and the reason. The original is acknowledged once the copy
+//! is durable, so a crash can duplicate a dead letter but cannot lose it.
 //!
 //! # Threads
 //!
-//! An engine has shards ([`Builder::shards`]): one thread each, named `pelton-shard-N`, that owns its
-//! topics alone. Handles are the other side of rings:
+//! Each topic belongs to one [shard](Builder::shards), a thread named `pelton-shard-N`. Handles
+//! communicate with shards through ring buffers.
 //!
-//! | | share | use |
-//! |---|---|---|
-//! | [`Engine`], [`Topic`] | `&self` from any thread | `Topic` is `Clone` |
-//! | [`Producer`], [`Consumer`] | move them; `&mut self` | one each per thread that publishes or receives |
-//! | [`Delivery`], [`Receipt`], [`Pending`] | move them | settle or wait anywhere |
+//! - [`Engine`] and [`Topic`] can be shared between threads.
+//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread.
+//! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
-//! Blocking calls spin for some microseconds, then park the thread ([`Builder::waiting`]). A
-//! [handler](SubscribeBuilder::handler) runs on the shard's thread itself. With
-//! [`Builder::open_driven`] there is no shard thread at all and the caller turns the loop. On a thread
-//! that runs a shard, blocking calls would wait for themselves: they give `WouldBlock` instead.
+//! # Blocking and async calls
 //!
-//! # Tests of your own
+//! Blocking calls spin briefly and then park the thread ([`Builder::waiting`]). In async code, use
+//! their counterparts, which work with any executor:
 //!
-//! [`Engine::simulated`] has a real engine run in a world made from a seed: the clock jumps, the disk is
-//! slow and fails, processes die and machines lose power, and the same seed does it again.
+//! | Blocking | Async |
+//! |---|---|
+//! | `open`, `seek` and other requests | `begin`, `begin_seek` and so on, which return [`Pending`] |
+//! | [`Producer::send`] | [`Producer::ready`], then [`Producer::try_send`] |
+//! | [`Receipt::wait`] | `receipt.await` |
+//! | [`Consumer::recv`] | [`Consumer::recv_async`] |
 //!
-//! # Async and cancel safety
+//! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle.
 //!
-//! [`Consumer::recv_async`], [`Receipt`], [`Producer::ready`] and [`Pending`] are futures on a plain
-//! [`std::task::Waker`]: any executor runs them, and none is needed. With the feature `stream` a
-//! [`Consumer`] is a `futures_core::Stream`. All may be dropped at any await: a receive takes an entry
-//! only in the poll that returns it, a receipt or a wait for room takes nothing, and a dropped
-//! [`Pending`] undoes what its call attaches. Blocking calls with a time-out take nothing when it
-//! passes.
+//! A thread that runs a shard cannot wait for it. Inside a handler, and on the thread that owns a
+//! [`Driver`], a call that would block returns a `WouldBlock` error instead.
 //!
-//! # What an entry body looks like
+//! # Feature flags
 //!
-//! `u32 payload length | u16 key length (0xFFFF: none) | key | payload`, little endian, for each message:
-//! see [`Messages`]. `pelton log dump` shows them.
+//! - `stream`: implements `futures_core::Stream` for [`Consumer`].
 #![forbid(unsafe_code)]
 
 mod consumer;
@@ -167,8 +169,7 @@ pub use pending::Pending;
 pub use producer::{Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
 pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
-// Of the crates below: what appears in the signatures above, and what tools of this repository use.
-/// Strategies of balancing, with their parameters.
+/// Load-balancing strategies and their parameters.
 pub use pelton_shard::balance as strategy;
 pub use pelton_shard::broker::flow::{DispatchRate, ScopeKind as LimitScope, Unit as LimitUnit};
 pub use pelton_shard::broker::keys::KeyRange;

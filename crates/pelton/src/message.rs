@@ -1,23 +1,14 @@
-//! Messages and how they lie inside an entry body.
-//!
-//! An entry is what is stored, dispatched and acked as a whole: one message, or a batch. Its body is
-//! its messages one after the other, without padding; integers are little endian:
-//!
-//! ```text
-//! u32 payload length | u16 key length | key | payload        0xFFFF as key length: no key
-//! ```
-//!
-//! There is no count and no checksum in here: the entry's stored header has both.
+//! Messages and their encoding in an entry body.
 
 use std::time::Duration;
 
 use crate::Clock;
 use crate::port::EntryFormat;
 
-/// Bytes in front of each message's key and payload.
+/// The size of the header that precedes each encoded message.
 pub const MESSAGE_HEADER_BYTES: usize = 6;
 
-/// Longest key, in bytes.
+/// The maximum length of a message key, in bytes.
 pub const KEY_BYTES_MAX: usize = NO_KEY as usize - 1;
 
 const NO_KEY: u16 = u16::MAX;
@@ -36,12 +27,29 @@ pub(crate) const FORMAT: EntryFormat = EntryFormat {
     publish_time: None,
 };
 
-/// A message, borrowed: what a producer is given, and what a delivery shows.
+/// A borrowed message: a payload, an optional key and delivery options.
+///
+/// Strings and byte slices convert into a message without a key.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let topic = engine.topic("orders").open()?;
+/// # let mut consumer = topic.subscribe("billing").open()?;
+/// # let mut producer = topic.producer().open()?;
+/// use std::time::Duration;
+///
+/// let reminder = pelton::Message::from("payment due")
+///     .key(b"customer-7")
+///     .deliver_after(Duration::from_secs(60));
+/// producer.send_message(reminder)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Message<'a> {
-    /// Says what the message is about, at most [`KEY_BYTES_MAX`] bytes.
+    /// The routing key, at most [`KEY_BYTES_MAX`] bytes.
     pub key: Option<&'a [u8]>,
-    /// The message itself, any bytes.
+    /// The application's data.
     pub payload: &'a [u8],
     /// Timestamp it was meant to be sent, on [`crate::Clock`]; 0 means "now". Not part of what is stored.
     pub(crate) intended_ns: u64,
@@ -50,14 +58,14 @@ pub struct Message<'a> {
     pub(crate) sequence: Option<u64>,
 }
 
-/// An instant of the wall clock that a message may name.
+/// An optional wall-clock time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Timestamp {
     #[default]
     Unset,
     /// Unix milliseconds.
     At(u64),
-    /// Milliseconds from when it is sent.
+    /// Milliseconds after the send.
     After(u64),
 }
 
@@ -66,7 +74,7 @@ impl Timestamp {
         Timestamp::After(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Unix milliseconds; 0 if nothing is said. Reads the clock only for a span.
+    /// Returns Unix milliseconds, or 0 if unset. Reads the clock only for a relative time.
     pub(crate) fn unix_ms(self, clock: &Clock) -> u64 {
         match self {
             Timestamp::Unset => 0,
@@ -77,7 +85,7 @@ impl Timestamp {
 }
 
 impl<'a> Message<'a> {
-    /// A message without a key.
+    /// Creates a message without a key.
     #[must_use]
     pub fn new(payload: &'a [u8]) -> Message<'a> {
         Message {
@@ -86,8 +94,10 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The same with a key, at most [`KEY_BYTES_MAX`] bytes. The entry is stored under
-    /// [`key_hash`] of the key of its first message.
+    /// Sets the key, which selects the partition and the consumer of a KeyShared subscription.
+    ///
+    /// A key has at most [`KEY_BYTES_MAX`] bytes. A batch is dispatched by the key of its first
+    /// message.
     #[must_use]
     pub fn key(mut self, key: &'a [u8]) -> Message<'a> {
         self.key = Some(key);
@@ -105,49 +115,50 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Not to be delivered before this time, in Unix milliseconds; to be exact, in the first turn of
-    /// the shard at or after it. Shared and KeyShared subscriptions heed it, others deliver at once
-    /// and in order (rules D122 and D123). Of a batch the latest time counts. 0 is "at once".
+    /// Delays delivery until the given Unix time in milliseconds; 0 means no delay.
     ///
-    /// A topic's policy may switch it off or limit it:
-    /// [`Policy::delayed_delivery_max_delay_in_millis`](crate::Policy).
+    /// Only Shared and KeyShared subscriptions delay messages. The others deliver immediately, in
+    /// order. A batch uses its latest time. The topic's [`Policy`](crate::Policy) can disable or
+    /// limit delays.
     #[must_use]
     pub fn deliver_at_ms(mut self, unix_ms: u64) -> Message<'a> {
         self.deliver = Timestamp::At(unix_ms);
         self
     }
 
-    /// As [`Message::deliver_at_ms`], so long after it is sent; whole milliseconds.
+    /// Like [`Message::deliver_at_ms`], but relative to the send. Rounds down to milliseconds.
     #[must_use]
     pub fn deliver_after(mut self, delay: Duration) -> Message<'a> {
         self.deliver = Timestamp::after(delay);
         self
     }
 
-    /// Worth nothing from this time on, in Unix milliseconds: an entry that nobody was given by then
-    /// is given to nobody, but dropped and counted (rules D130 and D131). Of a batch the latest
-    /// deadline counts, and none if a message has none. 0 is "no deadline".
+    /// Sets a deadline as a Unix time in milliseconds; 0 means none.
     ///
-    /// The topic's policy may give every message one; the earlier counts.
+    /// An entry that has not been dispatched by its deadline is dropped and counted. A batch uses
+    /// its latest deadline, and has none if any of its messages has none. If the topic's policy
+    /// also sets a deadline, the earlier one applies.
     #[must_use]
     pub fn deadline_ms(mut self, unix_ms: u64) -> Message<'a> {
         self.deadline = Timestamp::At(unix_ms);
         self
     }
 
-    /// As [`Message::deadline_ms`], so long after it is sent; whole milliseconds.
+    /// Like [`Message::deadline_ms`], but relative to the send. Rounds down to milliseconds.
     #[must_use]
     pub fn deadline_after(mut self, span: Duration) -> Message<'a> {
         self.deadline = Timestamp::after(span);
         self
     }
 
-    /// Its number among all that producers of the same name send to the topic. If the topic's policy
-    /// says so ([`crate::Policy::deduplication_enabled`]), a message whose number is not higher than
-    /// all before it is not stored again: its receipt says [`crate::Position::NOWHERE`], once the one
-    /// before it is as durable as the topic (rule D141). That holds after a restart and a crash too,
-    /// and however long ago that one was acked. Of a batch the lowest number is looked at, and the
-    /// highest kept.
+    /// Sets the sequence id used for deduplication.
+    ///
+    /// With [`Policy::deduplication_enabled`](crate::Policy::deduplication_enabled), a message is a
+    /// duplicate unless its id is higher than all earlier ids under the same producer name. A
+    /// duplicate is not stored: its receipt resolves to
+    /// [`Position::NOWHERE`](crate::Position::NOWHERE) once the original is durable. Deduplication
+    /// survives restarts, crashes and acknowledgment of the original. For a batch, the lowest id is
+    /// checked and the highest is recorded.
     ///
     /// Timestamp a full disk or the backlog quota refuses a numbered message, later numbered messages of
     /// that producer fail with the same error, so that resending them keeps their order. This ends
@@ -159,7 +170,7 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Whether it says more than most: a time or a sequence.
+    /// Returns `true` if the message has a delivery time, deadline or sequence id.
     #[inline]
     pub(crate) fn has_extras(&self) -> bool {
         self.deliver != Timestamp::Unset
@@ -167,7 +178,7 @@ impl<'a> Message<'a> {
             || self.sequence.is_some()
     }
 
-    /// Bytes this message takes in an entry body.
+    /// Returns the encoded size of the message, including its header.
     #[must_use]
     pub fn framed_bytes(&self) -> usize {
         MESSAGE_HEADER_BYTES + self.key.map_or(0, <[u8]>::len) + self.payload.len()
@@ -220,21 +231,29 @@ pub(crate) fn frame(body: &mut Vec<u8>, message: &Message<'_>) {
     body.extend_from_slice(message.payload);
 }
 
-/// The messages of an entry body, in order.
+/// An iterator over the messages of an entry, returned by
+/// [`Entry::messages`](crate::Entry::messages).
 ///
-/// Ends early where the body stops making sense, which only an entry written by something else can
-/// do (bodies carry a checksum); [`Messages::intact`] tells.
+/// Iteration stops at malformed data; see [`Messages::intact`].
+///
+/// # Encoding
+/// An entry body is a sequence of messages without padding. Integers are little-endian, and a key
+/// length of `0xFFFF` means no key. The message count and checksum are in the entry's header.
+///
+/// ```text
+/// u32 payload length | u16 key length | key | payload
+/// ```
 #[derive(Clone, Debug)]
 pub struct Messages<'a> {
     rest: &'a [u8],
     intact: bool,
-    /// The messages to show, a bit each; `None`: all.
+    /// A bitmap of the messages to yield; `None` yields all.
     unacked: Option<&'a [u64]>,
     index: u32,
 }
 
 impl<'a> Messages<'a> {
-    /// Reads a body as this module lays it out. Any bytes are safe to give.
+    /// Creates an iterator over an encoded body. Malformed input does not cause a panic.
     #[must_use]
     pub fn of(body: &'a [u8]) -> Messages<'a> {
         Messages {
@@ -245,18 +264,18 @@ impl<'a> Messages<'a> {
         }
     }
 
-    /// Only those whose bit in `unacked` is 1.
+    /// Skips the messages whose bit in `unacked` is clear.
     pub(crate) fn only(self, unacked: Option<&'a [u64]>) -> Messages<'a> {
         Messages { unacked, ..self }
     }
 
-    /// Place within the entry of the message that came last, 0 first.
+    /// Returns the zero-based batch index of the message last yielded.
     #[must_use]
     pub fn index(&self) -> u32 {
         self.index.saturating_sub(1)
     }
 
-    /// False once the iterator has met bytes that are no message; it ended there.
+    /// Returns `false` if iteration stopped at malformed data.
     #[must_use]
     pub fn intact(&self) -> bool {
         self.intact
@@ -310,11 +329,10 @@ impl<'a> Iterator for Messages<'a> {
 
 impl std::iter::FusedIterator for Messages<'_> {}
 
-/// The hash an entry is stored under: murmur3 of the key (x86, 32 bit, seed 0) with the top bit
-/// cleared, modulo 65,536, where 0 becomes 1. 0 itself means "no key".
+/// Returns the hash that KeyShared subscriptions use for `key`, from 1 to 65,535.
 ///
-/// Source: the hash of Pulsar's Key_Shared subscriptions, so that the same key is the same number
-/// whichever client wrote it (rule D82).
+/// This matches Pulsar: 32-bit Murmur3 with seed 0 and the top bit cleared, modulo 65,536. A result
+/// of 0 becomes 1, because 0 means no key.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u32 {
     u32::from(crate::port::key_hash(key))
@@ -333,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_framed_is_read_back() {
+    fn messages_round_trip() {
         let long = vec![7u8; 70_000];
         let key = vec![b'k'; KEY_BYTES_MAX];
         let messages = [
@@ -362,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_cut_anywhere_ends_early_and_says_so() {
+    fn a_truncated_body_is_detected() {
         let messages = [Message::new(b"first").key(b"a"), Message::new(b"second")];
         let whole = body(&messages);
         let first = messages[0].framed_bytes();
@@ -379,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_body_are_no_message() {
+    fn lengths_beyond_the_body_are_malformed() {
         for bytes in [
             &b"\xff\xff\xff\xff\0\0abc"[..],
             b"\x01\0\0\0\xfe\xffabc",
@@ -391,12 +409,12 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_that_of_pulsar() {
+    fn the_key_hash_matches_pulsar() {
         assert_eq!((key_hash(b""), key_hash(b"order-42")), (1, 41_358));
     }
 
     #[test]
-    fn of_a_partly_acked_batch_the_rest_is_shown_with_its_places() {
+    fn a_partly_acked_batch_yields_unacked_messages_with_their_indexes() {
         let texts: Vec<String> = (0..70).map(|n| n.to_string()).collect();
         let messages: Vec<_> = texts.iter().map(|text| Message::from(&**text)).collect();
         let body = body(&messages);

@@ -1,4 +1,4 @@
-//! Answers to control calls: block on them, await them, or drive the engine until they are there.
+//! Requests in flight.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,16 +12,21 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use crate::port::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, Request, ShardHandle};
 use crate::wait::{WaitPolicy, Waiter};
 
-/// The answer to a control call, on its way. The call itself is sent at once, by whatever made this.
+/// The future result of a request, returned by the `begin` methods.
 ///
-/// As a future it needs no runtime and must not be polled again after it gave its value. Dropped, the
-/// call still takes place, and what it would have attached is detached again.
+/// The request is submitted when the `Pending` is created. To get the result, `.await` it on any
+/// executor, call [`wait`](Pending::wait), or pass it to
+/// [`Driver::run_until`](crate::Driver::run_until). Do not poll it after it has completed.
+///
+/// # Cancel safety
+/// Dropping a `Pending` does not cancel a request that the shard has accepted. If the request opens
+/// a producer, consumer or handler, that handle is closed again.
 #[must_use = "dropping a `Pending` discards its result and closes any handle it opens"]
 pub struct Pending<T> {
-    /// `None` once it gave its value.
+    /// `None` once complete.
     attempt: Option<Attempt<T>>,
     ready: Option<T>,
-    /// What happens to the attempt of a call that attaches something, if nobody waits for it.
+    /// Takes over an incomplete attempt on drop.
     adopt: Option<fn(Attempt<T>)>,
     wait: WaitPolicy,
 }
@@ -29,7 +34,7 @@ pub struct Pending<T> {
 type Attempt<T> = Box<dyn FnMut(Option<&Waker>) -> Option<T> + Send>;
 
 impl<T> Pending<T> {
-    /// Makes the first attempt at once: that sends the call.
+    /// Runs `attempt` once immediately, which sends the request.
     pub(crate) fn new(
         wait: WaitPolicy,
         attempt: impl FnMut(Option<&Waker>) -> Option<T> + Send + 'static,
@@ -45,7 +50,7 @@ impl<T> Pending<T> {
         pending
     }
 
-    /// An answer that needs no shard.
+    /// Creates a `Pending` that is already complete.
     pub(crate) fn ready(value: T) -> Pending<T> {
         Pending {
             attempt: None,
@@ -55,7 +60,7 @@ impl<T> Pending<T> {
         }
     }
 
-    /// The value detaches something when it is dropped: if this is dropped before, that still happens.
+    /// Ensures that the result is produced and dropped even if `self` is dropped first.
     pub(crate) fn complete_on_drop(mut self) -> Pending<T>
     where
         T: 'static,
@@ -64,11 +69,10 @@ impl<T> Pending<T> {
         self
     }
 
-    /// Blocks until the answer is there.
+    /// Blocks until the result is available.
     ///
     /// # Errors
-    /// Gives itself back if this thread runs the shard and would wait for itself: see
-    /// [`crate::Driver::run_until`].
+    /// Returns `self` if waiting would deadlock because this thread runs a shard.
     pub fn wait(mut self) -> Result<T, Pending<T>> {
         if let Some(value) = self.try_take() {
             return Ok(value);
@@ -80,8 +84,9 @@ impl<T> Pending<T> {
         Ok(value.expect("a wait without a timeout returns a value"))
     }
 
-    /// Blocks until the answer is there, at most for `timeout`; `None` when that passed, or if this
-    /// thread runs the shard. It can be asked again.
+    /// Blocks for at most `timeout`.
+    ///
+    /// Returns `None` on timeout, or if waiting would deadlock. The call can be repeated.
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<T> {
         let value = self.try_take();
         if value.is_some() || !self.wait.may_block() {
@@ -90,7 +95,7 @@ impl<T> Pending<T> {
         Waiter::new(self.wait).wait(Some(timeout), |waker| self.attempt(waker))
     }
 
-    /// The answer, once, if it is there.
+    /// Takes the result if it is available, without blocking.
     pub fn try_take(&mut self) -> Option<T> {
         self.attempt(None)
     }
@@ -124,7 +129,7 @@ impl<T> Drop for Pending<T> {
     }
 }
 
-// Nothing in it is pinned.
+// No field is structurally pinned.
 impl<T> Unpin for Pending<T> {}
 
 impl<T> Future for Pending<T> {
@@ -144,17 +149,17 @@ impl<T> fmt::Debug for Pending<T> {
     }
 }
 
-/// An attempt that nobody waits for any more. The waker of its answer makes it, on the shard's thread,
-/// and drops the value, which detaches what was attached.
+/// The attempt of a dropped [`Pending`]. It acts as its own waker: the reply completes it on the
+/// shard's thread, where dropping the result detaches the handle.
 struct Orphan<T> {
-    /// Holds the attempt but while it is made: a cell that any thread can try to take from.
+    /// A one-slot channel that holds the attempt except while it runs.
     put: Sender<Attempt<T>>,
     take: Receiver<Attempt<T>>,
     woken: AtomicBool,
 }
 
 impl<T: 'static> Orphan<T> {
-    /// A call that the full control lane has not taken after so many attempts is given up unsent.
+    /// The request is abandoned if the control lane is still full after this many attempts.
     const ATTEMPTS: u32 = 100;
 
     fn adopt(attempt: Attempt<T>) {
@@ -179,7 +184,7 @@ impl<T: 'static> Orphan<T> {
                 return;
             }
             let _ = self.put.try_send(attempt);
-            // A wake-up while the cell was empty found nothing to do.
+            // A wake-up while the slot was empty could not run the attempt, so run it again.
             if !self.woken.load(Ordering::Acquire) {
                 return;
             }
@@ -195,11 +200,12 @@ impl<T: 'static> Wake for Orphan<T> {
     }
 }
 
-/// One control item on its way to one shard: retried while the lane is full, then waited for.
+/// A control item for one shard. Polling sends it, retrying while the lane is full, and then awaits
+/// the reply.
 pub(crate) struct Call<A> {
     handle: ShardHandle,
     unsent: Option<Control>,
-    answer: ReplyFrom<A>,
+    receiver: ReplyFrom<A>,
 }
 
 impl Call<Answer> {
@@ -210,11 +216,11 @@ impl Call<Answer> {
 }
 
 impl<A> Call<A> {
-    pub(crate) fn new(handle: ShardHandle, control: Control, answer: ReplyFrom<A>) -> Call<A> {
+    pub(crate) fn new(handle: ShardHandle, control: Control, receiver: ReplyFrom<A>) -> Call<A> {
         Call {
             handle,
             unsent: Some(control),
-            answer,
+            receiver,
         }
     }
 
@@ -225,7 +231,7 @@ impl<A> Call<A> {
                 Err(PushError::Closed(_)) => return Some(Err(NoReply)),
                 Err(PushError::Full(control)) => {
                     self.unsent = Some(control);
-                    // Nothing tells when the lane has room again; 256 calls are few, so look again.
+                    // Lanes do not signal free space, but this one is short, so poll again at once.
                     if let Some(waker) = waker {
                         waker.wake_by_ref();
                     }
@@ -233,20 +239,20 @@ impl<A> Call<A> {
                 }
             }
         }
-        poll_reply(&self.answer, waker)
+        poll_reply(&self.receiver, waker)
     }
 }
 
-/// The answer if it is there; else `waker` is woken once it is, or will never be.
+/// Takes the reply, or registers `waker` if one is given.
 pub(crate) fn poll_reply<A>(
-    answer: &ReplyFrom<A>,
+    receiver: &ReplyFrom<A>,
     waker: Option<&Waker>,
 ) -> Option<Result<A, NoReply>> {
     match waker {
-        None => answer.try_take().transpose(),
-        Some(waker) => match answer.poll(waker) {
+        None => receiver.try_take().transpose(),
+        Some(waker) => match receiver.poll(waker) {
             Poll::Pending => None,
-            Poll::Ready(answer) => Some(answer),
+            Poll::Ready(reply) => Some(reply),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! What this crate uses of the shard, in one place.
+//! The items of the lower crates that the handles use.
 
 pub(crate) use pelton_shard::broker::flow::{Account, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};

@@ -1,9 +1,7 @@
-//! How a blocking call waits: it spins briefly, then parks the thread until a waker wakes it.
+//! Blocking waits: spin briefly, then park until woken.
 //!
-//! Everything that can be waited for is an *attempt* that takes a plain [`Waker`], so the blocking
-//! and the async form of a call are the same code. A thread has one waker for life: waiting
-//! allocates nothing. A thread that runs a shard (it drives the engine, or is inside a handler) must
-//! not wait for that shard, so [`may_block`] is asked first.
+//! Every wait polls a closure that takes an optional [`Waker`], so blocking and async calls share
+//! their code. Each thread reuses one waker, so waiting does not allocate.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -15,16 +13,15 @@ use std::time::Duration;
 use crate::port::{nanos, on_shard_thread};
 use crate::{Clock, Idle};
 
-/// What is spun by default before parking, in nanoseconds: about what a wake-up costs.
+/// The default spin time, roughly the cost of a wake-up.
 const SPIN_NS_DEFAULT: u64 = 20_000;
 
-/// Looks between two reads of the clock while spinning.
 const SPINS_PER_CLOCK_READ: u32 = 32;
 
-/// After so many waits in a row that spun in vain, spinning is skipped for a while.
+/// Spinning is suspended after this many consecutive unsuccessful spins.
 const MISSES_MAX: u32 = 8;
 
-/// So many waits park at once after [`MISSES_MAX`].
+/// The number of waits for which spinning stays suspended.
 const SKIPPED_WAITS: u32 = 64;
 
 /// Determines whether and how a thread waits for one engine.
@@ -64,7 +61,7 @@ impl WaitPolicy {
     }
 }
 
-/// Waits on behalf of one handle, and remembers whether spinning has been worth it lately.
+/// Blocks on behalf of one handle, and tracks whether spinning has paid off recently.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     policy: WaitPolicy,
@@ -85,8 +82,8 @@ impl Waiter {
         self.policy.may_block()
     }
 
-    /// Repeats `attempt` until it gives something, or the time is over. `attempt(None)` only looks;
-    /// `attempt(Some(waker))` leaves the waker where the other side finds it, then looks again.
+    /// Calls `attempt` until it returns a value or `timeout` elapses. When given a waker, `attempt`
+    /// must register it before checking its condition.
     pub(crate) fn wait<T>(
         &mut self,
         timeout: Option<Duration>,
@@ -95,7 +92,7 @@ impl Waiter {
         if let Some(value) = attempt(None) {
             return Some(value);
         }
-        // For time-outs only, so it need not be the engine's; a handle of its own costs nothing.
+        // Timeouts use real time, even if the engine has a manual clock.
         let clock = Clock::new();
         let deadline_ns = timeout.map(|timeout| clock.now_ns().saturating_add(nanos(timeout)));
         if let Some(value) = self.spin(&clock, deadline_ns, &mut attempt) {
@@ -159,7 +156,7 @@ impl Waiter {
     }
 }
 
-/// What handles do by default while they wait, given the number of shards that also need a CPU.
+/// Returns the default for handles: spin only if the shards leave a CPU free.
 pub(crate) fn default_waiting(shards: usize) -> Idle {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     if cpus > shards {
@@ -171,7 +168,7 @@ pub(crate) fn default_waiting(shards: usize) -> Idle {
     }
 }
 
-/// The waker of one thread, and the flag it raises.
+/// A waker that unparks one thread.
 #[derive(Clone)]
 struct ThreadWaker {
     parker: Arc<Parker>,
@@ -180,7 +177,7 @@ struct ThreadWaker {
 
 struct Parker {
     thread: Thread,
-    /// Parking alone is not enough: others may unpark this thread for reasons of their own.
+    /// Distinguishes a wake-up from a spurious unpark.
     notified: AtomicBool,
 }
 
@@ -210,12 +207,12 @@ impl ThreadWaker {
 
 thread_local! {
     static WAKER: ThreadWaker = ThreadWaker::new();
-    /// Engines whose driver lives on this thread.
+    /// The ids of the engines that this thread drives.
     static DRIVES: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
 fn this_thread() -> ThreadWaker {
-    // While the thread ends its slot may be gone; then one is made for the occasion.
+    // The thread-local may already be destroyed during thread exit.
     WAKER
         .try_with(Clone::clone)
         .unwrap_or_else(|_| ThreadWaker::new())

@@ -1,4 +1,4 @@
-//! How a subscription gets a consumer, or a handler.
+//! Consumer and subscription configuration.
 
 use std::sync::Arc;
 
@@ -16,13 +16,14 @@ use crate::port::{
 use crate::wait::Waiter;
 use crate::{InitialPosition, KeyRange, SubscriptionKind, Verdict};
 
-/// Largest window of a consumer, in messages.
+/// The maximum value of [`SubscribeBuilder::window`].
 pub const WINDOW_MESSAGES_MAX: u32 = 1 << 20;
 
-/// Messages a consumer asks for ahead of receiving them, by default.
+/// The default window size.
 const WINDOW_MESSAGES: u32 = 1_000;
 
-/// Attaches a consumer, or a handler, to a subscription: [`crate::Topic::subscribe`].
+/// Configures and opens a [`Consumer`] or a handler. Created by
+/// [`Topic::subscribe`](crate::Topic::subscribe).
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct SubscribeBuilder {
@@ -56,91 +57,100 @@ impl SubscribeBuilder {
         }
     }
 
-    /// How the subscription's consumers share its entries: [`SubscriptionKind::Exclusive`] is the
-    /// default.
+    /// Sets how entries are distributed among consumers. The default is
+    /// [`SubscriptionKind::Exclusive`].
     pub fn kind(mut self, kind: SubscriptionKind) -> SubscribeBuilder {
         self.kind = kind;
         self
     }
 
-    /// Where a new subscription starts: [`InitialPosition::Latest`] (the default); `Earliest`, the first
-    /// entry that another subscription still keeps; `At` an entry, or `Since` a publish time. An
-    /// existing one goes on where it was: [`crate::Topic::seek`] moves it.
+    /// Sets where a new subscription starts. The default is [`InitialPosition::Latest`].
+    ///
+    /// An existing subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to
+    /// move it.
     pub fn initial(mut self, initial: InitialPosition) -> SubscribeBuilder {
         self.initial = initial;
         self
     }
 
-    /// A new subscription is a cursor in memory: it ends with its last consumer and holds nothing back,
-    /// so entries that no other subscription keeps may be gone before it has read them.
-    /// [`crate::Topic::reader`] is made of this.
+    /// Makes a new subscription non-durable.
+    ///
+    /// It exists only in memory and is deleted with its last consumer. It retains no entries, so
+    /// they may be deleted before it reads them.
     pub fn non_durable(mut self) -> SubscribeBuilder {
         self.durable = false;
         self
     }
 
-    /// The consumer's name, shown in statistics. Empty by default.
+    /// Sets the consumer's name in statistics. It is empty by default.
     pub fn name(mut self, name: impl Into<String>) -> SubscribeBuilder {
         self.name = name.into();
         self
     }
 
-    /// Most messages that may be granted and not yet received, 1 to [`WINDOW_MESSAGES_MAX`]; 1,000 by
-    /// default. The consumer's ring has a slot for each (32 bytes).
+    /// Sets the maximum number of messages granted but not yet received. The default is 1,000.
+    ///
+    /// The value must be from 1 to [`WINDOW_MESSAGES_MAX`]. The consumer allocates a queue slot for
+    /// each message of the window.
     pub fn window(mut self, messages: u32) -> SubscribeBuilder {
         self.window = messages;
         self
     }
 
-    /// Grants nothing by itself: permits come from [`Consumer::grant`] alone, within the window.
+    /// Disables automatic grants. The consumer receives nothing until you call [`Consumer::grant`].
     pub fn manual_permits(mut self) -> SubscribeBuilder {
         self.auto = false;
         self
     }
 
-    /// What becomes of a delivery that is dropped without ack or nack.
+    /// Sets the action for deliveries that are dropped unsettled. The default is [`OnDrop::Nack`].
     pub fn on_drop(mut self, on_drop: OnDrop) -> SubscribeBuilder {
         self.on_drop = on_drop;
         self
     }
 
-    /// Lower numbers go first, 0 by default: a Shared subscription serves others only while no
-    /// consumer of a lower number can take an entry, Failover elects among the lowest.
+    /// Sets the consumer's priority level. Lower levels take precedence; the default is 0.
+    ///
+    /// A Shared subscription dispatches to a level only while no consumer of a lower level can
+    /// accept an entry. A Failover subscription elects its active consumer from the lowest level.
     pub fn priority_level(mut self, level: i32) -> SubscribeBuilder {
         self.priority_level = level;
         self
     }
 
-    /// KeyShared: the key hashes this consumer wants ([`crate::key_hash`]), instead of a share of
-    /// all. No two consumers of a subscription may want the same; all or none of them name ranges.
+    /// Assigns fixed ranges of [key hashes](crate::key_hash) to this KeyShared consumer.
+    ///
+    /// The ranges of different consumers must not overlap. Either all consumers of a subscription
+    /// set ranges, or none do.
     pub fn key_ranges(mut self, ranges: impl IntoIterator<Item = KeyRange>) -> SubscribeBuilder {
         self.key_shared.ranges = ranges.into_iter().collect();
         self
     }
 
-    /// KeyShared: entries of a key go to the same consumer, but may overtake each other; so nobody
-    /// waits when keys change hands.
+    /// Relaxes per-key ordering on a KeyShared subscription.
+    ///
+    /// When a key moves to another consumer, dispatch does not wait for the previous consumer's
+    /// acks.
     pub fn allow_out_of_order_delivery(mut self) -> SubscribeBuilder {
         self.key_shared.allow_out_of_order_delivery = true;
         self
     }
 
-    /// Attaches the consumer, and blocks until the shard has answered; a new subscription of a durable
-    /// topic is on disk then.
+    /// Opens the consumer. Blocks until it is attached and a new subscription is durable.
     ///
     /// # Errors
-    /// [`SubscribeError`]; nothing was changed.
+    /// Fails if the options are invalid, or conflict with the subscription's other consumers.
     pub fn open(self) -> Result<Consumer, SubscribeError> {
         let would_block = self.error(Failure::WouldBlock);
         self.begin().wait_or(would_block)
     }
 
-    /// As [`SubscribeBuilder::open`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`SubscribeBuilder::open`].
     pub fn begin(self) -> Pending<Result<Consumer, SubscribeError>> {
         self.begin_as(|consumer| consumer)
     }
 
-    /// The same, for what is made of a consumer.
+    /// Like [`SubscribeBuilder::begin`], for a type that wraps the consumer.
     pub(super) fn begin_as<T: 'static>(
         self,
         convert: fn(Consumer) -> T,
@@ -148,8 +158,7 @@ impl SubscribeBuilder {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
-        // Each entry holds a message or more and is handed over only against a permit, so a ring of
-        // the window's size is never full (runtime 5.10).
+        // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
         let window = Window::new(self.window, self.auto);
         let (unattached, account, ports) = UnattachedConsumer::new(runs, window.initial_permits(0));
@@ -171,15 +180,41 @@ impl SubscribeBuilder {
         })
     }
 
-    /// Attaches a handler instead of a consumer: it is called for each entry on the shard's own
-    /// thread, with no ring, wake-up or thread in between, and what it was given is granted again.
+    /// Attaches a closure that is called for each entry on the shard's own thread.
     ///
-    /// It must not block: everything else of its shard waits meanwhile, and a blocking call of this
-    /// crate gives `WouldBlock` inside it. A handler that panics is detached, and what it held is
-    /// delivered again. Blocks until the shard has answered.
+    /// This avoids the queue and thread switch of a [`Consumer`]. Permits are replenished
+    /// automatically. The call blocks until the handler is attached, and it stays attached until
+    /// the guard is dropped.
+    ///
+    /// The handler **must not block**, because that stalls every topic on its shard. Blocking calls
+    /// of this crate return `WouldBlock` inside it. If it panics, it is detached and its entries
+    /// are redelivered.
     ///
     /// # Errors
-    /// [`SubscribeError`]; nothing was changed.
+    /// Same as [`SubscribeBuilder::open`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::Verdict;
+    ///
+    /// let archive = engine.topic("archive").open()?;
+    /// let mut archived = archive.subscribe("audit").open()?;
+    /// let mut forwarder = archive.forwarder()?;
+    ///
+    /// let _guard = topic.subscribe("copy").handler(move |entry| {
+    ///     match entry.forward_entry(&mut forwarder) {
+    ///         Ok(()) => Verdict::Ack,
+    ///         Err(_) => Verdict::Nack,
+    ///     }
+    /// })?;
+    ///
+    /// producer.send("order 1")?;
+    /// assert_eq!(archived.recv()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn handler(
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
@@ -188,7 +223,7 @@ impl SubscribeBuilder {
         self.begin_handler(handler).wait_or(would_block)
     }
 
-    /// As [`SubscribeBuilder::handler`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`SubscribeBuilder::handler`].
     pub fn begin_handler(
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,

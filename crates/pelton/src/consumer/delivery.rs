@@ -1,4 +1,4 @@
-//! What a consumer receives: an entry, and the duty to say what became of it.
+//! A received entry and the ways to settle it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,10 +10,14 @@ use crate::Position;
 use crate::message::Messages;
 use crate::port::{AckSet, Block, Data};
 
-/// One entry, handed over to a consumer. Say [`Delivery::ack`] or [`Delivery::nack`]; from any thread.
+/// An entry received by a consumer.
 ///
-/// It holds on to memory of its shard, shared with its neighbours: keep it as long as the work takes,
-/// not longer. Dropped without a word it is nacked ([`OnDrop`]).
+/// Settle it, from any thread, with [`ack`](Delivery::ack), [`nack`](Delivery::nack),
+/// [`release`](Delivery::release) or [`reject`](Delivery::reject). Dropping it unsettled nacks it
+/// by default; see [`OnDrop`](crate::OnDrop).
+///
+/// A delivery keeps a shared block of memory alive, typically 64 KiB, or 256 KiB if it was read
+/// from disk. Copy the payload if you need it for long.
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
     block: Arc<Block>,
@@ -21,7 +25,7 @@ pub struct Delivery {
     slot: u32,
     redeliveries: u32,
     settled: bool,
-    /// What of it is not acked, once that is not all of it.
+    /// The unacknowledged messages of a partly acknowledged batch.
     part: Option<AckSet>,
 }
 
@@ -43,18 +47,22 @@ impl Delivery {
         }
     }
 
-    /// It is done: never delivered to this subscription again. The ack is on its way when this
-    /// returns; it is durable with one of the next commits ([`crate::Consumer::flush_acks`] waits for
-    /// that). Waits, shortly, only if the shard's data lane is full; never inside a handler.
+    /// Acknowledges the entry, so that this subscription does not deliver it again.
+    ///
+    /// The ack becomes durable with a later commit;
+    /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
+    /// briefly if the shard's queue is full, except on a thread that runs a shard.
     pub fn ack(mut self) {
         self.settled = true;
         self.acker.ack(self.position());
     }
 
-    /// It could not be handled: deliver it again, to this consumer or another one of the
-    /// subscription. Its [`Entry::redelivery_count`] rises. An Exclusive or Failover subscription, whose
-    /// entries go in order, starts again at its first unacked entry instead, and counts nothing: what
-    /// is on its way to the consumer comes twice. Grants nothing: see [`crate::Consumer::grant`].
+    /// Negatively acknowledges the entry, so that it is redelivered.
+    ///
+    /// A Shared or KeyShared subscription redelivers this entry, possibly to another consumer, and
+    /// increments its [`Entry::redelivery_count`]. An Exclusive or Failover subscription preserves
+    /// order by rewinding to its first unacknowledged entry, so entries that were already
+    /// dispatched arrive twice. A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
         self.acker.push(Data::Nack {
@@ -63,9 +71,10 @@ impl Delivery {
         });
     }
 
-    /// One message of it is done: the one at this place in its batch ([`Messages::index`]). Ack the
-    /// last one, and the whole entry is; nack it, and the rest comes again. A place that is acked
-    /// already, or that the batch does not have, changes nothing.
+    /// Acknowledges the message at [batch index](Messages::index) `index`.
+    ///
+    /// The entry is acknowledged once all of its messages are. A redelivery contains only the
+    /// remaining ones. An index that is out of range or already acknowledged is ignored.
     pub fn ack_message(&mut self, index: u32) {
         let batch_messages = self.block.meta(self.slot).messages;
         let part = self
@@ -81,8 +90,11 @@ impl Delivery {
         self.acker.ack_part(self.position(), unacked, false);
     }
 
-    /// As [`Delivery::nack`], but not before `delay` from now, whatever the topic's policy says; in
-    /// milliseconds, rounded up, 49 days at most. Exclusive and Failover know no delay.
+    /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
+    /// policy.
+    ///
+    /// The delay is rounded up to milliseconds and capped at about 49 days. Exclusive and Failover
+    /// subscriptions ignore it.
     pub fn nack_after(mut self, delay: Duration) {
         self.settled = true;
         self.acker.push(Data::NackLater {
@@ -92,7 +104,7 @@ impl Delivery {
         });
     }
 
-    /// It goes back as if it had not been received: its [`Entry::redelivery_count`] stays.
+    /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     pub fn release(mut self) {
         self.settled = true;
         self.acker.push(Data::Release {
@@ -101,9 +113,10 @@ impl Delivery {
         });
     }
 
-    /// It cannot be handled: it goes to the dead-letter topic of the topic's policy
-    /// ([`crate::DeadLetter`]) and is acked once a copy is durable there. Without such a policy it is
-    /// dropped and counted ([`crate::SubscriptionStats::rejected_messages`]).
+    /// Sends the entry to the [dead-letter topic](crate#dead-letters).
+    ///
+    /// Without a dead-letter policy, the entry is dropped and counted in
+    /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
     pub fn reject(mut self) {
         self.settled = true;
         self.acker.push(Data::Reject {
@@ -112,12 +125,16 @@ impl Delivery {
         });
     }
 
-    /// Neither: it stays with the consumer until that is closed, whatever its [`OnDrop`].
+    /// Frees the delivery but leaves the entry unacknowledged, regardless of
+    /// [`OnDrop`](crate::OnDrop).
+    ///
+    /// The consumer holds the entry until it closes or calls
+    /// [`ack_position`](crate::Consumer::ack_position).
     pub fn keep(mut self) {
         self.settled = true;
     }
 
-    /// The entry itself.
+    /// Borrows the entry.
     #[must_use]
     pub fn entry(&self) -> Entry<'_> {
         Entry::new(

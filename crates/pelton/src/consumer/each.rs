@@ -1,4 +1,4 @@
-//! Receiving in place: entries are shown to a closure, one after the other.
+//! Receiving entries by reference.
 
 use std::sync::Arc;
 
@@ -9,14 +9,32 @@ use crate::port::{AckCoalescer, Data};
 use crate::{Position, Verdict};
 
 impl Consumer {
-    /// Blocks until an entry arrives, then shows it and what else is there to `handle`, `max` at most,
-    /// and acks or nacks each as `handle` says; says how many (1 or more, but 0 if `max` is 0).
+    /// Passes up to `max` entries to `handle`, applies each [`Verdict`], and returns their number.
     ///
-    /// The cheapest way to receive: no counter is shared per entry, and acks of entries in
-    /// a row go out as one. If `handle` panics, the entry it was shown is nacked and those before it are acked.
+    /// Blocks only for the first entry. Returns 0 only if `max` is 0.
+    ///
+    /// This is the cheapest way to receive: it avoids reference counting per entry and merges
+    /// consecutive acks. If `handle` panics, the current entry is nacked and earlier verdicts still
+    /// apply.
     ///
     /// # Errors
-    /// As [`Consumer::recv`]; then `handle` was not called.
+    /// Same as [`Consumer::recv`]. `handle` is not called on error.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// # producer.send("order 1")?;
+    /// let mut bytes = 0;
+    /// consumer.for_each(100, |entry| {
+    ///     bytes += entry.messages().map(|message| message.payload.len()).sum::<usize>();
+    ///     pelton::Verdict::Ack
+    /// })?;
+    /// # assert_eq!(bytes, 7);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn for_each(
         &mut self,
         max: usize,
@@ -29,17 +47,17 @@ impl Consumer {
         Ok(self.drain(max, handle))
     }
 
-    /// As [`Consumer::for_each`], but never blocks: 0 while there is no entry.
+    /// Like [`Consumer::for_each`], but returns 0 instead of blocking.
     ///
     /// # Errors
-    /// As [`Consumer::try_recv`]; then `handle` was not called.
+    /// Same as [`Consumer::try_recv`]. `handle` is not called on error.
     pub fn try_for_each(
         &mut self,
         max: usize,
         handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> Result<usize, RecvError> {
         if !self.has_entry() {
-            // The end is looked at first: what was pushed before it is seen after it.
+            // Check for the end first, so that entries pushed before it are not missed.
             let end = self.end();
             if !self.has_entry() {
                 return end.map_or(Ok(0), Err);
@@ -83,11 +101,10 @@ impl Consumer {
     }
 }
 
-/// Acks and nacks of [`Consumer::for_each`]: acks of consecutive entries travel as one item, and
-/// whatever is left goes when it ends, panic included.
+/// Sends the verdicts of [`Consumer::for_each`]. Flushes on drop, so a panic loses none.
 struct Verdicts {
     acker: Arc<Acker>,
-    /// The entry that is being handled: nacked if nothing else is said of it.
+    /// The entry being handled. Nacked on drop.
     current: Option<Position>,
     acks: AckCoalescer,
 }

@@ -6,7 +6,7 @@ use crate::message::{Message, Messages};
 use crate::port::EntryMeta;
 use crate::{Position, Properties};
 
-/// An entry as it can be read: its messages, and what the log knows of it.
+/// A borrowed entry: one or more messages, and their metadata.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     body: &'a [u8],
@@ -33,13 +33,13 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Where it is stored; rises along a topic, with gaps.
+    /// Returns the entry's position. Positions increase within a topic, but may have gaps.
     #[must_use]
     pub fn position(&self) -> Position {
         self.meta.position
     }
 
-    /// Messages in it that are not acked, 1 or more: what it costs in permits.
+    /// Returns the number of unacknowledged messages, which is the entry's cost in permits.
     #[must_use]
     pub fn message_count(&self) -> u32 {
         match self.unacked {
@@ -48,89 +48,91 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Messages it was published with.
+    /// Returns the number of messages that the entry was published with.
     #[must_use]
     pub fn batch_messages(&self) -> u32 {
         self.meta.messages
     }
 
-    /// Its messages that are not acked, in the order they were sent; [`Messages::index`] tells the
-    /// place of each in the batch.
+    /// Returns an iterator over the unacknowledged messages, in publish order.
     #[must_use]
     pub fn messages(&self) -> Messages<'a> {
         Messages::of(self.body).only(self.unacked)
     }
 
-    /// The payload of its first message; empty if the body holds none.
+    /// Returns the payload of the first of [`Entry::messages`], or an empty slice if there is none.
     #[must_use]
     pub fn payload(&self) -> &'a [u8] {
         self.first().payload
     }
 
-    /// The key of its first message.
+    /// Returns the key of the first of [`Entry::messages`].
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {
         self.first().key
     }
 
-    /// Hash of the key of its first message ([`crate::key_hash`]), 0 without one.
+    /// Returns the [hash](crate::key_hash) of the first message's key, or 0 if it has no key.
     #[must_use]
     pub fn key_hash(&self) -> u32 {
         self.meta.key_hash
     }
 
-    /// When it was stored, in Unix milliseconds of a clock that may step.
+    /// Returns the time the entry was stored, in Unix milliseconds. It is not monotonic.
     #[must_use]
     pub fn publish_time_ms(&self) -> u64 {
         self.meta.publish_ms
     }
 
-    /// The time it is not delivered before ([`Message::deliver_at_ms`]), in Unix milliseconds; 0 if it
-    /// has none.
+    /// Returns the [delivery time](Message::deliver_at_ms) in Unix milliseconds, or 0 if there is
+    /// none.
     #[must_use]
     pub fn deliver_at_ms(&self) -> u64 {
         self.meta.deliver_at_ms
     }
 
-    /// The time from which it is not delivered ([`Message::deadline_ms`]), in Unix milliseconds; 0 if
-    /// it has none of its own.
+    /// Returns the entry's own [deadline](Message::deadline_ms) in Unix milliseconds, or 0 if there
+    /// is none.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
         self.meta.deadline_ms
     }
 
-    /// When the producer sent it, or meant to ([`Message::intended_ns`]), in nanoseconds of the
-    /// engine's clock; 0 if it was read from disk.
+    /// Returns the actual or [intended](Message::intended_ns) send time on the engine's clock, or 0
+    /// if the entry was read from disk.
     #[must_use]
     pub fn arrived_ns(&self) -> u64 {
         self.meta.arrived_ns
     }
 
-    /// When the log took it, in nanoseconds of the engine's clock; 0 if it was read from disk.
+    /// Returns the time of the append to the log on the engine's clock, or 0 if the entry was read
+    /// from disk.
     #[must_use]
     pub fn appended_ns(&self) -> u64 {
         self.meta.appended_ns
     }
 
-    /// The producer's number for it: from 0, rising by one an entry.
+    /// Returns the producer's sequence number for the entry. By default, entries are numbered from
+    /// 0.
     #[must_use]
     pub fn sequence(&self) -> u64 {
         self.meta.sequence
     }
 
-    /// How often it was nacked before, in this run of the engine; 0 on Exclusive and Failover.
+    /// Returns how often the entry was nacked since the engine started. Always 0 on Exclusive and
+    /// Failover subscriptions.
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
         self.redeliveries
     }
 
-    /// Properties of the entry as a whole: what the engine says of a dead letter (rule D121).
+    /// Returns the entry's properties, in which a dead letter records its origin and reason.
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
         Properties::of(self.properties)
     }
 
-    /// Its body as stored: framed messages.
+    /// Returns the encoded messages as stored. See [`Messages`] for the format.
     #[must_use]
     pub fn body(&self) -> &'a [u8] {
         self.body

@@ -16,28 +16,29 @@ use crate::port::{
 };
 use crate::producer::{ForwardFn, Forwarder};
 
-/// One entry as a handler sees it: an [`Entry`], and the way to send something on from it.
+/// An entry passed to a [handler](crate::SubscribeBuilder::handler). Dereferences to [`Entry`].
 pub struct HandlerDelivery<'a> {
     entry: Entry<'a>,
     forward: &'a ForwardFn<'a>,
 }
 
 impl HandlerDelivery<'_> {
-    /// Sends a message on to another topic, over the mesh if another shard owns that. The entry the
-    /// handler was given is acked, if it says so, once everything it forwarded is stored there; if
-    /// any of it is refused, the entry comes again. So nothing is lost, and a message may be
-    /// forwarded twice.
+    /// Publishes a message to another topic, provided that the handler returns [`Verdict::Ack`].
+    ///
+    /// Forwarding is at least once: the current entry is acknowledged after everything forwarded is
+    /// stored, and redelivered if any of it is refused.
     ///
     /// # Errors
-    /// [`ForwardError`]: nothing was sent; nack to try again later.
+    /// Fails, sending nothing, if the message is too large or the queue to the target shard is
+    /// full. Return [`Verdict::Nack`] to retry later.
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
         to.send(self.forward, &message)
     }
 
-    /// Sends the whole entry on, as it is.
+    /// Like [`HandlerDelivery::forward`], for the whole current entry.
     ///
     /// # Errors
-    /// As [`HandlerDelivery::forward`].
+    /// Same as [`HandlerDelivery::forward`].
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
         to.send_body(
             self.forward,
@@ -62,7 +63,7 @@ impl fmt::Debug for HandlerDelivery<'_> {
     }
 }
 
-/// The user's function as the shard calls it.
+/// Adapts the user's closure to the shard's interface.
 pub(super) fn wrap(
     mut handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
 ) -> Handler {
@@ -86,7 +87,9 @@ pub(super) fn wrap(
     })
 }
 
-/// Keeps a handler attached; dropped, it detaches it and does not wait. The subscription stays.
+/// Keeps a [handler](crate::SubscribeBuilder::handler) attached.
+///
+/// Dropping the guard detaches the handler without waiting. The subscription remains.
 #[must_use = "dropping the guard detaches the handler"]
 pub struct HandlerGuard {
     topic: Arc<TopicContext>,
@@ -110,19 +113,21 @@ impl HandlerGuard {
         }
     }
 
-    /// The shard that it runs on now.
+    /// Returns the shard that currently runs the handler.
     fn shard(&self) -> &ShardHandle {
         self.topic.shards().at(self.signal.home())
     }
 
-    /// Why the handler is not called any more; `None` while it is attached.
+    /// Returns the reason the handler was detached, or `None` while it is attached.
     #[must_use]
     pub fn detached(&self) -> Option<CloseReason> {
         self.signal.closed()
     }
 
-    /// [`RecvError::ForeignEntry`] while the handler is not called because `pelton serve` wrote the
-    /// next entry. The handler stays attached, and continues after a seek past that entry.
+    /// Returns [`RecvError::ForeignEntry`] while the handler is stalled at an entry that `pelton
+    /// serve` wrote.
+    ///
+    /// The handler stays attached, and continues after a seek past that entry.
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
         Some(RecvError::ForeignEntry {
@@ -132,14 +137,16 @@ impl HandlerGuard {
         })
     }
 
-    /// Whether the topic was terminated and everything of the subscription is acked.
+    /// Returns `true` if the topic is terminated and the subscription has acknowledged every entry.
     #[must_use]
     pub fn reached_end(&self) -> bool {
         self.signal.at_end()
     }
 
-    /// Detaches the handler. When the answer is there it runs no more and has been dropped; what it
-    /// was given and did not ack is delivered to others. True unless the engine was closed already.
+    /// Detaches the handler, and redelivers its unacknowledged entries.
+    ///
+    /// The result is available once the closure has been dropped. It is `false` if the engine was
+    /// already closed.
     pub fn close(self) -> Pending<bool> {
         let request = Request::CloseConsumer { consumer: self.id };
         // Dropping `self` repeats the request, which is harmless.

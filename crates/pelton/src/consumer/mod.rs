@@ -1,4 +1,4 @@
-//! Consumers: permits out, deliveries in.
+//! Consuming.
 
 mod acks;
 mod builder;
@@ -35,14 +35,32 @@ pub use handler::{HandlerDelivery, HandlerGuard};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 
-/// Receives the entries of a subscription, as fast as it grants permits: a permit is one message.
+/// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///
-/// By default it grants its window at the start and, in chunks of half a window, what it has received
-/// since; so at most a window of messages waits for it, plus what the last entry was larger than the
-/// permits left. Not `Clone`, and its methods take `&mut self`: share the work by subscribing several
-/// consumers ([`crate::SubscriptionKind::Shared`]) or by sending deliveries to other threads.
+/// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
+/// control](crate#flow-control). To process entries in parallel, open several
+/// [`Shared`](SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another thread.
 ///
-/// Dropped or closed, it gives back what it received and did not ack.
+/// When a consumer is closed or dropped, its unacknowledged entries are redelivered.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let topic = engine.topic("orders").open()?;
+/// # let mut producer = topic.producer().open()?;
+/// use pelton::SubscriptionKind;
+///
+/// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+/// producer.send("order 1")?;
+///
+/// consumer.recv()?.nack();
+///
+/// let delivery = consumer.recv()?;
+/// assert_eq!(delivery.payload(), b"order 1");
+/// assert_eq!(delivery.redelivery_count(), 1);
+/// delivery.ack();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Consumer {
     handle: ConsumerHandle<Shards>,
     acker: Arc<Acker>,
@@ -60,57 +78,59 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Its name, as shown in statistics.
+    /// Returns the consumer's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Name of the topic.
+    /// Returns the topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
         &self.topic.name
     }
 
-    /// Name of the subscription.
+    /// Returns the subscription's name.
     #[must_use]
     pub fn subscription(&self) -> &str {
         &self.subscription
     }
 
-    /// Blocks until an entry arrives. Spins briefly, then parks ([`crate::Builder::waiting`]).
+    /// Receives the next entry, blocking until one is available.
     ///
     /// # Errors
-    /// [`RecvError::Closed`] once the engine is closed and all that was handed over before has been
-    /// received; `EndOfTopic` once the topic was terminated and all of it is acked; `WouldBlock` on a
-    /// thread that runs the shard; `ForeignEntry` at an entry that `pelton serve` wrote.
+    /// - [`RecvError::Closed`] if the engine has shut down and no queued entries remain.
+    /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
+    /// - [`RecvError::ForeignEntry`] if `pelton serve` wrote the next entry.
+    /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         Ok(self
             .recv_at_most(None)?
             .expect("a wait without a timeout returns a value"))
     }
 
-    /// An entry if there is one now. Never blocks, and makes no system call.
+    /// Returns the next entry if one is available, without blocking.
     ///
     /// # Errors
-    /// [`RecvError::Closed`] and `EndOfTopic`, as [`Consumer::recv`].
+    /// Same as [`Consumer::recv`], except for `WouldBlock`.
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         self.take_or_end(None).transpose()
     }
 
-    /// As [`Consumer::recv`], but `None` once `timeout` has passed.
+    /// Like [`Consumer::recv`], but returns `Ok(None)` after `timeout`.
     ///
     /// # Errors
-    /// As [`Consumer::recv`].
+    /// Same as [`Consumer::recv`].
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
         self.recv_at_most(Some(timeout))
     }
 
-    /// Blocks until an entry arrives, then appends it and what else is there to `deliveries`, `max`
-    /// at most; says how many (1 or more, but 0 if `max` is 0).
+    /// Appends up to `max` entries to `deliveries`, and returns their number.
+    ///
+    /// Blocks only for the first entry. Returns 0 only if `max` is 0.
     ///
     /// # Errors
-    /// As [`Consumer::recv`]; then nothing was appended.
+    /// Same as [`Consumer::recv`]. Nothing is appended on error.
     pub fn recv_many(
         &mut self,
         max: usize,
@@ -130,16 +150,18 @@ impl Consumer {
         Ok(count)
     }
 
-    /// A future of the next entry. Needs no runtime. Cancel safe: an entry is taken only by the poll
-    /// that returns it.
+    /// Receives the next entry asynchronously, on any executor.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: an entry is removed only by the poll that returns it.
     pub fn recv_async(&mut self) -> Recv<'_> {
         Recv { consumer: self }
     }
 
-    /// As [`Consumer::recv_async`], for those who write their own futures. The last waker is woken.
+    /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
     /// # Errors
-    /// As [`Consumer::recv`].
+    /// Same as [`Consumer::try_recv`].
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
         match self.take_or_end(None) {
             Some(result) => Poll::Ready(result),
@@ -149,15 +171,27 @@ impl Consumer {
         }
     }
 
-    /// Grants `n` more messages, on top of what is granted automatically. 0 changes nothing. One store
-    /// and, if the shard waits for it, a wake-up; cancel safe, never blocks.
+    /// Grants permits for `n` messages, in addition to any automatic grants. Never blocks.
     ///
-    /// Permits are spent by hand-over, redelivered entries included; acks and nacks give none back.
-    /// An entry is handed over whole while one permit is left, and what it overshoots by is owed from
-    /// the next grants (rules D8, D9).
+    /// Every dispatched message uses a permit, including redeliveries; acks and nacks return none.
+    /// A batch needs only one permit, and later grants repay the overshoot.
     ///
     /// # Errors
-    /// [`GrantError`] if more than the window would be outstanding; nothing was granted.
+    /// Fails, granting nothing, if the outstanding permits would exceed the window.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let mut consumer = topic.subscribe("billing").manual_permits().open()?;
+    /// producer.send_batch(["a", "b", "c"])?;
+    ///
+    /// consumer.grant(1)?;
+    /// consumer.recv()?.ack();
+    /// assert_eq!(consumer.permits(), -2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn grant(&mut self, n: u32) -> Result<(), GrantError> {
         let seeks = self.seeks();
         self.window.check_grant(self.permits_after(seeks), n)?;
@@ -170,14 +204,17 @@ impl Consumer {
         Ok(())
     }
 
-    /// Messages granted and not yet received; below zero while the last entry overshot. What the shard
-    /// itself counts, hand-over instead of receipt, is in [`crate::Engine::stats`].
+    /// Returns the number of messages granted and not yet received. It is negative after an
+    /// overshoot.
+    ///
+    /// [`Engine::stats`](crate::Engine::stats) can show fewer, because the shard deducts permits at
+    /// dispatch.
     #[must_use]
     pub fn permits(&self) -> i64 {
         self.permits_after(self.seeks())
     }
 
-    /// Those of an attachment that a seek has ended count no more.
+    /// Returns the outstanding permits, ignoring those that a pending reset revokes.
     fn permits_after(&self, seeks: u32) -> i64 {
         if seeks == self.handle.resets() {
             self.handle.permits()
@@ -186,30 +223,33 @@ impl Consumer {
         }
     }
 
-    /// Seeks of its subscription, whether it has come to them or not.
+    /// Returns the number of seeks, including those whose reset is still pending.
     fn seeks(&self) -> u32 {
         self.handle.signal().resets()
     }
 
-    /// Seeks of its subscription that it has come to. With each of them its permits start again, and
-    /// what it had received or was about to receive is gone: acks of it change nothing. It changes
-    /// between two receives, so whoever keeps state beside the deliveries can tell which are of before.
+    /// Returns the number of seeks that this consumer has observed.
+    ///
+    /// A seek resets permits and invalidates earlier deliveries, whose acks are ignored. Compare
+    /// this value between receives to discard your own state about those deliveries.
     #[must_use]
     pub fn resets(&self) -> u32 {
         self.handle.resets()
     }
 
-    /// Whether the topic was terminated ([`crate::Topic::terminate`]) and everything of the
-    /// subscription is acked: nothing more comes, unless somebody seeks.
+    /// Returns `true` if the topic is [terminated](crate::Topic::terminate) and the subscription
+    /// has acknowledged every entry.
     pub fn reached_end(&mut self) -> bool {
         self.handle.signal().at_end() && !self.has_entry()
     }
 
-    /// Acks everything of the subscription up to and including this delivery, whoever received it.
-    /// Those deliveries may then be dropped or acked, it makes no difference.
+    /// Acknowledges all entries of the subscription up to and including `delivery`.
+    ///
+    /// The deliveries covered can then be dropped or acknowledged with no further effect.
     ///
     /// # Errors
-    /// [`AckError::CumulativeOnShared`]; [`AckError::Foreign`] if it is another consumer's delivery.
+    /// Fails unless the subscription is Exclusive or Failover and `delivery` came from this
+    /// consumer.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
             self.acker.push_ack(Data::AckCumulative {
@@ -220,7 +260,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Whether a cumulative ack of it has anything to act on: a seek may have undone it.
+    /// Validates a cumulative ack. Returns `false` if a seek has invalidated the delivery.
     fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, AckError> {
         let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
         if !self.kind.is_single() {
@@ -238,11 +278,11 @@ impl Consumer {
         Ok(Arc::ptr_eq(delivery.acker(), &self.acker))
     }
 
-    /// As [`Consumer::ack_cumulative`], but of this delivery only the messages up to and including
-    /// the one at place `index` ([`crate::Messages::index`]).
+    /// Like [`Consumer::ack_cumulative`], but only up to and including the message at [batch
+    /// index](crate::Messages::index) `index`.
     ///
     /// # Errors
-    /// As [`Consumer::ack_cumulative`].
+    /// Same as [`Consumer::ack_cumulative`].
     pub fn ack_cumulative_to(&mut self, delivery: &Delivery, index: u32) -> Result<(), AckError> {
         let mut set = AckSet::full(delivery.batch_messages());
         set.ack_through(index);
@@ -256,37 +296,37 @@ impl Consumer {
         Ok(())
     }
 
-    /// Everything received and not acked is delivered again. Counts rise; an Exclusive or Failover
-    /// subscription starts again at its first unacked entry.
+    /// Redelivers all of this consumer's unacknowledged entries, as if each were
+    /// [nacked](Delivery::nack).
     pub fn redeliver_unacked(&mut self) {
         let consumer = self.acker.id();
         self.acker.push(Data::NackAll { consumer });
     }
 
-    /// Whether this is the active consumer of a Failover subscription: the one that gets entries.
+    /// Returns `true` if this is the active consumer of a Failover subscription.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.handle.signal().is_active()
     }
 
-    /// Acks an entry by position, for deliveries that were kept ([`Delivery::keep`]). A position that
-    /// is acked already, or that does not exist, changes nothing.
+    /// Acknowledges an entry by position, typically after [`Delivery::keep`].
+    ///
+    /// Unknown and already acknowledged positions are ignored.
     pub fn ack_position(&mut self, position: Position) {
         self.acker.ack(position);
     }
 
-    /// Blocks until every ack given before, on this thread or ordered before this call, is as durable
-    /// as the topic.
+    /// Blocks until all acks that happened before this call have reached the topic's durability.
     ///
     /// # Errors
-    /// [`AckError`]: then some may be lost, and their entries come again.
+    /// Fails if the engine is closed or the log has failed. Some entries may then be redelivered.
     pub fn flush_acks(&mut self) -> Result<(), AckError> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
         self.begin_flush_acks()
             .wait_or(AckError::new(topic, subscription, Failure::WouldBlock))
     }
 
-    /// As [`Consumer::flush_acks`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Consumer::flush_acks`].
     pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
         let request = Request::FlushAcks {
@@ -298,27 +338,27 @@ impl Consumer {
             .command(self.handle.shard(), request, to_error)
     }
 
-    /// As [`Topic::seek`] of its subscription; the next delivery is the first one behind it.
+    /// Moves this consumer's subscription, so that the next delivery comes from the new position.
     ///
     /// # Errors
-    /// As [`Topic::seek`].
+    /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects.
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         let cursor = Cursor::new(&self.topic, &self.subscription);
         cursor.wait(cursor.seek(to.into()))
     }
 
-    /// As [`Consumer::seek`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Consumer::seek`].
     pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
         Cursor::new(&self.topic, &self.subscription).seek(to.into())
     }
 
-    /// Flushes acks, then detaches. What it received and did not ack is delivered again, to others or
-    /// to the next consumer; an ack or nack of a delivery that is still held counts until another has it.
+    /// Flushes acks and closes the consumer. To close it without waiting, drop it.
     ///
-    /// Dropping a consumer does the same without waiting for the acks.
+    /// Unacknowledged entries are redelivered. A delivery that you still hold can be settled until
+    /// another consumer receives it.
     ///
     /// # Errors
-    /// As [`Consumer::flush_acks`]; the consumer is detached all the same.
+    /// Same as [`Consumer::flush_acks`]. The consumer is closed in either case.
     pub fn close(mut self) -> Result<(), AckError> {
         self.flush_acks()
     }
@@ -334,7 +374,7 @@ impl Consumer {
         }
     }
 
-    /// True once there is an entry to take, false when the time is over.
+    /// Blocks until an entry is available. Returns `false` on timeout.
     fn wait_for_entry(&mut self, timeout: Option<Duration>) -> Result<bool, RecvError> {
         self.skip_interrupted();
         if self.has_entry() {
@@ -348,7 +388,7 @@ impl Consumer {
             if let Some(waker) = waker {
                 self.handle.signal().wait_for_delivery(waker);
             }
-            // The end is looked at first: what was pushed before it is seen after it.
+            // Check for the end first, so that entries pushed before it are not missed.
             let end = self.end();
             if self.has_entry() {
                 return Some(Ok(true));
@@ -359,7 +399,7 @@ impl Consumer {
         arrived.unwrap_or(Ok(false))
     }
 
-    /// An entry, the end, or nothing; with a waker, that is woken for the next of either.
+    /// Returns the next entry or the reason there will be none, after registering `waker`.
     pub(crate) fn take_or_end(
         &mut self,
         waker: Option<&Waker>,
@@ -370,7 +410,7 @@ impl Consumer {
         if let Some(delivery) = self.take() {
             return Some(Ok(delivery));
         }
-        // The end is looked at first: what was pushed before it is seen after it.
+        // Check for the end first, so that entries pushed before it are not missed.
         let end = self.end();
         match (self.take(), end) {
             (Some(delivery), _) => Some(Ok(delivery)),
@@ -379,7 +419,7 @@ impl Consumer {
         }
     }
 
-    /// Why nothing comes behind what is in the ring.
+    /// Returns the error to report once the ring is empty, if any.
     fn end(&self) -> Option<RecvError> {
         if self.handle.is_closed() {
             return Some(self.closed());
@@ -425,7 +465,7 @@ impl Consumer {
         self.current.as_ref().map(|run| (run, run.first_slot))
     }
 
-    /// Drops what came before the marks that are on their way.
+    /// Discards the entries that precede pending resets.
     #[cold]
     fn skip_to_reset(&mut self) {
         self.current = None;
@@ -436,7 +476,7 @@ impl Consumer {
         }
     }
 
-    /// A seek has ended the attachment; the new one is granted its window, or what was granted by hand.
+    /// Switches to the handle's new id after a reset, and grants the initial permits.
     #[cold]
     fn restart(&mut self) {
         self.acker = self.acker.after_reset(&self.handle);
@@ -444,14 +484,14 @@ impl Consumer {
         self.handle.grant(permits);
     }
 
-    /// Behind the entry at which a closure panicked.
+    /// Skips the entry on which a `for_each` closure panicked.
     fn skip_interrupted(&mut self) {
         if let Some(messages) = self.interrupted.take() {
             self.advance(messages);
         }
     }
 
-    /// Behind the slot of `next_slot`, which held so many messages.
+    /// Consumes the entry returned by `next_slot`.
     fn advance(&mut self, messages: u32) {
         if let Some(run) = &mut self.current {
             run.first_slot += 1;
@@ -519,7 +559,7 @@ impl fmt::Debug for Consumer {
     }
 }
 
-/// See [`Consumer::recv_async`].
+/// The future returned by [`Consumer::recv_async`].
 #[derive(Debug)]
 #[must_use = "a future does nothing until it is polled"]
 pub struct Recv<'a> {
@@ -534,9 +574,8 @@ impl Future for Recv<'_> {
     }
 }
 
-/// The stream of deliveries; it ends when the consumer's engine is closed, or at the end of a
-/// terminated topic, or at an entry that `pelton serve` wrote: [`Consumer::try_recv`] tells which.
-/// Cancel safe.
+/// Yields deliveries until a receive fails. Call [`Consumer::try_recv`] afterwards to get the
+/// error.
 #[cfg(feature = "stream")]
 impl futures_core::Stream for Consumer {
     type Item = Delivery;

@@ -1,4 +1,4 @@
-//! Where a subscription is, and how it is moved.
+//! Querying and moving a subscription's cursor.
 
 use crate::context::TopicContext;
 use crate::error::{Failure, PositionError};
@@ -6,13 +6,13 @@ use crate::pending::Pending;
 use crate::port::{Ports, Reply, Request};
 use crate::{Position, SeekTo};
 
-/// How far a subscription is, and how far its topic.
+/// The end of a topic and a subscription's progress, returned by
+/// [`Topic::last_position`](crate::Topic::last_position).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastPosition {
-    /// The last entry that is as durable as the topic, whether it still exists or not; `None` if
-    /// nothing is known of one.
+    /// The last durable entry, even if it has since been deleted; `None` if none is known.
     pub last: Option<Position>,
-    /// Everything of the subscription up to this entry is acked; `None` if nothing is known of that.
+    /// The entry up to which the subscription has acknowledged everything; `None` if none is known.
     pub mark_delete: Option<Position>,
 }
 

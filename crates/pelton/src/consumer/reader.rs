@@ -1,4 +1,4 @@
-//! Readers: a topic read from a position on, without a subscription that is kept.
+//! Reading a topic without a durable subscription.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 
-/// How a reader is opened: [`Topic::reader`].
+/// Configures and opens a [`Reader`]. Created by [`Topic::reader`](crate::Topic::reader).
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct ReaderBuilder {
@@ -32,39 +32,56 @@ impl ReaderBuilder {
         ReaderBuilder { subscribe }
     }
 
-    /// The reader's name, shown in statistics. Empty by default.
+    /// Sets the reader's name in statistics. It is empty by default.
     pub fn name(mut self, name: impl Into<String>) -> ReaderBuilder {
         self.subscribe = self.subscribe.name(name);
         self
     }
 
-    /// As [`SubscribeBuilder::window`].
+    /// Sets the number of messages to prefetch. See [`SubscribeBuilder::window`].
     pub fn window(mut self, messages: u32) -> ReaderBuilder {
         self.subscribe = self.subscribe.window(messages);
         self
     }
 
-    /// Attaches the reader, and blocks until the shard has answered.
+    /// Opens the reader. Blocks until it is attached.
     ///
     /// # Errors
-    /// [`SubscribeError`]; nothing was changed.
+    /// Same as [`SubscribeBuilder::open`].
     pub fn open(self) -> Result<Reader, SubscribeError> {
         self.subscribe.open().map(Reader::new)
     }
 
-    /// As [`ReaderBuilder::open`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`ReaderBuilder::open`].
     pub fn begin(self) -> Pending<Result<Reader, SubscribeError>> {
         self.subscribe.begin_as(Reader::new)
     }
 }
 
-/// Reads the entries of a topic in order. What it has given out is done: there is nothing to ack.
+/// Reads a topic in order from a chosen position. Opened with
+/// [`Topic::reader`](crate::Topic::reader).
 ///
-/// It holds nothing back: an entry that no subscription keeps may be gone before it is read, and is
-/// then passed over (`jumped_messages` of its statistics).
+/// A reader is the only consumer of a [non-durable](SubscribeBuilder::non_durable) subscription,
+/// and acknowledges automatically. It retains nothing: entries that are deleted before it reaches
+/// them are skipped, and counted as `jumped_messages` in its statistics.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let topic = engine.topic("orders").open()?;
+/// # let mut consumer = topic.subscribe("billing").open()?;
+/// # let mut producer = topic.producer().open()?;
+/// # producer.send("order 1")?;
+/// # producer.flush()?;
+/// let mut reader = topic.reader(pelton::InitialPosition::Earliest).open()?;
+/// while reader.has_message_available()? {
+///     println!("{:?}", reader.read()?.payload());
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Reader {
     consumer: Consumer,
-    /// The last entry given out, and how many seeks there were before it.
+    /// The last entry returned, and the seek count at that time.
     read: Option<Position>,
     resets: u32,
 }
@@ -78,59 +95,60 @@ impl Reader {
         }
     }
 
-    /// Name of the topic.
+    /// Returns the topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
         self.consumer.topic()
     }
 
-    /// Name of its subscription, as statistics have it.
+    /// Returns the generated name of the reader's subscription.
     #[must_use]
     pub fn subscription(&self) -> &str {
         self.consumer.subscription()
     }
 
-    /// Blocks until there is an entry.
+    /// Reads the next entry, blocking until one is available.
     ///
     /// # Errors
-    /// As [`Consumer::recv`].
+    /// Same as [`Consumer::recv`].
     pub fn read(&mut self) -> Result<Delivery, RecvError> {
         let delivery = self.consumer.recv()?;
         Ok(self.mark_read(delivery))
     }
 
-    /// An entry if there is one now. Never blocks.
+    /// Returns the next entry if one is available, without blocking.
     ///
     /// # Errors
-    /// As [`Consumer::try_recv`].
+    /// Same as [`Consumer::try_recv`].
     pub fn try_read(&mut self) -> Result<Option<Delivery>, RecvError> {
         let delivery = self.consumer.try_recv()?;
         Ok(delivery.map(|delivery| self.mark_read(delivery)))
     }
 
-    /// As [`Reader::read`], but `None` once `timeout` has passed.
+    /// Like [`Reader::read`], but returns `Ok(None)` after `timeout`.
     ///
     /// # Errors
-    /// As [`Consumer::recv`].
+    /// Same as [`Consumer::recv`].
     pub fn read_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
         let delivery = self.consumer.recv_timeout(timeout)?;
         Ok(delivery.map(|delivery| self.mark_read(delivery)))
     }
 
-    /// As [`Reader::read`], for futures. The last waker is woken.
+    /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
     /// # Errors
-    /// As [`Consumer::recv`].
+    /// Same as [`Consumer::recv`].
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
         let read = self.consumer.poll_recv(context);
         read.map_ok(|delivery| self.mark_read(delivery))
     }
 
-    /// Whether there is an entry behind the last one that was read, whether it has arrived yet or not.
-    /// Blocks until the shard has answered, if it must be asked.
+    /// Returns `true` if the topic has an entry after the last one read.
+    ///
+    /// Blocks for the shard's reply if no entry is prefetched.
     ///
     /// # Errors
-    /// [`PositionError`].
+    /// Fails if the engine is closed or this thread runs a shard.
     pub fn has_message_available(&mut self) -> Result<bool, PositionError> {
         if self.consumer.has_entry() {
             return Ok(true);
@@ -143,21 +161,21 @@ impl Reader {
         let cursor = Cursor::new(topic, subscription);
         let LastPosition { last, mark_delete } =
             cursor.wait(cursor.last_position(End::Deliverable))?;
-        // Its own acks may still be on their way.
+        // The reader's acks may not have reached the shard yet.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
-        // An entry may have been handed over and trimmed while the shard was asked.
+        // An entry may have been dispatched and trimmed during the request.
         Ok(last > mark_delete.max(read) || self.consumer.has_entry())
     }
 
-    /// Moves it: the next entry read is the first one there. See [`Topic::seek`].
+    /// Moves the reader, so that the next entry comes from the new position.
     ///
     /// # Errors
-    /// As [`Topic::seek`].
+    /// Same as [`Topic::seek`](crate::Topic::seek).
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         self.consumer.seek(to)
     }
 
-    /// As [`Consumer::reached_end`].
+    /// Returns `true` if the topic is terminated and every entry has been read.
     pub fn reached_end(&mut self) -> bool {
         self.consumer.reached_end()
     }

@@ -1,4 +1,4 @@
-//! Balancing: which topics should live on another shard, and why; and having them live there.
+//! Load balancing between shards.
 
 use pelton_shard::balance::Policy;
 use pelton_shard::{Balancer, Outlook, Rounds, TopicMoved};
@@ -9,22 +9,22 @@ use crate::error::BalanceError;
 use crate::pending::{Pending, poll_reply};
 use crate::port::ReplyFrom;
 
-/// The balancer of an engine: [`Engine::balance`].
+/// A handle to the load balancer, returned by [`Engine::balance`].
 ///
-/// It judges by what each shard and topic did in the last second. Strategy and parameters are a
-/// [`Policy`] that can change at any time; the default is `pair-fill`.
+/// The balancer plans migrations from the load of each shard and topic in the last second. It moves
+/// nothing until [`act`](Balance::act) is called. The default [`Policy`] uses the `pair-fill`
+/// strategy.
 ///
+/// # Examples
 /// ```
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let engine = pelton::Engine::in_memory().shards(2).open()?;
 /// engine.balance().pin("orders")?;
 /// let outlook = engine.balance().plan()?;
 /// for planned in &outlook.moves {
 ///     println!("{} to shard {}: {}", planned.topic, planned.to, planned.reason);
 /// }
-/// assert_eq!(outlook.moves, [], "nothing is published here");
-/// # Ok(())
-/// # }
+/// assert_eq!(outlook.moves, [], "an idle engine needs no migrations");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Balance<'e> {
@@ -36,91 +36,94 @@ impl<'e> Balance<'e> {
         Balance { engine }
     }
 
-    /// What would move if loads stay as they are, in which order and why, and which topic is too hot for
-    /// that to help. Nothing moves. Blocks for a second, in which it looks at the shards, or not at all
-    /// if they are watched already.
+    /// Returns the migrations that the current load calls for, without performing them.
+    ///
+    /// The result also lists topics too hot for a migration to help. Blocks for a second to sample
+    /// the load, unless sampling is already running.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer is unavailable or this thread runs a shard.
     pub fn plan(&self) -> Result<Outlook, BalanceError> {
         let pending = self.begin_plan();
         pending.wait_or(BalanceError::WouldBlock)
     }
 
-    /// As [`Balance::plan`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Balance::plan`].
     pub fn begin_plan(&self) -> Pending<Result<Outlook, BalanceError>> {
         self.request(Balancer::look)
     }
 
-    /// Looks at the load of every shard once a second from now on, and moves topics that should live
-    /// elsewhere: as [`Engine::move_topic`] does, one after the other. A topic too hot for any move to
-    /// help is named by [`Engine::explain`] and counted in the metrics of its shard.
+    /// Starts automatic balancing: samples the load every second, and migrates topics one at a
+    /// time.
+    ///
+    /// A topic too hot for a migration to help is reported by [`Engine::explain`] and counted in
+    /// its shard's metrics.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn act(&self) -> Result<(), BalanceError> {
         self.balancer()?.run(Rounds::Act);
         Ok(())
     }
 
-    /// As [`Balance::act`], but nothing moves.
+    /// Like [`Balance::act`], but only samples the load.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn watch(&self) -> Result<(), BalanceError> {
         self.balancer()?.run(Rounds::Watch);
         Ok(())
     }
 
-    /// Neither looks nor moves any more, until somebody asks for it. A plan that is being carried out is
-    /// finished.
+    /// Stops sampling and balancing. A plan in progress is completed.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn pause(&self) -> Result<(), BalanceError> {
         self.balancer()?.run(Rounds::Off);
         Ok(())
     }
 
-    /// The last 1,000 moves that the balancer asked for, and what became of each, oldest first.
+    /// Returns the balancer's last 1,000 migrations and their outcomes, oldest first.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer is unavailable or this thread runs a shard.
     pub fn history(&self) -> Result<Vec<TopicMoved>, BalanceError> {
         let pending = self.begin_history();
         pending.wait_or(BalanceError::WouldBlock)
     }
 
-    /// As [`Balance::history`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Balance::history`].
     pub fn begin_history(&self) -> Pending<Result<Vec<TopicMoved>, BalanceError>> {
         self.request(Balancer::history)
     }
 
-    /// Changes strategy and parameters from the next second on. What was counted until then is forgotten.
+    /// Replaces the strategy and its parameters from the next round on, discarding earlier samples.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn set_policy(&self, policy: Policy) -> Result<(), BalanceError> {
         self.balancer()?.set_policy(policy);
         Ok(())
     }
 
-    /// Keeps a topic where it is; its load counts, and is never planned to move.
+    /// Prevents the balancer from moving a topic. Its load still counts towards its shard.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn pin(&self, topic: &str) -> Result<(), BalanceError> {
         self.balancer()?.pin(topic, true);
         Ok(())
     }
 
-    /// Takes a topic to a shard, unless it lives there, and keeps it there. Blocks until it has arrived.
+    /// Pins a topic and migrates it to `shard` if necessary. Blocks until it is there.
     ///
     /// # Errors
-    /// [`BalanceError`]; after [`BalanceError::NotMoved`] the topic is pinned where it is.
+    /// Returns [`BalanceError::NotMoved`] if the migration fails. The topic is then pinned to its
+    /// current shard.
     pub fn pin_to(&self, topic: &str, shard: u32) -> Result<(), BalanceError> {
         self.pin(topic)?;
-        // Any answer comes behind the pin, and behind a plan that was made without it.
+        // A round trip ensures that the pin is applied and any earlier plan has finished.
         self.history()?;
         match self.engine.move_topic(topic, shard, "pinned") {
             Ok(_) | Err(MoveError::AlreadyThere { .. }) => Ok(()),
@@ -128,10 +131,10 @@ impl<'e> Balance<'e> {
         }
     }
 
-    /// Lets a topic go again.
+    /// Allows the balancer to move a pinned topic again.
     ///
     /// # Errors
-    /// [`BalanceError`].
+    /// Fails if the balancer's thread cannot be started.
     pub fn unpin(&self, topic: &str) -> Result<(), BalanceError> {
         self.balancer()?.pin(topic, false);
         Ok(())
@@ -141,12 +144,12 @@ impl<'e> Balance<'e> {
         &self,
         send: impl FnOnce(&Balancer) -> ReplyFrom<A>,
     ) -> Pending<Result<A, BalanceError>> {
-        let answer = match self.balancer() {
+        let receiver = match self.balancer() {
             Ok(balancer) => send(&balancer),
             Err(error) => return Pending::ready(Err(error)),
         };
         Pending::new(self.engine.wait_policy(), move |waker| {
-            let found = poll_reply(&answer, waker)?;
+            let found = poll_reply(&receiver, waker)?;
             Some(found.map_err(|_| BalanceError::EngineClosed))
         })
     }

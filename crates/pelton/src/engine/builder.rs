@@ -9,12 +9,12 @@ use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
 use crate::{Clock, Disk, DispatchRate, Idle, OpenError};
 
-/// How [`Engine::builder`] and [`Engine::in_memory`] open an engine.
+/// Configures and opens an [`Engine`]. Created by [`Engine::builder`] or [`Engine::in_memory`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct Builder {
     options: EngineOptions,
-    /// `None` asks the environment.
+    /// `None` uses `PELTON_DISK`.
     disk: Option<Disk>,
     waiting: Option<Idle>,
 }
@@ -32,127 +32,144 @@ impl Builder {
         }
     }
 
-    /// Shards: threads that own topics, 1 by default. Topics are spread over them by name and stay
-    /// where they are; a directory can be opened with more shards than before, not with fewer.
+    /// Sets the number of shards, each of which is a thread. The default is 1.
+    ///
+    /// New topics are assigned to shards by a hash of their name. A directory can be reopened with
+    /// more shards, but not with fewer.
     pub fn shards(mut self, shards: usize) -> Builder {
         self.options.shards = shards;
         self
     }
 
-    /// How the disk is driven: [`Disk::Auto`] (io_uring where it can be had, else threads that call
-    /// pread), `Uring` or `Pread`. By default what the environment variable `PELTON_DISK` says
-    /// (see [`Disk::from_env`]), and `Auto` without it.
+    /// Selects the disk driver.
+    ///
+    /// The default comes from the environment variable `PELTON_DISK` ([`Disk::from_env`]). If that
+    /// is unset, [`Disk::Auto`] uses io_uring where available and a thread pool otherwise.
     pub fn disk(mut self, disk: Disk) -> Builder {
         self.disk = Some(disk);
         self
     }
 
-    /// How shards wait for work: by default they spin for up to 20 us while that is worth it, then
-    /// sleep.
+    /// Sets how idle shards wait. By default they spin adaptively for up to 20 µs and then park.
     pub fn idle(mut self, idle: Idle) -> Builder {
         self.options.idle = idle;
         self
     }
 
-    /// How blocking calls of handles wait: by default as shards do, if there are more CPUs than shards,
-    /// else they park at once. [`Idle::Busy`] burns a CPU for each thread that waits.
+    /// Sets how blocking calls wait.
+    ///
+    /// By default they spin adaptively for up to 20 µs if there are more CPUs than shards, and
+    /// otherwise park immediately. [`Idle::Busy`] occupies one CPU per waiting thread.
     pub fn waiting(mut self, idle: Idle) -> Builder {
         self.waiting = Some(idle);
         self
     }
 
-    /// Pins each shard to a CPU of its own, if there are enough. Off by default.
+    /// Pins each shard to its own CPU, if there are enough. Disabled by default.
     pub fn pin(mut self, pin: bool) -> Builder {
         self.options.pin = pin;
         self
     }
 
-    /// Where every time of the engine comes from: the process's clock by default. One of
-    /// [`Clock::manual`] stands still until its hands are turned, so with [`Builder::open_driven`] an hour
-    /// of delays and limits passes in as many turns as there are timers in it. Shards with threads of
-    /// their own need a clock that goes by itself.
+    /// Replaces the system clock.
+    ///
+    /// With [`Clock::manual`] and [`Builder::open_driven`], tests can exercise delays and rate
+    /// limits without waiting. Shards on their own threads need a clock that advances by itself.
     pub fn clock(mut self, clock: Clock) -> Builder {
         self.options.clock = clock;
         self
     }
 
-    /// Bytes of each segment file: at least 64 KiB, a multiple of 4 KiB, below 4 GiB; 64 MiB by
-    /// default. An entry must fit into one.
+    /// Sets the size of a log segment file. The default is 64 MiB.
+    ///
+    /// It must be a multiple of 4 KiB, at least 64 KiB and less than 4 GiB. An entry must fit in
+    /// one segment.
     pub fn segment_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.segment_bytes = bytes;
         self
     }
 
-    /// Memory per shard, in bytes, in which the newest entries are kept for dispatch without a read
-    /// from disk; 32 MiB by default.
+    /// Sets the size of each shard's cache of recent entries, which are dispatched without a disk
+    /// read. The default is 32 MiB.
     pub fn tail_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.tail_bytes = bytes;
         self
     }
 
-    /// Memory per shard, in bytes, for the backlog of memory topics; 256 MiB by default. When it is
-    /// full their producers wait. At least 64 KiB; an entry needs up to twice its length, and one that
-    /// does not fit in alone is refused.
+    /// Sets each shard's memory limit for the backlog of memory topics. The default is 256 MiB and
+    /// the minimum 64 KiB.
+    ///
+    /// Producers wait while the limit is reached. An entry can take up to twice its length, and is
+    /// refused if it could never fit.
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.memory_backlog_bytes = bytes;
         self
     }
 
-    /// Bytes that a shard reads from disk at a time, and one read more
-    /// (`managedLedgerMaxReadsInFlightSizeInMB`); at least 1, 64 MiB by default.
+    /// Limits the bytes of concurrent disk reads per shard. The default is 64 MiB.
+    ///
+    /// The limit must be positive, and can be exceeded by one read. It corresponds to Pulsar's
+    /// `managedLedgerMaxReadsInFlightSizeInMB`.
     pub fn reads_in_flight_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.reads_in_flight_bytes = bytes;
         self
     }
 
-    /// How long acks that nobody flushes may wait for a commit (`ackFlushMaxDelayMs`); what they were
-    /// for comes again after a crash within it. 100 ms by default; less than 1 ms counts as that.
+    /// Sets how long unflushed acks may wait for a commit. The default is 100 ms; values below 1 ms
+    /// are rounded up.
+    ///
+    /// Entries acknowledged within this time before a crash may be redelivered.
     pub fn ack_flush_max_delay(mut self, delay: Duration) -> Builder {
         let delay_ns = delay.max(Duration::from_millis(1)).as_nanos();
         self.options.log.ack_delay_ns = u64::try_from(delay_ns).unwrap_or(u64::MAX);
         self
     }
 
-    /// Longest entry in bytes, framing included; 5 MiB and 16 KiB by default. What does not fit
-    /// into a segment ([`Builder::segment_bytes`]), or of a memory topic into its memory
-    /// ([`Builder::memory_backlog_bytes`]), is refused as well.
+    /// Sets the maximum encoded size of an entry. The default is 5 MiB + 16 KiB.
+    ///
+    /// [`Builder::segment_bytes`] and [`Builder::memory_backlog_bytes`] can impose a lower limit.
     pub fn entry_bytes_max(mut self, bytes: u32) -> Builder {
         self.options.log.entry_bytes_max = bytes;
         self
     }
 
-    /// Limits how fast all subscriptions of the engine together are given messages, in this run. By
-    /// default what [`Engine::set_dispatch_rate`] said last, if there is a directory, else no limit.
+    /// Limits the combined dispatch rate of all subscriptions, for this run only.
     ///
-    /// With several shards each leases its part, 20 ms' worth at a time: over any time T all together
-    /// get at most rate x T + burst + one lease and one entry for each shard.
+    /// The default is the limit last stored by [`Engine::set_dispatch_rate`], if any. Shards lease
+    /// 20 ms' worth of tokens at a time, so in any period `T` they dispatch at most `rate * T +
+    /// burst`, plus one lease and one entry per shard.
     pub fn dispatch_rate(mut self, rate: DispatchRate) -> Builder {
         self.options.dispatch_rate = Some(rate);
         self
     }
 
-    /// Messages that all Shared and KeyShared subscriptions together may hold unacked; 0, the default:
-    /// any number. It is compared once a second. At the limit, subscriptions that hold more than 16 % of
-    /// it are given nothing new, until the engine or they themselves are below half.
+    /// Limits the unacknowledged messages of all Shared and KeyShared subscriptions combined. The
+    /// default, 0, means no limit.
+    ///
+    /// The limit is checked once per second. When it is reached, subscriptions that hold more than
+    /// 16% of it get no new messages until they or the engine drop below half of their limit.
     pub fn max_unacked_messages(mut self, messages: u64) -> Builder {
         self.options.max_unacked_messages = messages;
         self
     }
 
-    /// Opens although segments with live entries are missing, or the end of a log that is known to have
-    /// been there when the engine was last opened or closed: what they held is lost and reported. Off by
-    /// default, when that is an error.
+    /// Opens the engine even if log data is missing, and reports the loss. Disabled by default.
+    ///
+    /// This covers missing segments that held live entries, and a log that is shorter than when the
+    /// engine was last opened or closed.
     pub fn accept_loss(mut self, accept: bool) -> Builder {
         self.options.log.accept_loss = accept;
         self
     }
 
-    /// Opens the engine: takes the directory (made if missing), recovers what is in it and starts one
-    /// thread per shard. Blocks until that is done.
+    /// Opens the engine.
+    ///
+    /// Creates and locks the data directory, recovers its contents and starts the shards. Blocks
+    /// until they are running.
     ///
     /// # Errors
-    /// [`OpenError`]; nothing runs. What was repaired until then stays repaired, and a second open goes
-    /// on from there.
+    /// Fails if the options are invalid, or the directory is locked, inaccessible or corrupt.
+    /// Recovery can safely be retried, and keeps the repairs already made.
     pub fn open(self) -> Result<Engine, OpenError> {
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
@@ -160,11 +177,13 @@ impl Builder {
         Ok(Engine::new(runtime, log, waiting))
     }
 
-    /// Opens an engine of one shard that the calling thread drives: no thread is started but the disk's
-    /// (none in memory), and nothing happens but in [`Driver::run_once`] and [`Driver::run_until`].
+    /// Opens a single-shard engine that runs on the calling thread.
+    ///
+    /// The engine makes progress only inside calls to the [`Driver`]. No shard thread is started,
+    /// though the disk driver may use threads.
     ///
     /// # Errors
-    /// As [`Builder::open`], and if more than one shard is asked for.
+    /// Fails like [`Builder::open`], and if more than one shard is configured.
     pub fn open_driven(self) -> Result<(Engine, Driver), OpenError> {
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
@@ -172,7 +191,7 @@ impl Builder {
         Ok(Engine::driven(driven, log, waiting))
     }
 
-    /// As [`Builder::open_driven`], in a world made from a seed.
+    /// Like [`Builder::open_driven`], with a simulated clock and disk.
     pub(super) fn open_simulated(self, world: &World) -> Result<(Engine, Driver), OpenError> {
         let log = self.options.log.clone();
         let driven = pelton_shard::open_simulated(self.options, world)?;

@@ -1,4 +1,4 @@
-//! The mode in which the caller turns the loop.
+//! Running an engine on the caller's thread.
 
 use std::fmt;
 use std::pin::pin;
@@ -12,18 +12,35 @@ use crate::port::{ShardHandle, nanos};
 use crate::wait::WaitPolicy;
 use crate::{Clock, ShardReport, Work};
 
-/// How long a dropped [`Driver`] takes at most to stop its shard in an orderly way.
+/// The shutdown timeout of a dropped [`Driver`].
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
 const DEADLOCK: &str = "the future waits for something that will never happen: the simulated \
      engine has nothing to do, nothing in flight and no deadline";
 
-/// Turns the one shard of an engine from [`crate::Builder::open_driven`], on the thread that opened it; it
-/// cannot be sent to another one.
+/// Runs an engine on the current thread. Created by
+/// [`Builder::open_driven`](crate::Builder::open_driven).
 ///
-/// Handles work as ever, on any thread. On this one, blocking calls would wait for themselves: they
-/// give `WouldBlock`, and the `begin` forms, receipts and receives go to [`Driver::run_until`].
-/// Dropped, it stops the shard in an orderly way, for at most 5 s.
+/// A `Driver` is not `Send`. Handles work as usual on other threads. On this thread, blocking calls
+/// return `WouldBlock`; pass their async counterparts to [`Driver::run_until`] instead.
+///
+/// Dropping the driver shuts the engine down, with a timeout of 5 seconds.
+///
+/// # Examples
+/// ```
+/// let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
+/// driver.run_until(async {
+///     let topic = engine.topic("orders").begin().await?;
+///     let mut consumer = topic.subscribe("billing").begin().await?;
+///     let mut producer = topic.producer().begin().await?;
+///
+///     producer.ready().await?;
+///     producer.try_send("order 1")?.await?;
+///     consumer.recv_async().await?.ack();
+///     Ok::<(), Box<dyn std::error::Error>>(())
+/// })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Driver {
     inner: pelton_shard::Driver,
     waker: Arc<DriverWaker>,
@@ -32,7 +49,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// On the thread that will drive it.
+    /// Must be called on the thread that will drive the engine.
     pub(super) fn new(inner: pelton_shard::Driver, engine: &EngineContext) -> Driver {
         let wait = engine.shards.wait_policy();
         wait.register_driver();
@@ -48,20 +65,21 @@ impl Driver {
         }
     }
 
-    /// One turn: takes what is there, 64 items at most, and never sleeps. [`Work::items`] is 0 and
-    /// [`Work::more`] false once there is nothing left to do before [`Work::next_deadline_ns`].
+    /// Runs one turn of the event loop, processing up to 64 items. Never sleeps.
+    ///
+    /// If [`Work::items`] is 0 and [`Work::more`] is false, the engine is idle until new input or
+    /// [`Work::next_deadline_ns`].
     pub fn run_once(&mut self) -> Work {
         self.inner.run_once()
     }
 
-    /// Takes turns, and sleeps in between, until the future gives its value: a [`crate::Pending`], a
-    /// [`crate::Receipt`], a [`crate::Recv`], or any other.
+    /// Runs the engine until `future` completes, and returns its output. Sleeps while idle.
     ///
     /// # Panics
-    /// The engine is simulated, and nothing that the future waits for will ever happen.
+    /// Panics if the engine is simulated and the future can never complete.
     pub fn run_until<F: Future>(&mut self, future: F) -> F::Output {
-        /// A wake-up from another thread that comes between the look at the waker and the sleep rings
-        /// a doorbell that nobody has announced; then this ends the sleep.
+        /// Bounds the sleep, because the doorbell misses a wake-up that arrives between the check
+        /// of `woken` and parking.
         const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
         let simulated = self.inner.is_simulated();
         let at_most = if simulated {
@@ -93,7 +111,7 @@ impl Driver {
         }
     }
 
-    /// Takes turns, and sleeps in between, for so long by the engine's clock.
+    /// Runs the engine for `time`, measured by the engine's clock. Sleeps while idle.
     pub fn run_for(&mut self, time: Duration) {
         let until_ns = self.clock.now_ns().saturating_add(nanos(time));
         while !self.inner.is_done() {
@@ -108,19 +126,20 @@ impl Driver {
         }
     }
 
-    /// Ends the shard as a crash does: what is queued and in flight is lost.
+    /// Stops the shard like a crash, losing queued and in-flight work.
     pub(super) fn abort(&mut self) {
         self.inner.abort();
     }
 
-    /// Sleeps until there is something to do, for at most `at_most`: for loops of the caller's own
-    /// around [`Driver::run_once`].
+    /// Sleeps until the engine has work or `at_most` elapses. Use it in a loop with
+    /// [`Driver::run_once`].
     pub fn park(&mut self, at_most: Duration) {
         self.inner.park(at_most);
     }
 
-    /// Stops the shard and drives it to its end, for at most `wait` and up to 1 s for the disk. `None`
-    /// if the shard ended without a report.
+    /// Shuts the engine down, running it for at most `wait` plus up to 1 second for disk I/O.
+    ///
+    /// Returns `None` if the shard stopped without a report.
     pub fn shutdown(&mut self, wait: Duration) -> Option<ShardReport> {
         self.inner.shutdown(wait)
     }
@@ -128,7 +147,7 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // While the thread unwinds, turning user code (handlers) again is no help.
+        // Do not run handlers while unwinding.
         if !std::thread::panicking() {
             self.shutdown(DROP_DEADLINE);
         }
@@ -144,7 +163,7 @@ impl fmt::Debug for Driver {
     }
 }
 
-/// The waker of futures that a driver drives.
+/// The waker used by [`Driver::run_until`].
 struct DriverWaker {
     woken: AtomicBool,
     handle: ShardHandle,

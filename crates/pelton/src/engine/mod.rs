@@ -1,4 +1,4 @@
-//! The engine: open, topics, statistics, and an orderly end.
+//! Opening, monitoring and shutting down an engine.
 
 mod balance;
 mod builder;
@@ -30,26 +30,41 @@ pub use driver::Driver;
 pub use simulated::Simulation;
 pub use stats::EngineStats;
 
-/// Whose rate limit it is, in errors.
+/// The subject of a [`RateError`] about the engine-wide limit.
 const ENGINE: &str = "the engine";
 
-/// An open engine. Usable from any thread by reference; handles made from it outlive it and then say
-/// that they are closed.
+/// A running engine: a set of shards and the topics they own.
 ///
-/// Dropped, it shuts down in an orderly way and waits up to 5 s for it; on a thread that runs a shard
-/// it starts that and does not wait.
+/// An `Engine` can be shared between threads. Topics, producers and consumers do not borrow it or
+/// keep it running; they return errors once it has shut down.
+///
+/// Dropping the engine calls [`shutdown`](Engine::shutdown) with a timeout of 5 seconds.
+///
+/// # Examples
+/// ```
+/// use std::time::Duration;
+/// # let dir = tempfile::tempdir()?;
+///
+/// let engine = pelton::Engine::builder(dir.path()).segment_bytes(1 << 20).open()?;
+/// let topic = engine.topic("orders").open()?;
+/// assert_eq!(topic.durability(), pelton::Durability::Synced);
+///
+/// let report = engine.shutdown(Duration::from_secs(30));
+/// assert!(report.clean);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Engine {
     runtime: Runtime,
     context: EngineContext,
 }
 
 impl Engine {
-    /// An engine that keeps durable topics, and what is known of them, in `dir`.
+    /// Returns a builder for an engine that stores its topics in `dir`.
     pub fn builder(dir: impl Into<PathBuf>) -> Builder {
         Builder::new(Some(dir.into()))
     }
 
-    /// An engine without a directory: memory topics only, gone when it is closed.
+    /// Returns a builder for an engine without a data directory. Its topics are lost when it stops.
     pub fn in_memory() -> Builder {
         Builder::new(None)
     }
@@ -75,8 +90,10 @@ impl Engine {
         Engine { runtime, context }
     }
 
-    /// Makes or opens a topic. Its name has 1 to 512 bytes, no control characters, and no blanks at
-    /// its ends; names of Pulsar are fine.
+    /// Returns a builder that opens the topic `name`, creating it if necessary.
+    ///
+    /// A name has 1 to 512 bytes, with no control characters and no leading or trailing whitespace.
+    /// Pulsar names such as `persistent://public/default/orders` are valid.
     pub fn topic(&self, name: impl Into<String>) -> TopicBuilder {
         let name = name.into();
         let durability = if self.runtime.durable() {
@@ -87,17 +104,16 @@ impl Engine {
         TopicBuilder::new(name, durability, self.context.clone())
     }
 
-    /// Deletes a topic with its subscriptions and entries, and blocks until that is durable. It must
-    /// have neither producers nor consumers.
+    /// Deletes a topic with its subscriptions and entries. Blocks until the deletion is durable.
     ///
     /// # Errors
-    /// [`DeleteError`]; nothing was changed.
+    /// Fails if the topic does not exist or still has producers or consumers.
     pub fn delete_topic(&self, name: &str) -> Result<(), DeleteError> {
         let would_block = DeleteError::new("topic", name.to_owned(), Failure::WouldBlock);
         self.begin_delete_topic(name).wait_or(would_block)
     }
 
-    /// As [`Engine::delete_topic`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Engine::delete_topic`].
     pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), DeleteError>> {
         let (shard, name) = (self.owner(name), name.to_owned());
         let request = Request::DeleteTopic { name: name.clone() };
@@ -105,19 +121,20 @@ impl Engine {
         self.context.shards.command(shard, request, to_error)
     }
 
-    /// Limits how fast all subscriptions of the engine together are given messages, from now on, and
-    /// blocks until that is durable: see [`Builder::dispatch_rate`]. Debt stays, and a higher rate
-    /// brings no burst.
+    /// Changes the engine-wide [dispatch rate limit](Builder::dispatch_rate). Blocks until the
+    /// change is durable.
+    ///
+    /// Existing token debt carries over, and raising the rate does not cause a burst.
     ///
     /// # Errors
-    /// [`RateError`]; nothing was changed.
+    /// Fails if the change cannot be stored.
     pub fn set_dispatch_rate(&self, rate: DispatchRate) -> Result<(), RateError> {
         let of = ENGINE.to_owned();
         let pending = self.begin_set_dispatch_rate(rate);
         pending.wait_or(RateError::WouldBlock { of })
     }
 
-    /// As [`Engine::set_dispatch_rate`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Engine::set_dispatch_rate`].
     pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), RateError>> {
         let request = Request::SetDispatchRate { rate };
         let to_error = |failure| RateError::new(ENGINE.to_owned(), failure);
@@ -126,15 +143,15 @@ impl Engine {
         self.context.shards.command(shard, request, to_error)
     }
 
-    /// Statistics of all shards. Blocks until they have answered.
+    /// Returns the statistics of all shards. Blocks until each has replied.
     ///
     /// # Errors
-    /// [`StatsError`].
+    /// Fails if the engine is closed or this thread runs a shard.
     pub fn stats(&self) -> Result<EngineStats, StatsError> {
         self.begin_stats().wait_or(StatsError::WouldBlock)
     }
 
-    /// As [`Engine::stats`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Engine::stats`].
     pub fn begin_stats(&self) -> Pending<Result<EngineStats, StatsError>> {
         stats::begin(self.wait_policy(), self.runtime.handles())
     }
@@ -152,17 +169,19 @@ impl Engine {
             .collect()
     }
 
-    /// Why subscriptions and consumers get nothing now: each one that is not moving, with the reasons
-    /// and since when. Blocks until all shards have answered. Asking changes nothing, and the path of
-    /// a message pays nothing for it.
+    /// Explains why subscriptions and consumers are not receiving messages.
+    ///
+    /// Lists each one that is not making progress, with the reasons and their start times. Blocks
+    /// until every shard has replied. Explanations are computed on demand and add no cost per
+    /// message.
     ///
     /// # Errors
-    /// [`StatsError`].
+    /// Fails if the engine is closed or this thread runs a shard.
     pub fn explain(&self) -> Result<Vec<Explanation>, StatsError> {
         self.begin_explain().wait_or(StatsError::WouldBlock)
     }
 
-    /// As [`Engine::explain`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Engine::explain`].
     pub fn begin_explain(&self) -> Pending<Result<Vec<Explanation>, StatsError>> {
         stats::begin_explain(
             self.wait_policy(),
@@ -171,78 +190,89 @@ impl Engine {
         )
     }
 
-    /// Which topics should live on another shard, and why.
+    /// Returns a handle to the load balancer.
     #[must_use]
     pub fn balance(&self) -> Balance<'_> {
         Balance::new(self)
     }
 
-    /// What this machine has and lacks for the engine, with the remedy for each thing that is missing.
-    /// Measures nothing; [`crate::host_report`] can.
+    /// Reports the host's capabilities, with a remedy for each missing one.
+    ///
+    /// This runs no measurements; use [`host_report`](crate::host_report) for those.
     #[must_use]
     pub fn io_report(&self) -> HostReport {
         crate::host_report(self.runtime.dir(), self.runtime.shards(), None)
     }
 
-    /// What the disk runs on, and why; `None` in memory.
+    /// Returns the disk driver in use and the reason it was chosen, or `None` for an in-memory
+    /// engine.
     #[must_use]
     pub fn disk_report(&self) -> Option<&DiskReport> {
         self.runtime.disk_report()
     }
 
-    /// What was decided when it was opened, one line each: spinning, pinning. What each shard recovered,
-    /// and what went wrong since, damaged entries among it, is in the notes of [`Engine::stats`].
+    /// Returns the startup decisions about spinning and CPU pinning, one per line.
+    ///
+    /// Recovery results and later problems are in [`ShardStats::notes`](crate::ShardStats::notes).
     #[must_use]
     pub fn notes(&self) -> &[String] {
         self.runtime.notes()
     }
 
-    /// A handle on the clock of every `_ns` in this engine, for the thread that asks.
+    /// Returns the clock that all `_ns` timestamps of this engine refer to. Use one clone per
+    /// thread.
     #[must_use]
     pub fn clock(&self) -> Clock {
         self.runtime.clock()
     }
 
-    /// How many shards it has.
+    /// Returns the number of shards.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.runtime.shards()
     }
 
-    /// Its directory; `None` in memory.
+    /// Returns the data directory, or `None` for an in-memory engine.
     #[must_use]
     pub fn dir(&self) -> Option<&Path> {
         self.runtime.dir()
     }
 
-    /// Whether every shard has ended.
+    /// Returns `true` if every shard has stopped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.runtime.is_stopped()
     }
 
-    /// Stops the engine: publishes that are queued are taken and made durable, receipts are given,
-    /// acks are made durable, handles are told. Returns when that is done, at the latest after `wait`
-    /// and up to 2 s for the disk; the report says what was not.
+    /// Shuts the engine down gracefully.
     ///
-    /// Calling it again, or on another thread at once, waits for the same stop. On a thread that runs
-    /// a shard it starts the stop and does not wait.
+    /// Queued entries and acks are made durable, receipts are completed, and handles are closed.
+    /// Blocks for at most `wait`, plus up to 2 seconds for disk I/O in flight. The report describes
+    /// any unfinished work.
+    ///
+    /// Repeated or concurrent calls wait for the same shutdown. On a thread that runs a shard, this
+    /// starts the shutdown and returns immediately.
     pub fn shutdown(&self, wait: Duration) -> ShutdownReport {
         self.runtime.shutdown(wait, false)
     }
 
-    /// Stops at once: what is queued is refused, what is not yet durable has receipts that say
-    /// `Unknown`. What was receipted is kept, as it is after a crash.
+    /// Stops the engine immediately.
+    ///
+    /// Queued entries are refused, and entries that are not yet durable fail with
+    /// [`ReceiptError::Unknown`](crate::ReceiptError::Unknown). As after a crash, entries with a
+    /// receipt are kept.
     pub fn abort(&self) -> ShutdownReport {
         self.runtime.shutdown(Duration::ZERO, true)
     }
 
-    /// Takes a topic to another shard while it is in use, and blocks until that is over: publishes,
-    /// deliveries and acks go on in their order, nothing is lost or comes twice, and the handles go on
-    /// working. `reason` is for the record.
+    /// Migrates a live topic to another shard. Blocks until the migration is complete.
+    ///
+    /// Producers and consumers keep working, and no message is lost, duplicated or reordered.
+    /// `reason` is copied to the returned record.
     ///
     /// # Errors
-    /// [`MoveError`]; the topic is where it was.
+    /// Fails if the topic or shard does not exist, or the topic cannot move now. It then stays on
+    /// its current shard.
     pub fn move_topic(
         &self,
         name: &str,
@@ -254,7 +284,7 @@ impl Engine {
             .wait_or(MoveError::WouldBlock { topic })
     }
 
-    /// As [`Engine::move_topic`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Engine::move_topic`].
     pub fn begin_move_topic(
         &self,
         name: &str,
@@ -271,12 +301,12 @@ impl Engine {
         });
         let mut call = Call::new(self.owner(name).clone(), request, from);
         Pending::new(self.wait_policy(), move |waker| {
-            let answer = call.poll(waker)?;
+            let result = call.poll(waker)?;
             let closed = |_| {
                 let topic = topic.clone();
                 Err(MoveError::EngineClosed { topic })
             };
-            Some(answer.unwrap_or_else(closed))
+            Some(result.unwrap_or_else(closed))
         })
     }
 

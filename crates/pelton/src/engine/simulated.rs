@@ -1,4 +1,4 @@
-//! Engines in a world made from a seed, for tests of what is built on them.
+//! Deterministic simulation for testing applications.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,25 +8,44 @@ use pelton_shard::{Fault, World, nanos};
 use super::{Driver, Engine};
 use crate::OpenError;
 
-/// Bytes of a segment: small, so that a short run fills some.
+/// Small, so that even short runs roll segments.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// A world made from a seed, in which a real engine runs on the calling thread: [`Engine::simulated`].
+/// A simulated clock and disk on which a real engine runs deterministically. Created by
+/// [`Engine::simulated`].
 ///
-/// Its clock stands still while there is something to do and then jumps to what happens next, so an
-/// hour takes no time. Its disk takes a while for everything, ends what is in flight in any order, and
-/// fails reads that the engine has to try again; more goes wrong when it is told to. The same seed and
-/// the same calls give the same run, to the nanosecond, as long as no other thread takes part and the
-/// caller's own choices come from the seed too ([`Simulation::below`]).
+/// Whenever the engine is idle, the clock jumps to the next event. The disk adds latency, completes
+/// operations out of order and injects transient read errors. [`Simulation::fault`] injects other
+/// failures.
 ///
-/// The world outlives the engine: after [`Simulation::kill`] or [`Simulation::cut_power`] the next
-/// [`Simulation::open`] finds what a real disk would have kept.
+/// The same seed and calls reproduce a run exactly, provided that no other thread is involved and
+/// your own random choices come from [`Simulation::below`].
+///
+/// The disk outlives the engine, so reopening after [`kill`](Simulation::kill) or
+/// [`cut_power`](Simulation::cut_power) exercises crash recovery.
+///
+/// # Examples
+/// ```
+/// let simulation = pelton::Engine::simulated(42);
+/// let (engine, mut driver) = simulation.open()?;
+/// let topic = driver.run_until(engine.topic("orders").begin())?;
+/// driver.run_until(topic.subscribe("billing").begin())?;
+/// let mut producer = driver.run_until(topic.producer().begin())?;
+/// driver.run_until(producer.send("order 1")?)?;
+///
+/// simulation.cut_power(driver);
+///
+/// let (engine, mut driver) = simulation.open()?;
+/// let stats = driver.run_until(engine.begin_stats())?;
+/// assert_eq!(stats.subscription("orders", "billing").unwrap().backlog_entries, 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Simulation {
     world: World,
 }
 
 impl Engine {
-    /// A world made from `seed`, with nothing in it yet. See `examples/simulated.rs`.
+    /// Creates a [`Simulation`] with an empty disk.
     #[must_use]
     pub fn simulated(seed: u64) -> Simulation {
         let world = World::new(seed);
@@ -35,66 +54,67 @@ impl Engine {
 }
 
 impl Simulation {
-    /// Opens an engine of one shard, with durable topics, on what is on the disk; the calling thread drives it.
+    /// Opens a single-shard engine on the simulated disk.
     ///
     /// # Errors
-    /// [`OpenError`]: the disk holds what no crash leaves, which is a fault of the engine.
+    /// Fails if recovery fails, which indicates a bug in the engine.
     pub fn open(&self) -> Result<(Engine, Driver), OpenError> {
         self.open_with_shards(1)
     }
 
-    /// The same with several shards, each on a disk of its own. They take turns in an order that follows
-    /// from the seed, and now and then one falls behind. The balancer is a thread, and no part of the world.
+    /// Like [`Simulation::open`], with several shards that each have their own disk.
+    ///
+    /// The seed determines how the shards interleave and when one stalls. The load balancer is a
+    /// real thread and is not simulated.
     ///
     /// # Errors
-    /// As [`Simulation::open`], and if there are fewer shards than before.
+    /// Fails like [`Simulation::open`], and if there are fewer shards than before.
     pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
         let builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES);
         builder.shards(shards).open_simulated(&self.world)
     }
 
-    /// A number below `n`, which is not 0, from the same seed: for choices of the caller's own.
+    /// Returns a seeded random number in `0..n`. `n` must not be 0.
     #[must_use]
     pub fn below(&self, n: u64) -> u64 {
         self.world.below(n)
     }
 
-    /// Something goes wrong on the disk, at the next chance for it.
+    /// Injects a fault into the next matching disk operation of shard 0.
     pub fn fault(&self, fault: Fault) {
         self.fault_of(0, fault);
     }
 
-    /// The same on the disk of any shard.
+    /// Like [`Simulation::fault`], for the given shard.
     ///
     /// # Panics
-    /// No engine of this world had that shard.
+    /// Panics if the simulation has never had that shard.
     pub fn fault_of(&self, shard: usize, fault: Fault) {
         self.world.fault(shard, fault);
     }
 
-    /// The next write of metadata by a shard fails.
+    /// Makes the shard's next metadata write fail.
     ///
     /// # Panics
-    /// No engine can have that shard.
+    /// Panics if `shard` is not below [`SHARDS_MAX`](crate::SHARDS_MAX).
     pub fn metadata_fault_of(&self, shard: usize) {
         self.world.metadata_fault(shard);
     }
 
-    /// One of several shards takes no turn for so long from now, as if it had no CPU.
+    /// Suspends one shard of a multi-shard engine for `time`, as if it were descheduled.
     ///
     /// # Panics
-    /// No engine of this world had that shard.
+    /// Panics if the simulation has never had that shard.
     pub fn stall(&self, shard: usize, time: Duration) {
         self.world.stall(shard, nanos(time));
     }
 
-    /// The process dies: what the engine wrote is there, what it had in memory is not. Its handles say
-    /// that they are closed.
+    /// Simulates a process crash. Written data survives, memory is lost, and handles are closed.
     pub fn kill(&self, driver: Driver) {
         self.crash(driver, false);
     }
 
-    /// The machine dies: of what was not synced any part is left.
+    /// Simulates a power failure. Any part of the unsynced data may be lost.
     pub fn cut_power(&self, driver: Driver) {
         self.crash(driver, true);
     }
@@ -116,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ack_that_nobody_flushes_is_stored_after_the_delay_that_was_set() {
+    fn unflushed_acks_are_stored_after_the_configured_delay() {
         for (delay_ms, backlog) in [(100, 0), (60_000, 1)] {
             let simulation = Engine::simulated(1);
             let builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES).shards(1);

@@ -1,4 +1,4 @@
-//! What an engine says about itself.
+//! Collects statistics and explanations from all shards.
 
 use std::task::Waker;
 
@@ -10,18 +10,20 @@ use crate::port::{Answer, Control, Ports, Reply, Request, ShardHandle, ShardStat
 use crate::wait::WaitPolicy;
 use crate::{Explanation, ShardMetrics, SubscriptionStats, TopicStats};
 
-/// Statistics of all shards, taken one after the other within microseconds. A topic that moves just then
-/// may be listed by no shard, or by two.
+/// The statistics of all shards, returned by [`Engine::stats`](crate::Engine::stats).
+///
+/// Shards are sampled independently, so a migrating topic may be missing or listed twice.
 #[derive(Debug)]
 pub struct EngineStats {
-    /// One per shard, by index. Counts of topics and subscriptions are levels; `metrics` holds what
-    /// the shard measured since it was last asked, by whomever: add the sets up for totals
-    /// ([`ShardMetrics::merge`]).
+    /// The statistics of each shard, by index.
+    ///
+    /// Topic and subscription figures are current values. `metrics` covers only the time since any
+    /// caller last requested statistics; accumulate totals with [`ShardMetrics::merge`].
     pub shards: Vec<ShardStats>,
 }
 
 impl EngineStats {
-    /// A topic by name.
+    /// Returns the statistics of a topic.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&TopicStats> {
         self.shards
@@ -30,7 +32,7 @@ impl EngineStats {
             .find(|topic| topic.name == name)
     }
 
-    /// A subscription by the names of its topic and its own.
+    /// Returns the statistics of a subscription.
     #[must_use]
     pub fn subscription(&self, topic: &str, name: &str) -> Option<&SubscriptionStats> {
         self.topic(topic)?
@@ -39,7 +41,7 @@ impl EngineStats {
             .find(|subscription| subscription.name == name)
     }
 
-    /// What all shards measured since they were last asked, in one set.
+    /// Returns the combined metrics of all shards since the previous request.
     #[must_use]
     pub fn merged(&self) -> ShardMetrics {
         let mut all = ShardMetrics::new();
@@ -50,7 +52,7 @@ impl EngineStats {
     }
 }
 
-/// Statistics of every shard.
+/// Requests statistics from every shard.
 pub(super) fn begin(
     wait: WaitPolicy,
     handles: &[ShardHandle],
@@ -64,7 +66,7 @@ pub(super) fn begin(
     Pending::new(wait, join_all(calls, |shards| EngineStats { shards }))
 }
 
-/// What waits on every shard, and why.
+/// Requests explanations from every shard, retrying if a migration hid or duplicated a topic.
 pub(super) fn begin_explain(
     wait: WaitPolicy,
     handles: &[ShardHandle],
@@ -75,7 +77,7 @@ pub(super) fn begin_explain(
     let handles = handles.to_vec();
     let start_round = move || {
         join_all(handles.iter().map(call).collect(), |shards: Vec<Answer>| {
-            let explained = shards.into_iter().filter_map(|answer| match answer {
+            let explained = shards.into_iter().filter_map(|result| match result {
                 Ok(Reply::Explain(all)) => Some(all),
                 _ => None, // this request cannot fail
             });
@@ -90,25 +92,25 @@ pub(super) fn begin_explain(
                 Ok(all) if retries > 0 && !router.explains_all(moves, &all) => {
                     (moves, round, retries) = (router.moves(), start_round(), retries - 1);
                 }
-                answer => return Some(answer),
+                result => return Some(result),
             }
         }
     })
 }
 
-/// Asks every shard at once; `combine` makes one value of their replies, by index.
+/// Polls all calls, and passes their replies to `combine` in shard order.
 fn join_all<A: Send + 'static, T: 'static>(
     mut calls: Vec<Call<A>>,
     combine: fn(Vec<A>) -> T,
 ) -> impl FnMut(Option<&Waker>) -> Option<Result<T, StatsError>> {
     let mut replies: Vec<Option<A>> = calls.iter().map(|_| None).collect();
     move |waker| {
-        for (shard, (call, answer)) in calls.iter_mut().zip(&mut replies).enumerate() {
-            if answer.is_some() {
+        for (shard, (call, result)) in calls.iter_mut().zip(&mut replies).enumerate() {
+            if result.is_some() {
                 continue;
             }
             match call.poll(waker) {
-                Some(Ok(value)) => *answer = Some(value),
+                Some(Ok(value)) => *result = Some(value),
                 Some(Err(_)) => return Some(Err(StatsError::EngineClosed { shard })),
                 None => {}
             }

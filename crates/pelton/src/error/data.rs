@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use super::request::{Failure, WOULD_DEADLOCK, poisoned};
 use crate::port::RequestError;
 
-/// Why an entry was not handed to the shard. It was not stored and never will be.
+/// An error queueing an entry. The entry will not be stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// The entry is larger than the engine takes.
+    /// The entry exceeds the size limit.
     #[error(
         "sending {bytes} bytes to {topic:?} failed: an entry may have at most {max}; send less \
          at once, or raise Builder::{option}"
@@ -18,11 +18,11 @@ pub enum SendError {
     TooLarge {
         /// The topic.
         topic: String,
-        /// Bytes of the framed entry; of a batch, up to the message that was too much.
+        /// The encoded size. For a batch, the size up to the first message that did not fit.
         bytes: usize,
-        /// Most that is taken.
+        /// The maximum.
         max: usize,
-        /// The option of [`crate::Builder`] that says so.
+        /// The [`Builder`](crate::Builder) option that sets the limit.
         option: &'static str,
     },
     /// The key is longer than [`crate::KEY_BYTES_MAX`].
@@ -33,12 +33,12 @@ pub enum SendError {
     KeyTooLong {
         /// The topic.
         topic: String,
-        /// Bytes of the key.
+        /// The length of the key.
         bytes: usize,
-        /// Most that is taken.
+        /// The maximum.
         max: usize,
     },
-    /// A batch of no messages, or of more than [`crate::MESSAGES_PER_ENTRY_MAX`].
+    /// The batch is empty or has more than [`crate::MESSAGES_PER_ENTRY_MAX`] messages.
     #[error(
         "sending a batch of {messages} messages to {topic:?} failed: a batch has 1 to {max}; \
          split it"
@@ -46,9 +46,9 @@ pub enum SendError {
     BatchSize {
         /// The topic.
         topic: String,
-        /// Messages in the batch; beyond the most that is taken they are not counted further.
+        /// The number of messages. Counting stops at `max + 1`.
         messages: u32,
-        /// Most that is taken.
+        /// The maximum.
         max: u32,
     },
     /// The disk is full.
@@ -62,7 +62,7 @@ pub enum SendError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The log can make no new segment file, though not for want of space.
+    /// A segment file cannot be created, for a reason other than a full disk.
     #[error(
         "sending to {topic:?} failed: cannot create a segment file; see the notes of \
          Engine::stats for the cause"
@@ -71,7 +71,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// A write or sync failed; the log takes nothing more.
+    /// A write or sync failed, and the engine must be reopened.
     #[error("sending to {topic:?} failed: {}", poisoned(error))]
     Poisoned {
         /// The topic.
@@ -91,7 +91,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// Another producer has taken the topic for itself.
+    /// Another producer has taken exclusive access.
     #[error(
         "sending to {topic:?} failed: fenced by an exclusive producer; open a new producer to \
          continue"
@@ -100,7 +100,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// The ring is full, and this thread runs the shard that would empty it.
+    /// The queue is full, and waiting would deadlock because this thread runs a shard.
     #[error(
         "sending to {topic:?} would deadlock: the queue is full and this thread drives the \
          engine; call Driver::run_once, or try_send"
@@ -109,13 +109,13 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// Another engine owns the topic. Not given by an embedded engine.
+    /// Another engine owns the topic. Reserved: an embedded engine never returns this.
     #[error("sending to {topic:?} failed: this engine does not own the topic; look it up again")]
     NotOwner {
         /// The topic.
         topic: String,
     },
-    /// A newer owner has fenced this one off. Not given by an embedded engine.
+    /// A newer owner has fenced this engine. Reserved: an embedded engine never returns this.
     #[error(
         "sending to {topic:?} failed: a newer owner has taken the topic; look it up again and \
          resend entries that have no receipt"
@@ -124,7 +124,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// The topic is on the move. Not given by an embedded engine.
+    /// The topic is moving to another engine. Reserved: an embedded engine never returns this.
     #[error("sending to {topic:?} failed: the topic is moving to another owner; try again shortly")]
     OwnerChanging {
         /// The topic.
@@ -132,30 +132,31 @@ pub enum SendError {
     },
 }
 
-/// Why `try_send` did not send. Every variant gives the payload back.
+/// An error returned by [`Producer::try_send`](crate::Producer::try_send). Every variant contains
+/// the unsent payload.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrySendError<T> {
     /// The producer's queue is full: wait for [`crate::Producer::ready`] or try again later.
     Full(T),
-    /// It cannot be sent.
+    /// The send failed for another reason.
     Failed {
-        /// What was to be sent.
+        /// The unsent payload.
         payload: T,
-        /// Why it was not.
+        /// The reason.
         error: SendError,
     },
 }
 
 impl<T> TrySendError<T> {
-    /// The payload that was not sent.
+    /// Returns the unsent payload.
     pub fn into_payload(self) -> T {
         match self {
             TrySendError::Full(payload) | TrySendError::Failed { payload, .. } => payload,
         }
     }
 
-    /// True if trying again later can succeed.
+    /// Returns `true` if the queue was full, so a retry can succeed.
     pub fn is_full(&self) -> bool {
         matches!(self, TrySendError::Full(_))
     }
@@ -172,7 +173,7 @@ impl<T> fmt::Display for TrySendError<T> {
     }
 }
 
-// By hand, so that payloads need no `Debug`.
+// Not derived, so that `T` need not implement `Debug`.
 impl<T> fmt::Debug for TrySendError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -184,7 +185,7 @@ impl<T> fmt::Debug for TrySendError<T> {
 
 impl<T> std::error::Error for TrySendError<T> {}
 
-/// Why an entry has no position.
+/// An error storing an entry that was queued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
@@ -194,7 +195,7 @@ pub enum ReceiptError {
          backlog, or free disk space, then send it again"
     )]
     DiskFull,
-    /// Not stored: the log can make no new segment file, though not for want of space.
+    /// Not stored: a segment file cannot be created, for a reason other than a full disk.
     #[error(
         "storing an entry failed: cannot create a segment file; fix the cause given in the notes \
          of Engine::stats, and resend"
@@ -206,7 +207,7 @@ pub enum ReceiptError {
         /// The first failure.
         error: String,
     },
-    /// Not stored: larger than the engine takes.
+    /// Not stored: the entry is too large or has too many messages.
     #[error("storing an entry failed: it is too large or has too many messages; send less at once")]
     Invalid,
     /// Not stored: the producer or the engine was closed before the shard took the entry.
@@ -221,19 +222,19 @@ pub enum ReceiptError {
          another topic"
     )]
     Terminated,
-    /// Not stored: another producer had taken the topic for itself before the shard took the entry.
+    /// Not stored: another producer has taken exclusive access.
     #[error(
         "storing an entry failed: fenced by an exclusive producer; open a new producer to \
          continue"
     )]
     Fenced,
-    /// It was to be delivered later than the topic's policy allows.
+    /// Not stored: the delivery delay exceeds the limit in the topic's policy.
     #[error(
         "storing an entry failed: its delay exceeds delayedDeliveryMaxDelayInMillis; shorten the \
          delay or raise the limit"
     )]
     DelayTooLong,
-    /// Not stored: the topic's backlog is as large as its policy allows.
+    /// Not stored: the topic's backlog quota is exceeded.
     #[error(
         "storing an entry failed: the backlog quota is exceeded; consume the backlog, raise \
          backlogQuota, or use producer_request_hold"
@@ -248,7 +249,7 @@ pub enum ReceiptError {
         /// The failure.
         error: String,
     },
-    /// This thread runs the shard it would wait for. The receipt is still good.
+    /// Waiting would deadlock, because this thread runs a shard. The receipt remains valid.
     #[error(
         "waiting for a receipt would deadlock: this thread drives the engine; use \
          Driver::run_until, or another thread"
@@ -256,11 +257,11 @@ pub enum ReceiptError {
     WouldBlock,
 }
 
-/// Why nothing was received.
+/// An error receiving an entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvError {
-    /// The topic was terminated, and everything of the subscription is acked.
+    /// The topic is terminated and the subscription has acknowledged every entry.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} ended: the topic was \
          terminated and every entry is acknowledged; close the consumer, or seek"
@@ -271,7 +272,7 @@ pub enum RecvError {
         /// The subscription.
         subscription: String,
     },
-    /// The consumer or the engine is closed, and everything handed over before has been received.
+    /// The consumer or engine is closed, and no queued entries remain.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} failed: the consumer or its \
          engine is closed; subscribe again"
@@ -282,7 +283,7 @@ pub enum RecvError {
         /// The subscription.
         subscription: String,
     },
-    /// This thread runs the shard it would wait for.
+    /// Waiting would deadlock, because this thread runs a shard.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} would deadlock: this thread \
          drives the engine; use try_recv with Driver::run_once, or recv_async with \
@@ -311,11 +312,11 @@ pub enum RecvError {
     },
 }
 
-/// Why an ack was not taken, or not waited for.
+/// An error sending or flushing acknowledgments.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// Cumulative acks need the order that only Exclusive has (rule D97).
+    /// Cumulative acks require an Exclusive or Failover subscription.
     #[error(
         "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared \
          or KeyShared; ack each delivery, or subscribe as Exclusive"
@@ -337,7 +338,7 @@ pub enum AckError {
         /// The subscription.
         subscription: String,
     },
-    /// The engine is closed; the entries come again after it is opened.
+    /// The engine is closed. Entries with unflushed acks are redelivered after a restart.
     #[error(
         "flushing acks of subscription {subscription:?} of {topic:?} failed: the engine is \
          closed; entries with unflushed acks are redelivered after a restart"
@@ -348,7 +349,7 @@ pub enum AckError {
         /// The subscription.
         subscription: String,
     },
-    /// The log failed: acks given before may or may not be kept.
+    /// The log has failed, so earlier acks may be lost.
     #[error(
         "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; reopen the \
          engine; entries with lost acks are redelivered"
@@ -358,10 +359,10 @@ pub enum AckError {
         topic: String,
         /// The subscription.
         subscription: String,
-        /// What failed.
+        /// The reason.
         why: String,
     },
-    /// This thread runs the shard it would wait for.
+    /// Waiting would deadlock, because this thread runs a shard.
     #[error(
         "flushing acks of subscription {subscription:?} of {topic:?} would deadlock: \
          {WOULD_DEADLOCK}"
@@ -400,30 +401,30 @@ impl AckError {
     }
 }
 
-/// Why permits were not granted.
+/// An error granting permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GrantError {
-    /// More would be outstanding than the consumer's window holds.
+    /// The outstanding permits would exceed the consumer's window.
     #[error(
         "granting {asked} messages failed: {outstanding} are outstanding and the window is \
          {window}; receive first, or subscribe with a larger window"
     )]
     Window {
-        /// Messages asked for.
+        /// The number of permits requested.
         asked: u32,
         /// Messages granted and not yet received.
         outstanding: i64,
-        /// Most that may be outstanding.
+        /// The window size.
         window: u32,
     },
 }
 
-/// Why a handler could not send something on. Nothing was sent.
+/// An error forwarding from a handler. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForwardError {
-    /// Too much is on its way to the topic's shard.
+    /// The queue to the target shard is full.
     #[error(
         "forwarding to {topic:?} failed: the queue to its shard is full; nack the entry to \
          retry"
@@ -432,7 +433,7 @@ pub enum ForwardError {
         /// The topic.
         topic: String,
     },
-    /// The message is larger than the engine takes, or its key too long.
+    /// The message or its key exceeds the size limit.
     #[error(
         "forwarding {bytes} bytes to {topic:?} failed: an entry may have at most {max}; forward \
          less at once"
@@ -440,17 +441,17 @@ pub enum ForwardError {
     TooLarge {
         /// The topic.
         topic: String,
-        /// Bytes of the framed message.
+        /// The encoded size of the message.
         bytes: usize,
-        /// Most that is taken.
+        /// The maximum.
         max: usize,
     },
-    /// Refused for a reason that this version of the API has no name for.
+    /// The request was refused for another reason.
     #[error("forwarding to {topic:?} failed: {why}")]
     Refused {
         /// The topic.
         topic: String,
-        /// The shard's own words.
+        /// The reason.
         why: String,
     },
 }

@@ -2,7 +2,7 @@
 
 use super::request::{ENGINE_CLOSED, WOULD_DEADLOCK};
 
-/// Why there are no statistics.
+/// An error collecting statistics or explanations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatsError {
@@ -12,36 +12,36 @@ pub enum StatsError {
         /// The first shard that did not answer.
         shard: usize,
     },
-    /// This thread runs the shard it would wait for.
+    /// Waiting would deadlock, because this thread runs a shard.
     #[error("reading statistics would deadlock: {WOULD_DEADLOCK}")]
     WouldBlock,
-    /// The shard answered with something else.
+    /// The shard sent an unexpected reply.
     #[error("reading statistics of shard {shard} failed: {why}")]
     Refused {
         /// The shard.
         shard: usize,
-        /// Its own words.
+        /// The reason.
         why: String,
     },
 }
 
-/// Why the balancer was not asked.
+/// An error controlling the load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BalanceError {
-    /// A topic did not get to the shard that it was to be pinned to.
+    /// The topic could not be migrated to the requested shard.
     #[error(transparent)]
     NotMoved(crate::MoveError),
-    /// Its thread could not be started.
+    /// The balancer's thread could not be started.
     #[error("starting the balancer failed: {error}; raise the limit on threads, and try again")]
     NotStarted {
-        /// The kernel's own words.
+        /// The operating system's error message.
         error: String,
     },
     /// The engine is closed.
     #[error("querying the balancer failed: {ENGINE_CLOSED}")]
     EngineClosed,
-    /// This thread runs a shard, and its answer would be waited for.
+    /// Waiting would deadlock, because this thread runs a shard.
     #[error("waiting for the balancer would deadlock: {WOULD_DEADLOCK}")]
     WouldBlock,
 }

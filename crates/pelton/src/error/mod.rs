@@ -1,8 +1,5 @@
-//! One error enum per operation. Each `Display` is one line: what was tried, on what, why it failed,
-//! what to do.
-//!
-//! `NotOwner`, `Fenced` and `OwnerChanging` are there from the first release: an embedded engine
-//! owns all its topics and never gives them, a distributed one will.
+//! One error type per operation. Each message is one line that names the operation, the cause and a
+//! remedy.
 
 mod data;
 mod engine;

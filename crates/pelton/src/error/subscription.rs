@@ -5,16 +5,16 @@ use crate::SubscriptionKind;
 use crate::port::RequestError;
 
 request_error! {
-    /// Why a consumer was not attached. Nothing was changed.
+    /// An error opening a consumer, reader or handler.
     pub enum SubscribeError {
         /// The subscription's name is not valid.
         #[error("subscribing {subscription:?} to {topic:?} failed: the subscription's name {why}")]
         InvalidName {
             /// The topic.
             topic: String,
-            /// As given, cut to 64 characters.
+            /// The invalid name, truncated to 64 characters.
             subscription: String,
-            /// What is wrong and what would be right.
+            /// The rule that the name violates.
             why: &'static str,
         },
         /// The window is out of range.
@@ -27,9 +27,9 @@ request_error! {
             topic: String,
             /// The subscription.
             subscription: String,
-            /// What was asked, in messages.
+            /// The requested value.
             window: u32,
-            /// The largest that can be had.
+            /// The maximum.
             max: u32,
         },
         /// Another consumer holds an Exclusive subscription, or others use another kind.
@@ -44,7 +44,7 @@ request_error! {
             subscription: String,
             /// The kind in use.
             kind: SubscriptionKind,
-            /// Consumers attached.
+            /// The number of attached consumers.
             consumers: usize,
         },
         /// The subscription has as many consumers as the topic's policy allows.
@@ -57,20 +57,20 @@ request_error! {
             topic: String,
             /// The subscription.
             subscription: String,
-            /// Consumers it may have.
+            /// The maximum number of consumers.
             limit: u32,
         },
-        /// The key ranges asked for cannot be this consumer's own.
+        /// The key ranges are invalid or overlap those of another consumer.
         #[error("subscribing {subscription:?} to {topic:?} failed: {why}; choose unused ranges")]
         KeyRanges {
             /// The topic.
             topic: String,
             /// The subscription.
             subscription: String,
-            /// Which range, and what is in its way.
+            /// The range and the conflict.
             why: String,
         },
-        /// Its consumers share its keys in another way.
+        /// Existing consumers use a different KeyShared mode.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: existing consumers use a \
              different KeyShared mode; match their key range and ordering options, or close them \
@@ -100,10 +100,10 @@ request_error! {
             topic: String,
             /// The subscription.
             subscription: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
-        /// The shard's log takes nothing more.
+        /// A write or sync failed, and the engine must be reopened.
         #[error("subscribing {subscription:?} to {topic:?} failed: {}", poisoned(error))]
         Poisoned {
             /// The topic.
@@ -113,7 +113,7 @@ request_error! {
             /// The first failure.
             error: String,
         },
-        /// Another engine owns the topic. Not given by an embedded engine.
+        /// Another engine owns the topic. Reserved: an embedded engine never returns this.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: this engine does not own the \
              topic; look it up again"
@@ -124,7 +124,7 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// A newer owner has fenced this one off. Not given by an embedded engine.
+        /// A newer owner has fenced this engine. Reserved: an embedded engine never returns this.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: a newer owner has taken the \
              topic; look it up again"
@@ -135,7 +135,7 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// The topic is on the move. Not given by an embedded engine.
+        /// The topic is moving to another engine. Reserved: an embedded engine never returns this.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: the topic is moving to another \
              owner; try again shortly"
@@ -170,7 +170,7 @@ request_error! {
     }
 }
 
-/// Why a consumer cannot join those of another kind, or the one of an Exclusive subscription.
+/// Describes a conflict with a subscription's existing consumers.
 fn busy(kind: SubscriptionKind, consumers: usize) -> String {
     match kind {
         SubscriptionKind::Exclusive => {
@@ -186,7 +186,7 @@ fn busy(kind: SubscriptionKind, consumers: usize) -> String {
 }
 
 request_error! {
-    /// Why a subscription was not moved, or was not said where it is. Nothing was changed.
+    /// An error moving or querying a subscription's cursor.
     pub enum PositionError {
         /// No such topic or subscription.
         #[error(
@@ -199,17 +199,17 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// It has no position.
+        /// The operation does not apply, for example on a non-persistent topic.
         #[error("accessing the cursor of {subscription:?} on {topic:?} failed: it {why}")]
         NotPossible {
             /// The topic.
             topic: String,
             /// The subscription.
             subscription: String,
-            /// What it is instead.
+            /// The reason.
             why: &'static str,
         },
-        /// The log failed: the subscription is where it was, and what was handed over comes again.
+        /// The log has failed. The cursor is unchanged, and dispatched entries are redelivered.
         #[error(
             "seeking in subscription {subscription:?} of {topic:?} failed: {}",
             poisoned(error)
@@ -238,7 +238,7 @@ request_error! {
 }
 
 request_error! {
-    /// Why a subscription was not paused or resumed. Nothing was changed.
+    /// An error pausing or resuming a subscription.
     pub enum PauseError {
         /// There is no such subscription, or no such topic any more.
         #[error("pausing or resuming {of} failed: not found; check the names, or subscribe first")]
@@ -251,7 +251,7 @@ request_error! {
         Metadata {
             /// The subscription and its topic.
             of: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
     }
@@ -267,7 +267,7 @@ request_error! {
 }
 
 request_error! {
-    /// Why a rate limit was not changed. Nothing was changed.
+    /// An error changing a rate limit.
     pub enum RateError {
         /// There is no such subscription, or no such topic any more.
         #[error(
@@ -275,21 +275,21 @@ request_error! {
              first"
         )]
         NotFound {
-            /// Whose limit it is.
+            /// A description of the subscription or engine.
             of: String,
         },
         /// The metadata could not be written.
         #[error("changing the rate limit of {of} failed: {}", metadata(error))]
         Metadata {
-            /// Whose limit it is.
+            /// A description of the subscription or engine.
             of: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
     }
     action "changing the rate limit of {of}"
     subject {
-        /// Whose limit it is.
+        /// A description of the subscription or engine.
         of: String,
     }
     from {

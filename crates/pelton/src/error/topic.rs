@@ -5,14 +5,14 @@ use crate::Durability;
 use crate::port::RequestError;
 
 request_error! {
-    /// Why a topic was not opened. Nothing was changed.
+    /// An error opening a topic.
     pub enum TopicError {
         /// The name is not valid.
         #[error("opening topic {name:?} failed: its name {why}")]
         InvalidName {
-            /// As given, cut to 64 characters.
+            /// The invalid name, truncated to 64 characters.
             name: String,
-            /// What is wrong and what would be right.
+            /// The rule that the name violates.
             why: &'static str,
         },
         /// The topic exists with another durability.
@@ -24,12 +24,12 @@ request_error! {
         DurabilityMismatch {
             /// The topic.
             name: String,
-            /// What it was made with.
+            /// The topic's durability.
             existing: Durability,
-            /// What was asked.
+            /// The requested value.
             asked: Durability,
         },
-        /// A durable topic was asked of an engine in memory.
+        /// An in-memory engine cannot store a durable topic.
         #[error(
             "opening topic {name:?} with durability {asked:?} failed: the engine has no data \
              directory; use Engine::builder(dir), or Durability::Memory"
@@ -37,7 +37,7 @@ request_error! {
         NoDirectory {
             /// The topic.
             name: String,
-            /// What was asked.
+            /// The requested value.
             asked: Durability,
         },
         /// The metadata could not be written.
@@ -45,10 +45,10 @@ request_error! {
         Metadata {
             /// The topic.
             name: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
-        /// The shard's log takes nothing more.
+        /// A write or sync failed, and the engine must be reopened.
         #[error("opening topic {name:?} failed: {}", poisoned(error))]
         Poisoned {
             /// The topic.
@@ -73,22 +73,22 @@ request_error! {
 }
 
 request_error! {
-    /// Why a topic's policy was not changed. Nothing was changed.
+    /// An error changing a topic's policy.
     pub enum PolicyError {
         /// The metadata could not be written.
         #[error("changing the policy of topic {topic:?} failed: {}", metadata(error))]
         Metadata {
             /// The topic.
             topic: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
-        /// It cannot be gone by.
+        /// The policy is invalid.
         #[error("changing the policy of topic {topic:?} failed: invalid policy: {why}")]
         Invalid {
             /// The topic.
             topic: String,
-            /// Which part, and what would be valid.
+            /// The invalid setting and its valid values.
             why: &'static str,
         },
         /// The topic was deleted.
@@ -111,7 +111,7 @@ request_error! {
 }
 
 request_error! {
-    /// Why a topic was not terminated. Nothing was changed.
+    /// An error terminating a topic.
     pub enum TerminateError {
         /// The topic was deleted.
         #[error("terminating {topic:?} failed: it was deleted")]
@@ -119,12 +119,12 @@ request_error! {
             /// The topic.
             topic: String,
         },
-        /// It has no end.
+        /// The topic is non-persistent.
         #[error("terminating {topic:?} failed: it {why}")]
         NotPossible {
             /// The topic.
             topic: String,
-            /// What it is instead.
+            /// The reason.
             why: &'static str,
         },
         /// The metadata could not be written.
@@ -132,7 +132,7 @@ request_error! {
         Metadata {
             /// The topic.
             topic: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
     }
@@ -149,17 +149,17 @@ request_error! {
 }
 
 request_error! {
-    /// Why a topic or a subscription was not deleted. Nothing was changed.
+    /// An error deleting a topic or subscription.
     pub enum DeleteError {
         /// No such topic or subscription.
         #[error("deleting {what} {name:?} failed: not found; check the name")]
         NotFound {
             /// "topic" or "subscription".
             what: &'static str,
-            /// As asked.
+            /// The name of the topic or subscription.
             name: String,
         },
-        /// Something is still attached.
+        /// Producers or consumers are still attached.
         #[error(
             "deleting {what} {name:?} failed: {users} producer(s) or consumer(s) use it; close \
              them first"
@@ -167,9 +167,9 @@ request_error! {
         InUse {
             /// "topic" or "subscription".
             what: &'static str,
-            /// As asked.
+            /// The name of the topic or subscription.
             name: String,
-            /// How many are attached.
+            /// The number of attached producers and consumers.
             users: usize,
         },
         /// The metadata could not be written.
@@ -177,9 +177,9 @@ request_error! {
         Metadata {
             /// "topic" or "subscription".
             what: &'static str,
-            /// As asked.
+            /// The name of the topic or subscription.
             name: String,
-            /// The store's own words.
+            /// The metadata store's error message.
             error: String,
         },
     }
@@ -187,7 +187,7 @@ request_error! {
     subject {
         /// "topic" or "subscription".
         what: &'static str,
-        /// As asked.
+        /// The name of the topic or subscription.
         name: String,
     }
     from {
@@ -198,7 +198,7 @@ request_error! {
 }
 
 request_error! {
-    /// Why a producer was not attached. Nothing was changed.
+    /// An error opening a producer or forwarder.
     pub enum ProducerError {
         /// The queue's size is out of range.
         #[error(
@@ -208,9 +208,9 @@ request_error! {
         InvalidQueue {
             /// The topic.
             topic: String,
-            /// What was asked.
+            /// The requested value.
             queue: usize,
-            /// The largest that can be had.
+            /// The maximum.
             max: usize,
         },
         /// The topic was deleted.
@@ -219,7 +219,7 @@ request_error! {
             /// The topic.
             topic: String,
         },
-        /// The shard's log takes nothing more.
+        /// A write or sync failed, and the engine must be reopened.
         #[error("opening a producer on {topic:?} failed: {}", poisoned(error))]
         Poisoned {
             /// The topic.
@@ -236,7 +236,7 @@ request_error! {
             /// The topic.
             topic: String,
         },
-        /// Another producer has the topic for itself, or waits for that.
+        /// Another producer holds or is waiting for exclusive access.
         #[error(
             "opening a producer on {topic:?} failed: another producer holds or is waiting for \
              exclusive access; close it, or open with access ExclusiveWithFencing"
@@ -245,7 +245,8 @@ request_error! {
             /// The topic.
             topic: String,
         },
-        /// It was to have the topic for itself, and there are others, or one had it since.
+        /// Exclusive access was refused, because other producers are attached or the topic epoch is
+        /// stale.
         #[error(
             "opening an exclusive producer on {topic:?} failed: other producers are attached or \
              the topic epoch is stale; close them, or use WaitForExclusive or \
@@ -255,7 +256,7 @@ request_error! {
             /// The topic.
             topic: String,
         },
-        /// The topic's backlog is as large as its policy allows.
+        /// The topic's backlog quota is exceeded.
         #[error(
             "opening a producer on {topic:?} failed: the backlog quota is exceeded; consume the \
              backlog or raise backlogQuota"

@@ -1,4 +1,4 @@
-//! How a topic gets a producer.
+//! Producer configuration.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::pending::Pending;
 use crate::port::{OpenProducer, Reply, UnattachedProducer};
 use crate::wait::Waiter;
 
-/// Largest queue of a producer, in entries.
+/// The maximum value of [`ProducerBuilder::queue`].
 pub const QUEUE_ENTRIES_MAX: usize = 65_536;
 
-/// Entries in a producer's queue by default.
+/// The default queue capacity.
 const QUEUE_ENTRIES: usize = 1_024;
 
-/// Makes a producer: [`crate::Topic::producer`].
+/// Configures and opens a [`Producer`]. Created by [`Topic::producer`](crate::Topic::producer).
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct ProducerBuilder {
@@ -38,45 +38,52 @@ impl ProducerBuilder {
         }
     }
 
-    /// Its name: stored with its entries by hash; need not be unique. Empty by default. Sequences of
-    /// messages count for each name ([`crate::Message::sequence`]).
+    /// Sets the producer's name, which is empty by default and need not be unique.
+    ///
+    /// A hash of the name is stored with each entry. [Deduplication](crate::Message::sequence) is
+    /// per name.
     pub fn name(mut self, name: impl Into<String>) -> ProducerBuilder {
         self.name = name.into();
         self
     }
 
-    /// Whether it shares the topic with other producers; with any number of them by default (rule
-    /// D142). One that waits for its turn is attached when the last of the others is closed:
-    /// [`ProducerBuilder::begin`] waits without blocking.
+    /// Sets the access mode. The default is [`ProducerAccess::Shared`].
+    ///
+    /// With `WaitForExclusive`, opening completes only when all other producers have closed. Use
+    /// [`ProducerBuilder::begin`] to wait without blocking.
     pub fn access(mut self, access: ProducerAccess) -> ProducerBuilder {
         self.access = access;
         self
     }
 
-    /// As [`Producer::topic_epoch`] said when it was attached before: if another producer had the
-    /// topic for itself since, it is refused instead of taking it back.
+    /// Sets the epoch that [`Producer::topic_epoch`] returned for an earlier producer.
+    ///
+    /// Opening then fails if another producer has had exclusive access in the meantime.
     pub fn topic_epoch(mut self, epoch: u64) -> ProducerBuilder {
         self.topic_epoch = Some(epoch);
         self
     }
 
-    /// Entries that may wait for the shard: 2 to [`QUEUE_ENTRIES_MAX`], rounded up to a power of two;
-    /// 1,024 by default. A slot keeps the memory of the largest body it has held, up to 64 KiB.
+    /// Sets the capacity of the send queue, in entries. The default is 1,024.
+    ///
+    /// The value must be from 2 to [`QUEUE_ENTRIES_MAX`], and is rounded up to a power of two. Each
+    /// slot retains a buffer as large as its largest entry, up to 64 KiB.
     pub fn queue(mut self, entries: usize) -> ProducerBuilder {
         self.queue = entries;
         self
     }
 
-    /// Attaches the producer, and blocks until the shard has answered.
+    /// Opens the producer. Blocks until it is attached.
     ///
     /// # Errors
-    /// [`ProducerError`]; nothing was changed.
+    /// Fails if the queue size is invalid, the access mode conflicts with another producer, or the
+    /// topic does not accept entries.
     pub fn open(self) -> Result<Producer, ProducerError> {
         let topic = self.topic.name.clone();
         self.begin().wait_or(ProducerError::WouldBlock { topic })
     }
 
-    /// As [`ProducerBuilder::open`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`ProducerBuilder::open`].
     pub fn begin(self) -> Pending<Result<Producer, ProducerError>> {
         let ProducerBuilder {
             topic,

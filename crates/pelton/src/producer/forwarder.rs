@@ -13,12 +13,15 @@ use crate::port::{ForwardTo, OpenProducer, Ports, Reply, Request, ShardForwardEr
 pub(crate) type ForwardFn<'a> =
     dyn Fn(&ForwardTo, &[u8], u32, u32) -> Result<(), ShardForwardError> + 'a;
 
-/// A topic that handlers forward to, wherever its owner is: [`Topic::forwarder`]. Move it into the
-/// handler. Dropped, it is detached.
+/// A destination that a handler can publish to, on any shard.
+///
+/// Open it with [`Topic::forwarder`](crate::Topic::forwarder) and move it into the
+/// [handler](crate::SubscribeBuilder::handler). The destination topic cannot migrate until the
+/// forwarder is dropped.
 pub struct Forwarder {
     to: ForwardTo,
     topic: Arc<TopicContext>,
-    /// The message being framed.
+    /// A reusable encoding buffer.
     body: Vec<u8>,
 }
 
@@ -42,7 +45,7 @@ impl Forwarder {
         })
     }
 
-    /// Name of the topic.
+    /// Returns the topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
         &self.topic.name

@@ -1,4 +1,4 @@
-//! Producers: entries in, receipts out.
+//! Publishing.
 
 mod builder;
 mod forwarder;
@@ -26,11 +26,32 @@ pub(crate) use forwarder::ForwardFn;
 pub use forwarder::Forwarder;
 pub use receipt::Receipt;
 
-/// Publishes entries to one topic, in order. One thread at a time uses it (`&mut self`); several
-/// producers of a topic are independent of each other.
+/// Publishes entries to one topic, in order. Opened with
+/// [`Topic::producer`](crate::Topic::producer).
 ///
-/// A send copies the message into a slot shared with the shard: no allocation, no system call unless
-/// the shard sleeps. What is sent before it is dropped or closed is published.
+/// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
+/// storage. In steady state, sending a plain message does not allocate, and makes a system call
+/// only to wake a parked shard. To publish from several threads, open a producer for each.
+///
+/// Entries that are still queued when the producer is dropped are published.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let topic = engine.topic("orders").open()?;
+/// # let mut consumer = topic.subscribe("billing").open()?;
+/// let mut producer = topic.producer().name("shop").open()?;
+///
+/// // Wait for one entry...
+/// let position = producer.send("order 1")?.wait()?;
+///
+/// // ...or send many and wait once, which lets them share a sync.
+/// for number in 2..100 {
+///     producer.send(format!("order {number}"))?;
+/// }
+/// producer.flush()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Producer {
     handle: ProducerHandle<Shards, ReceiptTracker>,
     opened: OpenedProducer,
@@ -43,45 +64,50 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Name of the topic.
+    /// Returns the topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
         &self.topic.name
     }
 
-    /// Its name, as given; may be empty.
+    /// Returns the producer's name, which may be empty.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// How often the topic had been given to a producer for itself alone when this one was attached;
-    /// `None`: never. Whoever attaches again gives it: [`ProducerBuilder::topic_epoch`].
+    /// Returns the topic's epoch when this producer was opened, or `None` if no producer has had
+    /// exclusive access.
+    ///
+    /// The epoch increases with each exclusive producer. See [`ProducerBuilder::topic_epoch`].
     #[must_use]
     pub fn topic_epoch(&self) -> Option<u64> {
         self.opened.topic_epoch
     }
 
-    /// The highest [`Message::sequence`] that the topic had of producers of this name when this one
-    /// was attached: to go on behind it. `None` if there is none, or the topic's policy does not have
-    /// sequences count.
+    /// Returns the highest [`Message::sequence`] stored under this producer's name when it was
+    /// opened.
+    ///
+    /// Use it to resume publishing after a restart. Returns `None` if there is none or
+    /// deduplication is disabled.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
         self.opened.last_sequence
     }
 
-    /// Sends a message without a key, as an entry of its own. Blocks while the queue is full.
+    /// Sends `payload` as one entry without a key. Blocks while the queue is full.
     ///
     /// # Errors
-    /// [`SendError`]: it was not sent and never will be.
+    /// Fails if the message is too large, the producer is closed or the topic does not accept
+    /// entries. The message is then not queued. Later failures are reported by the [`Receipt`].
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         self.send_message(Message::new(payload.as_ref()))
     }
 
-    /// Sends a message, as an entry of its own. Blocks while the queue is full.
+    /// Like [`Producer::send`], for a [`Message`] with a key or delivery options.
     ///
     /// # Errors
-    /// [`SendError`]: it was not sent and never will be.
+    /// Fails like [`Producer::send`], and if the key is too long.
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check(&message)?;
         self.wait_for_room()?;
@@ -90,10 +116,11 @@ impl Producer {
         Ok(self.receipt())
     }
 
-    /// Sends without blocking, or gives the payload back.
+    /// Sends `payload` if the queue has room, without blocking.
     ///
     /// # Errors
-    /// [`TrySendError::Full`] while the queue is full, else why it cannot be sent; both hold `payload`.
+    /// Returns [`TrySendError::Full`] if the queue is full, and otherwise fails like
+    /// [`Producer::send`]. The error contains `payload`.
     pub fn try_send<P: AsRef<[u8]>>(&mut self, payload: P) -> Result<Receipt, TrySendError<P>> {
         match self.try_send_message(Message::new(payload.as_ref())) {
             Ok(receipt) => Ok(receipt),
@@ -102,10 +129,10 @@ impl Producer {
         }
     }
 
-    /// As [`Producer::try_send`] for a message, which is borrowed anyway.
+    /// Like [`Producer::try_send`], for a [`Message`].
     ///
     /// # Errors
-    /// As [`Producer::try_send`].
+    /// Same as [`Producer::try_send`].
     #[expect(clippy::result_large_err, reason = "returns the unsent message")]
     pub fn try_send_message<'m>(
         &mut self,
@@ -126,18 +153,19 @@ impl Producer {
         }
     }
 
-    /// Sends each message as an entry of its own while the queue has room, and tells the shard once
-    /// for all of them. Gives how many it took and the receipt of the last, which comes after those
-    /// before it. Takes a message from the iterator only when there is room for it; never blocks.
+    /// Sends each message as its own entry until the queue is full, without blocking.
+    ///
+    /// This is cheaper than repeated sends because it notifies the shard once. Messages that do not
+    /// fit stay in the iterator. Returns the number sent and the receipt of the last one.
     ///
     /// # Errors
-    /// [`SendError`] of the first message that cannot be sent; those before it were:
+    /// Stops at the first message that cannot be sent. Earlier messages stay queued, and
     /// [`Producer::sent`] counts them.
     pub fn try_send_each<'m, M: Into<Message<'m>>>(
         &mut self,
         messages: &mut impl Iterator<Item = M>,
     ) -> Result<(usize, Option<Receipt>), SendError> {
-        /// Tells the shard whatever ends the loop: an iterator may panic.
+        /// Notifies the shard even if the iterator panics.
         struct NotifyOnDrop<'p>(&'p mut Producer, usize);
         impl Drop for NotifyOnDrop<'_> {
             fn drop(&mut self) {
@@ -160,11 +188,27 @@ impl Producer {
         Ok((sent, (sent > 0).then(|| self.receipt())))
     }
 
-    /// Sends messages as one entry: stored, delivered and acked as a whole. Blocks while the queue is
-    /// full. The entry is stored under the key of its first message.
+    /// Sends several messages as one entry. Blocks while the queue is full.
+    ///
+    /// The batch is stored atomically, and dispatched by the key of its first message.
     ///
     /// # Errors
-    /// [`SendError`]: none of them was sent and none will be.
+    /// Fails like [`Producer::send_message`], and if the batch is empty or has more than
+    /// [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b", "c"])?;
+    ///
+    /// let delivery = consumer.recv()?;
+    /// assert_eq!(delivery.message_count(), 3);
+    /// delivery.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn send_batch<'m, M: Into<Message<'m>>>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
@@ -180,30 +224,33 @@ impl Producer {
         Ok(self.receipt())
     }
 
-    /// Waits until an entry has room in the queue: a following `try_send` is not refused as full. A
-    /// future that needs no runtime; cancel safe, it takes nothing.
+    /// Waits until the queue has room, so that the next [`try_send`](Producer::try_send) does not
+    /// return `Full`.
     ///
     /// # Errors
-    /// [`SendError::Closed`] and the like: there will be no room any more.
+    /// Fails if the producer is closed or the topic does not accept entries.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it reserves nothing.
     pub async fn ready(&mut self) -> Result<(), SendError> {
         poll_fn(|context| self.poll_ready(context)).await
     }
 
-    /// As [`Producer::ready`], for those who write their own futures. The last waker is woken.
+    /// Polls for room in the queue. Only the waker of the most recent call is woken.
     ///
     /// # Errors
-    /// As [`Producer::ready`].
+    /// Same as [`Producer::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
         self.poll_room(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Blocks until everything sent is as durable as the topic: no receipt is pending.
+    /// Blocks until the receipts of all sent entries are complete.
     ///
     /// # Errors
-    /// The first [`ReceiptError`] of an entry sent since the last flush. The others may have failed or
-    /// not: their own receipts tell. `WouldBlock` on a thread that runs the shard: use
-    /// [`Producer::poll_flush`] with [`crate::Driver::run_until`].
+    /// Returns the first failure since the previous flush. Other entries may still have been
+    /// stored; check their receipts. On a thread that runs a shard, returns `WouldBlock` instead of
+    /// waiting; use [`Producer::poll_flush`] there.
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
         if let Some(flushed) = self.try_flush(None) {
             return flushed;
@@ -217,26 +264,25 @@ impl Producer {
         flushed.expect("a wait without a timeout returns a value")
     }
 
-    /// As [`Producer::flush`], for futures. The last waker is woken. Cancel safe.
+    /// Polls for the completion of all receipts. Only the waker of the most recent call is woken.
     ///
     /// # Errors
-    /// As [`Producer::flush`], without `WouldBlock`.
+    /// Returns the first failure since the previous flush.
     pub fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ReceiptError>> {
         self.try_flush(Some(context.waker()))
             .map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Entries sent so far.
+    /// Returns the number of entries queued since the producer was opened.
     #[must_use]
     pub fn sent(&self) -> u64 {
         self.handle.sent()
     }
 
-    /// Flushes, then detaches. Dropping a producer detaches it without waiting: what it sent is
-    /// published all the same.
+    /// Flushes and closes the producer. To close it without waiting, drop it.
     ///
     /// # Errors
-    /// As [`Producer::flush`]; the producer is detached all the same.
+    /// Same as [`Producer::flush`]. The producer is closed in either case.
     pub fn close(mut self) -> Result<(), ReceiptError> {
         self.flush()
     }
@@ -342,7 +388,7 @@ impl Producer {
 
     /// Whether a push would succeed now.
     fn has_room(&mut self) -> Result<bool, SendError> {
-        // Read once: a disk that is full now may have room at a second look.
+        // Read the state once, because `DiskFull` can change back to `Open`.
         let state = self.handle.signal().state();
         if state != ProducerState::Open {
             return Err(self.state_error(state));
@@ -389,7 +435,8 @@ impl Producer {
         self.push(&attributes, |_, body| frame(body, message));
     }
 
-    /// Publishes an entry for which there is room; `fill` writes its body.
+    /// Queues an entry, for which there must be room. `fill` receives the batch buffer and the
+    /// slot's empty body.
     fn push(
         &mut self,
         attributes: &EntryAttributes,
@@ -434,7 +481,7 @@ impl Producer {
     }
 }
 
-/// What is known of an entry besides its body.
+/// The attributes of an entry, combined from its messages.
 #[derive(Default)]
 struct EntryAttributes {
     messages: u32,
@@ -460,8 +507,7 @@ impl EntryAttributes {
         }
     }
 
-    /// Of a batch the latest times count (rule D130): no message is delivered early, and none is
-    /// dropped that another one of its entry would have been delivered with.
+    /// Keeps the latest times, so that no message of a batch is delivered or dropped early.
     fn add_times(&mut self, message: &Message<'_>, clock: &Clock) {
         let (deliver_at_ms, deadline_ms) = (
             message.deliver.unix_ms(clock),

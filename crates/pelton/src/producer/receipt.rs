@@ -1,7 +1,7 @@
-//! Receipts: where the answer to a publish is read.
+//! Publish receipts.
 //!
-//! The shard writes answers into pages of 256 sequences that a producer shares with its receipts; a
-//! receipt is a place on such a page. No message travels per receipt, and pages are used again.
+//! The shard writes outcomes into shared, reusable pages. A receipt refers to one slot of a page,
+//! so it needs no allocation or message of its own.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,11 +18,14 @@ use crate::port::{
 };
 use crate::wait::{WaitPolicy, Waiter};
 
-/// Where one published entry was stored, once that is known: wait for it, poll it, await it, or drop
-/// it (the entry is stored all the same; [`crate::Producer::flush`] waits for all).
+/// The future outcome of a send: the entry's position, or the reason it was not stored.
 ///
-/// As a future it needs no runtime and is cancel safe: it takes nothing, so it can be dropped and
-/// asked again. One task or thread waits on a receipt at a time.
+/// Call [`wait`](Receipt::wait) or `.await` it on any executor. Only one thread or task may wait on
+/// a receipt at a time.
+///
+/// # Cancel safety
+/// Dropping a receipt does not cancel the send, and [`Producer::flush`](crate::Producer::flush)
+/// still reports a failure. The outcome can be read any number of times.
 pub struct Receipt {
     page: Arc<ReceiptPage>,
     index: u8,
@@ -30,33 +33,35 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// The answer if it is there.
+    /// Returns the outcome if it is known, without blocking.
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
         self.poll_result(None)
     }
 
-    /// Blocks until the entry is as durable as its topic, and gives its position
-    /// ([`Position::NOWHERE`] if the topic is non-persistent).
+    /// Blocks until the entry has reached the topic's durability, and returns its position.
+    ///
+    /// The position is [`Position::NOWHERE`] for a duplicate or a non-persistent topic.
     ///
     /// # Errors
-    /// [`ReceiptError`]; all but `Unknown` and `WouldBlock` mean that it was not stored, for sure.
+    /// Every error except [`ReceiptError::Unknown`] and [`ReceiptError::WouldBlock`] means that the
+    /// entry was not stored.
     pub fn wait(&self) -> Result<Position, ReceiptError> {
         self.wait_at_most(None)
             .map(|position| position.expect("a wait without a timeout returns a value"))
     }
 
-    /// As [`Receipt::wait`], but `None` after `timeout`. The receipt is still good then.
+    /// Like [`Receipt::wait`], but returns `Ok(None)` after `timeout`. The call can be repeated.
     ///
     /// # Errors
-    /// As [`Receipt::wait`].
+    /// Same as [`Receipt::wait`].
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<Position>, ReceiptError> {
         self.wait_at_most(Some(timeout))
     }
 
     fn wait_at_most(&self, timeout: Option<Duration>) -> Result<Option<Position>, ReceiptError> {
-        if let Some(answer) = self.try_get() {
-            return answer.map(Some);
+        if let Some(result) = self.try_get() {
+            return result.map(Some);
         }
         if !self.wait.may_block() {
             return Err(ReceiptError::WouldBlock);
@@ -96,7 +101,7 @@ impl fmt::Debug for Receipt {
     }
 }
 
-/// What an answer means to a user; `None` while there is none.
+/// Converts a receipt's state to its public result, or `None` while it is pending.
 fn outcome(
     state: ReceiptState,
     producer: &ProducerSignal,

@@ -8,7 +8,7 @@ use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
 use crate::port::{Ports, Reply, Request};
 
-/// Makes or opens a topic: [`crate::Engine::topic`].
+/// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct TopicBuilder {
@@ -26,33 +26,34 @@ impl TopicBuilder {
         }
     }
 
-    /// When a receipt is given: [`Durability::Synced`] (after fdatasync; the default with a
-    /// directory), `Written` (after the write), `Memory` (never on disk; the default without one) or
-    /// `NonPersistent` (kept nowhere: an entry goes at once to the consumers that can take it, and its
-    /// receipt has [`crate::Position::NOWHERE`]). A topic keeps the durability it was made with:
-    /// each open asks for the same.
+    /// Sets the topic's [durability](crate#durability).
+    ///
+    /// The default is [`Durability::Synced`], or [`Durability::Memory`] for an in-memory engine. An
+    /// existing topic must be opened with the durability it was created with.
     pub fn durability(mut self, durability: Durability) -> TopicBuilder {
         self.durability = durability;
         self
     }
 
-    /// Opens the topic, made if it does not exist, and blocks until the shard has answered; a new
-    /// durable topic is on disk then.
+    /// Opens the topic, creating it if necessary. Blocks until a new topic is durable.
     ///
     /// # Errors
-    /// [`TopicError`]; nothing was changed.
+    /// Fails if the name is invalid, or if the durability differs from the existing topic's or
+    /// needs a data directory that the engine lacks.
     pub fn open(self) -> Result<Topic, TopicError> {
         let name = self.name.clone();
         self.begin().wait_or(TopicError::WouldBlock { name })
     }
 
-    /// Opens so many topics, `<name>-partition-0` and on, as [`TopicBuilder::open`] does. Their number
-    /// may grow from one call to the next; keys then change their partitions. A new partition is created
-    /// atomically with every durable subscription of the existing ones, at the earliest position.
+    /// Opens a topic with the given number of partitions, creating any that are missing.
+    ///
+    /// The number may grow between calls, which remaps keys to partitions. A new partition is
+    /// created atomically with every durable subscription of the existing ones, at the earliest
+    /// position.
     ///
     /// # Errors
-    /// [`TopicError::Refused`] for none, or fewer than there are: the others would never be read. Else
-    /// that of the first partition that cannot be opened; those before it stay.
+    /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number. If a
+    /// partition fails to open, those created before it remain.
     pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
         let shards = &self.engine.shards;
         let find = |index| {
@@ -90,7 +91,7 @@ impl TopicBuilder {
         Ok(PartitionedTopic { partitions })
     }
 
-    /// As [`TopicBuilder::open`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`TopicBuilder::open`].
     pub fn begin(self) -> Pending<Result<Topic, TopicError>> {
         self.create(self.name.clone(), &Inherited::default())
     }

@@ -1,4 +1,4 @@
-//! Topics and subscriptions: where producers and consumers come from.
+//! Topic handles, and operations on topics and subscriptions.
 
 mod builder;
 mod partitioned;
@@ -19,84 +19,90 @@ use crate::{DispatchRate, Durability, InitialPosition, Policy, SeekTo};
 pub use builder::TopicBuilder;
 pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
 
-/// A topic of this engine: a list of entries, and the subscriptions that go through it. Cheap to
-/// clone, usable from any thread; it does not keep the engine open.
+/// A handle to a topic: an ordered log of entries, and its subscriptions.
 ///
-/// A topic without subscriptions keeps nothing: subscribe before publishing.
+/// Opened with [`Engine::topic`](crate::Engine::topic). It is cheap to clone, can be shared between
+/// threads, and does not keep the engine running.
+///
+/// Unless the [`Policy`] sets a retention, entries are kept only until every subscription has
+/// acknowledged them. Subscribe before you publish.
 #[derive(Clone, Debug)]
 pub struct Topic {
     inner: Arc<TopicContext>,
 }
 
 impl Topic {
-    /// Its name.
+    /// Returns the topic's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.inner.name
     }
 
-    /// When its receipts are given.
+    /// Returns the topic's durability.
     #[must_use]
     pub fn durability(&self) -> Durability {
         self.inner.durability
     }
 
-    /// Index of the shard that owns it; another one once it has moved ([`crate::Engine::move_topic`]).
+    /// Returns the index of the shard that currently owns the topic.
     #[must_use]
     pub fn shard(&self) -> usize {
         self.inner.shard().index() as usize
     }
 
-    /// A producer of this topic.
+    /// Returns a builder for a [`Producer`](crate::Producer).
     pub fn producer(&self) -> ProducerBuilder {
         ProducerBuilder::new(Arc::clone(&self.inner))
     }
 
-    /// A consumer of a subscription of this topic, made if it does not exist.
+    /// Returns a builder for a [`Consumer`](crate::Consumer) of `subscription`, which is created if
+    /// necessary.
     pub fn subscribe(&self, subscription: impl Into<String>) -> SubscribeBuilder {
         SubscribeBuilder::new(Arc::clone(&self.inner), subscription.into())
     }
 
-    /// A reader that starts there: an Exclusive consumer of a subscription of its own that is not kept
-    /// ([`SubscribeBuilder::non_durable`]).
+    /// Returns a builder for a [`Reader`](crate::Reader) that begins at `start`.
     pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {
         ReaderBuilder::new(Arc::clone(&self.inner), start)
     }
 
-    /// A way for handlers to send to this topic. Blocks until the shard has answered: open it before
-    /// the handler, not inside.
+    /// Opens a [`Forwarder`], through which a handler can publish to this topic.
+    ///
+    /// This call blocks, so make it before attaching the handler.
     ///
     /// # Errors
-    /// [`ProducerError`]; nothing was changed.
+    /// Same as [`ProducerBuilder::open`].
     pub fn forwarder(&self) -> Result<Forwarder, ProducerError> {
         let topic = self.inner.name.clone();
         self.begin_forwarder()
             .wait_or(ProducerError::WouldBlock { topic })
     }
 
-    /// As [`Topic::forwarder`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::forwarder`].
     pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, ProducerError>> {
         Forwarder::begin(Arc::clone(&self.inner))
     }
 
-    /// Moves a subscription, back or forth, and blocks until that is as durable as the topic:
+    /// Moves a subscription's cursor forwards or backwards. Blocks until the new position is
+    /// durable.
     ///
-    /// - to where a new one would start ([`crate::InitialPosition`]): `Earliest`, `Latest`, `At` an
-    ///   entry, or `Since` a publish time, which finds the first entry in the order of positions;
-    /// - to a message of a batch ([`SeekTo::Message`]), or to some of its messages ([`SeekTo::Part`]).
+    /// The target is an [`InitialPosition`] or a place within a batch ([`SeekTo`]). Seeking by time
+    /// finds the first matching entry in log order. Only entries that the topic still retains can
+    /// be replayed.
     ///
-    /// Its consumers and handlers stay. What they held, acked or not, is dropped; permits start again
-    /// (a consumer with manual permits grants anew), redelivery counts too, and acks given before
-    /// change nothing. Seeks are carried out one after the other.
+    /// Consumers and handlers stay attached. Their queued entries are discarded, acks of earlier
+    /// deliveries are ignored, and permits and redelivery counts are reset. A consumer with manual
+    /// permits must grant again. Concurrent seeks run one at a time.
     ///
     /// # Errors
-    /// [`PositionError`]; the subscription is where it was.
+    /// Fails if the subscription does not exist, the topic is non-persistent or the log is
+    /// poisoned. The cursor is then unchanged.
     pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         let cursor = Cursor::new(&self.inner, subscription);
         cursor.wait(cursor.seek(to.into()))
     }
 
-    /// As [`Topic::seek`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::seek`].
     pub fn begin_seek(
         &self,
         subscription: &str,
@@ -105,16 +111,17 @@ impl Topic {
         Cursor::new(&self.inner, subscription).seek(to.into())
     }
 
-    /// Where the topic ends, and how far a subscription is. Blocks until the shard has answered.
+    /// Returns the topic's last position and a subscription's progress. Blocks for the shard's
+    /// reply.
     ///
     /// # Errors
-    /// [`PositionError`].
+    /// Fails if the subscription does not exist.
     pub fn last_position(&self, subscription: &str) -> Result<LastPosition, PositionError> {
         let cursor = Cursor::new(&self.inner, subscription);
         cursor.wait(cursor.last_position(End::Stored))
     }
 
-    /// As [`Topic::last_position`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::last_position`].
     pub fn begin_last_position(
         &self,
         subscription: &str,
@@ -122,19 +129,21 @@ impl Topic {
         Cursor::new(&self.inner, subscription).last_position(End::Stored)
     }
 
-    /// Ends the topic for good: it takes no entry any more and serves what it has. Blocks until that is
-    /// as durable as the topic. Consumers are told when they have acked all of it
-    /// ([`crate::Consumer::reached_end`]). Again, it changes nothing.
+    /// Permanently closes the topic to new entries. Blocks until the change is durable.
+    ///
+    /// Consumers receive the remaining backlog, and get
+    /// [`RecvError::EndOfTopic`](crate::RecvError::EndOfTopic) once all of it is acknowledged.
+    /// Terminating a topic again has no effect.
     ///
     /// # Errors
-    /// [`TerminateError`]; nothing was changed.
+    /// Fails if the topic is non-persistent or deleted, or the change cannot be stored.
     pub fn terminate(&self) -> Result<(), TerminateError> {
         let topic = self.inner.name.clone();
         self.begin_terminate()
             .wait_or(TerminateError::WouldBlock { topic })
     }
 
-    /// As [`Topic::terminate`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::terminate`].
     pub fn begin_terminate(&self) -> Pending<Result<(), TerminateError>> {
         let topic = self.inner.name.clone();
         let request = Request::Terminate {
@@ -144,17 +153,32 @@ impl Topic {
             .command(request, |failure| TerminateError::new(topic, failure))
     }
 
-    /// Changes what the topic's subscriptions go by, from now on, and blocks until that is durable.
+    /// Replaces the topic's policy. Blocks until the change is durable.
     ///
     /// # Errors
-    /// [`PolicyError`]; nothing was changed.
+    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
+    /// effect.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use pelton::{DeadLetter, DispatchRate, Policy};
+    ///
+    /// topic.set_policy(&Policy {
+    ///     dispatch_rate: DispatchRate::messages_per_second(10_000),
+    ///     dead_letter: Some(DeadLetter::default()),
+    ///     ..Policy::default()
+    /// })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
         let topic = self.inner.name.clone();
         let pending = self.begin_set_policy(policy);
         pending.wait_or(PolicyError::WouldBlock { topic })
     }
 
-    /// As [`Topic::set_policy`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::set_policy`].
     pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
         let topic = self.inner.name.clone();
         let request = Request::SetPolicy {
@@ -165,12 +189,14 @@ impl Topic {
             .command(request, |failure| PolicyError::new(topic, failure))
     }
 
-    /// Gives one subscription a rate limit of its own from now on, instead of that of the topic's
-    /// policy ([`Policy::subscription_dispatch_rate`]), or with `None` that one again. Blocks until
-    /// it is durable. Debt stays, and a higher rate brings no burst.
+    /// Overrides [`Policy::subscription_dispatch_rate`] for one subscription; `None` removes the
+    /// override.
+    ///
+    /// Blocks until the change is durable. Existing token debt carries over, and raising the rate
+    /// does not cause a burst.
     ///
     /// # Errors
-    /// [`RateError`]; nothing was changed.
+    /// Fails if the subscription does not exist or the change cannot be stored.
     pub fn set_subscription_dispatch_rate(
         &self,
         subscription: &str,
@@ -181,7 +207,7 @@ impl Topic {
         pending.wait_or(RateError::WouldBlock { of })
     }
 
-    /// As [`Topic::set_subscription_dispatch_rate`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::set_subscription_dispatch_rate`].
     pub fn begin_set_subscription_dispatch_rate(
         &self,
         subscription: &str,
@@ -197,19 +223,20 @@ impl Topic {
             .command(request, |failure| RateError::new(of, failure))
     }
 
-    /// Pauses a subscription, or with `false` resumes it, and blocks until that is as durable as the
-    /// subscription. While it is paused nothing is handed over; its consumers stay, keep their permits,
-    /// and may receive and ack what they were given before. A non-persistent topic drops what comes.
+    /// Pauses or resumes dispatch for a subscription. Blocks until the change is durable.
+    ///
+    /// Consumers stay attached, keep their permits, and can receive and acknowledge entries that
+    /// were already dispatched. A paused subscription of a non-persistent topic drops new entries.
     ///
     /// # Errors
-    /// [`PauseError`]; nothing was changed.
+    /// Fails if the subscription does not exist or the change cannot be stored.
     pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
         let of = self.describe(subscription);
         let pending = self.begin_set_paused(subscription, paused);
         pending.wait_or(PauseError::WouldBlock { of })
     }
 
-    /// As [`Topic::set_paused`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::set_paused`].
     pub fn begin_set_paused(
         &self,
         subscription: &str,
@@ -229,18 +256,17 @@ impl Topic {
         format!("subscription {subscription:?} of topic {:?}", self.name())
     }
 
-    /// Deletes a subscription and what it has not acked, and blocks until that is durable. It must
-    /// have no consumers.
+    /// Deletes a subscription and its backlog. Blocks until the deletion is durable.
     ///
     /// # Errors
-    /// [`DeleteError`]; nothing was changed.
+    /// Fails if the subscription does not exist or still has consumers.
     pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
         let (what, name) = ("subscription", subscription.to_owned());
         let pending = self.begin_unsubscribe(subscription);
         pending.wait_or(DeleteError::WouldBlock { what, name })
     }
 
-    /// As [`Topic::unsubscribe`], to be waited for, awaited or driven.
+    /// The non-blocking form of [`Topic::unsubscribe`].
     pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), DeleteError>> {
         let name = subscription.to_owned();
         let request = Request::Unsubscribe {

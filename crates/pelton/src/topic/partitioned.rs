@@ -1,5 +1,4 @@
-//! Topics with partitions. A partition is a topic of its own, `<name>-partition-<n>`, with its own
-//! shard, order, permits and limits (rule D143); these handles choose among them.
+//! Handles that span all partitions of a topic.
 
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -15,40 +14,62 @@ use crate::port::murmur3_32;
 use crate::producer::{Producer, ProducerBuilder, Receipt};
 use crate::wait::Waiter;
 
-/// The partitions of a topic: [`crate::TopicBuilder::open_partitioned`].
+/// A topic split into partitions, opened by
+/// [`TopicBuilder::open_partitioned`](crate::TopicBuilder::open_partitioned).
+///
+/// Each partition is an ordinary [`Topic`] named `<name>-partition-<n>`. Placement on shards,
+/// ordering, permits and limits are all per partition.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// let orders = engine.topic("orders").open_partitioned(4)?;
+/// let mut consumer = orders.subscribe("billing", |builder| builder.window(100))?;
+/// let mut producer = orders.producer(|builder| builder.name("shop"))?;
+///
+/// producer.send_message(pelton::Message::from("order 1").key(b"customer-7"))?;
+///
+/// let (partition, delivery) = consumer.recv()?;
+/// assert_eq!(partition, orders.partition_of(b"customer-7"));
+/// delivery.ack();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct PartitionedTopic {
-    /// One at least.
+    /// Never empty.
     pub(super) partitions: Vec<Topic>,
 }
 
 impl PartitionedTopic {
-    /// By number: for seeks, handlers and all else that a topic has.
+    /// Returns the partitions in index order.
     #[must_use]
     pub fn partitions(&self) -> &[Topic] {
         &self.partitions
     }
 
-    /// As [`Topic::set_policy`], of every partition. Its limits hold for each of them, but a rate with
-    /// [`crate::DispatchRate::whole_topic`] for all together. Set it again when there are more partitions.
+    /// Sets the policy of every partition. Call it again after adding partitions.
+    ///
+    /// Limits apply to each partition separately, except for rates with
+    /// [`whole_topic`](crate::DispatchRate::whole_topic).
     ///
     /// # Errors
-    /// That of the first partition that refuses; those before it have the new policy.
+    /// Stops at the first partition that fails. Earlier partitions keep the new policy.
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
         let set = |topic: &Topic| topic.set_policy(policy);
         self.partitions.iter().try_for_each(set)
     }
 
-    /// The partition that messages of a key go to, as with `Murmur3_32Hash` of Pulsar's clients.
+    /// Returns the partition for `key`. This matches the `Murmur3_32Hash` scheme of Pulsar clients.
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> usize {
         partition_of(key, self.partitions.len())
     }
 
-    /// Opens a producer on each partition, as `with` sets it up, and blocks until all are attached.
+    /// Opens a producer on every partition, each configured by `with`. Blocks until all are
+    /// attached.
     ///
     /// # Errors
-    /// That of the first partition that refuses; the other producers are closed.
+    /// Stops at the first partition that fails, and closes the producers already opened.
     pub fn producer(
         &self,
         with: impl Fn(ProducerBuilder) -> ProducerBuilder,
@@ -58,10 +79,12 @@ impl PartitionedTopic {
         Ok(PartitionedProducer { producers, last: 0 })
     }
 
-    /// Opens a consumer on each partition, as `with` sets it up, and blocks until all are attached.
+    /// Opens a consumer on every partition, each configured by `with`. Blocks until all are
+    /// attached.
     ///
     /// # Errors
-    /// That of the first partition that refuses; the other consumers are closed, their subscriptions stay.
+    /// Stops at the first partition that fails, and closes the consumers already opened. Their
+    /// subscriptions remain.
     pub fn subscribe(
         &self,
         subscription: &str,
@@ -81,7 +104,8 @@ fn partition_of(key: &[u8], partitions: usize) -> usize {
     (murmur3_32(key) & 0x7fff_ffff) as usize % partitions
 }
 
-/// Sends messages of one key to one partition, and those without a key to each in turn.
+/// A producer for a [`PartitionedTopic`]. It routes messages by key, or round-robin if they have
+/// none.
 #[derive(Debug)]
 pub struct PartitionedProducer {
     producers: Vec<Producer>,
@@ -89,15 +113,15 @@ pub struct PartitionedProducer {
 }
 
 impl PartitionedProducer {
-    /// As [`Producer::send_message`]; the position of the receipt is one of that partition.
+    /// Routes and sends a message. The receipt's position is relative to the chosen partition.
     ///
     /// # Errors
-    /// As [`Producer::send_message`].
+    /// Same as [`Producer::send_message`].
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.route(message.key).send_message(message)
     }
 
-    /// The producer for the next entry of this key: for batches, and sends that must not block.
+    /// Returns the producer for the next entry with `key`, for batches and non-blocking sends.
     pub fn route(&mut self, key: Option<&[u8]>) -> &mut Producer {
         let partitions = self.producers.len();
         if let Some(key) = key {
@@ -107,17 +131,18 @@ impl PartitionedProducer {
         &mut self.producers[self.last]
     }
 
-    /// As [`Producer::flush`], of every partition.
+    /// Calls [`Producer::flush`] on every partition.
     ///
     /// # Errors
-    /// That of the first partition that has one; the others are flushed all the same.
+    /// Returns the first error, after flushing all partitions.
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
         let all: Vec<_> = self.producers.iter_mut().map(Producer::flush).collect();
         all.into_iter().collect()
     }
 }
 
-/// Receives from all partitions in turn. There is an order within a partition, and none between them.
+/// A consumer that receives round-robin from a [`PartitionedTopic`]. Entries are ordered only
+/// within a partition.
 #[derive(Debug)]
 pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,
@@ -126,24 +151,25 @@ pub struct PartitionedConsumer {
 }
 
 impl PartitionedConsumer {
-    /// By number: for grants, cumulative acks, flushes and seeks.
+    /// Returns the consumer of each partition, for grants, cumulative acks, flushes and seeks.
     pub fn partitions(&mut self) -> &mut [Consumer] {
         &mut self.consumers
     }
 
-    /// Blocks until an entry arrives; gives it with the number of its partition.
+    /// Blocks until an entry arrives, and returns it with the index of its partition.
     ///
     /// # Errors
-    /// As [`Consumer::recv`], once nothing more comes from any partition.
+    /// Same as [`Consumer::recv`]. `Closed` and `EndOfTopic` are returned only when every partition
+    /// has ended.
     pub fn recv(&mut self) -> Result<(usize, Delivery), RecvError> {
         self.wait(None)
             .expect("a wait without a timeout returns a value")
     }
 
-    /// As [`PartitionedConsumer::recv`], but `None` once `timeout` has passed.
+    /// Like [`PartitionedConsumer::recv`], but returns `Ok(None)` after `timeout`.
     ///
     /// # Errors
-    /// As [`PartitionedConsumer::recv`].
+    /// Same as [`PartitionedConsumer::recv`].
     pub fn recv_timeout(
         &mut self,
         timeout: Duration,
@@ -151,18 +177,18 @@ impl PartitionedConsumer {
         self.wait(Some(timeout)).transpose()
     }
 
-    /// An entry if there is one now. Never blocks.
+    /// Returns the next entry if one is available, without blocking.
     ///
     /// # Errors
-    /// As [`PartitionedConsumer::recv`].
+    /// Same as [`PartitionedConsumer::recv`].
     pub fn try_recv(&mut self) -> Result<Option<(usize, Delivery)>, RecvError> {
         self.poll_partitions(None).transpose()
     }
 
-    /// As [`PartitionedConsumer::recv`], for futures. The last waker is woken.
+    /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
     /// # Errors
-    /// As [`PartitionedConsumer::recv`].
+    /// Same as [`PartitionedConsumer::recv`].
     pub fn poll_recv(
         &mut self,
         context: &mut Context<'_>,
@@ -186,7 +212,7 @@ impl PartitionedConsumer {
         found
     }
 
-    /// Once round, from behind the partition that gave the last entry.
+    /// Polls each partition once, starting after the one that delivered last.
     fn poll_partitions(
         &mut self,
         waker: Option<&Waker>,

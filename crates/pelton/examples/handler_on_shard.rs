@@ -1,5 +1,5 @@
-//! A handler that runs on the shard's own thread: no ring, no wake-up, no second thread between
-//! the log and the code that reacts. Here it keeps a running sum per key.
+//! Sums values per key in a handler, which runs on the shard's thread without a queue or thread
+//! switch.
 //!
 //! `cargo run -p pelton --example handler_on_shard`
 
@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let (finished, sums) = mpsc::channel();
     let mut by_key: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
-    // The handler owns its state: no lock. It must not block, since its shard waits for it.
+    // The handler owns its state, so it needs no lock. It must not block the shard.
     let guard = ticks.subscribe("sums").handler(move |entry| {
         for message in entry.messages() {
             if message.payload == b"end" {

@@ -1,5 +1,4 @@
-//! A queue between threads of one process: one producer, two workers that share the work, one
-//! worker that fails now and then and gets the job again. Nothing touches a disk.
+//! An in-memory work queue with one producer and two workers. Failed jobs are redelivered.
 //!
 //! `cargo run -p pelton --example in_process_queue`
 
@@ -10,10 +9,9 @@ use pelton::{Engine, SubscriptionKind};
 
 const JOBS: u32 = 10_000;
 
-/// An error that can leave its thread.
-type Failed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn main() -> Result<(), Failed> {
+fn main() -> Result<(), BoxError> {
     let engine = Engine::in_memory().open()?;
     let jobs = engine.topic("jobs").open()?;
 
@@ -28,8 +26,8 @@ fn main() -> Result<(), Failed> {
     }
 
     let producer_topic = jobs.clone();
-    std::thread::scope(|scope| -> Result<(), Failed> {
-        let producer = scope.spawn(move || -> Result<(), Failed> {
+    std::thread::scope(|scope| -> Result<(), BoxError> {
+        let producer = scope.spawn(move || -> Result<(), BoxError> {
             let mut producer = producer_topic.producer().name("main").open()?;
             for job in 0..JOBS {
                 producer.send(job.to_le_bytes())?; // waits while the queue is full
@@ -38,17 +36,17 @@ fn main() -> Result<(), Failed> {
             Ok(())
         });
 
-        // Both workers stop when they have seen that nothing is left.
+        // Each worker exits after half a second without a job.
         let running: Vec<_> = workers
             .into_iter()
             .map(|mut worker| {
-                scope.spawn(move || -> Result<(u32, u32), Failed> {
+                scope.spawn(move || -> Result<(u32, u32), BoxError> {
                     let (mut done, mut failed) = (0u32, 0u32);
                     while let Some(job) = worker.recv_timeout(Duration::from_millis(500))? {
                         let number = u32::from_le_bytes(job.payload().try_into().expect("4 bytes"));
                         if number % 1_000 == 7 && job.redelivery_count() == 0 {
                             failed += 1;
-                            job.nack(); // comes again, to this worker or the other
+                            job.nack(); // redelivered to either worker
                         } else {
                             done += 1;
                             job.ack();
@@ -63,7 +61,7 @@ fn main() -> Result<(), Failed> {
         let mut total = 0;
         for (worker, handle) in running.into_iter().enumerate() {
             let (done, failed) = handle.join().expect("workers do not panic")?;
-            println!("worker {worker}: {done} jobs done, {failed} handed back");
+            println!("worker {worker}: {done} jobs done, {failed} nacked");
             total += done;
         }
         assert_eq!(total, JOBS, "every job was done once");

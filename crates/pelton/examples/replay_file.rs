@@ -1,15 +1,16 @@
-//! Replays the lines of a file through a durable topic, then opens the engine again and shows that
-//! what was not acked is still there.
+//! Publishes the lines of a file to a durable topic, restarts the engine, and receives the lines
+//! that were not acknowledged.
 //!
-//! `cargo run -p pelton --example replay_file -- ../shared/data/earthquakes.ndjson`
-//! Without an argument it replays a few lines of its own.
+//! `cargo run -p pelton --example replay_file -- events.ndjson`
+//!
+//! Without an argument, it uses a few built-in lines.
 
 use std::error::Error;
 use std::time::Duration;
 
 use pelton::{Engine, InitialPosition, Message};
 
-/// Earthquakes of one morning, as the USGS publishes them.
+/// Sample earthquake events, after the USGS feed.
 const BUILT_IN: &str = r#"{"time_ms":1517363399650,"key":"uw","mag":0.31,"place":"37km NNE of Amboy, Washington"}
 {"time_ms":1517364015660,"key":"mb","mag":1.35,"place":"20km NNE of Lima, Montana"}
 {"time_ms":1517364031800,"key":"us","mag":5.3,"place":"50km NNW of Sangiang, Indonesia"}
@@ -19,7 +20,7 @@ const BUILT_IN: &str = r#"{"time_ms":1517363399650,"key":"uw","mag":0.31,"place"
 fn main() -> Result<(), Box<dyn Error>> {
     let text = match std::env::args().nth(1) {
         Some(path) => std::fs::read_to_string(&path).map_err(|error| {
-            format!("reading {path:?} failed: {error}; give a file with one event per line")
+            format!("reading {path:?} failed: {error}; pass a file with one event per line")
         })?,
         None => BUILT_IN.to_owned(),
     };
@@ -49,7 +50,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let elapsed_us = (engine.clock().now_ns() - started_ns) / 1_000;
     println!("{} lines stored and synced in {elapsed_us} us", lines.len());
 
-    // Ack the first half, then stop: the other half is owed.
+    // Acknowledge only the first half before shutting down.
     let half = lines.len() / 2;
     for line in &lines[..half] {
         let event = reader.recv()?;
@@ -68,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         assert_eq!(
             event.payload(),
             line.as_bytes(),
-            "exactly what was not acked"
+            "exactly the unacknowledged lines"
         );
         event.ack();
     }
@@ -81,7 +82,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The text of a field whose value is a plain string; good enough for an example.
+/// Extracts a JSON string field. Escapes are not supported.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = line.split_once(&format!("\"{name}\":\""))?;
     rest.split_once('"').map(|(value, _)| value)

@@ -1,7 +1,9 @@
-//! A test of one's own handler, in worlds made from seeds: a shop takes orders, a handler books them,
-//! and now and then the power is cut. Whatever happens, an order that was receipted is booked.
+//! Tests a handler in deterministic simulation: despite power failures, every order with a receipt
+//! must be booked.
 //!
-//! `cargo run -p pelton --example simulated`; a failure names its seed, which does it again.
+//! `cargo run -p pelton --example simulated`
+//!
+//! A failure prints the seed that reproduces it.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -12,17 +14,17 @@ use pelton::{Driver, Engine, HandlerGuard, InitialPosition, SubscriptionKind, Ve
 
 const ORDERS: u32 = 40;
 
-/// What is to be tested: books each order, but declines every third one the first time it comes.
-async fn open_till(
+/// The code under test. It books each order, but nacks every third one on its first delivery.
+async fn start_booking(
     engine: &Engine,
     booked: mpsc::Sender<u32>,
 ) -> Result<HandlerGuard, Box<dyn Error>> {
     let orders = engine.topic("orders").begin().await?;
-    let till = orders
-        .subscribe("till")
+    let bookings = orders
+        .subscribe("bookings")
         .kind(SubscriptionKind::Shared)
         .initial(InitialPosition::Earliest);
-    let handler = till.begin_handler(move |order| {
+    let handler = bookings.begin_handler(move |order| {
         let Ok(number) = order.payload().try_into().map(u32::from_le_bytes) else {
             return Verdict::Reject;
         };
@@ -37,21 +39,21 @@ async fn open_till(
     Ok(handler.await?)
 }
 
-/// One world: how often each order was booked.
+/// Runs one seed, and returns how often each order was booked.
 fn shop(seed: u64) -> Result<BTreeMap<u32, u32>, Box<dyn Error>> {
     let world = Engine::simulated(seed);
     let (sender, bookings) = mpsc::channel();
     let mut receipted = 0;
     while receipted < ORDERS {
         let (engine, mut driver) = world.open()?;
-        let _till = driver.run_until(open_till(&engine, sender.clone()))?;
+        let _guard = driver.run_until(start_booking(&engine, sender.clone()))?;
         receipted = take_orders(&engine, &mut driver, receipted, 1 + world.below(10))?;
-        // What was booked and not yet acked for good comes again.
+        // Orders whose acks are not yet durable will be redelivered.
         world.cut_power(driver);
     }
     let (engine, mut driver) = world.open()?;
-    let _till = driver.run_until(open_till(&engine, sender))?;
-    driver.run_for(Duration::from_secs(3_600)); // which takes no time
+    let _guard = driver.run_until(start_booking(&engine, sender))?;
+    driver.run_for(Duration::from_secs(3_600)); // simulated time
     let mut booked = BTreeMap::new();
     for order in bookings.try_iter() {
         *booked.entry(order).or_insert(0) += 1;
@@ -84,7 +86,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         again += booked.values().map(|times| times - 1).sum::<u32>();
     }
     println!(
-        "100 worlds: each of their {ORDERS} orders was booked; {again} came again after a power cut"
+        "100 seeds: all {ORDERS} orders were booked in each; {again} were redelivered after a power cut"
     );
     Ok(())
 }

@@ -16,7 +16,7 @@ const BURST: u64 = 200;
 /// Counts allocations for [`MESSAGES`] in entries of `batch` messages. `receive` takes at least one
 /// entry and returns how many. The test drives the shard, so pools reach the same size in every run.
 fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted {
-    let (clock, hands) = pelton::Clock::manual();
+    let (clock, manual_clock) = pelton::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -27,7 +27,7 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
         for _ in 0..messages / BURST {
             // Advance the clock so that periodic work is counted too.
             now_ns += 5_000_000;
-            hands.set_ns(now_ns);
+            manual_clock.set_ns(now_ns);
             for _ in 0..burst {
                 send(&mut producer, batch);
             }

@@ -1,4 +1,4 @@
-//! The futures, on an executor of a dozen lines.
+//! The async API, on a minimal executor.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fn everything_can_be_awaited() {
 }
 
 #[test]
-fn a_receive_that_is_dropped_takes_nothing() {
+fn a_cancelled_receive_loses_nothing() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let count = Arc::new(Count::default());
@@ -110,7 +110,7 @@ fn many_tasks_receive_on_one_thread() {
     for i in 0..500u32 {
         producer.send(i.to_le_bytes()).unwrap();
     }
-    // All tasks on one waker; which of them is ready is found by polling.
+    // All tasks share one waker, so each wake-up polls all of them.
     block_on(std::future::poll_fn(|context: &mut Context<'_>| {
         tasks.retain_mut(|task| task.as_mut().poll(context).is_pending());
         if tasks.is_empty() {
@@ -122,14 +122,14 @@ fn many_tasks_receive_on_one_thread() {
 }
 
 #[test]
-fn a_call_that_is_dropped_leaves_nothing_attached() {
+fn a_cancelled_request_leaves_nothing_attached() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
     drop(topic.subscribe("s").begin());
     drop(topic.producer().begin());
     drop(topic.forwarder());
     eventually(&engine, ("t", "s"), |s| s.consumers.is_empty());
-    // Exclusive: it could not attach if the dropped one still were.
+    // The subscription is Exclusive, so this fails if the dropped consumer is still attached.
     topic.subscribe("s").open().unwrap();
     let end_ns = engine.clock().now_ns() + LONG.as_nanos() as u64;
     while engine.stats().unwrap().topic("t").unwrap().producers > 0 {

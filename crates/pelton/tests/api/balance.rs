@@ -1,4 +1,4 @@
-//! The balancer acts: topics leave a busy shard by themselves, those that are pinned do not.
+//! Automatic balancing and pinned topics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use pelton::{Engine, InitialPosition, Topic, Verdict};
 
 use crate::common::eventually;
 
-/// What a handler takes for a message, so that its shard is busy however seldom the publisher runs.
+/// Handler time per message, which keeps the shard busy even if the publisher is rarely scheduled.
 const WORK_NS: u64 = 100_000;
 
 fn topics_of_shard(engine: &Engine, shard: usize, count: usize) -> Vec<Topic> {
@@ -20,7 +20,7 @@ fn topics_of_shard(engine: &Engine, shard: usize, count: usize) -> Vec<Topic> {
 }
 
 #[test]
-fn topics_leave_a_busy_shard_once_the_balancer_acts_and_a_pinned_one_stays() {
+fn the_balancer_moves_unpinned_topics_off_a_busy_shard() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let topics = topics_of_shard(&engine, 0, 4);
     let arrived = Arc::new(AtomicU64::new(0));
@@ -58,7 +58,7 @@ fn topics_leave_a_busy_shard_once_the_balancer_acts_and_a_pinned_one_stays() {
         });
         assert!(balance.history().unwrap().is_empty());
         balance.act().unwrap();
-        // One that a busy machine kept from answering in time is tried again.
+        // A migration that times out on a loaded machine is retried.
         let moved = loop {
             let history = balance.history().unwrap().into_iter();
             let done = history.filter_map(|one| Some((one.ended.ok()?, one.planned)));
@@ -80,7 +80,7 @@ fn topics_leave_a_busy_shard_once_the_balancer_acts_and_a_pinned_one_stays() {
         assert_eq!(topics[0].shard(), 0, "pinned");
         sending.join().unwrap()
     });
-    // Not by the backlog: what is still in the ring of a producer is none.
+    // The backlog would miss entries that are still in a producer's ring.
     eventually(&engine, (topics[0].name(), "work"), |_| {
         arrived.load(Ordering::Relaxed) >= sent
     });

@@ -1,4 +1,4 @@
-//! What the modules share: engines, an executor of a dozen lines, and waiting for a condition.
+//! Shared helpers: engines, a minimal executor, and waiting for conditions.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use pelton::{
     Builder, Clock, Consumer, Engine, InitialPosition, SubscriptionKind, SubscriptionStats, Topic,
 };
 
-/// Longer than anything here takes on a busy machine; reached only by a failure.
+/// A timeout that only a failing test reaches, even on a loaded machine.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// An engine in memory.
@@ -37,7 +37,7 @@ pub(crate) fn subscribed(engine: &Engine, topic: &str, subscription: &str) -> (T
     (topic, consumer)
 }
 
-/// As [`subscribed`], Shared: a nack brings back one entry, and counts.
+/// Like [`subscribed`], but Shared, so that a nack redelivers one entry and is counted.
 pub(crate) fn shared(engine: &Engine, topic: &str, subscription: &str) -> (Topic, Consumer) {
     let topic = engine.topic(topic).open().expect("the topic opens");
     let subscribe = topic
@@ -48,14 +48,14 @@ pub(crate) fn shared(engine: &Engine, topic: &str, subscription: &str) -> (Topic
     (topic, consumer)
 }
 
-/// The next `count` payloads, acked.
+/// Receives and acknowledges `count` entries, and returns their payloads.
 pub(crate) fn receive(consumer: &mut Consumer, count: usize) -> Vec<Vec<u8>> {
     (0..count)
         .map(|i| {
             let delivery = consumer
                 .recv_timeout(LONG)
                 .expect("the consumer is open")
-                .unwrap_or_else(|| panic!("only {i} of {count} entries came"));
+                .unwrap_or_else(|| panic!("only {i} of {count} entries arrived"));
             let payload = delivery.payload().to_vec();
             delivery.ack();
             payload
@@ -72,7 +72,7 @@ pub(crate) fn stats_of(engine: &Engine, topic: &str, subscription: &str) -> Subs
         .clone()
 }
 
-/// Asks for the statistics of a subscription until they are as wanted.
+/// Polls a subscription's statistics until `wanted` accepts them.
 pub(crate) fn eventually(
     engine: &Engine,
     (topic, subscription): (&str, &str),
@@ -85,19 +85,19 @@ pub(crate) fn eventually(
         if wanted(&stats) {
             return stats;
         }
-        assert!(clock.now_ns() < end_ns, "never came true: {stats:?}");
+        assert!(clock.now_ns() < end_ns, "condition not reached: {stats:?}");
         std::thread::yield_now();
     }
 }
 
-/// Enough turns of the shard for anything that was due to happen to have happened.
+/// Waits for enough shard turns to complete any work that is due.
 pub(crate) fn some_turns(engine: &Engine) {
     for _ in 0..10 {
         engine.stats().expect("the engine is open");
     }
 }
 
-/// Runs a future to its end on this thread: all the executor that the crate needs.
+/// Runs a future to completion on this thread.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread, AtomicBool);
     impl Wake for Unpark {

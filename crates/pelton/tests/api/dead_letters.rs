@@ -1,5 +1,4 @@
-//! What cannot be handled: rejected entries, counts that end redelivery, the topic that copies go to,
-//! on the same shard or another. Rules D116 to D121.
+//! Rejection, redelivery limits, and dead-letter topics on the same or another shard.
 
 use pelton::{
     DeadLetter, Durability, Engine, InitialPosition, Message, Policy, SubscriptionKind, Topic,
@@ -18,7 +17,7 @@ fn policy(max_redeliver_count: u32) -> Policy {
     }
 }
 
-/// Payloads of everything in the dead-letter topic of "s", with the reasons.
+/// Returns the payloads and reasons in a dead-letter topic.
 fn dead(
     engine: &Engine,
     topic: &str,
@@ -36,7 +35,10 @@ fn dead(
         letter
     });
     let letters = letters.collect();
-    assert!(consumer.try_recv().unwrap().is_none(), "no more than that");
+    assert!(
+        consumer.try_recv().unwrap().is_none(),
+        "unexpected dead letter"
+    );
     letters
 }
 
@@ -78,7 +80,7 @@ fn a_rejected_delivery_goes_to_the_dead_letter_topic() {
 }
 
 #[test]
-fn a_message_that_is_nacked_too_often_is_dead() {
+fn a_message_nacked_too_often_is_dead_lettered() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     topic.set_policy(&policy(2)).unwrap();
@@ -98,7 +100,7 @@ fn a_message_that_is_nacked_too_often_is_dead() {
 }
 
 #[test]
-fn without_a_policy_what_is_rejected_is_dropped_and_counted() {
+fn without_a_policy_rejected_entries_are_dropped_and_counted() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();

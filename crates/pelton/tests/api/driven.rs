@@ -1,4 +1,4 @@
-//! The mode in which the caller turns the loop: no thread but this one.
+//! Engines driven by the calling thread.
 
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -11,14 +11,17 @@ use pelton::{
 use crate::common::small;
 
 #[test]
-fn a_message_goes_round_on_one_thread() {
+fn a_message_round_trips_on_one_thread() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     for i in 0..1_000u32 {
         let receipt = producer.send(i.to_le_bytes()).unwrap();
-        assert!(receipt.try_get().is_none(), "nothing happens by itself");
+        assert!(
+            receipt.try_get().is_none(),
+            "no progress without the driver"
+        );
         assert!(driver.run_once().items > 0);
         receipt
             .try_get()
@@ -27,7 +30,7 @@ fn a_message_goes_round_on_one_thread() {
         let delivery = consumer
             .try_recv()
             .unwrap()
-            .expect("handed over in the same turn");
+            .expect("dispatched in the same turn");
         assert_eq!(delivery.payload(), i.to_le_bytes());
         delivery.ack();
     }
@@ -38,7 +41,7 @@ fn a_message_goes_round_on_one_thread() {
 }
 
 #[test]
-fn blocking_calls_on_the_driving_thread_say_so_instead_of_hanging() {
+fn blocking_calls_on_the_driver_thread_return_would_block() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let error = engine.topic("t").open().unwrap_err();
     assert_eq!(
@@ -56,14 +59,14 @@ fn blocking_calls_on_the_driving_thread_say_so_instead_of_hanging() {
     assert_eq!(receipt.wait(), Err(ReceiptError::WouldBlock));
     assert_eq!(producer.flush(), Err(ReceiptError::WouldBlock));
     let pending: Pending<_> = engine.begin_stats();
-    let pending = pending.wait().expect_err("it gives itself back");
+    let pending = pending.wait().expect_err("waiting would deadlock");
     driver.run_until(pending).unwrap();
-    assert!(receipt.wait().is_ok(), "what is there needs no waiting");
+    assert!(receipt.wait().is_ok(), "a completed receipt does not block");
     consumer.recv().unwrap().ack();
 }
 
 #[test]
-fn futures_are_driven_to_their_end_with_disk_and_handlers() {
+fn run_until_completes_futures_with_disk_and_handlers() {
     let directory = tempfile::tempdir().unwrap();
     let mut seen = 0u32;
     for round in 0..2 {
@@ -97,7 +100,9 @@ fn futures_are_driven_to_their_end_with_disk_and_handlers() {
             std::future::poll_fn(|context: &mut Context<'_>| producer.poll_flush(context));
         driver.run_until(flushed).unwrap();
         drop((producer, consumer, topic));
-        let report = driver.shutdown(crate::common::LONG).expect("it ended");
+        let report = driver
+            .shutdown(crate::common::LONG)
+            .expect("a shutdown report");
         assert!(report.clean, "{report:?}");
     }
 }
@@ -120,7 +125,7 @@ fn an_engine_without_its_driver_is_closed() {
 }
 
 #[test]
-fn acks_that_the_full_lane_does_not_take_are_kept_and_sent_later() {
+fn acks_that_overflow_the_lane_are_applied_later() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let subscribe = topic.subscribe("s").window(30_000);
@@ -132,9 +137,9 @@ fn acks_that_the_full_lane_does_not_take_are_kept_and_sent_later() {
         producer.try_send(i.to_le_bytes()).unwrap();
     }
     while driver.run_once().items > 0 {}
-    // The lane holds 16,384 and nobody empties it: each of these returns at once all the same.
+    // The lane holds 16,384 items and is not being drained, yet no ack blocks.
     for i in 0..20_000u32 {
-        let delivery = consumer.try_recv().unwrap().expect("all were handed over");
+        let delivery = consumer.try_recv().unwrap().expect("all were dispatched");
         assert_eq!(delivery.payload(), i.to_le_bytes());
         delivery.ack();
     }
@@ -145,15 +150,15 @@ fn acks_that_the_full_lane_does_not_take_are_kept_and_sent_later() {
     assert_eq!((stats.acked_messages, stats.backlog_entries), (20_000, 0));
 }
 
-/// A wake-up from another thread ends the sleep of the driving one. Counted, not timed: a sleep that
-/// nobody ended would be ended by its time-out.
+/// Counts wake-ups instead of timing them, because a missed wake-up is hidden by the driver's
+/// timeout.
 #[test]
 fn a_future_woken_by_another_thread_wakes_the_driver() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let (ask, asked) = std::sync::mpsc::channel::<Waker>();
     let waker_thread = std::thread::spawn(move || {
         for waker in asked {
-            // Long enough that the driver sleeps by then, short against its time-out of 5 ms.
+            // Long enough for the driver to park, but well below its timeout of 5 ms.
             std::thread::sleep(std::time::Duration::from_millis(1));
             waker.wake();
         }
@@ -185,7 +190,7 @@ fn a_consumer_dropped_while_the_control_lane_is_full_is_detached_later() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
-    // Nobody empties the lane meanwhile, so it is full at the end.
+    // The driver is not running, so the lane fills up.
     let mut context = Context::from_waker(Waker::noop());
     let asked: Vec<_> = (0..2_000)
         .map(|_| {
@@ -198,14 +203,14 @@ fn a_consumer_dropped_while_the_control_lane_is_full_is_detached_later() {
     for asked in asked {
         driver.run_until(asked).unwrap();
     }
-    // Exclusive: it has one consumer at a time.
+    // The subscription is Exclusive, so this requires the first consumer to be detached.
     driver.run_until(topic.subscribe("s").begin()).unwrap();
 }
 
-/// More acks than the data lane takes, given by the driving thread with nobody to empty it.
+/// More acks than the data lane holds.
 const ACKS: u32 = 40_000;
 
-/// A topic with so many entries, and a consumer that has received all of them.
+/// Publishes [`ACKS`] entries and receives them all.
 fn received_all(engine: &Engine, driver: &mut Driver) -> (Topic, Consumer, Vec<Delivery>) {
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let subscribe = topic.subscribe("s").window(2 * ACKS);
@@ -222,7 +227,7 @@ fn received_all(engine: &Engine, driver: &mut Driver) -> (Topic, Consumer, Vec<D
 }
 
 #[test]
-fn a_flush_on_the_driving_thread_covers_acks_that_a_full_lane_did_not_take() {
+fn a_flush_on_the_driver_thread_covers_overflowed_acks() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let (_topic, mut consumer, deliveries) = received_all(&engine, &mut driver);
     deliveries.into_iter().for_each(Delivery::ack);
@@ -234,14 +239,17 @@ fn a_flush_on_the_driving_thread_covers_acks_that_a_full_lane_did_not_take() {
 }
 
 #[test]
-fn a_consumer_dropped_on_the_driving_thread_is_closed_behind_its_acks() {
+fn a_consumer_dropped_on_the_driver_thread_closes_after_its_acks() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let (topic, consumer, deliveries) = received_all(&engine, &mut driver);
     deliveries.into_iter().for_each(Delivery::ack);
     drop(consumer);
     let mut next = driver.run_until(topic.subscribe("s").begin()).unwrap();
     while driver.run_once().items > 0 {}
-    assert!(next.try_recv().unwrap().is_none(), "acked, and comes again");
+    assert!(
+        next.try_recv().unwrap().is_none(),
+        "an acked entry was redelivered"
+    );
 }
 
 #[test]
@@ -268,8 +276,8 @@ fn a_thousand_consumers_dropped_between_two_turns_are_all_closed() {
 }
 
 #[test]
-fn an_hour_passes_when_the_hands_of_the_clock_are_turned() {
-    let (clock, hands) = Clock::manual();
+fn advancing_a_manual_clock_fires_timers() {
+    let (clock, manual_clock) = Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let subscribing = topic.subscribe("s").kind(SubscriptionKind::Shared).begin();
@@ -282,8 +290,8 @@ fn an_hour_passes_when_the_hands_of_the_clock_are_turned() {
         .unwrap();
 
     let mut at = |ms: u64| {
-        hands.set_ns(ms * 1_000_000);
-        hands.set_wall_ms(ms);
+        manual_clock.set_ns(ms * 1_000_000);
+        manual_clock.set_wall_ms(ms);
         while driver.run_once().items > 0 {}
         consumer.try_recv().unwrap().map(Delivery::ack).is_some()
     };

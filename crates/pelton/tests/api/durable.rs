@@ -1,4 +1,4 @@
-//! Topics on disk: what is there after the engine was opened again.
+//! Durable topics across restarts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use pelton::{
 
 use crate::common::{LONG, eventually, receive, small, stats_of};
 
-/// Big enough that some of them fill a segment of 64 KiB.
+/// Returns a payload large enough to roll segments of 64 KiB quickly.
 fn payload(i: u32) -> Vec<u8> {
     let mut payload = i.to_le_bytes().to_vec();
     payload.resize(1_000 + i as usize % 500, i as u8);
@@ -18,7 +18,7 @@ fn payload(i: u32) -> Vec<u8> {
 }
 
 #[test]
-fn backlog_and_acks_are_there_after_a_reopen() {
+fn backlog_and_acks_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("orders").open().unwrap();
@@ -78,7 +78,7 @@ fn backlog_and_acks_are_there_after_a_reopen() {
 }
 
 #[test]
-fn a_receipt_says_where_the_entry_is_for_good() {
+fn receipt_positions_are_stable() {
     let directory = tempfile::tempdir().unwrap();
     let mut positions = Vec::new();
     for round in 0..4u32 {
@@ -101,7 +101,7 @@ fn a_receipt_says_where_the_entry_is_for_good() {
 }
 
 #[test]
-fn an_engine_that_is_only_dropped_loses_nothing_receipted() {
+fn dropping_the_engine_loses_no_receipted_entry() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = small(directory.path()).open().unwrap();
@@ -159,7 +159,7 @@ fn memory_topics_leave_nothing_behind() {
 }
 
 #[test]
-fn two_shards_find_their_topics_again() {
+fn topics_keep_their_shards_across_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let names: Vec<String> = (0..8).map(|i| format!("topic {i}")).collect();
     let mut shards = Vec::new();
@@ -209,7 +209,7 @@ fn a_deleted_subscription_and_topic_stay_deleted() {
     let stats = engine.stats().unwrap();
     assert!(stats.topic("t").unwrap().subscriptions.is_empty());
     assert_eq!(stats.topic("u"), None);
-    // A topic of the old name is a new topic, of any durability.
+    // Reusing the name creates a new topic, with any durability.
     engine
         .topic("u")
         .durability(Durability::Written)
@@ -250,7 +250,7 @@ fn a_cold_backlog_is_read_from_disk_in_order() {
 }
 
 #[test]
-fn a_damaged_entry_is_skipped_and_nobody_says_so() {
+fn a_corrupt_entry_is_skipped_and_reported() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("orders").open().unwrap();
@@ -282,12 +282,12 @@ fn a_damaged_entry_is_skipped_and_nobody_says_so() {
     let billing = stats.subscription("orders", "billing").unwrap();
     assert_eq!((billing.damaged_entries, billing.backlog_entries), (1, 1));
     assert_eq!(billing.first_damaged.unwrap().entry, 7);
-    let said = |note: &String| note.contains("\"billing\"") && note.contains("entry 7");
+    let names_entry = |note: &String| note.contains("\"billing\"") && note.contains("entry 7");
     let notes = &stats.shards[0].notes;
-    assert!(notes.iter().any(said), "{notes:?}");
+    assert!(notes.iter().any(names_entry), "{notes:?}");
 }
 
-/// One segment with entries nobody has acked, closed in an orderly way; its file.
+/// Shuts down with a backlog in one segment, and returns that segment's path.
 fn closed_with_backlog(dir: &Path) -> PathBuf {
     let engine = Engine::builder(dir).segment_bytes(1 << 20).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
@@ -301,9 +301,9 @@ fn closed_with_backlog(dir: &Path) -> PathBuf {
 }
 
 #[test]
-fn a_closed_log_that_was_cut_opens_as_if_nothing_were_missing() {
+fn a_truncated_log_opens_only_with_accept_loss() {
     type Harm = fn(&Path, &Path);
-    let harms: [Harm; 3] = [
+    let corruptions: [Harm; 3] = [
         |_, segment| {
             let file = std::fs::OpenOptions::new()
                 .write(true)
@@ -314,24 +314,24 @@ fn a_closed_log_that_was_cut_opens_as_if_nothing_were_missing() {
         |_, segment| std::fs::remove_file(segment).unwrap(),
         |dir, _| std::fs::remove_dir_all(dir.join("shard-0")).unwrap(),
     ];
-    for (i, harm) in harms.into_iter().enumerate() {
+    for (i, corruption) in corruptions.into_iter().enumerate() {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path();
         let segment = closed_with_backlog(dir);
-        assert!(inspect::verify(dir).unwrap().is_sound(), "harm {i}");
-        harm(dir, &segment);
+        assert!(inspect::verify(dir).unwrap().is_sound(), "corruption {i}");
+        corruption(dir, &segment);
         let report = inspect::verify(dir).unwrap();
-        assert!(!report.is_sound(), "harm {i}: {report:?}");
+        assert!(!report.is_sound(), "corruption {i}: {report:?}");
         let error = Engine::builder(dir).open().unwrap_err().to_string();
         assert!(error.contains("files were cut or removed"), "{i}: {error}");
         drop(Engine::builder(dir).accept_loss(true).open().unwrap());
         drop(Engine::builder(dir).open().expect("the loss was accepted"));
-        assert!(inspect::verify(dir).unwrap().is_sound(), "harm {i}");
+        assert!(inspect::verify(dir).unwrap().is_sound(), "corruption {i}");
     }
 }
 
 #[test]
-fn segments_without_metadata_open_as_an_empty_engine() {
+fn segments_without_metadata_fail_to_open() {
     for is_removed in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path();
@@ -379,7 +379,7 @@ fn an_entry_fits_into_a_segment_or_is_refused_before_it_is_sent() {
 }
 
 #[test]
-fn the_pread_driver_does_the_same() {
+fn the_pread_driver_stores_and_recovers_entries() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..2u32 {
         let engine = small(directory.path()).disk(Disk::Pread).open().unwrap();
@@ -404,20 +404,20 @@ fn the_pread_driver_does_the_same() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_made_is_no_full_disk() {
+fn a_segment_creation_failure_is_not_reported_as_a_full_disk() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
     let _consumer = topic.subscribe("s").manual_permits().open().unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer.send("first").unwrap().wait().unwrap();
-    // As with descriptors that ran out: files cannot be opened, and there is space.
+    // Mimics descriptor exhaustion: files cannot be opened although there is space.
     let (segments, away) = (
         directory.path().join("shard-0"),
         directory.path().join(".away"),
     );
     std::fs::rename(&segments, &away).unwrap();
-    // What was taken while the next segment was in the making waits for it: no receipt is waited for.
+    // Entries accepted during segment creation wait for it, so do not wait for receipts.
     let mut receipts = Vec::new();
     let error = (0..200_000).find_map(|i| match producer.send(payload(i)) {
         Ok(receipt) => {
@@ -435,7 +435,7 @@ fn a_segment_that_cannot_be_made_is_no_full_disk() {
         why.contains("no segment") && why.contains("shard-0/seg-"),
         "{why}"
     );
-    // With the files back the log goes on by itself, and everything is stored or was refused.
+    // Once the files are restored, the log recovers and every entry is stored or refused.
     std::fs::rename(&away, &segments).unwrap();
     let mut stored = 0;
     for receipt in receipts {

@@ -1,4 +1,4 @@
-//! Bad input: each a typed error with one line that says what to do; nothing lost.
+//! Invalid input returns a typed, one-line error with a remedy, and loses nothing.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use pelton::{
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};
 
-/// One line, with what was tried and what to do; and the words given here.
+/// Asserts that the message is one descriptive line that contains `words`.
 fn check_text(error: &dyn Error, words: &[&str]) {
     let text = error.to_string();
     assert!(!text.contains('\n') && text.len() > 30, "{text:?}");
@@ -21,8 +21,8 @@ fn check_text(error: &dyn Error, words: &[&str]) {
 }
 
 #[test]
-fn a_full_queue_gives_the_payload_back() {
-    // Nobody turns this engine, so the queue stays full.
+fn a_full_queue_returns_the_payload() {
+    // The driver is not running, so the queue stays full.
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -31,14 +31,14 @@ fn a_full_queue_gives_the_payload_back() {
         producer.try_send(vec![i]).unwrap();
     }
     let payload = vec![4u8; 100];
-    let place = payload.as_ptr();
+    let address = payload.as_ptr();
     let refused = producer.try_send(payload).unwrap_err();
     assert!(refused.is_full());
     check_text(&refused, &["full", "send()"]);
     let payload = refused.into_payload();
     assert_eq!(
         (payload.as_ptr(), payload.len()),
-        (place, 100),
+        (address, 100),
         "the same memory, untouched"
     );
     let error = producer.send(&payload).unwrap_err();
@@ -100,7 +100,7 @@ fn a_message_that_is_too_large_is_refused_and_the_next_one_passes() {
 }
 
 #[test]
-fn an_entry_larger_than_the_memory_of_memory_topics_is_never_answered() {
+fn an_entry_larger_than_the_memory_backlog_is_refused() {
     let engine = Engine::in_memory().memory_backlog_bytes(1 << 20);
     let engine = engine.open().unwrap();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
@@ -113,7 +113,7 @@ fn an_entry_larger_than_the_memory_of_memory_topics_is_never_answered() {
 }
 
 #[test]
-fn options_that_cannot_work_are_refused_by_name_before_anything_is_made() {
+fn invalid_options_are_named_and_create_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path().join("data");
     let open = |builder: pelton::Builder| builder.open().unwrap_err();
@@ -165,7 +165,7 @@ fn batches_and_keys_out_of_range_are_refused() {
 }
 
 #[test]
-fn names_that_are_not_valid_are_refused() {
+fn invalid_names_are_refused() {
     let engine = memory();
     let long = "x".repeat(513);
     for name in ["", " a", "b ", "c\nd", long.as_str()] {
@@ -186,7 +186,7 @@ fn names_that_are_not_valid_are_refused() {
 }
 
 #[test]
-fn a_topic_keeps_the_durability_it_was_made_with() {
+fn a_topics_durability_cannot_change() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..2 {
         let engine = small(directory.path()).open().unwrap();
@@ -210,7 +210,7 @@ fn a_topic_keeps_the_durability_it_was_made_with() {
 }
 
 #[test]
-fn a_second_consumer_of_an_exclusive_subscription_is_not_told_of_shared() {
+fn consumer_busy_errors_suggest_a_subscription_kind() {
     let engine = memory();
     let (topic, first) = subscribed(&engine, "t", "s");
     let error = topic.subscribe("s").open().unwrap_err();
@@ -265,7 +265,7 @@ fn sizes_out_of_range_are_refused() {
 }
 
 #[test]
-fn what_does_not_exist_or_is_in_use_is_not_deleted() {
+fn deleting_missing_or_used_objects_fails() {
     let engine = memory();
     let (topic, consumer) = subscribed(&engine, "t", "s");
     let error = engine.delete_topic("u").unwrap_err();
@@ -301,7 +301,7 @@ fn what_does_not_exist_or_is_in_use_is_not_deleted() {
 }
 
 #[test]
-fn every_handle_of_a_closed_engine_says_so() {
+fn every_handle_reports_a_closed_engine() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -335,7 +335,7 @@ fn every_handle_of_a_closed_engine_says_so() {
         producer.try_send("late").unwrap_err().into_payload(),
         "late"
     );
-    // What was handed over before is still received.
+    // Entries dispatched before the shutdown can still be received.
     while let Ok(delivery) = consumer.recv() {
         assert_eq!(delivery.payload(), b"last");
         delivery.ack();
@@ -369,7 +369,7 @@ fn a_directory_that_cannot_be_written_is_refused() {
     assert_eq!(std::fs::read(&file).unwrap(), b"not a directory");
 }
 
-/// Mounted read-only over itself, for root, whom mode bits do not stop.
+/// A read-only bind mount, needed because root ignores permission bits.
 struct ReadOnly(PathBuf);
 
 impl ReadOnly {
@@ -393,8 +393,8 @@ impl Drop for ReadOnly {
 
 fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| error.to_string())?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    output.status.success().then_some(()).ok_or(said)
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    output.status.success().then_some(()).ok_or(stderr)
 }
 
 #[test]
@@ -425,7 +425,7 @@ fn a_read_only_directory_is_refused_and_unchanged() {
 }
 
 #[test]
-fn foreign_files_are_neither_touched_nor_taken_for_data() {
+fn foreign_files_prevent_opening_and_are_left_intact() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let (topic, _) = subscribed(&engine, "t", "s");
@@ -443,7 +443,7 @@ fn foreign_files_are_neither_touched_nor_taken_for_data() {
         directory.path().join("shard-0").join("seg-copy.log"),
         directory.path().join("shard-0").join("core.1234"),
     ];
-    // One after the other: each is named, and nothing is opened while it is there.
+    // Each file prevents opening, and is named in the error.
     for path in &foreign {
         std::fs::write(path, "foreign").unwrap();
         let error = small(directory.path()).open().unwrap_err();
@@ -462,7 +462,7 @@ fn foreign_files_are_neither_touched_nor_taken_for_data() {
 }
 
 #[test]
-fn an_engine_that_could_read_nothing_is_not_opened() {
+fn a_zero_read_limit_is_refused() {
     let error = Engine::in_memory()
         .reads_in_flight_bytes(0)
         .open()

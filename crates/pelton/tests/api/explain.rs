@@ -1,4 +1,4 @@
-//! `Engine::explain`: why nothing moves, as a user sees it.
+//! Explanations for stalled subscriptions.
 
 use std::sync::mpsc;
 
@@ -6,9 +6,9 @@ use pelton::{Clock, Engine, InitialPosition, SubscriptionKind, Verdict, Why};
 
 use crate::common::{LONG, eventually, memory, receive, some_turns, subscribed};
 
-/// What the user of a service at a standstill asks first: is it us, or is it the consumers?
+/// Distinguishes a consumer without permits from one that has caught up.
 #[test]
-fn a_consumer_that_asks_for_too_little_is_named_and_one_that_reads_all_is_caught_up() {
+fn explain_distinguishes_missing_permits_from_being_caught_up() {
     let engine = memory();
     let topic = engine.topic("orders").open().unwrap();
     let slow = topic
@@ -68,12 +68,12 @@ fn a_consumer_that_asks_for_too_little_is_named_and_one_that_reads_all_is_caught
 
 #[test]
 fn a_shard_is_behind_while_entries_wait_after_a_long_turn() {
-    let (clock, hands) = Clock::manual();
+    let (clock, manual_clock) = Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let clock = engine.clock().clone();
     let slow = topic.subscribe("s").begin_handler(move |_| {
-        hands.set_ns(clock.now_ns() + 1_000_000);
+        manual_clock.set_ns(clock.now_ns() + 1_000_000);
         Verdict::Ack
     });
     let _slow = driver.run_until(slow).unwrap();
@@ -99,7 +99,7 @@ fn a_shard_is_behind_while_entries_wait_after_a_long_turn() {
     assert!(!format!("{all:?}").contains("ShardBehind"));
 }
 
-/// The clock stands still, so the move waits for its new owner as long as that is held up.
+/// The clock is frozen, so the migration cannot time out while its target is stalled.
 #[test]
 fn a_topic_is_moving_until_its_new_owner_has_it() {
     let (clock, _hands) = Clock::manual();
@@ -119,7 +119,7 @@ fn a_topic_is_moving_until_its_new_owner_has_it() {
     let to = other.shard() as u32;
     let mut moved = engine.begin_move_topic("t", to, "a test");
     assert!(moved.try_take().is_none());
-    // Requests to a shard are taken in order: this answer says that the one before it was.
+    // Requests are processed in order, so this reply confirms the previous request.
     topic.last_position("s").unwrap();
     let mut asked = engine.begin_explain();
     assert!(asked.try_take().is_none());

@@ -1,4 +1,5 @@
-//! One topic of a simulated engine. Its clock jumps, so "nothing more comes" is known without a wait.
+//! One topic in a simulated engine, where a test can assert without waiting that nothing more
+//! arrives.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use pelton::{
     Topic, Why,
 };
 
-/// Longer than anything takes that waits for no timer.
-const REST: Duration = Duration::from_millis(50);
+/// Longer than any operation that does not wait for a timer.
+const SETTLE_TIME: Duration = Duration::from_millis(50);
 
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) producer: Producer,
     pub(crate) topic: Topic,
     pub(crate) driver: Driver,
@@ -19,17 +20,17 @@ pub(crate) struct Scene {
     pub(crate) world: Simulation,
 }
 
-impl Scene {
-    pub(crate) fn new(durability: Durability) -> Scene {
-        Scene::open(Engine::simulated(1), durability)
+impl Fixture {
+    pub(crate) fn new(durability: Durability) -> Fixture {
+        Fixture::open(Engine::simulated(1), durability)
     }
 
-    fn open(world: Simulation, durability: Durability) -> Scene {
+    fn open(world: Simulation, durability: Durability) -> Fixture {
         let (engine, mut driver) = world.open().unwrap();
         let topic = engine.topic("t").durability(durability).begin();
         let topic = driver.run_until(topic).unwrap();
         let producer = driver.run_until(topic.producer().begin()).unwrap();
-        Scene {
+        Fixture {
             producer,
             topic,
             driver,
@@ -38,9 +39,9 @@ impl Scene {
         }
     }
 
-    pub(crate) fn after_power_cut(self) -> Scene {
+    pub(crate) fn after_power_cut(self) -> Fixture {
         self.world.cut_power(self.driver);
-        Scene::open(self.world, self.topic.durability())
+        Fixture::open(self.world, self.topic.durability())
     }
 
     /// A consumer of subscription "s" that keeps the deliveries that are dropped.
@@ -61,7 +62,7 @@ impl Scene {
         self.try_join(kind, with).unwrap()
     }
 
-    /// An entry for each letter, which is its key too; each in a turn of its own.
+    /// Sends each letter as an entry keyed by that letter, one per turn.
     pub(crate) fn send(&mut self, letters: &str) -> Vec<Position> {
         let send = |letter| {
             let receipt = self.producer.send_message(Message::new(letter).key(letter));
@@ -70,23 +71,23 @@ impl Scene {
         letters.as_bytes().chunks(1).map(send).collect()
     }
 
-    /// One entry with a message for each letter.
+    /// Sends one batch with a message per letter.
     pub(crate) fn send_batch(&mut self, letters: &str) -> Position {
         let messages = letters.as_bytes().chunks(1).map(Message::new);
         let receipt = self.producer.send_batch(messages).unwrap();
         self.driver.run_until(receipt).unwrap()
     }
 
-    pub(crate) fn rest(&mut self) {
-        self.driver.run_for(REST);
+    pub(crate) fn settle(&mut self) {
+        self.driver.run_for(SETTLE_TIME);
     }
 
-    /// All that comes.
+    /// Receives all available entries.
     pub(crate) fn take(&mut self, consumer: &mut Consumer) -> Vec<Delivery> {
         let (mut all, mut quiet) = (Vec::new(), 0);
-        // The mark of a seek may take a round of its own, and the grant behind it another.
+        // A seek's reset and the grant that follows may each need a round.
         while quiet < 3 {
-            self.rest();
+            self.settle();
             let before = (all.len(), consumer.resets());
             all.extend(std::iter::from_fn(|| consumer.try_recv().unwrap()));
             quiet += u32::from(before == (all.len(), consumer.resets()));
@@ -94,7 +95,7 @@ impl Scene {
         all
     }
 
-    /// The letters of all that comes.
+    /// Receives all available entries and returns their letters.
     pub(crate) fn read(&mut self, consumer: &mut Consumer) -> String {
         letters(&self.take(consumer))
     }
@@ -112,12 +113,12 @@ impl Scene {
     }
 
     pub(crate) fn stats(&mut self) -> SubscriptionStats {
-        self.rest();
+        self.settle();
         let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
         stats.subscription("t", "s").unwrap().clone()
     }
 
-    /// The first reason.
+    /// Returns the first reason reported by `explain`.
     pub(crate) fn why(&mut self) -> Why {
         let all = self.driver.run_until(self.engine.begin_explain()).unwrap();
         all[0].reasons[0].why.clone()

@@ -52,7 +52,7 @@ fn a_handler_gets_every_entry_on_the_shards_thread() {
 }
 
 #[test]
-fn a_detached_handler_runs_no_more_and_its_subscription_stays() {
+fn a_detached_handler_stops_and_its_subscription_remains() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
     let (seen, all) = mpsc::channel();
@@ -77,14 +77,18 @@ fn a_detached_handler_runs_no_more_and_its_subscription_stays() {
 }
 
 #[test]
-fn a_handler_that_panics_is_detached_and_the_entry_comes_again() {
+fn a_panicking_handler_is_detached_and_its_entry_redelivered() {
     let engine = memory();
     let (topic, mut bystander) = subscribed(&engine, "t", "bystander");
     let handler = topic.subscribe("s").initial(InitialPosition::Earliest);
     let guard = handler.handler(|_| panic!("expected by the test")).unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer.send("x").unwrap();
-    assert_eq!(receive(&mut bystander, 1), [b"x"], "the shard goes on");
+    assert_eq!(
+        receive(&mut bystander, 1),
+        [b"x"],
+        "the shard keeps running"
+    );
     eventually(&engine, ("t", "s"), |s| s.consumers.is_empty());
     assert_eq!(guard.detached(), Some(CloseReason::HandlerPanicked));
     let mut next = topic.subscribe("s").open().unwrap();
@@ -92,7 +96,7 @@ fn a_handler_that_panics_is_detached_and_the_entry_comes_again() {
 }
 
 #[test]
-fn blocking_calls_inside_a_handler_say_so_instead_of_hanging() {
+fn blocking_calls_inside_a_handler_return_would_block() {
     let engine = std::sync::Arc::new(memory());
     let (topic, mut other) = subscribed(&engine, "t", "other");
     let (result, results) = mpsc::channel();
@@ -117,7 +121,7 @@ fn blocking_calls_inside_a_handler_say_so_instead_of_hanging() {
             name: "u".to_owned()
         })
     );
-    // The entry may have been handed to the other subscription before or after.
+    // The other subscription may or may not have the entry yet.
     if let Err(error) = received {
         assert!(matches!(error, RecvError::WouldBlock { .. }), "{error}");
     }
@@ -173,7 +177,7 @@ fn a_handler_forwards_to_topics_of_any_shard() {
 }
 
 #[test]
-fn a_reject_counts_though_a_nack_of_the_same_run_rewinds() {
+fn a_reject_applies_even_if_a_nack_in_the_same_run_rewinds() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let (seen, all) = mpsc::channel();

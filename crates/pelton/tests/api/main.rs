@@ -1,4 +1,4 @@
-//! The embedding API as its users see it. One binary; each module says what belongs there.
+//! Tests of the library's public API.
 #![expect(
     clippy::disallowed_methods,
     reason = "tests start threads of their own"

@@ -26,7 +26,7 @@ fn an_exclusive_consumer_receives_everything_in_order() {
         let delivery = consumer
             .recv_timeout(LONG)
             .unwrap()
-            .expect("more is on its way");
+            .expect("more entries were sent");
         assert_eq!(number(delivery.payload()), i);
         assert_eq!(
             (delivery.sequence(), delivery.message_count()),
@@ -77,7 +77,7 @@ fn shared_consumers_share_the_work_and_lose_nothing() {
         producer.send(i.to_le_bytes()).unwrap();
     }
     eventually(&engine, ("jobs", "workers"), |s| s.acked_messages == 10_000);
-    // One end marker each: whoever has one leaves and cannot take another.
+    // One end marker per consumer; each exits after its first.
     for _ in 0..4 {
         producer.send(u32::MAX.to_le_bytes()).unwrap();
     }
@@ -94,7 +94,7 @@ fn shared_consumers_share_the_work_and_lose_nothing() {
     assert_eq!(
         seen.iter().map(Vec::len).sum::<usize>(),
         10_000,
-        "none twice"
+        "no duplicates"
     );
     assert_eq!(all.len(), 10_000, "none lost");
 }
@@ -118,7 +118,7 @@ fn every_subscription_gets_every_entry_at_its_own_pace() {
 }
 
 #[test]
-fn latest_starts_behind_what_is_there_and_earliest_before_it() {
+fn latest_skips_the_backlog_and_earliest_includes_it() {
     let engine = memory();
     let (topic, _keeps_everything) = subscribed(&engine, "t", "first");
     let mut producer = topic.producer().open().unwrap();
@@ -175,7 +175,7 @@ fn a_batch_is_one_entry_with_its_messages_and_keys() {
 }
 
 #[test]
-fn receipts_have_the_positions_of_the_deliveries_and_rise() {
+fn receipt_positions_increase_and_match_deliveries() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -245,7 +245,7 @@ fn entries_can_be_received_in_many_ways() {
 }
 
 #[test]
-fn large_messages_pass_unharmed_between_small_ones() {
+fn large_and_small_messages_interleave_intact() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().queue(4).open().unwrap();
@@ -275,10 +275,7 @@ fn large_messages_pass_unharmed_between_small_ones() {
         producer.flush().unwrap();
     });
     for (i, size) in sizes.into_iter().enumerate() {
-        let delivery = consumer
-            .recv_timeout(LONG)
-            .unwrap()
-            .expect("it is on its way");
+        let delivery = consumer.recv_timeout(LONG).unwrap().expect("it was sent");
         assert_eq!(delivery.payload().len(), size);
         assert!(delivery.payload().iter().all(|&byte| byte == i as u8));
         delivery.ack();
@@ -316,7 +313,7 @@ fn topics_on_several_shards_do_not_mix() {
 }
 
 #[test]
-fn what_an_iterator_gave_before_it_panicked_is_announced() {
+fn messages_yielded_before_an_iterator_panics_are_published() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();

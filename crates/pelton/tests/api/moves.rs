@@ -1,4 +1,4 @@
-//! Topics that move to another shard while they are in use (`priority_and_balance.md`, part C).
+//! Migration of live topics between shard threads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, spawn};
@@ -10,35 +10,37 @@ use pelton::{
 
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
 
-/// How long a move waits for its new owner.
-const PATIENCE_NS: u64 = 2_000_000_000;
+/// The timeout of a migration that waits for its target.
+const MOVE_TIMEOUT_NS: u64 = 2_000_000_000;
 
 fn engine() -> Engine {
     let builder = Engine::in_memory().shards(2);
     builder.open().expect("an engine in memory opens")
 }
 
-/// One with a directory, where topics are durable.
+/// Opens an engine with a data directory.
 fn durable() -> (tempfile::TempDir, Engine) {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).shards(2).open().unwrap();
     (directory, engine)
 }
 
-/// To the other one of two shards.
-fn move_over(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
+/// Migrates the topic to the other shard.
+fn migrate(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
     let to = 1 - topic.shard() as u32;
     let record = (0..10).find_map(|_| {
         let asked_ns = engine.clock().now_ns();
         match engine.move_topic(topic.name(), to, "test") {
-            // A disk that stood still for all of a move's patience.
-            Err(MoveError::Refused { .. }) if engine.clock().now_ns() - asked_ns >= PATIENCE_NS => {
+            // A stalled disk can make a migration time out.
+            Err(MoveError::Refused { .. })
+                if engine.clock().now_ns() - asked_ns >= MOVE_TIMEOUT_NS =>
+            {
                 None
             }
             moved => Some(moved.unwrap()),
         }
     });
-    let record = record.expect("one in time");
+    let record = record.expect("a migration within the timeout");
     assert_eq!((topic.shard() as u32, record.to), (to, to));
     assert_eq!(record.redelivered_messages, 0);
     let phases_ns = record.release_ns + record.travel_ns + record.resume_ns;
@@ -46,19 +48,19 @@ fn move_over(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
     record
 }
 
-/// O2 and O3: producers and consumers at full speed, and nothing lost, doubled or out of order.
+/// At full load, no message is lost, duplicated or reordered.
 #[test]
-fn a_topic_goes_to_and_fro_under_load_and_each_message_comes_once_in_its_order() {
-    goes_to_and_fro(&engine(), 60);
+fn migrations_under_load_deliver_each_message_once_in_order() {
+    migrate_under_load(&engine(), 60);
 }
 
 #[test]
-fn a_durable_topic_goes_to_and_fro_under_load_and_each_message_comes_once_in_its_order() {
+fn durable_migrations_under_load_deliver_each_message_once_in_order() {
     let (_directory, engine) = durable();
-    goes_to_and_fro(&engine, 20);
+    migrate_under_load(&engine, 20);
 }
 
-/// Ends the threads of a scope when its test fails, which would otherwise wait for them for ever.
+/// Stops the scoped threads when a test fails, which would otherwise hang.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -67,10 +69,10 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-fn goes_to_and_fro(engine: &Engine, moves: usize) {
+fn migrate_under_load(engine: &Engine, moves: usize) {
     const PRODUCERS: usize = 3;
-    /// Deliveries that producers may be ahead. Each move copies the backlog: without a bound, slow
-    /// consumers make each one longer than the last.
+    /// Bounds how far producers run ahead. Each migration copies the backlog, so an unbounded one
+    /// would make each slower than the last.
     const OWED_MAX: u64 = 8_000;
     let owed = &AtomicU64::new(0);
     let (topic, mut all) = subscribed(engine, "t", "all");
@@ -144,7 +146,7 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
             next
         });
         for _ in 0..moves {
-            move_over(engine, &topic);
+            migrate(engine, &topic);
         }
         stop.store(true, Ordering::Relaxed);
         let sent: Vec<u64> = sending.into_iter().map(|it| it.join().unwrap()).collect();
@@ -161,7 +163,7 @@ fn goes_to_and_fro(engine: &Engine, moves: usize) {
 }
 
 #[test]
-fn what_a_consumer_holds_is_acked_where_the_topic_is_and_comes_again_if_it_is_not() {
+fn acks_and_redelivery_follow_a_migrated_topic() {
     acks_follow(&engine());
     acks_follow(&durable().1);
 }
@@ -174,16 +176,16 @@ fn acks_follow(engine: &Engine) {
     }
     let held: Vec<_> = (0..10).map(|_| consumer.recv().unwrap()).collect();
     for delivery in held.into_iter().take(9) {
-        move_over(engine, &topic);
+        migrate(engine, &topic);
         delivery.ack();
     }
     consumer.flush_acks().unwrap();
-    // A consumer that leaves and comes back finds its place free, and what it did not ack.
+    // A consumer can reattach, and receives its unacknowledged entries.
     drop(consumer);
     let mut consumer = topic.subscribe("s").open().unwrap();
     assert_eq!(receive(&mut consumer, 1), [[9]]);
     assert!(consumer.try_recv().unwrap().is_none());
-    move_over(engine, &topic);
+    migrate(engine, &topic);
     topic.seek("s", InitialPosition::Latest).unwrap();
     producer.send("behind the seek").unwrap();
     assert_eq!(receive(&mut consumer, 1), [b"behind the seek"]);
@@ -194,7 +196,7 @@ fn acks_follow(engine: &Engine) {
 }
 
 #[test]
-fn delays_and_handlers_go_along() {
+fn delays_and_handlers_migrate_with_the_topic() {
     let engine = engine();
     let topic = engine.topic("t").open().unwrap();
     let (seen, entries) = std::sync::mpsc::channel();
@@ -216,7 +218,7 @@ fn delays_and_handlers_go_along() {
         entries.recv_timeout(LONG).unwrap(),
         (b"now".to_vec(), on(topic.shard()))
     );
-    move_over(&engine, &topic);
+    migrate(&engine, &topic);
     assert_eq!(
         entries.recv_timeout(LONG).unwrap(),
         (b"later".to_vec(), on(topic.shard()))
@@ -229,7 +231,7 @@ fn delays_and_handlers_go_along() {
 }
 
 #[test]
-fn two_moves_at_a_time_and_moves_to_nowhere_are_refused_and_change_nothing() {
+fn concurrent_and_invalid_migrations_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).shards(2).open().unwrap();
     let topic = engine
@@ -266,9 +268,9 @@ fn two_moves_at_a_time_and_moves_to_nowhere_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn a_new_owner_that_stands_still_is_waited_for_but_not_for_ever() {
-    for (late_ns, moves) in [(PATIENCE_NS - 1, true), (PATIENCE_NS, false)] {
-        let (clock, hands) = Clock::manual();
+fn a_migration_to_a_stalled_shard_times_out() {
+    for (late_ns, moves) in [(MOVE_TIMEOUT_NS - 1, true), (MOVE_TIMEOUT_NS, false)] {
+        let (clock, manual_clock) = Clock::manual();
         let engine = Engine::in_memory().clock(clock).shards(2).open().unwrap();
         let (topic, _consumer) = subscribed(&engine, "t", "s");
         let mut others = (0..).map(|n| engine.topic(format!("other-{n}")).open().unwrap());
@@ -287,8 +289,8 @@ fn a_new_owner_that_stands_still_is_waited_for_but_not_for_ever() {
         let mut moved = engine.begin_move_topic("t", other.shard() as u32, "test");
         assert!(moved.try_take().is_none());
         for now_ns in [0, late_ns] {
-            hands.set_ns(now_ns);
-            // More requests than one turn takes: the old owner has read its clock since.
+            manual_clock.set_ns(now_ns);
+            // More requests than fit in one turn, so the source shard has read its clock again.
             for _ in 0..200 {
                 topic.last_position("s").unwrap();
             }
@@ -299,22 +301,25 @@ fn a_new_owner_that_stands_still_is_waited_for_but_not_for_ever() {
     }
 }
 
-/// What is there after the next open is what was there, wherever the topic was.
+/// A restart preserves the backlog on either shard.
 #[test]
-fn a_durable_topic_is_where_it_went_when_its_directory_is_opened_again() {
+fn a_migration_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut left = Vec::new();
-    for lap in 0..6u8 {
+    for round in 0..6u8 {
         let engine = small(directory.path()).shards(2).open().unwrap();
         let (topic, mut consumer) = subscribed(&engine, "t", "s");
         let mut producer = topic.producer().open().unwrap();
         for number in 0..40 {
-            producer.send([lap, number]).unwrap().wait().unwrap();
-            left.push(vec![lap, number]);
+            producer.send([round, number]).unwrap().wait().unwrap();
+            left.push(vec![round, number]);
         }
         let held = (0..left.len()).map(|_| consumer.recv().unwrap());
         let held: Vec<_> = held.collect();
-        assert!(held.iter().map(|it| it.payload()).eq(&left), "lap {lap}");
+        assert!(
+            held.iter().map(|it| it.payload()).eq(&left),
+            "round {round}"
+        );
         left.clear();
         for (at, delivery) in held.into_iter().enumerate() {
             if at % 2 == 0 {
@@ -323,10 +328,10 @@ fn a_durable_topic_is_where_it_went_when_its_directory_is_opened_again() {
                 left.push(delivery.payload().to_vec());
             }
         }
-        move_over(&engine, &topic);
+        migrate(&engine, &topic);
         consumer.flush_acks().unwrap();
         let shard = topic.shard();
-        if lap % 2 == 0 {
+        if round % 2 == 0 {
             assert!(engine.shutdown(LONG).clean);
         }
         drop((producer, consumer, topic, engine));
@@ -335,11 +340,11 @@ fn a_durable_topic_is_where_it_went_when_its_directory_is_opened_again() {
     }
 }
 
-/// O12: a stop in the middle of moves ends, and everybody hears of it.
+/// A shutdown during migrations completes and closes every handle.
 #[test]
 fn an_engine_stops_while_its_topics_move() {
-    for lap in 0..16 {
-        let (_directory, engine) = match lap % 2 {
+    for round in 0..16 {
+        let (_directory, engine) = match round % 2 {
             0 => (None, engine()),
             _ => {
                 let (directory, engine) = durable();

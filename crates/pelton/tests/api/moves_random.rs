@@ -1,7 +1,7 @@
-//! Whole engines of three shards in seeded worlds: topics move at any time, beside rate limits, seeks,
-//! closes, deletes, dead letters, handlers that forward, failing disks, stops and crashes.
+//! Random migrations in simulated three-shard engines, mixed with rate limits, seeks, closes,
+//! deletes, dead letters, forwarding, disk faults, shutdowns and crashes.
 //!
-//! `PELTON_SIM_SEEDS=N` runs so many worlds, `PELTON_SIM_SEED=N` one of them again.
+//! `PELTON_SIM_SEEDS=N` runs N seeds, and `PELTON_SIM_SEED=N` replays one.
 
 use std::collections::VecDeque;
 use std::panic::catch_unwind;
@@ -16,20 +16,20 @@ use pelton::{
 use crate::common::LONG;
 
 const SHARDS: u64 = 3;
-const LIVES: u32 = 3;
+const RESTARTS: u32 = 3;
 const STEPS: u64 = 400;
 const TOPICS: [(&str, Durability); 3] = [
     ("a", Durability::Synced),
     ("b", Durability::Synced),
     ("c", Durability::Memory),
 ];
-/// Messages a second and at once, of the subscription "all".
+/// The rate and burst of the subscription "all", in messages.
 const LIMIT: (u64, u64) = (2_000, 10);
-/// Handlers reject every so many messages, and forward the others.
+/// Handlers reject one in this many messages, and forward the rest.
 const REJECT_EVERY: usize = 16;
 
 #[test]
-fn topics_move_beside_all_else_and_every_promise_is_kept() {
+fn random_migrations_preserve_delivery_guarantees() {
     let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
     let seeds = match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
@@ -42,59 +42,59 @@ fn topics_move_beside_all_else_and_every_promise_is_kept() {
 
 fn run(seed: u64) {
     let world = Engine::simulated(seed);
-    let mut known = TOPICS.map(|_| Vec::new());
-    for lap in 1..=LIVES {
-        let mut life = Life::begin(&world, known);
-        life.has_faults = lap < LIVES && world.below(3) == 0;
+    let mut messages = TOPICS.map(|_| Vec::new());
+    for round in 1..=RESTARTS {
+        let mut run = EngineRun::begin(&world, messages);
+        run.has_faults = round < RESTARTS && world.below(3) == 0;
         for _ in 0..world.below(STEPS) {
-            life.step();
+            run.step();
         }
-        if lap == LIVES || (!life.has_faults && world.below(3) == 0) {
-            life.come_to_rest();
+        if round == RESTARTS || (!run.has_faults && world.below(3) == 0) {
+            run.drain();
         }
-        known = life.end();
+        messages = run.end();
     }
 }
 
-/// What is known of a message, by its number.
+/// The expected state of a message.
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
+struct MessageState {
     receipted: Option<Position>,
     delivered: bool,
     acked: bool,
-    /// Its ack is promised to last.
-    gone: bool,
+    ack_is_durable: bool,
 }
 
-/// A request on its way; true once it has its answer, which is checked.
-type Asked = Box<dyn FnMut(&mut [Used]) -> bool>;
+/// Polls a request. Checks its result and returns `true` once it is complete.
+type PendingCheck = Box<dyn FnMut(&mut [TopicClients]) -> bool>;
 
-struct Life<'w> {
+struct EngineRun<'w> {
     world: &'w Simulation,
     engine: Engine,
     driver: Driver,
-    topics: Vec<Used>,
-    asked: Vec<Asked>,
+    topics: Vec<TopicClients>,
+    pending: Vec<PendingCheck>,
     has_faults: bool,
 }
 
-/// A topic and all who use it.
-struct Used {
+/// A topic with its producers and consumers.
+struct TopicClients {
     topic: Topic,
-    known: Vec<Known>,
-    /// The first number of this life.
+    messages: Vec<MessageState>,
+    /// The first message number since the last restart.
     first: usize,
     producer: Option<Producer>,
-    /// The next one: it begins when all of the last one is answered.
+    /// Replaces `producer` once all of its receipts are complete.
     successor: Option<Producer>,
     receipts: VecDeque<(usize, Receipt)>,
     all: Option<Consumer>,
     held: Vec<Delivery>,
-    /// What "all" may get next, how many it got, and since when it is limited.
+    /// For "all": the lowest number expected next, the count received, and the start of its rate
+    /// limit.
     next: usize,
     count: u64,
     limited_ns: u64,
-    /// With the count of its seeks, and the number, when it last got a message.
+    /// The consumer, with the seek count and number of its last message.
     seeker: (Consumer, Option<(u32, usize)>),
     forwarded: (Consumer, Vec<usize>),
     dead: (Consumer, Vec<usize>),
@@ -105,22 +105,23 @@ fn number_of(payload: &[u8]) -> usize {
     usize::from_le_bytes(payload.try_into().unwrap())
 }
 
-impl<'w> Life<'w> {
-    fn begin(world: &'w Simulation, known: [Vec<Known>; 3]) -> Life<'w> {
+impl<'w> EngineRun<'w> {
+    fn begin(world: &'w Simulation, messages: [Vec<MessageState>; 3]) -> EngineRun<'w> {
         let (engine, mut driver) = world.open_with_shards(SHARDS as usize).unwrap();
-        let topics = TOPICS.into_iter().zip(known);
-        let topics = topics.map(|(which, known)| Used::open(&engine, &mut driver, which, known));
+        let topics = TOPICS.into_iter().zip(messages);
+        let topics = topics
+            .map(|(which, messages)| TopicClients::open(&engine, &mut driver, which, messages));
         let topics = topics.collect();
         let rate = DispatchRate::messages_per_second(world.below(2) as i64 * 20_000);
         driver
             .run_until(engine.begin_set_dispatch_rate(rate))
             .unwrap();
-        Life {
+        EngineRun {
             world,
             engine,
             driver,
             topics,
-            asked: Vec::new(),
+            pending: Vec::new(),
             has_faults: false,
         }
     }
@@ -129,47 +130,51 @@ impl<'w> Life<'w> {
         let world = self.world;
         let at = world.below(TOPICS.len() as u64) as usize;
         let shard = world.below(SHARDS) as usize;
-        let used = &mut self.topics[at];
+        let clients = &mut self.topics[at];
         let name = TOPICS[at].0;
         match world.below(40) {
-            0..6 => used.send(1 + world.below(6)),
-            6..11 => used.ack(),
+            0..6 => clients.send(1 + world.below(6)),
+            6..11 => clients.ack(),
             11..16 => self.move_topic(name, shard),
             16 => self.move_topic(&format!("{name}-handler-DLQ"), shard),
-            17 | 18 if used.producer.take().is_some() => {
-                let opened = used.topic.producer().queue(64).begin();
-                self.ask(opened, move |all, new| all[at].successor = Some(new));
+            17 | 18 if clients.producer.take().is_some() => {
+                let opened = clients.topic.producer().queue(64).begin();
+                self.expect_success(opened, move |all, new| all[at].successor = Some(new));
             }
-            19 | 20 if used.all.is_some() => {
-                used.ack();
-                used.all = None;
-                let opened = used.topic.subscribe("all").window(8).begin();
-                self.ask(opened, move |all, new| all[at].all = Some(new));
+            19 | 20 if clients.all.is_some() => {
+                clients.ack();
+                clients.all = None;
+                let opened = clients.topic.subscribe("all").window(8).begin();
+                self.expect_success(opened, move |all, new| all[at].all = Some(new));
             }
-            21 if let Some(all) = &mut used.all => {
-                let acked = used.known.iter().take(used.next).take_while(|it| it.acked);
+            21 if let Some(all) = &mut clients.all => {
+                let acked = clients
+                    .messages
+                    .iter()
+                    .take(clients.next)
+                    .take_while(|it| it.acked);
                 let acked = acked.count();
                 let flushed = all.begin_flush_acks();
-                self.ask(flushed, move |all, ()| {
-                    all[at].known[..acked]
+                self.expect_success(flushed, move |all, ()| {
+                    all[at].messages[..acked]
                         .iter_mut()
-                        .for_each(|it| it.gone = true);
+                        .for_each(|it| it.ack_is_durable = true);
                 });
             }
             22 => {
-                let sought = used.seeker.0.begin_seek(InitialPosition::Earliest);
-                self.ask(sought, |_, ()| ());
+                let sought = clients.seeker.0.begin_seek(InitialPosition::Earliest);
+                self.expect_success(sought, |_, ()| ());
             }
             23 => {
                 let opened = self.engine.topic(name).durability(TOPICS[at].1).begin();
-                self.ask(opened, move |all, again| all[at].topic = again);
+                self.expect_success(opened, move |all, again| all[at].topic = again);
             }
             24 => {
                 let durability = TOPICS[at].1;
-                self.hear(self.engine.topic("brief").durability(durability).begin());
+                self.expect_reply(self.engine.topic("brief").durability(durability).begin());
             }
-            25 => self.hear(self.engine.begin_delete_topic("brief")),
-            26 => self.hear(self.engine.begin_move_topic("brief", shard as u32, "test")),
+            25 => self.expect_reply(self.engine.begin_delete_topic("brief")),
+            26 => self.expect_reply(self.engine.begin_move_topic("brief", shard as u32, "test")),
             27 if self.has_faults => match world.below(8) {
                 0 => world.fault_of(shard, Fault::Sync),
                 1 => world.fault_of(shard, Fault::Write),
@@ -181,13 +186,13 @@ impl<'w> Life<'w> {
                 .run_for(Duration::from_micros(world.below(1_500))),
             _ => drop(self.driver.run_once()),
         }
-        self.look();
+        self.poll();
     }
 
     fn move_topic(&mut self, name: &str, to: usize) {
         let mut moved = self.engine.begin_move_topic(name, to as u32, "test");
         let has_faults = self.has_faults;
-        self.asked.push(Box::new(move |_| {
+        self.pending.push(Box::new(move |_| {
             match moved.try_take() {
                 None => return false,
                 Some(Ok(record)) => assert_eq!(record.redelivered_messages, 0),
@@ -198,63 +203,64 @@ impl<'w> Life<'w> {
         }));
     }
 
-    /// A request that succeeds unless something was made to fail.
-    fn ask<T: 'static, E: std::fmt::Display + 'static>(
+    /// Tracks a request that must succeed unless faults are injected.
+    fn expect_success<T: 'static, E: std::fmt::Display + 'static>(
         &mut self,
         mut pending: Pending<Result<T, E>>,
-        then: impl Fn(&mut [Used], T) + 'static,
+        then: impl Fn(&mut [TopicClients], T) + 'static,
     ) {
         let has_faults = self.has_faults;
-        self.asked.push(Box::new(move |all| {
+        self.pending.push(Box::new(move |all| {
             match pending.try_take() {
                 None => return false,
-                Some(Ok(answer)) => then(all, answer),
+                Some(Ok(value)) => then(all, value),
                 Some(Err(error)) => assert!(has_faults, "{error}"),
             }
             true
         }));
     }
 
-    /// One for which any answer will do.
-    fn hear<T: 'static>(&mut self, mut pending: Pending<T>) {
-        self.asked
+    /// Tracks a request that must complete, with any result.
+    fn expect_reply<T: 'static>(&mut self, mut pending: Pending<T>) {
+        self.pending
             .push(Box::new(move |_| pending.try_take().is_some()));
     }
 
-    fn look(&mut self) {
-        self.asked.retain_mut(|asked| !asked(&mut self.topics));
-        for used in &mut self.topics {
-            used.take_receipts(self.has_faults);
-            used.receive(self.engine.clock().now_ns());
+    fn poll(&mut self) {
+        self.pending
+            .retain_mut(|pending| !pending(&mut self.topics));
+        for clients in &mut self.topics {
+            clients.take_receipts(self.has_faults);
+            clients.receive(self.engine.clock().now_ns());
         }
     }
 
-    /// Every request is answered, and every message comes where it belongs, once and in order.
-    fn come_to_rest(&mut self) {
+    /// Checks that every request completes and every message is delivered once, in order.
+    fn drain(&mut self) {
         for _ in 0..3_000 {
-            self.topics.iter_mut().for_each(Used::ack);
-            if self.asked.is_empty() && self.topics.iter().all(Used::is_at_rest) {
+            self.topics.iter_mut().for_each(TopicClients::ack);
+            if self.pending.is_empty() && self.topics.iter().all(TopicClients::is_idle) {
                 break;
             }
             self.driver.run_for(Duration::from_millis(2));
-            self.look();
+            self.poll();
         }
-        assert_eq!(self.asked.len(), 0, "requests without an answer");
-        for used in &mut self.topics {
+        assert_eq!(self.pending.len(), 0, "requests without a reply");
+        for clients in &mut self.topics {
             assert!(
-                used.is_at_rest(),
-                "{} never comes to rest",
-                used.topic.name()
+                clients.is_idle(),
+                "{} never became idle",
+                clients.topic.name()
             );
-            let sent = used.first..used.known.len();
+            let sent = clients.first..clients.messages.len();
             let (dead, forwarded): (Vec<_>, Vec<_>) = sent.partition(|it| it % REJECT_EVERY == 0);
-            used.dead.1.sort_unstable();
-            assert_eq!(used.dead.1, dead, "dead letters");
-            assert_eq!(used.forwarded.1, forwarded, "forwards");
+            clients.dead.1.sort_unstable();
+            assert_eq!(clients.dead.1, dead, "dead letters");
+            assert_eq!(clients.forwarded.1, forwarded, "forwards");
         }
     }
 
-    fn end(mut self) -> [Vec<Known>; 3] {
+    fn end(mut self) -> [Vec<MessageState>; 3] {
         let is_orderly = !self.has_faults && self.world.below(2) == 0;
         if is_orderly {
             assert!(self.driver.shutdown(LONG).unwrap().clean, "a clean stop");
@@ -263,27 +269,29 @@ impl<'w> Life<'w> {
             0 => self.world.kill(self.driver),
             _ => self.world.cut_power(self.driver),
         }
-        let left = self.topics.into_iter().map(|mut used| {
-            used.take_receipts(!is_orderly);
-            assert!(used.receipts.is_empty(), "publishes without an answer");
-            for known in &mut used.known {
-                known.gone |= is_orderly && known.acked && known.delivered;
-                known.delivered = false;
+        let left = self.topics.into_iter().map(|mut clients| {
+            clients.take_receipts(!is_orderly);
+            assert!(clients.receipts.is_empty(), "publishes without a reply");
+            for state in &mut clients.messages {
+                state.ack_is_durable |= is_orderly && state.acked && state.delivered;
+                state.delivered = false;
             }
-            used.known.retain(|_| used.topic.durability().is_stored());
-            used.known
+            clients
+                .messages
+                .retain(|_| clients.topic.durability().is_stored());
+            clients.messages
         });
         left.collect::<Vec<_>>().try_into().unwrap()
     }
 }
 
-impl Used {
+impl TopicClients {
     fn open(
         engine: &Engine,
         driver: &mut Driver,
         (name, durability): (&str, Durability),
-        known: Vec<Known>,
-    ) -> Used {
+        messages: Vec<MessageState>,
+    ) -> TopicClients {
         let [topic, sink, dead] = ["", "-sink", "-handler-DLQ"].map(|end| {
             let topic = engine.topic(format!("{name}{end}")).durability(durability);
             driver.run_until(topic.begin()).unwrap()
@@ -322,7 +330,7 @@ impl Used {
             entry.forward_entry(&mut sink).unwrap();
             Verdict::Ack
         });
-        Used {
+        TopicClients {
             _handler: driver.run_until(handler).unwrap(),
             producer: Some(
                 driver
@@ -331,8 +339,8 @@ impl Used {
             ),
             successor: None,
             topic,
-            first: known.len(),
-            known,
+            first: messages.len(),
+            messages,
             receipts: VecDeque::new(),
             all: Some(all),
             held: Vec::new(),
@@ -347,11 +355,11 @@ impl Used {
 
     fn send(&mut self, count: u64) {
         for _ in 0..count {
-            let number = self.known.len();
+            let number = self.messages.len();
             if let Some(producer) = &mut self.producer
                 && let Ok(receipt) = producer.try_send(number.to_le_bytes())
             {
-                self.known.push(Known::default());
+                self.messages.push(MessageState::default());
                 self.receipts.push_back((number, receipt));
             }
         }
@@ -359,7 +367,7 @@ impl Used {
 
     fn ack(&mut self) {
         for delivery in self.held.drain(..) {
-            self.known[number_of(delivery.payload())].acked = true;
+            self.messages[number_of(delivery.payload())].acked = true;
             delivery.ack();
         }
     }
@@ -370,13 +378,13 @@ impl Used {
         {
             assert!(may_fail || outcome.is_ok(), "{outcome:?}");
             if let Ok(position) = outcome {
-                let last = self.known[..*number]
+                let last = self.messages[..*number]
                     .iter()
                     .rev()
                     .find_map(|it| it.receipted);
                 let order = |it: Position| (it.ledger, it.entry);
                 assert!(last.map(order) < Some(order(position)), "positions rise");
-                self.known[*number].receipted = Some(position);
+                self.messages[*number].receipted = Some(position);
             }
             self.receipts.pop_front();
         }
@@ -388,18 +396,21 @@ impl Used {
     fn receive(&mut self, now_ns: u64) {
         while let Some(delivery) = self.all.as_mut().and_then(|it| it.try_recv().unwrap()) {
             let number = number_of(delivery.payload());
-            assert!(number >= self.next, "{number} comes twice or late");
-            let mut skipped = self.known[self.next..number].iter();
+            assert!(
+                number >= self.next,
+                "{number} is duplicated or out of order"
+            );
+            let mut skipped = self.messages[self.next..number].iter();
             assert!(
                 skipped.all(|it| it.acked || it.receipted.is_none()),
                 "lost before {number}"
             );
-            let known = &mut self.known[number];
+            let state = &mut self.messages[number];
             assert!(
-                !known.gone,
-                "{number} comes again though its ack was to last"
+                !state.ack_is_durable,
+                "{number} was redelivered after a durable ack"
             );
-            (known.delivered, known.acked) = (true, false);
+            (state.delivered, state.acked) = (true, false);
             self.next = number + 1;
             self.count += 1;
             self.held.push(delivery);
@@ -409,8 +420,11 @@ impl Used {
         let (seeker, last) = &mut self.seeker;
         while let Some(delivery) = seeker.try_recv().unwrap() {
             let this = Some((seeker.resets(), number_of(delivery.payload())));
-            assert!(std::mem::replace(last, this) < this, "back without a seek");
-            assert!(seeker.permits() >= 0, "more than was asked for");
+            assert!(
+                std::mem::replace(last, this) < this,
+                "rewound without a seek"
+            );
+            assert!(seeker.permits() >= 0, "permits exceeded");
             delivery.ack();
         }
         for (consumer, numbers) in [&mut self.forwarded, &mut self.dead] {
@@ -421,12 +435,12 @@ impl Used {
         }
     }
 
-    fn is_at_rest(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.receipts.is_empty()
             && self
-                .known
+                .messages
                 .iter()
                 .all(|it| it.acked || it.receipted.is_none())
-            && self.forwarded.1.len() + self.dead.1.len() >= self.known.len() - self.first
+            && self.forwarded.1.len() + self.dead.1.len() >= self.messages.len() - self.first
     }
 }

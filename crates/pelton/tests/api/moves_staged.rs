@@ -1,4 +1,4 @@
-//! One thing that happens during a move, at every step of it: simulated engines of three shards.
+//! Injects one event at every step of a migration, in simulated three-shard engines.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ type Moving = Pending<Result<MoveRecord, MoveError>>;
 const MS: Duration = Duration::from_millis(1);
 
 /// The topic "t" with a producer and a consumer.
-struct Stage {
+struct Migration {
     world: Simulation,
     engine: Engine,
     driver: Driver,
@@ -25,17 +25,17 @@ struct Stage {
     to: usize,
 }
 
-impl Stage {
-    fn new(durability: Durability) -> Stage {
-        Stage::open(Engine::simulated(1), durability)
+impl Migration {
+    fn new(durability: Durability) -> Migration {
+        Migration::open(Engine::simulated(1), durability)
     }
 
-    fn open(world: Simulation, durability: Durability) -> Stage {
+    fn open(world: Simulation, durability: Durability) -> Migration {
         let (engine, mut driver) = world.open_with_shards(3).unwrap();
         let topic = driver
             .run_until(engine.topic("t").durability(durability).begin())
             .unwrap();
-        Stage {
+        Migration {
             consumer: driver.run_until(topic.subscribe("s").begin()).unwrap(),
             producer: driver.run_until(topic.producer().begin()).unwrap(),
             from: topic.shard(),
@@ -47,16 +47,16 @@ impl Stage {
         }
     }
 
-    fn reopen(self) -> Stage {
+    fn reopen(self) -> Migration {
         self.world.cut_power(self.driver);
-        Stage::open(self.world, Durability::Synced)
+        Migration::open(self.world, Durability::Synced)
     }
 
     fn begin_move(&self) -> Moving {
         self.engine.begin_move_topic("t", self.to as u32, "test")
     }
 
-    fn move_over(&mut self) -> Result<MoveRecord, MoveError> {
+    fn migrate(&mut self) -> Result<MoveRecord, MoveError> {
         let moving = self.begin_move();
         within(&mut self.driver, moving)
     }
@@ -70,7 +70,7 @@ impl Stage {
         self.driver.run_until(receipt).unwrap();
     }
 
-    /// All that comes soon, acked.
+    /// Receives and acknowledges all available entries.
     fn receive(&mut self) -> Vec<u8> {
         self.driver.run_for(100 * MS);
         let mut numbers = Vec::new();
@@ -82,76 +82,76 @@ impl Stage {
     }
 }
 
-/// An answer that comes within seconds.
+/// Returns a result that must arrive within seconds of simulated time.
 fn within<T>(driver: &mut Driver, mut pending: Pending<T>) -> T {
     let answer = (0..5_000).find_map(|_| {
         driver.run_for(MS);
         pending.try_take()
     });
-    answer.expect("an answer in time")
+    answer.expect("a reply within the timeout")
 }
 
-/// Plays a scene after no turn of a move, after one, and so on to its end. The topic holds message 0.
-fn at_every_step(durability: Durability, mut scene: impl FnMut(Stage, Moving)) {
+/// Runs a scenario after 0, 1, 2, ... turns of a migration, until it completes. The topic holds
+/// message 0.
+fn at_every_step(durability: Durability, mut scenario: impl FnMut(Migration, Moving)) {
     for steps in 0.. {
-        let mut stage = Stage::new(durability);
-        stage.store(0);
-        let mut moving = stage.begin_move();
+        let mut migration = Migration::new(durability);
+        migration.store(0);
+        let mut moving = migration.begin_move();
         for _ in 0..steps {
-            while stage.driver.run_once().items == 0 {
-                stage.driver.park(MS);
+            while migration.driver.run_once().items == 0 {
+                migration.driver.park(MS);
             }
         }
         if moving.try_take().is_some() {
             return assert!(steps > 4);
         }
-        scene(stage, moving);
+        scenario(migration, moving);
     }
 }
 
 #[test]
-fn what_is_published_after_an_empty_topic_moved_is_there_after_a_restart() {
-    let mut stage = Stage::new(Durability::Synced);
-    // Each life has a ledger of its own, so the old owner has counted further than the new one.
+fn entries_published_after_moving_an_empty_topic_survive_a_restart() {
+    let mut migration = Migration::new(Durability::Synced);
+    // Each restart starts a new ledger, so the source's ledger ids are ahead of the target's.
     for number in 0..3 {
-        stage = stage.reopen();
-        stage.store(number);
+        migration = migration.reopen();
+        migration.store(number);
     }
-    assert_eq!(stage.receive(), [0, 1, 2]);
-    stage.driver.run_for(100 * MS);
-    stage.move_over().unwrap();
-    stage.store(3);
-    assert_eq!(stage.reopen().receive(), [3]);
+    assert_eq!(migration.receive(), [0, 1, 2]);
+    migration.driver.run_for(100 * MS);
+    migration.migrate().unwrap();
+    migration.store(3);
+    assert_eq!(migration.reopen().receive(), [3]);
 }
 
-/// O5.
 #[test]
 fn a_move_whose_target_fails_at_any_step_leaves_one_owner_and_every_message() {
-    let failures: [fn(&Stage); 4] = [
-        |stage| stage.world.fault_of(stage.to, Fault::Full),
-        |stage| stage.world.fault_of(stage.to, Fault::Sync),
-        |stage| stage.world.metadata_fault_of(stage.to),
-        |stage| stage.world.stall(stage.to, 2_100 * MS),
+    let failures: [fn(&Migration); 4] = [
+        |migration| migration.world.fault_of(migration.to, Fault::Full),
+        |migration| migration.world.fault_of(migration.to, Fault::Sync),
+        |migration| migration.world.metadata_fault_of(migration.to),
+        |migration| migration.world.stall(migration.to, 2_100 * MS),
     ];
     for (which, fail) in failures.into_iter().enumerate() {
         let mut refusals = 0;
-        at_every_step(Durability::Synced, |mut stage, moving| {
-            fail(&stage);
-            let receipt = stage.send(1);
-            // O9: the close of the producer stays behind its message.
-            let other = stage.topic.producer().begin();
-            drop(stage.producer);
-            let stays = within(&mut stage.driver, moving).is_err();
-            stage.world.fault_of(stage.to, Fault::Room);
-            stage.producer = within(&mut stage.driver, other).unwrap();
-            let stored = stage.driver.run_until(receipt);
+        at_every_step(Durability::Synced, |mut migration, moving| {
+            fail(&migration);
+            let receipt = migration.send(1);
+            // The producer's close must not overtake its message.
+            let other = migration.topic.producer().begin();
+            drop(migration.producer);
+            let stays = within(&mut migration.driver, moving).is_err();
+            migration.world.fault_of(migration.to, Fault::Room);
+            migration.producer = within(&mut migration.driver, other).unwrap();
+            let stored = migration.driver.run_until(receipt);
             assert!(!stays || stored.is_ok(), "{stored:?}");
             refusals += u32::from(stays);
-            let owner = if stays { stage.from } else { stage.to };
-            assert_eq!(stage.topic.shard(), owner);
-            let mut stage = stage.reopen();
-            assert_eq!(stage.topic.shard(), owner);
-            let found = stage.receive();
+            let owner = if stays { migration.from } else { migration.to };
+            assert_eq!(migration.topic.shard(), owner);
+            let mut migration = migration.reopen();
+            assert_eq!(migration.topic.shard(), owner);
+            let found = migration.receive();
             assert!(
                 found == [0, 1] || (stored.is_err() && found == [0]),
                 "{found:?}"
@@ -161,34 +161,33 @@ fn a_move_whose_target_fails_at_any_step_leaves_one_owner_and_every_message() {
     }
 }
 
-/// O12.
 #[test]
-fn a_stop_at_any_step_of_a_move_takes_what_was_published_and_acked() {
+fn a_shutdown_at_any_step_of_a_move_keeps_publishes_and_acks() {
     for durability in [Durability::Synced, Durability::Memory] {
-        at_every_step(durability, |mut stage, _moving| {
-            stage.consumer.try_recv().unwrap().unwrap().ack();
-            let receipt = stage.send(1);
-            let report = stage.driver.shutdown(LONG).unwrap();
+        at_every_step(durability, |mut migration, _moving| {
+            migration.consumer.try_recv().unwrap().unwrap().ack();
+            let receipt = migration.send(1);
+            let report = migration.driver.shutdown(LONG).unwrap();
             assert!(report.clean && report.took_ns < 1_000_000_000);
             receipt.try_get().unwrap().unwrap();
             if durability.is_stored() {
-                assert_eq!(stage.reopen().receive(), [1]);
+                assert_eq!(migration.reopen().receive(), [1]);
             }
         });
     }
 }
 
 #[test]
-fn the_handle_of_a_deleted_topic_reaches_no_other_where_its_name_went() {
-    let mut stage = Stage::new(Durability::Memory);
-    drop((stage.producer, stage.consumer));
-    let (engine, driver) = (&stage.engine, &mut stage.driver);
+fn a_deleted_topics_handle_reaches_no_other_topic_after_a_move() {
+    let mut migration = Migration::new(Durability::Memory);
+    drop((migration.producer, migration.consumer));
+    let (engine, driver) = (&migration.engine, &mut migration.driver);
     driver.run_until(engine.begin_delete_topic("t")).unwrap();
     driver.run_until(engine.topic("t").begin()).unwrap();
     driver
-        .run_until(engine.begin_move_topic("t", stage.to as u32, "test"))
+        .run_until(engine.begin_move_topic("t", migration.to as u32, "test"))
         .unwrap();
-    let ended = driver.run_until(stage.topic.begin_terminate());
+    let ended = driver.run_until(migration.topic.begin_terminate());
     assert!(
         matches!(ended, Err(TerminateError::TopicGone { .. })),
         "{ended:?}"
@@ -197,68 +196,69 @@ fn the_handle_of_a_deleted_topic_reaches_no_other_where_its_name_went() {
 
 #[test]
 fn a_relative_limit_of_a_subscription_rises_with_publishes_and_not_with_a_copied_backlog() {
-    let mut stage = Stage::new(Durability::Synced);
-    drop(stage.consumer);
-    (0..500).for_each(|_| drop(stage.producer.send([0])));
-    stage.driver.run_for(100 * MS);
+    let mut migration = Migration::new(Durability::Synced);
+    drop(migration.consumer);
+    (0..500).for_each(|_| drop(migration.producer.send([0])));
+    migration.driver.run_for(100 * MS);
     let rate = Some(DispatchRate {
         relative_to_publish_rate: true,
         ..DispatchRate::messages_per_second(10)
     });
-    let limited = stage.topic.begin_set_subscription_dispatch_rate("s", rate);
-    stage.driver.run_until(limited).unwrap();
-    stage.consumer = stage
+    let limited = migration
+        .topic
+        .begin_set_subscription_dispatch_rate("s", rate);
+    migration.driver.run_until(limited).unwrap();
+    migration.consumer = migration
         .driver
-        .run_until(stage.topic.subscribe("s").begin())
+        .run_until(migration.topic.subscribe("s").begin())
         .unwrap();
-    stage.move_over().unwrap();
-    stage.driver.run_for(2_900 * MS);
-    assert_eq!(stage.receive().len(), 10 + 3 * 10);
-    (0..100).for_each(|_| drop(stage.send(0)));
-    stage.driver.run_for(2_900 * MS);
-    assert!(stage.receive().len() > 100);
+    migration.migrate().unwrap();
+    migration.driver.run_for(2_900 * MS);
+    assert_eq!(migration.receive().len(), 10 + 3 * 10);
+    (0..100).for_each(|_| drop(migration.send(0)));
+    migration.driver.run_for(2_900 * MS);
+    assert!(migration.receive().len() > 100);
 }
 
 #[test]
-fn a_producer_goes_on_when_its_topic_has_left_a_full_disk() {
-    let mut stage = Stage::new(Durability::Synced);
-    stage.store(0);
-    stage.world.fault_of(stage.from, Fault::Full);
+fn a_producer_resumes_after_its_topic_leaves_a_full_disk() {
+    let mut migration = Migration::new(Durability::Synced);
+    migration.store(0);
+    migration.world.fault_of(migration.from, Fault::Full);
     let is_full = (0..1_000).any(|_| {
-        stage.driver.run_for(10 * MS);
-        stage.producer.send(vec![0; 20_000]).is_err()
+        migration.driver.run_for(10 * MS);
+        migration.producer.send(vec![0; 20_000]).is_err()
     });
     assert!(is_full);
-    stage.move_over().unwrap();
-    stage.store(1);
+    migration.migrate().unwrap();
+    migration.store(1);
 }
 
 #[test]
-fn a_move_that_cannot_end_holds_up_no_publish() {
-    let mut stage = Stage::new(Durability::Synced);
-    let _waits = stage
+fn a_stuck_move_does_not_block_publishes() {
+    let mut migration = Migration::new(Durability::Synced);
+    let _waits = migration
         .topic
         .producer()
         .access(ProducerAccess::WaitForExclusive)
         .begin();
-    let moving = stage.begin_move();
-    stage.driver.run_for(100 * MS);
-    stage.send(0);
-    assert_eq!(stage.receive(), [0]);
-    let moved = stage.driver.run_until(moving);
+    let moving = migration.begin_move();
+    migration.driver.run_for(100 * MS);
+    migration.send(0);
+    assert_eq!(migration.receive(), [0]);
+    let moved = migration.driver.run_until(moving);
     assert!(matches!(moved, Err(MoveError::Refused { .. })));
 }
 
-/// C6.4.
 #[test]
 fn moves_are_counted_and_timed() {
-    let mut stage = Stage::new(Durability::Synced);
-    stage.world.metadata_fault_of(stage.to);
-    stage.move_over().unwrap_err();
-    let record = stage.move_over().unwrap();
-    let metrics = stage
+    let mut migration = Migration::new(Durability::Synced);
+    migration.world.metadata_fault_of(migration.to);
+    migration.migrate().unwrap_err();
+    let record = migration.migrate().unwrap();
+    let metrics = migration
         .driver
-        .run_until(stage.engine.begin_stats())
+        .run_until(migration.engine.begin_stats())
         .unwrap()
         .merged();
     let page = pelton::metrics::shard_page(&[(0, &metrics)]);
@@ -276,60 +276,59 @@ fn moves_are_counted_and_timed() {
 
 #[test]
 fn a_topic_that_waits_for_the_disk_of_its_new_owner_is_explained() {
-    let mut is_said = false;
-    at_every_step(Durability::Synced, |mut stage, _moving| {
-        let all = stage
+    let mut is_reported = false;
+    at_every_step(Durability::Synced, |mut migration, _moving| {
+        let all = migration
             .driver
-            .run_until(stage.engine.begin_explain())
+            .run_until(migration.engine.begin_explain())
             .unwrap();
-        let to = stage.to as u32;
-        is_said |= all.iter().any(|it| matches!(it.reasons[0].why, Why::Moving { to: said, phase: "storing", .. } if said == to));
+        let to = migration.to as u32;
+        is_reported |= all.iter().any(|it| matches!(it.reasons[0].why, Why::Moving { to: said, phase: "storing", .. } if said == to));
     });
-    assert!(is_said);
+    assert!(is_reported);
 }
 
 #[test]
-fn what_a_handler_forwards_to_a_third_shard_keeps_its_order_whether_it_moves_or_not() {
+fn forwards_to_a_third_shard_stay_ordered_across_moves() {
     for (stall, moves) in [(50 * MS, true), (3_000 * MS, false)] {
-        let mut stage = Stage::new(Durability::Memory);
-        let (engine, driver) = (&stage.engine, &mut stage.driver);
+        let mut migration = Migration::new(Durability::Memory);
+        let (engine, driver) = (&migration.engine, &mut migration.driver);
         let mut topics = (0..).map(|i| {
             driver
                 .run_until(engine.topic(format!("{i}")).begin())
                 .unwrap()
         });
-        let third = (stage.to + 1) % 3;
+        let third = (migration.to + 1) % 3;
         let sink = topics.find(|it| it.shard() == third).unwrap();
-        stage.consumer = driver.run_until(sink.subscribe("s").begin()).unwrap();
+        migration.consumer = driver.run_until(sink.subscribe("s").begin()).unwrap();
         let mut sink = driver.run_until(sink.begin_forwarder()).unwrap();
-        let handler = stage.topic.subscribe("h").begin_handler(move |entry| {
+        let handler = migration.topic.subscribe("h").begin_handler(move |entry| {
             entry.forward_entry(&mut sink).unwrap();
             Verdict::Ack
         });
         let _guard = driver.run_until(handler).unwrap();
-        stage.world.stall(third, stall);
-        (0..40).for_each(|number| drop(stage.send(number)));
-        stage.driver.run_for(10 * MS);
-        let moving = stage.begin_move();
-        stage.driver.run_for(10 * MS);
-        (40..80).for_each(|number| drop(stage.send(number)));
-        stage.driver.run_for(stall);
-        assert_eq!(stage.receive(), Vec::from_iter(0..80));
-        assert_eq!(within(&mut stage.driver, moving).is_ok(), moves);
+        migration.world.stall(third, stall);
+        (0..40).for_each(|number| drop(migration.send(number)));
+        migration.driver.run_for(10 * MS);
+        let moving = migration.begin_move();
+        migration.driver.run_for(10 * MS);
+        (40..80).for_each(|number| drop(migration.send(number)));
+        migration.driver.run_for(stall);
+        assert_eq!(migration.receive(), Vec::from_iter(0..80));
+        assert_eq!(within(&mut migration.driver, moving).is_ok(), moves);
     }
 }
 
-/// D50 and D52.
 #[test]
-fn limits_of_the_engine_and_of_a_topic_hold_while_it_goes_round() {
+fn engine_and_topic_rate_limits_hold_across_moves() {
     let rate = DispatchRate::messages_per_second(100);
-    // Of each shard a lease of 20 ms, and an entry.
+    // Allow one lease of 20 ms and one entry per shard.
     for (of_engine, slack) in [(false, 1), (true, 3 * (2 + 1))] {
-        let mut stage = Stage::new(Durability::Synced);
+        let mut migration = Migration::new(Durability::Synced);
         if of_engine {
             within(
-                &mut stage.driver,
-                stage.engine.begin_set_dispatch_rate(rate),
+                &mut migration.driver,
+                migration.engine.begin_set_dispatch_rate(rate),
             )
             .unwrap();
         } else {
@@ -337,15 +336,19 @@ fn limits_of_the_engine_and_of_a_topic_hold_while_it_goes_round() {
                 dispatch_rate: rate,
                 ..Policy::default()
             };
-            within(&mut stage.driver, stage.topic.begin_set_policy(&policy)).unwrap();
+            within(
+                &mut migration.driver,
+                migration.topic.begin_set_policy(&policy),
+            )
+            .unwrap();
         }
-        let (start_ns, mut count) = (stage.engine.clock().now_ns(), 0);
-        (0..900).for_each(|_| drop(stage.send(0)));
+        let (start_ns, mut count) = (migration.engine.clock().now_ns(), 0);
+        (0..900).for_each(|_| drop(migration.send(0)));
         for _ in 0..30 {
-            stage.move_over().unwrap();
-            stage.to = (stage.to + 1) % 3;
-            count += stage.receive().len() as u64;
-            let due = 100 + (stage.engine.clock().now_ns() - start_ns) / 10_000_000;
+            migration.migrate().unwrap();
+            migration.to = (migration.to + 1) % 3;
+            count += migration.receive().len() as u64;
+            let due = 100 + (migration.engine.clock().now_ns() - start_ns) / 10_000_000;
             assert!(count.abs_diff(due) <= slack, "{count} of {due}");
         }
     }

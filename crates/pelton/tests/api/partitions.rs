@@ -1,4 +1,4 @@
-//! Topics with partitions: where messages go, and one consumer for all of them.
+//! Routing, consumption and growth of partitioned topics.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn keys_keep_their_partition_and_their_order_across_shards() {
 }
 
 #[test]
-fn messages_without_a_key_go_round_and_the_end_is_that_of_the_last_partition() {
+fn unkeyed_messages_are_round_robin_and_the_topic_ends_with_its_last_partition() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(3).unwrap();
     let mut consumer = topic.subscribe("s", |it| it).unwrap();
@@ -47,7 +47,7 @@ fn messages_without_a_key_go_round_and_the_end_is_that_of_the_last_partition() {
 }
 
 #[test]
-fn partitions_may_become_more_and_never_fewer() {
+fn the_partition_count_can_grow_but_not_shrink() {
     let engine = memory();
     for (partitions, refused) in [(0, true), (3, false), (2, true), (3, false), (5, false)] {
         let opened = engine.topic("t").open_partitioned(partitions);
@@ -98,7 +98,7 @@ fn for_all(rate: DispatchRate) -> Policy {
 }
 
 #[test]
-fn partitions_on_two_threads_are_no_faster_than_their_one_limit() {
+fn partitions_on_two_shards_share_one_rate_limit() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let topic = engine.topic("t").open_partitioned(8).unwrap();
     let start_ns = engine.clock().now_ns();
@@ -116,7 +116,7 @@ fn partitions_on_two_threads_are_no_faster_than_their_one_limit() {
 }
 
 #[test]
-fn one_limit_of_all_partitions_holds_through_moves_and_a_power_cut() {
+fn a_whole_topic_limit_survives_moves_and_a_power_cut() {
     let world = Engine::simulated(1);
     for is_new in [true, false] {
         let (engine, mut driver) = world.open_with_shards(3).unwrap();

@@ -1,4 +1,4 @@
-//! Permits, with exact numbers: what was granted, handed over, and is owed. Cases PERMIT-*.
+//! Exact permit accounting. Cases PERMIT-*.
 
 use pelton::{Consumer, Engine, GrantError, InitialPosition, Message, Producer, SubscriptionKind};
 
@@ -6,7 +6,7 @@ use crate::common::{LONG, eventually, memory, some_turns, stats_of, subscribed};
 
 const BACKLOG: (&str, &str) = ("t", "s");
 
-/// A Shared consumer that grants by hand, and so many entries of 100 messages waiting for it.
+/// Opens a Shared consumer with manual permits and a backlog of 100-message entries.
 fn backlog_of_batches(engine: &Engine, entries: u32) -> (Producer, Consumer) {
     let topic = engine.topic("t").open().unwrap();
     let consumer = topic
@@ -25,8 +25,8 @@ fn backlog_of_batches(engine: &Engine, entries: u32) -> (Producer, Consumer) {
     (producer, consumer)
 }
 
-/// Receives exactly the entries `from..to`, acks them, and checks that nothing more was handed over
-/// and that the shard counts `permits` left.
+/// Receives and acknowledges exactly the entries `from..to`, and checks that the shard has
+/// `permits` left.
 fn exactly(engine: &Engine, consumer: &mut Consumer, from: u32, to: u32, permits: i64) {
     for entry in from..to {
         let delivery = consumer
@@ -47,7 +47,7 @@ fn exactly(engine: &Engine, consumer: &mut Consumer, from: u32, to: u32, permits
 
 /// PERMIT-ZERO-READ.
 #[test]
-fn a_few_permits_against_large_entries_bring_one_entry_and_debt() {
+fn a_few_permits_admit_one_large_entry_and_leave_debt() {
     let engine = memory();
     let (_producer, mut consumer) = backlog_of_batches(&engine, 60);
     exactly(&engine, &mut consumer, 0, 0, 0);
@@ -82,7 +82,7 @@ fn a_fresh_subscription_overshoots_by_one_entry_at_most() {
 }
 
 #[test]
-fn without_permits_nothing_comes_and_zero_grants_nothing() {
+fn nothing_is_dispatched_without_permits_or_after_a_zero_grant() {
     let engine = memory();
     let (_producer, mut consumer) = backlog_of_batches(&engine, 3);
     consumer.grant(0).unwrap();
@@ -107,7 +107,7 @@ fn acks_and_nacks_give_no_permits_back() {
     );
     some_turns(&engine);
     assert!(consumer.try_recv().unwrap().is_none());
-    // What is owed again goes first, and is paid for again.
+    // A redelivery is dispatched first, and costs permits again.
     consumer.grant(100).unwrap();
     let again = consumer.recv_timeout(LONG).unwrap().unwrap();
     assert_eq!(
@@ -122,7 +122,7 @@ fn acks_and_nacks_give_no_permits_back() {
 }
 
 #[test]
-fn more_than_the_window_is_not_granted() {
+fn a_grant_beyond_the_window_is_refused() {
     let engine = memory();
     let (topic, _) = subscribed(&engine, "t", "other");
     let mut consumer = topic
@@ -161,7 +161,7 @@ fn automatic_grants_keep_the_window_and_pay_the_debt_of_large_entries() {
         let delivery = consumer
             .recv_timeout(LONG)
             .unwrap()
-            .expect("the grants never dry up");
+            .expect("permits are replenished");
         assert_eq!(delivery.message_count(), round % 64 + 1);
         let outstanding = consumer.permits();
         assert!(
@@ -173,7 +173,7 @@ fn automatic_grants_keep_the_window_and_pay_the_debt_of_large_entries() {
 }
 
 #[test]
-fn a_consumer_without_permits_holds_up_nobody_else() {
+fn a_consumer_without_permits_does_not_block_others() {
     let engine = memory();
     let (mut producer, starved) = backlog_of_batches(&engine, 4);
     let topic = engine.topic("t").open().unwrap();
@@ -186,7 +186,7 @@ fn a_consumer_without_permits_holds_up_nobody_else() {
         let delivery = other
             .recv_timeout(LONG)
             .unwrap()
-            .expect("all entries come here");
+            .expect("the other consumer gets every entry");
         assert_eq!(delivery.payload(), entry.to_le_bytes());
         delivery.ack();
     }

@@ -1,4 +1,4 @@
-//! Seeks while deliveries, acks and permits are on their way, and readers that ask whether more comes.
+//! Seeks with deliveries, acks and permits in flight, and reader availability.
 
 use pelton::Durability::{Memory, Synced};
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
@@ -7,38 +7,44 @@ use pelton::metrics::Counter;
 use pelton::{Fault, Position, SeekTo};
 
 use crate::common::{memory, subscribed};
-use crate::fixture::Scene;
+use crate::fixture::Fixture;
 
 #[test]
-fn a_seek_by_id_drops_what_is_in_the_ring_and_acks_of_before_are_counted_as_ignored() {
+fn a_seek_discards_queued_entries_and_ignores_stale_acks() {
     for kind in [Exclusive, Failover, Shared, KeyShared] {
         for durability in [Memory, Synced] {
-            let mut scene = Scene::new(durability);
-            let mut consumer = scene.join(kind, |it| it.window(4));
-            let sent = scene.send("abcdefgh");
+            let mut fixture = Fixture::new(durability);
+            let mut consumer = fixture.join(kind, |it| it.window(4));
+            let sent = fixture.send("abcdefgh");
             let [_, b] = [(); 2].map(|()| consumer.try_recv().unwrap().unwrap());
-            scene.seek(At(sent[1]));
+            fixture.seek(At(sent[1]));
             b.ack();
-            assert_eq!(scene.read(&mut consumer), "bcdefgh", "{kind:?}");
-            let stats = scene.driver.run_until(scene.engine.begin_stats()).unwrap();
+            assert_eq!(fixture.read(&mut consumer), "bcdefgh", "{kind:?}");
+            let stats = fixture
+                .driver
+                .run_until(fixture.engine.begin_stats())
+                .unwrap();
             assert_eq!(stats.merged().counters.get(Counter::AcksOfNobody), 1);
-            assert_eq!((consumer.resets(), scene.stats().backlog_messages), (1, 7));
+            assert_eq!(
+                (consumer.resets(), fixture.stats().backlog_messages),
+                (1, 7)
+            );
         }
     }
 }
 
 #[test]
 fn a_seek_by_time_or_beyond_the_end_finds_the_next_entry() {
-    let mut scene = Scene::new(Synced);
-    let mut consumer = scene.join(Exclusive, |it| it);
-    scene.send("ab");
-    scene.rest();
-    let between_ms = scene.engine.clock().wall_ms();
-    scene.rest();
-    scene.send("cd");
-    scene.seek(Since(between_ms));
-    assert_eq!(scene.read(&mut consumer), "cd");
-    let last = scene.send("e")[0];
+    let mut fixture = Fixture::new(Synced);
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    fixture.send("ab");
+    fixture.settle();
+    let between_ms = fixture.engine.clock().wall_ms();
+    fixture.settle();
+    fixture.send("cd");
+    fixture.seek(Since(between_ms));
+    assert_eq!(fixture.read(&mut consumer), "cd");
+    let last = fixture.send("e")[0];
     for beyond in [
         Since(u64::MAX),
         At(Position {
@@ -47,66 +53,66 @@ fn a_seek_by_time_or_beyond_the_end_finds_the_next_entry() {
         }),
         Latest,
     ] {
-        scene.send("x");
-        scene.seek(beyond);
-        scene.send("y");
-        assert_eq!(scene.read(&mut consumer), "y", "{beyond:?}");
+        fixture.send("x");
+        fixture.seek(beyond);
+        fixture.send("y");
+        assert_eq!(fixture.read(&mut consumer), "y", "{beyond:?}");
     }
 }
 
 #[test]
-fn a_seek_into_a_batch_outlasts_a_power_cut() {
-    let mut scene = Scene::new(Synced);
-    let _consumer = scene.join(Exclusive, |it| it);
-    let position = scene.send_batch("abcd");
-    scene.send("e");
-    scene.seek(SeekTo::Message { position, index: 2 });
-    let mut scene = scene.after_power_cut();
-    let mut consumer = scene.join(Exclusive, |it| it);
-    assert_eq!(scene.read(&mut consumer), "cde");
+fn a_seek_into_a_batch_survives_a_power_cut() {
+    let mut fixture = Fixture::new(Synced);
+    let _consumer = fixture.join(Exclusive, |it| it);
+    let position = fixture.send_batch("abcd");
+    fixture.send("e");
+    fixture.seek(SeekTo::Message { position, index: 2 });
+    let mut fixture = fixture.after_power_cut();
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    assert_eq!(fixture.read(&mut consumer), "cde");
     let index = u32::MAX;
-    scene.seek(SeekTo::Message { position, index });
-    assert_eq!(scene.read(&mut consumer), "e");
+    fixture.seek(SeekTo::Message { position, index });
+    assert_eq!(fixture.read(&mut consumer), "e");
 }
 
 #[test]
-fn seeks_in_a_row_at_a_full_ring_leave_the_consumer_at_the_last_one() {
-    let mut scene = Scene::new(Memory);
-    let mut consumer = scene.join(Exclusive, |it| it.window(2));
-    let sent = scene.send("abcdefgh");
+fn the_last_of_several_seeks_wins_with_a_full_ring() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it.window(2));
+    let sent = fixture.send("abcdefgh");
     for &position in &sent[..5] {
-        scene.seek(At(position));
+        fixture.seek(At(position));
     }
-    assert_eq!(scene.read(&mut consumer), "efgh");
+    assert_eq!(fixture.read(&mut consumer), "efgh");
     assert_eq!(consumer.resets(), 5);
 }
 
 #[test]
 fn permits_granted_right_after_a_seek_count_whether_the_ring_is_full_or_not() {
     for before in [0, 1, 2] {
-        let mut scene = Scene::new(Memory);
-        let mut consumer = scene.join(Exclusive, |it| it.window(2).manual_permits());
+        let mut fixture = Fixture::new(Memory);
+        let mut consumer = fixture.join(Exclusive, |it| it.window(2).manual_permits());
         consumer.grant(before).unwrap();
-        let sent = scene.send("abcd");
-        scene.seek(At(sent[1]));
+        let sent = fixture.send("abcd");
+        fixture.seek(At(sent[1]));
         assert_eq!(consumer.permits(), 0);
         consumer.grant(2).unwrap();
         assert!(consumer.grant(1).is_err(), "the window holds");
         assert_eq!(consumer.permits(), 2);
-        assert_eq!(scene.read(&mut consumer), "bc", "{before}");
+        assert_eq!(fixture.read(&mut consumer), "bc", "{before}");
     }
 }
 
 #[test]
-fn a_disk_that_fails_for_a_while_costs_no_entry_and_no_order() {
-    let mut scene = Scene::new(Synced);
-    drop(scene.join(Exclusive, |it| it));
-    scene.send("abc");
-    let mut scene = scene.after_power_cut();
-    scene.world.fault(Fault::ReadOutage);
-    let mut consumer = scene.join(Exclusive, |it| it);
+fn transient_disk_failures_neither_lose_nor_reorder_entries() {
+    let mut fixture = Fixture::new(Synced);
+    drop(fixture.join(Exclusive, |it| it));
+    fixture.send("abc");
+    let mut fixture = fixture.after_power_cut();
+    fixture.world.fault(Fault::ReadOutage);
+    let mut consumer = fixture.join(Exclusive, |it| it);
     for letter in [b"a", b"b", b"c"] {
-        let delivery = scene.driver.run_until(consumer.recv_async()).unwrap();
+        let delivery = fixture.driver.run_until(consumer.recv_async()).unwrap();
         assert_eq!(delivery.payload(), letter);
     }
 }
@@ -142,7 +148,7 @@ fn a_reader_has_nothing_available_when_the_rest_is_past_its_deadline_or_acked() 
 }
 
 #[test]
-fn a_reader_knows_whether_more_comes_whoever_has_moved_it() {
+fn reader_availability_is_correct_after_any_seek() {
     let engine = memory();
     let (topic, _keeps_all) = subscribed(&engine, "t", "s");
     let mut reader = topic.reader(Earliest).window(1).open().unwrap();

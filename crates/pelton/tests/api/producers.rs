@@ -1,4 +1,4 @@
-//! Who may publish, and what is stored once only. Rules D141 and D142.
+//! Producer access modes and deduplication.
 
 use pelton::{
     BacklogPolicy, Message, Policy, Position, ProducerAccess, ProducerError, ReceiptError,
@@ -15,7 +15,7 @@ fn deduplicates() -> Policy {
 }
 
 #[test]
-fn a_producer_that_waits_for_the_topic_gets_it_when_the_others_are_closed() {
+fn a_waiting_producer_gets_exclusive_access_when_the_others_close() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
     let first = topic.producer().open().unwrap();
@@ -30,9 +30,9 @@ fn a_producer_that_waits_for_the_topic_gets_it_when_the_others_are_closed() {
     second.send(b"alone").unwrap().wait().unwrap();
     let alone = topic.producer().access(ProducerAccess::Exclusive).open();
     assert!(matches!(alone, Err(ProducerError::Fenced { .. })));
-    // Who does not wait any more stands in nobody's way once its turn has come.
-    let given_up = topic.producer().access(ProducerAccess::WaitForExclusive);
-    drop(given_up.begin());
+    // A cancelled waiter must not block the next one.
+    let cancelled = topic.producer().access(ProducerAccess::WaitForExclusive);
+    drop(cancelled.begin());
     let last = topic.producer().access(ProducerAccess::WaitForExclusive);
     let last = last.begin();
     second.close().unwrap();
@@ -40,7 +40,7 @@ fn a_producer_that_waits_for_the_topic_gets_it_when_the_others_are_closed() {
 }
 
 #[test]
-fn a_producer_that_is_fenced_off_hears_so() {
+fn a_fenced_producer_gets_an_error() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut old = topic.producer().open().unwrap();
@@ -52,7 +52,7 @@ fn a_producer_that_is_fenced_off_hears_so() {
     new.send(b"after").unwrap().wait().unwrap();
     match old.send(b"never") {
         Err(SendError::ProducerFenced { .. }) => {}
-        // It was sent before the shard's word was seen.
+        // The send happened before the producer saw the fence.
         Ok(receipt) => assert_eq!(receipt.wait(), Err(ReceiptError::Fenced)),
         other => panic!("{other:?}"),
     }
@@ -68,7 +68,7 @@ fn a_producer_that_is_fenced_off_hears_so() {
 }
 
 #[test]
-fn what_is_sent_again_after_a_restart_is_stored_once() {
+fn deduplication_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let (topic, mut consumer) = subscribed_synced(&engine);

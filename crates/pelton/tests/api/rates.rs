@@ -1,4 +1,4 @@
-//! Rate limits as a user sets them. Their periods are hours, so that no test waits for a token.
+//! Rate limits. Periods are an hour long, so no token is refilled during a test.
 
 use pelton::{
     Consumer, DispatchRate, Engine, LimitScope, LimitUnit, Policy, Producer, RateError, Why,
@@ -41,10 +41,10 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     topic
         .set_subscription_dispatch_rate("few", Some(an_hour(5)))
         .unwrap();
-    // In two parts: who gets the topic's last tokens depends on what comes in one turn.
+    // Send in two parts, because the split of the topic's last tokens depends on turn boundaries.
     send(&mut producer, 5);
     receive(&mut few, 5);
-    // What is withheld is counted by the first pass that is refused: it is to see all of them.
+    // The first throttled pass counts the withheld messages, so it must see all of them.
     let paused = Policy {
         dispatch_paused: true,
         ..policy.clone()
@@ -84,9 +84,9 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     );
 }
 
-/// By leases: whoever asks first may get all of it, but together they get no more.
+/// One shard may lease all tokens, but together they must not exceed the limit.
 #[test]
-fn a_limit_of_the_engine_spans_its_shards_and_is_there_after_a_restart() {
+fn the_engine_limit_spans_shards_and_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let open = || small(directory.path()).shards(2).open().unwrap();
     let engine = open();

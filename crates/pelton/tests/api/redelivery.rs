@@ -1,12 +1,12 @@
-//! What comes again: nacks, drops, closed consumers, cumulative acks. Cases ACK-UNACKED-OWNER b and
-//! d, WAKE-LOST-PERMITS-DURING-SEND step 5.
+//! Nacks, dropped deliveries, closed consumers and cumulative acks. Cases ACK-UNACKED-OWNER and
+//! WAKE-LOST-PERMITS-DURING-SEND.
 
 use pelton::{AckError, InitialPosition, OnDrop, SubscribeError, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, shared, some_turns, stats_of, subscribed};
 
 #[test]
-fn what_a_closed_consumer_held_goes_to_the_next() {
+fn a_closed_consumers_unacked_entries_are_redelivered() {
     let engine = memory();
     let (topic, mut first) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -22,9 +22,9 @@ fn what_a_closed_consumer_held_goes_to_the_next() {
             held.push(delivery)
         }
     }
-    first.close().unwrap(); // acks come before the close, whatever the lanes
+    first.close().unwrap(); // the close must not overtake the acks
     let mut second = topic.subscribe("s").open().unwrap();
-    drop(held); // too late to nack: everything is owed already
+    drop(held); // too late to nack: the close has returned the entries
     let expected: Vec<Vec<u8>> = (0..100u8)
         .filter(|i| *i >= 60 || i % 3 != 0)
         .map(|i| vec![i])
@@ -45,7 +45,7 @@ fn a_dropped_consumer_does_not_overtake_its_own_acks() {
         assert_eq!(
             delivery.payload(),
             round.to_le_bytes(),
-            "an acked entry came again"
+            "an acked entry was redelivered"
         );
         delivery.ack();
         drop(consumer);
@@ -54,16 +54,13 @@ fn a_dropped_consumer_does_not_overtake_its_own_acks() {
 }
 
 #[test]
-fn a_nacked_entry_comes_again_and_counts() {
+fn a_nacked_entry_is_redelivered_and_counted() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
     producer.send("again").unwrap();
     for count in 0..5 {
-        let delivery = consumer
-            .recv_timeout(LONG)
-            .unwrap()
-            .expect("it comes again");
+        let delivery = consumer.recv_timeout(LONG).unwrap().expect("a redelivery");
         assert_eq!(
             (delivery.payload(), delivery.redelivery_count()),
             (&b"again"[..], count)
@@ -77,7 +74,7 @@ fn a_nacked_entry_comes_again_and_counts() {
 }
 
 #[test]
-fn a_dropped_delivery_is_nacked_unless_it_is_to_be_kept() {
+fn a_dropped_delivery_is_nacked_unless_on_drop_is_keep() {
     let engine = memory();
     let (topic, mut nacks) = shared(&engine, "t", "nacks");
     let keep = topic.subscribe("keeps").on_drop(OnDrop::Keep);
@@ -101,7 +98,7 @@ fn a_dropped_delivery_is_nacked_unless_it_is_to_be_kept() {
     for (consumer, name) in [(&mut nacks, "nacks"), (&mut keeps, "keeps")] {
         assert!(
             consumer.try_recv().unwrap().is_none(),
-            "{name} has it still"
+            "{name} still holds the entry"
         );
         assert_eq!(stats_of(&engine, "t", name).unacked_messages, 1);
         consumer.ack_position(position);
@@ -111,7 +108,7 @@ fn a_dropped_delivery_is_nacked_unless_it_is_to_be_kept() {
     }
 }
 
-/// ACK-UNACKED-OWNER b and d.
+/// Case ACK-UNACKED-OWNER.
 #[test]
 fn an_ack_after_a_nack_wins_and_repeated_acks_change_nothing() {
     let engine = memory();
@@ -148,7 +145,7 @@ fn an_ack_after_a_nack_wins_and_repeated_acks_change_nothing() {
 }
 
 #[test]
-fn a_cumulative_ack_takes_everything_before_it() {
+fn a_cumulative_ack_covers_all_earlier_entries() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -224,7 +221,6 @@ fn an_exclusive_subscription_has_one_consumer_and_kinds_do_not_mix() {
     topic.subscribe("s").open().unwrap();
 }
 
-/// WAKE-LOST-PERMITS-DURING-SEND, variant 5, on a smaller scale.
 #[test]
 fn wake_lost_permits_during_send_a_backlog_drains_after_a_storm_of_consumers() {
     let engine = memory();
@@ -258,7 +254,7 @@ fn wake_lost_permits_during_send_a_backlog_drains_after_a_storm_of_consumers() {
 }
 
 #[test]
-fn an_entry_whose_closure_panics_comes_again_once_and_its_neighbours_do_not() {
+fn a_panic_in_for_each_redelivers_only_the_current_entry() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();

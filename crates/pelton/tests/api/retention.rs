@@ -1,4 +1,4 @@
-//! What is kept of a topic, and how large its backlog may become. Rules D127 to D129.
+//! Retention and backlog quotas.
 
 use pelton::{
     BacklogPolicy, BacklogQuota, InitialPosition, Policy, PolicyError, ProducerError, ReceiptError,
@@ -19,7 +19,7 @@ fn limits(limit_size: i64, policy: BacklogPolicy) -> Policy {
 }
 
 #[test]
-fn a_reader_finds_what_was_acked_and_is_kept_after_a_restart_too() {
+fn retained_entries_are_readable_after_acks_and_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
@@ -56,7 +56,7 @@ fn a_reader_finds_what_was_acked_and_is_kept_after_a_restart_too() {
 }
 
 #[test]
-fn a_producer_waits_or_hears_so_while_the_backlog_is_as_large_as_it_may_be() {
+fn the_backlog_quota_blocks_or_fails_producers() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     topic
@@ -65,7 +65,7 @@ fn a_producer_waits_or_hears_so_while_the_backlog_is_as_large_as_it_may_be() {
     let mut producer = topic.producer().queue(2).open().unwrap();
     producer.send([1; 10]).unwrap().wait().unwrap();
     let held = producer.send([2; 10]).unwrap();
-    // The shard has looked at it before it answers this.
+    // The shard sees the entry before it replies to this request.
     let refused = topic.producer().open();
     assert!(matches!(refused, Err(ProducerError::BacklogQuota { .. })));
     let mut sent = 0;

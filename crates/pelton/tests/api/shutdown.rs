@@ -1,4 +1,5 @@
-//! Stopping: bounded, repeatable, from anywhere; nothing receipted is lost. Case SHUTDOWN-HANG.
+//! Shutdown is bounded, idempotent, callable from any thread, and loses no receipted entry. Case
+//! SHUTDOWN-HANG.
 
 use std::sync::mpsc;
 
@@ -13,7 +14,7 @@ fn stop(engine: &Engine) {
 }
 
 #[test]
-fn producers_in_a_loop_are_told_and_receipted_entries_are_there() {
+fn shutdown_fails_active_producers_and_keeps_receipted_entries() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path())
         .segment_bytes(1 << 20)
@@ -24,7 +25,7 @@ fn producers_in_a_loop_are_told_and_receipted_entries_are_there() {
     let (first, started) = mpsc::channel();
     let threads: Vec<_> = (0..3u8)
         .map(|id| {
-            // A queue this small is full nearly always, so some of them stop while they wait.
+            // The queue is nearly always full, so the shutdown interrupts some blocked producers.
             let mut producer = topic.producer().queue(8).open().unwrap();
             let first = first.clone();
             std::thread::spawn(move || {
@@ -81,7 +82,7 @@ fn producers_in_a_loop_are_told_and_receipted_entries_are_there() {
 }
 
 #[test]
-fn an_engine_can_be_stopped_at_once_twice_and_from_two_threads() {
+fn shutdown_can_be_immediate_repeated_and_concurrent() {
     for _ in 0..20 {
         let engine = memory();
         stop(&engine);

@@ -1,4 +1,4 @@
-//! Engines in a world made from a seed: what users test their own code with.
+//! The public simulation API.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use pelton::{
     Simulation, SubscriptionKind, Topic, Unhealthy, Why,
 };
 
-use crate::fixture::Scene;
+use crate::fixture::Fixture;
 
 fn open(world: &Simulation) -> (Engine, Driver, Topic) {
     let (engine, mut driver) = world.open().unwrap();
@@ -15,12 +15,12 @@ fn open(world: &Simulation) -> (Engine, Driver, Topic) {
     (engine, driver, topic)
 }
 
-/// From here on the topic keeps what is sent.
+/// Creates a subscription, so that the topic retains entries.
 fn keep(driver: &mut Driver, topic: &Topic) {
     drop(driver.run_until(topic.subscribe("s").begin()).unwrap());
 }
 
-/// Sends, receives, acks some and loses power, a few times over: when each entry came, and which.
+/// Repeatedly sends, receives, acks and cuts power. Returns the time and number of each delivery.
 fn run(seed: u64) -> Vec<(u64, u32)> {
     let world = Engine::simulated(seed);
     let (mut came, mut next) = (Vec::new(), 0u32);
@@ -46,14 +46,14 @@ fn run(seed: u64) -> Vec<(u64, u32)> {
 }
 
 #[test]
-fn the_same_seed_does_the_same_to_the_nanosecond() {
+fn the_same_seed_reproduces_a_run_exactly() {
     let runs = [1, 2, 3].map(run);
     assert_eq!(runs, [1, 2, 3].map(run));
     assert!(runs[0] != runs[1] && runs[1] != runs[2]);
 }
 
 #[test]
-fn what_was_receipted_is_there_after_any_power_cut() {
+fn receipted_entries_survive_any_power_cut() {
     for seed in 0..30 {
         let world = Engine::simulated(seed);
         let mut receipted = 0u32;
@@ -66,7 +66,7 @@ fn what_was_receipted_is_there_after_any_power_cut() {
                 driver.run_until(receipt).unwrap();
                 receipted += 1;
             }
-            // One more is on its way.
+            // Leave one entry in flight.
             let _unknown = producer.send(u32::MAX.to_le_bytes()).unwrap();
             driver.run_for(Duration::from_nanos(world.below(500_000)));
             world.cut_power(driver);
@@ -86,7 +86,7 @@ fn what_was_receipted_is_there_after_any_power_cut() {
 }
 
 #[test]
-fn an_hour_takes_no_time_and_ends_on_time() {
+fn simulated_time_advances_without_waiting() {
     let world = Engine::simulated(7);
     let (engine, mut driver, topic) = open(&world);
     let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
@@ -104,7 +104,7 @@ fn an_hour_takes_no_time_and_ends_on_time() {
 }
 
 #[test]
-fn a_failed_sync_leaves_a_receipt_unknown_and_the_next_engine_sound() {
+fn a_failed_sync_gives_an_unknown_receipt_and_the_engine_recovers() {
     let world = Engine::simulated(7);
     let (_engine, mut driver, topic) = open(&world);
     keep(&mut driver, &topic);
@@ -126,7 +126,7 @@ fn a_failed_sync_leaves_a_receipt_unknown_and_the_next_engine_sound() {
 
 #[test]
 #[should_panic(expected = "something that will never happen")]
-fn a_wait_for_what_will_never_happen_ends_the_test() {
+fn a_simulated_deadlock_panics() {
     let world = Engine::simulated(7);
     let (_engine, mut driver, topic) = open(&world);
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -134,7 +134,7 @@ fn a_wait_for_what_will_never_happen_ends_the_test() {
 }
 
 #[test]
-fn a_stop_ends_though_a_handler_forwards_what_is_drained() {
+fn shutdown_completes_while_a_handler_forwards_drained_entries() {
     let world = Engine::simulated(7);
     let (engine, mut driver, topic) = open(&world);
     let sink = driver.run_until(engine.topic("sink").begin()).unwrap();
@@ -155,24 +155,26 @@ fn write_faults_affect_every_durability_that_uses_the_disk() {
     for durability in [Durability::Memory, Durability::Written, Durability::Synced] {
         for fault in [Fault::Write, Fault::ShortWrite, Fault::Sync] {
             let case = format!("{fault:?} on {durability:?}");
-            let mut scene = Scene::new(durability);
-            let _consumer = scene.join(SubscriptionKind::Shared, |it| it);
-            scene.send("a");
-            scene.driver.run_for(Duration::from_secs(5));
+            let mut fixture = Fixture::new(durability);
+            let _consumer = fixture.join(SubscriptionKind::Shared, |it| it);
+            fixture.send("a");
+            fixture.driver.run_for(Duration::from_secs(5));
             // Faults that find no operation must not displace the next one.
-            (0..8).for_each(|_| scene.world.fault(Fault::Read));
-            scene.world.fault(fault);
-            let outcome = scene.driver.run_until(scene.producer.send("b").unwrap());
+            (0..8).for_each(|_| fixture.world.fault(Fault::Read));
+            fixture.world.fault(fault);
+            let outcome = fixture
+                .driver
+                .run_until(fixture.producer.send("b").unwrap());
             let poisons = durability != Durability::Memory && fault != Fault::ShortWrite;
             let is_receipted_first = (durability, fault) == (Durability::Written, Fault::Sync);
             assert_eq!(outcome.is_err(), poisons && !is_receipted_first, "{case}");
             if is_receipted_first {
-                scene.driver.shutdown(Duration::from_secs(5)); // forces a sync
+                fixture.driver.shutdown(Duration::from_secs(5)); // forces a sync
             } else {
-                let problem = scene.engine.health()[0].problem();
+                let problem = fixture.engine.health()[0].problem();
                 assert_eq!(problem, poisons.then_some(Unhealthy::Poisoned), "{case}");
             }
-            let counted = scene.engine.health()[0].failures(FailureKind::LogPoisoned);
+            let counted = fixture.engine.health()[0].failures(FailureKind::LogPoisoned);
             assert_eq!(counted, u64::from(poisons), "{case}");
         }
     }
@@ -184,18 +186,19 @@ fn read_and_create_faults_are_counted_and_lose_nothing() {
     for durability in [Durability::Written, Durability::Synced] {
         for fault in [Read, ReadOutage, ShortRead, Interrupt, Create] {
             let case = format!("{fault:?} on {durability:?}");
-            let mut scene = Scene::new(durability);
-            drop(scene.join(SubscriptionKind::Exclusive, |it| it));
-            scene.send("abc");
-            scene.driver.shutdown(Duration::from_secs(5));
-            let mut scene = scene.after_power_cut();
-            scene.world.fault(fault);
-            let mut consumer = scene.join(SubscriptionKind::Exclusive, |it| it);
-            scene.driver.run_for(Duration::from_secs(60));
-            assert_eq!(scene.read(&mut consumer), "abc", "{case}");
+            let mut fixture = Fixture::new(durability);
+            drop(fixture.join(SubscriptionKind::Exclusive, |it| it));
+            fixture.send("abc");
+            fixture.driver.shutdown(Duration::from_secs(5));
+            let mut fixture = fixture.after_power_cut();
+            fixture.world.fault(fault);
+            let mut consumer = fixture.join(SubscriptionKind::Exclusive, |it| it);
+            fixture.driver.run_for(Duration::from_secs(60));
+            assert_eq!(fixture.read(&mut consumer), "abc", "{case}");
             drop(consumer);
-            let errors = |scene: &Scene| scene.engine.health()[0].failures(FailureKind::DiskError);
-            let is_counted = (0..1_000).any(|_| errors(&scene) > 0 || !send_large(&mut scene));
+            let errors =
+                |fixture: &Fixture| fixture.engine.health()[0].failures(FailureKind::DiskError);
+            let is_counted = (0..1_000).any(|_| errors(&fixture) > 0 || !send_large(&mut fixture));
             // A short read is repeated and is no error.
             assert!(is_counted || fault == ShortRead, "{case}");
         }
@@ -203,39 +206,39 @@ fn read_and_create_faults_are_counted_and_lose_nothing() {
 }
 
 /// Returns whether the message was stored.
-fn send_large(scene: &mut Scene) -> bool {
-    let receipt = scene.producer.send([7; 8 << 10]);
-    scene.rest();
-    receipt.is_ok_and(|receipt| scene.driver.run_until(receipt).is_ok())
+fn send_large(fixture: &mut Fixture) -> bool {
+    let receipt = fixture.producer.send([7; 8 << 10]);
+    fixture.settle();
+    receipt.is_ok_and(|receipt| fixture.driver.run_until(receipt).is_ok())
 }
 
 #[test]
 fn a_full_disk_is_unhealthy_until_there_is_room() {
     for durability in [Durability::Written, Durability::Synced] {
-        let mut scene = Scene::new(durability);
-        drop(scene.join(SubscriptionKind::Shared, |it| it));
-        scene.send("a");
-        scene.rest();
-        scene.world.fault(Fault::Full);
-        assert!((0..10_000).any(|_| !send_large(&mut scene)));
-        let health = scene.engine.health().remove(0);
+        let mut fixture = Fixture::new(durability);
+        drop(fixture.join(SubscriptionKind::Shared, |it| it));
+        fixture.send("a");
+        fixture.settle();
+        fixture.world.fault(Fault::Full);
+        assert!((0..10_000).any(|_| !send_large(&mut fixture)));
+        let health = fixture.engine.health().remove(0);
         assert_eq!(health.problem(), Some(Unhealthy::DiskFull));
         assert_eq!(health.failures(FailureKind::DiskFull), 1);
-        scene.world.fault(Fault::Room);
-        scene.driver.run_for(Duration::from_secs(5));
-        assert_eq!(scene.engine.health()[0].problem(), None);
+        fixture.world.fault(Fault::Room);
+        fixture.driver.run_for(Duration::from_secs(5));
+        assert_eq!(fixture.engine.health()[0].problem(), None);
     }
 }
 
 #[test]
 fn a_handler_that_panics_is_counted_and_leaves_the_shard_healthy() {
-    let mut scene = Scene::new(Durability::Memory);
-    let subscribe = scene.topic.subscribe("s");
+    let mut fixture = Fixture::new(Durability::Memory);
+    let subscribe = fixture.topic.subscribe("s");
     let handler = subscribe.begin_handler(|_| panic!("this panic is part of the test"));
-    let _guard = scene.driver.run_until(handler).unwrap();
-    scene.send("a");
-    scene.rest();
-    let health = scene.engine.health().remove(0);
+    let _guard = fixture.driver.run_until(handler).unwrap();
+    fixture.send("a");
+    fixture.settle();
+    let health = fixture.engine.health().remove(0);
     assert_eq!(health.failures(FailureKind::HandlerPanicked), 1);
     assert_eq!(health.problem(), None);
 }

@@ -1,11 +1,11 @@
-//! Consumers that do not receive: nobody else waits for them (rule D80).
+//! A stalled consumer must not delay others.
 
 use pelton::{Durability, Engine, InitialPosition, Topic};
 
 use crate::common::{LONG, stats_of};
 
-/// Of a size that takes a block of 64 KiB for itself, so that a full window is twice the memory that
-/// deliveries may hold.
+/// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
+/// deliveries.
 const ENTRY_BYTES: usize = 40_000;
 /// More than a full window.
 const ENTRIES: usize = 1_500;
@@ -21,7 +21,7 @@ fn topic(engine: &Engine, name: &str) -> Topic {
 }
 
 #[test]
-fn a_consumer_that_does_not_receive_stops_its_topic() {
+fn a_stalled_consumer_does_not_block_its_topic() {
     let directory = tempfile::tempdir().unwrap();
     let engine = engine(&directory);
     let topic = topic(&engine, "t");
@@ -35,19 +35,19 @@ fn a_consumer_that_does_not_receive_stops_its_topic() {
         assert_eq!(delivery.payload()[0], i as u8);
         delivery.ack();
     }
-    // It was held back with permits in hand, for memory is bounded, and goes on when it receives.
+    // The memory limit paused it with permits left. Receiving resumes dispatch.
     let permits = stats_of(&engine, "t", "slow").consumers[0].available_permits;
     assert!(permits > 0, "{permits}");
     for i in 0..ENTRIES {
         let delivery = slow.recv_timeout(LONG).unwrap();
-        let delivery = delivery.unwrap_or_else(|| panic!("entry {i} does not come"));
+        let delivery = delivery.unwrap_or_else(|| panic!("entry {i} was not delivered"));
         assert_eq!(delivery.payload()[0], i as u8);
         delivery.ack();
     }
 }
 
 #[test]
-fn a_consumer_that_does_not_receive_a_backlog_keeps_others_from_the_disk() {
+fn a_stalled_backlog_consumer_does_not_block_other_reads() {
     let directory = tempfile::tempdir().unwrap();
     let engine = engine(&directory);
     let topic = topic(&engine, "t");
@@ -60,12 +60,12 @@ fn a_consumer_that_does_not_receive_a_backlog_keeps_others_from_the_disk() {
     }
     producer.flush().unwrap();
     let slow = topic.subscribe("slow").open().unwrap();
-    // Its ring fills up with what was read for it.
+    // Its ring fills up with entries read from disk.
     std::thread::sleep(std::time::Duration::from_secs(1));
     let mut fast = topic.subscribe("fast").open().unwrap();
     for i in 0..ENTRIES {
         let delivery = fast.recv_timeout(LONG).unwrap();
-        let delivery = delivery.unwrap_or_else(|| panic!("entry {i} does not come"));
+        let delivery = delivery.unwrap_or_else(|| panic!("entry {i} was not delivered"));
         assert_eq!(delivery.payload()[0], i as u8);
         delivery.ack();
     }

@@ -1,4 +1,4 @@
-//! Messages with times: to deliver at, deadlines, a topic's time to live. Rules D122 to D131.
+//! Delayed delivery, deadlines and time to live.
 
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_o
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// An engine whose clock stands still, and what sets it to so long after [`START_MS`].
-fn with_hands() -> (Engine, impl Fn(u64)) {
-    let (clock, hands) = Clock::manual();
+/// Returns an engine with a manual clock, and a function that sets the time relative to
+/// [`START_MS`].
+fn with_manual_clock() -> (Engine, impl Fn(u64)) {
+    let (clock, manual_clock) = Clock::manual();
     let set_ms = move |ms| {
-        hands.set_wall_ms(START_MS + ms);
-        hands.set_ns(ms * 1_000_000);
+        manual_clock.set_wall_ms(START_MS + ms);
+        manual_clock.set_ns(ms * 1_000_000);
     };
     set_ms(0);
     (Engine::in_memory().clock(clock).open().unwrap(), set_ms)
@@ -24,8 +25,8 @@ fn stored(receipt: Receipt) -> Result<(), ReceiptError> {
 }
 
 #[test]
-fn a_message_comes_at_its_time_and_others_before_it() {
-    let (engine, set_ms) = with_hands();
+fn a_delayed_message_arrives_on_time_without_blocking_others() {
+    let (engine, set_ms) = with_manual_clock();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
     let deliver_at_ms = START_MS + 150;
@@ -42,14 +43,14 @@ fn a_message_comes_at_its_time_and_others_before_it() {
     first.ack();
     set_ms(149);
     some_turns(&engine);
-    assert!(consumer.try_recv().unwrap().is_none(), "it came early");
+    assert!(consumer.try_recv().unwrap().is_none(), "delivered early");
     set_ms(150);
     let second = consumer.recv_timeout(LONG).unwrap().unwrap();
     assert_eq!(second.payload(), b"later");
     assert_eq!(second.entry().deliver_at_ms(), deliver_at_ms);
     second.ack();
     assert_eq!(stats_of(&engine, "t", "s").delayed_entries, 1);
-    // Not heeded any more: it comes at once.
+    // With delays disabled, the message is delivered immediately.
     let policy = Policy {
         delayed_delivery_enabled: false,
         ..Policy::default()
@@ -62,7 +63,7 @@ fn a_message_comes_at_its_time_and_others_before_it() {
 }
 
 #[test]
-fn an_exclusive_consumer_gets_everything_at_once_and_in_order() {
+fn an_exclusive_subscription_ignores_delays() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -79,7 +80,7 @@ fn an_exclusive_consumer_gets_everything_at_once_and_in_order() {
 }
 
 #[test]
-fn of_a_batch_the_latest_times_count() {
+fn a_batch_uses_its_latest_times() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -107,7 +108,7 @@ fn of_a_batch_the_latest_times_count() {
 }
 
 #[test]
-fn what_nobody_asked_for_in_time_is_dropped_and_counted() {
+fn messages_past_their_deadline_are_dropped_and_counted() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
     let mut consumer = topic
@@ -128,8 +129,8 @@ fn what_nobody_asked_for_in_time_is_dropped_and_counted() {
 }
 
 #[test]
-fn a_time_to_live_ends_what_is_held_as_well() {
-    let (engine, set_ms) = with_hands();
+fn the_time_to_live_also_expires_unacked_messages() {
+    let (engine, set_ms) = with_manual_clock();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     let policy = Policy {
         message_ttl_seconds: 1,
@@ -185,6 +186,6 @@ fn times_survive_a_restart() {
     let engine = small(directory.path()).open().unwrap();
     let (_topic, mut consumer) = shared(&engine, "t", "s");
     let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
-    assert!(Clock::new().wall_ms() >= deliver_at_ms, "it came early");
+    assert!(Clock::new().wall_ms() >= deliver_at_ms, "delivered early");
     assert_eq!(delivery.payload(), b"later");
 }

@@ -51,7 +51,6 @@ pub struct Message<'a> {
     pub key: Option<&'a [u8]>,
     /// The application's data.
     pub payload: &'a [u8],
-    /// Timestamp it was meant to be sent, on [`crate::Clock`]; 0 means "now". Not part of what is stored.
     pub(crate) intended_ns: u64,
     pub(crate) deliver: Timestamp,
     pub(crate) deadline: Timestamp,
@@ -104,11 +103,11 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Timestamp it was meant to be sent, in nanoseconds of [`crate::Clock::now_ns`]; 0 means "now".
+    /// Sets the intended send time, in nanoseconds of [`Clock::now_ns`]; 0 means now.
     ///
-    /// Generators of load with a rate give it, so that times count from there
-    /// ([`crate::Delivery::arrived_ns`]) and a stalled generator is not hidden
-    /// (coordinated omission). Of a batch the earliest counts. It is kept in memory only.
+    /// Load generators use this to avoid coordinated omission: it becomes
+    /// [`Entry::arrived_ns`](crate::Entry::arrived_ns), from which latency is measured. A batch
+    /// uses its earliest time. The value is not written to disk.
     #[must_use]
     pub fn intended_ns(mut self, intended_ns: u64) -> Message<'a> {
         self.intended_ns = intended_ns;
@@ -160,7 +159,7 @@ impl<'a> Message<'a> {
     /// survives restarts, crashes and acknowledgment of the original. For a batch, the lowest id is
     /// checked and the highest is recorded.
     ///
-    /// Timestamp a full disk or the backlog quota refuses a numbered message, later numbered messages of
+    /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of
     /// that producer fail with the same error, so that resending them keeps their order. This ends
     /// once the program has seen the error or resends, and after one second at most. Until the engine
     /// stops, a number whose receipt was a refusal can be resent even after higher ones were stored.

@@ -25,6 +25,8 @@ pub struct HandlerDelivery<'a> {
 impl HandlerDelivery<'_> {
     /// Publishes a message to another topic, provided that the handler returns [`Verdict::Ack`].
     ///
+    /// Only the key and payload are forwarded; delivery options are ignored.
+    ///
     /// Forwarding is at least once: the current entry is acknowledged after everything forwarded is
     /// stored, and redelivered if any of it is refused.
     ///

@@ -45,7 +45,7 @@ impl HandlerDelivery<'_> {
         to.send_body(
             self.forward,
             self.body(),
-            self.message_count(),
+            self.batch_messages(),
             self.key_hash(),
         )
     }

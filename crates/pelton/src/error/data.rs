@@ -53,7 +53,7 @@ pub enum SendError {
     },
     /// The disk is full.
     #[error(
-        "sending to {topic:?} failed: the disk under {} is full; ack or delete backlog, or free space",
+        "sending to {topic:?} failed: the disk under {} is full; ack or delete backlog, or make space",
         dir.display()
     )]
     DiskFull {
@@ -192,7 +192,7 @@ pub enum ReceiptError {
     /// Not stored: the disk is full.
     #[error(
         "storing an entry failed: the disk under the data directory is full; ack or delete \
-         backlog, or free disk space, then send it again"
+         backlog, or make space, then send it again"
     )]
     DiskFull,
     /// Not stored: a segment file cannot be created, for a reason other than a full disk.
@@ -242,7 +242,7 @@ pub enum ReceiptError {
     BacklogQuota,
     /// A write or sync failed with this entry in it: it may or may not be stored.
     #[error(
-        "the entry may or may not be stored: {error}; reopen the engine and check the end of the \
+        "the entry may or may not be stored: {error}; open the engine again and check the end of the \
          topic before resending"
     )]
     Unknown {
@@ -296,7 +296,7 @@ pub enum RecvError {
         subscription: String,
     },
     /// The next entry was written by `pelton serve`, whose format the library cannot decode. It stays
-    /// in the backlog, and nothing behind it is delivered until the subscription is moved past it.
+    /// in the backlog, and nothing after it is delivered until the subscription is moved past it.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in the server's format; consume it through `pelton serve`, or seek past it",
         position.ledger,

@@ -9,7 +9,7 @@ pub enum StatsError {
     /// The engine is closed.
     #[error("reading statistics of shard {shard} failed: {ENGINE_CLOSED}")]
     EngineClosed {
-        /// The first shard that did not answer.
+        /// The first shard that did not reply.
         shard: usize,
     },
     /// Waiting would deadlock, because this thread runs a shard.

@@ -37,12 +37,12 @@ pub(super) const WOULD_DEADLOCK: &str = "this thread drives the engine; use the 
     method with Driver::run_until, or another thread";
 
 pub(super) fn poisoned(error: &str) -> String {
-    format!("the shard's log is poisoned ({error}); reopen the engine")
+    format!("the shard's log is poisoned ({error}); open the engine again")
 }
 
 pub(super) fn metadata(error: &str) -> String {
     format!(
-        "the metadata could not be written ({error}); free space in the data directory or repair it, and retry"
+        "the metadata could not be written ({error}); make space in the data directory or repair it, and try again"
     )
 }
 

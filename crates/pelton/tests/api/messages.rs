@@ -323,7 +323,7 @@ fn messages_yielded_before_an_iterator_panics_are_published() {
     });
     let sent = catch_unwind(AssertUnwindSafe(|| producer.try_send_each(&mut messages)));
     assert!(sent.is_err());
-    // With nothing sent behind them.
+    // They must arrive without any further send.
     assert_eq!(receive(&mut consumer, 3).len(), 3);
 }
 

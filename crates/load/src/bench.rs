@@ -8,27 +8,28 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use pelton::{
-    Builder, Disk, Durability, Engine, EngineStats, ShardMetrics, SubscriptionKind, Topic,
+    Builder, Clock, Disk, Durability, Engine, EngineStats, ShardMetrics, SubscriptionKind, Topic,
 };
 use pelton_metrics::{Counter, Histogram};
 
-use crate::{
-    LoadError,
-    compare::{Comparison, Figure, Round},
-    crossbeam::pipeline_per_s,
-    embedded::{Client, Clock},
-    limits,
-    report::{Cpu, Limits, Part},
-    scenario::{DiskDriver, Options, durability_name},
-    schedule::Lag,
-    seen::{Content, Seen},
-    sender::queue,
-    verify::Verifier,
-    workdir::WorkDir,
-};
+use crate::baseline::crossbeam::pipeline_per_s;
+use crate::baseline::limits;
+use crate::client::embedded::Client;
+use crate::client::recorder::{Content, Seen};
+use crate::client::sender::queue;
+use crate::error::LoadError;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::{Cpu, Limits, Part};
+use crate::scenario::{DiskDriver, Options, durability_name};
+use crate::verify::Verifier;
+use crate::workdir::WorkDir;
+use crate::workload::schedule::Lag;
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time of a raw round at most: more says nothing new, and whoever stops a run waits for its end.
 const RAW_NS_MAX: u64 = 500_000_000;
@@ -512,4 +513,16 @@ pub(crate) fn part_from(
     part.publish_receipt.merge(publish_receipt);
     part.lag.merge(lag);
     part
+}
+
+/// Shuts an engine down gracefully.
+pub(crate) fn close(bench: &Bench<'_>, engine: Engine) -> Result<(), LoadError> {
+    bench.say("stopping the engine");
+    let report = engine.shutdown(SHUTDOWN_TIMEOUT);
+    if report.clean {
+        return Ok(());
+    }
+    Err(LoadError::engine(format!(
+        "stopping the engine was not clean: {report:?}; this is a fault of the engine, report it"
+    )))
 }

@@ -18,58 +18,37 @@
 //! Deliberately absent: printing, exit codes, colours decided by a terminal; those are the binary's.
 #![forbid(unsafe_code)]
 
-mod error;
-mod scenario;
-
-mod bench;
-mod flow;
-mod runs;
-mod tour;
-
-mod embedded;
-mod flood;
-mod link;
-mod remote;
-mod seen;
-mod sender;
-mod waker;
-
-mod payload;
-mod replay;
-mod schedule;
-mod sequences;
-mod verify;
-
-mod compare;
-mod crossbeam;
-mod limits;
-mod neighbours;
-mod server_cpu;
-mod workdir;
-
-mod hgrm;
-mod html;
-mod report;
-mod table;
 pub mod text;
 pub mod units;
 
+mod baseline;
+mod bench;
+mod client;
+mod error;
+mod flow;
+mod report;
+mod runs;
+mod scenario;
+mod verify;
+mod workdir;
+mod workload;
+
 pub use bench::Watch;
-pub use compare::{Comparison, Figure, Round};
 pub use error::LoadError;
 pub use flow::{
     Figure as FlowFigure, FlowOptions, FlowReport, Must, Scene, SceneClock, Shown, Value, flow,
 };
-pub use hgrm::hgrm;
-pub use html::escape;
-pub use payload::{HEADER_BYTES, Header};
-pub use replay::Events;
+pub use report::compare::{Comparison, Figure, Round};
+pub use report::hgrm::hgrm;
+pub use report::html::escape;
 pub use report::{Cpu, Limits, Moves, Part, Report};
+pub use runs::runner::run;
 pub use scenario::{DiskDriver, Options, Scenario, durability_name};
-pub use schedule::{Lag, Pace, Schedule};
-pub use tour::run;
 pub use verify::{Seen, Verdict, Verifier};
 pub use workdir::WorkDir;
+pub use workload::events::Events;
+pub use workload::payload::{HEADER_BYTES, Header};
+pub use workload::schedule::{Lag, Pace, Schedule};
 
 /// Digits of the generator's histograms: it is off the shards, so 216 KiB each do not matter.
 pub(crate) const DIGITS: u8 = 3;

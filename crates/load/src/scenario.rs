@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use pelton::Durability;
 
-use crate::{LoadError, payload::HEADER_BYTES};
+use crate::error::LoadError;
+use crate::workload::payload::HEADER_BYTES;
 
 /// A load by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use crate::LoadError;
+use crate::error::LoadError;
 
 const PREFIX: &str = "pelton-bench-";
 

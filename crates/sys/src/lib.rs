@@ -24,62 +24,42 @@
 pub mod alloc;
 pub mod logging;
 
-mod affinity;
-mod cgroup;
 mod clock;
-mod descriptors;
+mod cpu;
 mod disk;
+mod event;
+mod fs;
 #[cfg(test)]
-mod fault;
-mod file;
+mod hooks;
 mod host;
-mod host_facts;
-mod kv;
-mod ladder;
-mod limits;
-mod lock;
-mod loopback;
-mod memory;
-mod notify;
-mod op;
-mod poller;
-mod pool;
-mod probe;
-mod probe_child;
-mod probe_self;
-mod sockets;
-mod spawn;
-mod spin;
 mod syscall;
-mod table;
-mod tasks;
 #[cfg(test)]
 mod tests;
 mod uring;
 
-pub use affinity::{CpuSet, cpus_allowed, current_cpu, pin};
-pub use cgroup::{Quota, quota};
 pub use clock::{Clock, ManualClock, nanos};
-pub use descriptors::DescriptorBudget;
+pub use cpu::affinity::{CpuSet, cpus_allowed, current_cpu, pin};
+pub use cpu::cgroup::{Quota, quota};
+pub use cpu::spawn::spawn_named;
+pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
+pub use disk::op::{Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
+pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
+pub use disk::pool::{IoPool, pool_threads};
 pub use disk::{Disk, DiskStats, Shutdown};
-pub use file::{
+pub use event::notify::Notifier;
+pub use event::poller::{Poller, Woken};
+pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
+pub use fs::descriptors::DescriptorBudget;
+pub use fs::file::{
     Access, IoMode, SegmentFile, create_private_dir, drop_page_cache, private_file, sync_dir,
     zero_range,
 };
-pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};
-pub use kv::{Kv, KvWrite};
-pub use limits::{
+pub use fs::kv::{Kv, KvWrite};
+pub use fs::lock::{DirLock, LOCK_FILE, LockError};
+pub use fs::memory::{MEMORY_ALIGN, Memory};
+pub use host::limits::{
     RawLimits, Switches, process_rss_bytes, raw_fdatasync_ns, raw_limits, raw_read_bytes_per_s,
     raw_write_bytes_per_s, thread_cpu_ns, thread_switches,
 };
-pub use lock::{DirLock, LOCK_FILE, LockError};
-pub use loopback::loopback_rtt_ns;
-pub use memory::{MEMORY_ALIGN, Memory};
-pub use notify::Notifier;
-pub use op::{Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
-pub use poller::{Poller, Woken};
-pub use pool::{IoPool, pool_threads};
-pub use probe::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
-pub use sockets::{Ready, Sockets, TcpListener, TcpStream};
-pub use spawn::spawn_named;
-pub use spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
+pub use host::loopback::loopback_rtt_ns;
+pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};

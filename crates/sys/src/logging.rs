@@ -20,7 +20,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
-use crate::{cpus_allowed, spawn_named};
+use crate::cpu::{affinity::cpus_allowed, spawn::spawn_named};
 
 /// Messages that one call site may log per [`WINDOW`].
 pub const BURST: u64 = 100;

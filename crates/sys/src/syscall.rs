@@ -46,4 +46,4 @@ pub(crate) fn memory_file() -> io::Result<File> {
 pub(crate) fn effect(_what: &str, _path: &std::path::Path) {}
 
 #[cfg(test)]
-pub(crate) use crate::fault::effect;
+pub(crate) use crate::hooks::effect;

@@ -3,13 +3,13 @@
 
 use pelton::{Consumer, DispatchRate, Durability, Engine, Policy};
 
+use super::dispatches::{Handed, merged, most_within};
 use super::figure::{Figure, Must};
-use super::handed::{Handed, merged, most_within};
+use super::harness::{START_NS, Stage, take};
+use super::legacy::{Entry, Reader};
+use super::legacy_limit::{Counts, Limit, play};
 use super::limits::{MS, SECOND, topic_limit};
-use super::old::{Entry, Reader};
-use super::old_limit::{Counts, Limit, play};
-use super::stage::{START_NS, Stage, take};
-use crate::LoadError;
+use crate::error::LoadError;
 
 const SECONDS: u64 = 11;
 

@@ -3,12 +3,12 @@
 
 use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
 
+use super::dispatches::{Handed, beyond};
 use super::figure::{Figure, Must};
-use super::handed::{Handed, beyond};
-use super::old::{Entry, Reader};
-use super::old_limit::{Counts, Limit, play};
-use super::stage::{START_NS, Stage, take};
-use crate::LoadError;
+use super::harness::{START_NS, Stage, take};
+use super::legacy::{Entry, Reader};
+use super::legacy_limit::{Counts, Limit, play};
+use crate::error::LoadError;
 
 pub(super) const MS: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MS;

@@ -6,24 +6,26 @@
 //! about rates that a machine must really hold, run on threads and in real time, and are judged by the
 //! instants at which the engine handed over. The old rule lives in `old.rs` and nowhere else.
 
+mod backlog;
 mod bursts;
-mod desk;
+mod collector;
+mod dispatches;
 mod figure;
-mod handed;
-mod heeded;
+mod harness;
+mod legacy;
+mod legacy_limit;
 mod limits;
-mod old;
-mod old_limit;
 mod permits;
-mod real;
-mod stage;
+mod real_time;
 mod table;
-mod told;
+mod wake;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use crate::{LoadError, Watch, WorkDir};
+use crate::bench::Watch;
+use crate::error::LoadError;
+use crate::workdir::WorkDir;
 
 pub use figure::{Figure, Must, Value};
 
@@ -156,11 +158,11 @@ impl Scene {
             Scene::Mixed => permits::mixed(dir()?),
             Scene::Instants => limits::instants(),
             Scene::Bursts => bursts::bursts(),
-            Scene::Rates => real::bytes(watch, self.help()),
-            Scene::Scopes => real::scopes(watch, self.help()),
+            Scene::Rates => real_time::bytes(watch, self.help()),
+            Scene::Scopes => real_time::scopes(watch, self.help()),
             Scene::Idle => limits::idle(),
-            Scene::Wake => heeded::wake(),
-            Scene::Backlog => told::backlogs(),
+            Scene::Wake => wake::wake(),
+            Scene::Backlog => backlog::backlogs(),
         }
     }
 }

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 
 use super::figure::{Figure, Must};
-use super::old::{self, Entry, Reader};
-use super::stage::{Stage, take};
-use crate::LoadError;
+use super::harness::{Stage, take};
+use super::legacy::{self, Entry, Reader};
+use crate::error::LoadError;
 
 /// The largest batch of the mix.
 const BATCH_MAX: u64 = 1_000;
@@ -51,7 +51,7 @@ pub(super) fn large_entries(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
 pub(super) fn debt(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let backlog = vec![of(100); 50];
     let (mut stage, mut consumer) = Stage::with_backlog_on_disk(dir, &backlog, 1_000)?;
-    let mut old = Reader::new(&backlog, old::BATCH_MAX);
+    let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
     let (mut sent, mut left) = (Vec::new(), Vec::new());
     let (mut old_sent, mut old_left) = (Vec::new(), Vec::new());
     for permits in [20, 80, 1] {
@@ -102,8 +102,8 @@ pub(super) fn mixed(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
         messages += batch;
     }
     let (mut stage, mut consumer) = Stage::with_backlog_on_disk(dir, &backlog, 2 * WINDOW)?;
-    let mut old = Reader::new(&backlog, old::BATCH_MAX);
-    let mut estimating = Reader::new(&backlog, old::BATCH_MAX).estimating();
+    let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
+    let mut estimating = Reader::new(&backlog, legacy::BATCH_MAX).estimating();
     let (mut permits, mut delivered) = (0_i64, 0);
     let (mut overrun, mut old_overrun) = (i64::MIN, i64::MIN);
     for grant in grants {

@@ -4,16 +4,14 @@ use std::{fs, path::Path};
 
 use pelton::Engine;
 
-use crate::{
-    LoadError,
-    bench::{Bench, Meter, NO_SAMPLE, ROUNDS, Shape, part_of},
-    compare::{Comparison, Figure, Round},
-    neighbours::Neighbours,
-    report::Part,
-    scenario::durability_name,
-    schedule::{Pace, Schedule},
-    units,
-};
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, NO_SAMPLE, ROUNDS, Shape, part_of};
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::scenario::durability_name;
+use crate::units;
+use crate::workload::schedule::{Pace, Schedule};
 
 /// Several times the tail memory of a shard (32 MiB), so that next to nothing is left in it.
 const BYTES_MIN: u64 = 256 << 20;

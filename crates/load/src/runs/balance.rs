@@ -3,21 +3,20 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender as Arrivals, after, unbounded};
-use pelton::{Durability, Engine, HandlerGuard, InitialPosition, Topic, TopicMoved};
+use pelton::{Clock, Durability, Engine, HandlerGuard, InitialPosition, Topic, TopicMoved};
 use pelton_metrics::Histogram;
 
-use crate::{
-    DIGITS, LoadError,
-    bench::{Bench, Meter, NO_SAMPLE},
-    embedded::{Clock, STALL_NS},
-    payload::Header,
-    report::Part,
-    scenario::durability_name,
-    schedule::{Lag, Pace, Schedule},
-    sender::Sender,
-    units,
-    verify::Verifier,
-};
+use crate::DIGITS;
+use crate::bench::{Bench, Meter, NO_SAMPLE};
+use crate::client::embedded::STALL_NS;
+use crate::client::sender::Sender;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::scenario::durability_name;
+use crate::units;
+use crate::verify::Verifier;
+use crate::workload::payload::Header;
+use crate::workload::schedule::{Lag, Pace, Schedule};
 
 /// Of them the last one has as many messages as the first twenty times over.
 const TOPICS: usize = 20;

@@ -4,18 +4,16 @@
 use pelton::{Engine, SubscriptionKind, Topic};
 use pelton_metrics::Counter;
 
-use crate::{
-    LoadError,
-    bench::{Bench, Shape, part_of},
-    embedded::Client,
-    payload::HEADER_BYTES,
-    report::Part,
-    schedule::{Pace, Schedule},
-    seen::FILL,
-    tour::close,
-    units,
-    verify::Verifier,
-};
+use crate::bench::close;
+use crate::bench::{Bench, Shape, part_of};
+use crate::client::embedded::Client;
+use crate::client::recorder::FILL;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::units;
+use crate::verify::Verifier;
+use crate::workload::payload::HEADER_BYTES;
+use crate::workload::schedule::{Pace, Schedule};
 
 const KEYS: u32 = 10_000;
 const CONSUMERS: usize = 16;

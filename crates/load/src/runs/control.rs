@@ -7,22 +7,20 @@
 use std::collections::VecDeque;
 
 use pelton::{
-    Engine, EngineStats, Pending, Producer, ProducerError, StatsError, Topic, TopicError,
+    Clock, Engine, EngineStats, Pending, Producer, ProducerError, StatsError, Topic, TopicError,
 };
 use pelton_metrics::Histogram;
 
-use crate::{
-    DIGITS, LoadError,
-    bench::{Bench, Meter, ROUNDS, Shape, topics_on_all_shards, warm_up_ns},
-    compare::{Comparison, Figure, Round},
-    embedded::Clock,
-    flood::Flood,
-    neighbours::Neighbours,
-    report::Part,
-    scenario::durability_name,
-    schedule::{Lag, Pace, Schedule},
-    units,
-};
+use crate::DIGITS;
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, ROUNDS, Shape, topics_on_all_shards, warm_up_ns};
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::runs::flood::Flood;
+use crate::scenario::durability_name;
+use crate::units;
+use crate::workload::schedule::{Lag, Pace, Schedule};
 
 /// Producers, so that their queues together hold more work than the shard gets through in the time
 /// of a request: 32 queues of 1,024 entries are some milliseconds.

@@ -5,17 +5,15 @@ use pelton::{
     Consumer, Engine, InitialPosition, Message, OnDrop, Policy, Position, SubscriptionKind, Topic,
 };
 
-use crate::{
-    LoadError,
-    bench::{Bench, Shape, shard_cpu_ns},
-    embedded::STALL_NS,
-    payload::{HEADER_BYTES, Header},
-    report::Part,
-    scenario::durability_name,
-    tour::close,
-    units,
-    verify::Verdict,
-};
+use crate::bench::close;
+use crate::bench::{Bench, Shape, shard_cpu_ns};
+use crate::client::embedded::STALL_NS;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::scenario::durability_name;
+use crate::units;
+use crate::verify::Verdict;
+use crate::workload::payload::{HEADER_BYTES, Header};
 
 pub(crate) const HOLES: u64 = 1_000_000;
 /// The ack cost is taken over a tenth of them at a time.

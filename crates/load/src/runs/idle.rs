@@ -3,14 +3,13 @@
 use pelton::{Durability, Engine, InitialPosition};
 use pelton_metrics::Histogram;
 
-use crate::{
-    DIGITS, LoadError,
-    bench::Bench,
-    payload::{HEADER_BYTES, Header},
-    report::Part,
-    units,
-    verify::Verifier,
-};
+use crate::DIGITS;
+use crate::bench::Bench;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::units;
+use crate::verify::Verifier;
+use crate::workload::payload::{HEADER_BYTES, Header};
 
 /// Topics opened.
 const TOPICS: usize = 100_000;

@@ -1,15 +1,17 @@
-//! One module per kind of load.
+//! The benchmark scenarios. [`runner`] selects and runs one.
 
-pub(crate) mod backlog;
-pub(crate) mod balance;
-pub(crate) mod churn;
-pub(crate) mod control;
-pub(crate) mod crowd;
-pub(crate) mod holes;
-pub(crate) mod idle;
-pub(crate) mod moves;
-pub(crate) mod replay;
-pub(crate) mod rtt;
-pub(crate) mod served;
-pub(crate) mod stream;
-pub(crate) mod synced;
+mod backlog;
+mod balance;
+mod churn;
+mod consumers;
+mod control;
+mod flood;
+mod holes;
+mod idle;
+mod moves;
+mod remote;
+mod replay;
+mod rtt;
+pub(crate) mod runner;
+mod stream;
+mod synced;

@@ -3,15 +3,14 @@
 use pelton::{Engine, MoveError, MoveRecord, Pending};
 use pelton_metrics::Histogram;
 
-use crate::{
-    DIGITS, LoadError,
-    bench::{Bench, Meter, Shape, part_of, warm_up_ns},
-    embedded::Client,
-    report::{Moves, Part},
-    scenario::durability_name,
-    schedule::{Pace, Schedule},
-    units,
-};
+use crate::DIGITS;
+use crate::bench::{Bench, Meter, Shape, part_of, warm_up_ns};
+use crate::client::embedded::Client;
+use crate::error::LoadError;
+use crate::report::{Moves, Part};
+use crate::scenario::durability_name;
+use crate::units;
+use crate::workload::schedule::{Pace, Schedule};
 
 /// Moves of one run, unless its time is over before.
 const MOVES: u64 = 1_000;

@@ -4,17 +4,15 @@ use std::sync::Arc;
 
 use pelton::Engine;
 
-use crate::{
-    LoadError,
-    bench::{Bench, Meter, Shape, p50_over_limit, part_of},
-    neighbours::Neighbours,
-    replay::Events,
-    report::Part,
-    scenario::{Options, durability_name},
-    schedule::{Pace, Schedule},
-    seen::Content,
-    units,
-};
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, Shape, p50_over_limit, part_of};
+use crate::client::recorder::Content;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::scenario::{Options, durability_name};
+use crate::units;
+use crate::workload::events::Events;
+use crate::workload::schedule::{Pace, Schedule};
 
 /// The file of the options, read.
 pub(crate) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {
@@ -33,7 +31,7 @@ pub(crate) fn run(
 ) -> Result<Part, LoadError> {
     let shape = Shape {
         keys: Some(events.key_count()),
-        message_bytes: events.longest() + crate::payload::HEADER_BYTES,
+        message_bytes: events.longest() + crate::workload::payload::HEADER_BYTES,
         window: 1_024,
         ..Shape::one_to_one(bench.options)
     };

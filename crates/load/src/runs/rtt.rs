@@ -5,21 +5,20 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release},
 };
 
-use pelton::{Engine, InitialPosition, Message, Topic, Verdict as HandlerVerdict};
+use pelton::{Clock, Engine, InitialPosition, Message, Topic, Verdict as HandlerVerdict};
 use pelton_metrics::Histogram;
 
-use crate::{
-    DIGITS, LoadError,
-    bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards, warm_up_ns},
-    compare::{Comparison, Figure, Round},
-    embedded::Client,
-    neighbours::Neighbours,
-    payload::Header,
-    report::Part,
-    scenario::durability_name,
-    units,
-    verify::Verdict,
-};
+use crate::DIGITS;
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards, warm_up_ns};
+use crate::client::embedded::Client;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::scenario::durability_name;
+use crate::units;
+use crate::verify::Verdict;
+use crate::workload::payload::Header;
 
 /// Before measuring, in messages: the shard's spin budget learns the pace.
 const WARM_UP: u64 = 20_000;
@@ -161,7 +160,7 @@ impl Handled {
     fn attach(topic: &Topic, message_bytes: usize) -> Result<Handled, LoadError> {
         let seen = Arc::new(HandlerSeen::default());
         let inside = Arc::clone(&seen);
-        let clock = crate::embedded::Clock::new();
+        let clock = Clock::new();
         let guard = topic
             .subscribe("handler")
             .initial(InitialPosition::Earliest)
@@ -181,13 +180,13 @@ impl Handled {
             producer: topic.producer().open().map_err(LoadError::engine)?,
             seen,
             _guard: guard,
-            payload: vec![crate::seen::FILL; message_bytes],
+            payload: vec![crate::client::recorder::FILL; message_bytes],
             sent: 0,
             latency: Histogram::new(DIGITS),
         })
     }
 
-    fn once(&mut self, clock: &crate::embedded::Clock) -> Result<(), LoadError> {
+    fn once(&mut self, clock: &Clock) -> Result<(), LoadError> {
         self.seen.at_ns.store(0, Relaxed);
         let intended_ns = clock.now_ns();
         let header = Header {

@@ -2,17 +2,15 @@
 
 use pelton::Engine;
 
-use crate::{
-    LoadError,
-    bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns},
-    compare::{Comparison, Figure, Round},
-    embedded::Client,
-    neighbours::Neighbours,
-    report::Part,
-    scenario::{Options, Scenario, durability_name},
-    schedule::{Pace, Schedule},
-    units,
-};
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns};
+use crate::client::embedded::Client;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::scenario::{Options, Scenario, durability_name};
+use crate::units;
+use crate::workload::schedule::{Pace, Schedule};
 
 /// Time to warm up: memory touched, buffers grown, averages settled.
 const WARM_UP_NS: u64 = 200_000_000;

@@ -2,15 +2,13 @@
 
 use pelton::{Durability, Engine};
 
-use crate::{
-    LoadError,
-    bench::{Bench, Meter, ROUNDS, SYNCS_MIN, Shape, part_of, warm_up_ns},
-    compare::{Comparison, Figure, Round},
-    neighbours::Neighbours,
-    report::Part,
-    scenario::durability_name,
-    schedule::{Pace, Schedule},
-};
+use crate::baseline::neighbours::Neighbours;
+use crate::bench::{Bench, Meter, ROUNDS, SYNCS_MIN, Shape, part_of, warm_up_ns};
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::report::compare::{Comparison, Figure, Round};
+use crate::scenario::durability_name;
+use crate::workload::schedule::{Pace, Schedule};
 
 /// Payload that is kept under way: the two commit buffers of a log.
 const UNDER_WAY_BYTES: u64 = 8 << 20;

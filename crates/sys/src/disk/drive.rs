@@ -8,10 +8,10 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
 use super::{Disk, Driver};
-use crate::file::SegmentFile;
-use crate::op::{Completion, RawDone};
-use crate::pool::{Job, Work};
-use crate::table::{Flight, Kind, Next};
+use crate::disk::op::{Completion, RawDone};
+use crate::disk::pool::{Job, Work};
+use crate::disk::table::{Flight, Kind, Next};
+use crate::fs::file::SegmentFile;
 use crate::uring::NOBODY;
 
 /// Completions taken from the ring at a time.
@@ -102,7 +102,11 @@ impl Disk {
     #[cfg(test)]
     pub(super) fn reap_faults(&mut self, done: &mut impl FnMut(Completion)) -> usize {
         let mut count = 0;
-        while let Some(raw) = self.faults.as_mut().and_then(crate::fault::Faults::release) {
+        while let Some(raw) = self
+            .faults
+            .as_mut()
+            .and_then(crate::disk::fault::Faults::release)
+        {
             count += self.settle(raw, done);
         }
         count

@@ -7,8 +7,8 @@ use io_uring::opcode;
 
 use super::{Disk, Driver};
 use crate::clock::nanos;
-use crate::op::Completion;
-use crate::table::OpTable;
+use crate::disk::op::Completion;
+use crate::disk::table::OpTable;
 use crate::uring::NOBODY;
 
 /// Shutdown waits so long for cancels, and in all (runtime 2.10).

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use super::{World, on_every_driver, pattern, read, ring_plan, task};
-use crate::fault::{Fault, Faults, Random, script_enters, script_writes};
+use crate::disk::fault::{Fault, Faults, Random};
+use crate::hooks::{script_enters, script_writes};
 use crate::{
     Access, FileId, FileTask, IoFault, IoMode, Memory, Op, Poller, SegmentFile, zero_range,
 };

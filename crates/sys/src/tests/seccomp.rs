@@ -218,14 +218,16 @@ fn the_sysctl_is_named() {
     let kernel = proc.path().join("sys/kernel");
     std::fs::create_dir_all(&kernel).expect("folders");
     std::fs::write(kernel.join("io_uring_disabled"), "2\n").expect("a file");
-    let report = crate::probe::probed_report(DiskChoice::Auto, proc.path()).expect("a fallback");
+    let report =
+        crate::disk::plan::probed_report(DiskChoice::Auto, proc.path()).expect("a fallback");
     assert_eq!(report.backend, Backend::Pread);
     assert_eq!(report.why.as_deref(), Some("kernel.io_uring_disabled is 2"));
     assert_eq!(
         report.remedy.as_deref(),
         Some("sysctl kernel.io_uring_disabled=0")
     );
-    let error = crate::probe::probed_report(DiskChoice::Uring, proc.path()).expect_err("no start");
+    let error =
+        crate::disk::plan::probed_report(DiskChoice::Uring, proc.path()).expect_err("no start");
     assert_eq!(
         error.to_string(),
         "io_uring is asked for and cannot be had: kernel.io_uring_disabled is 2; \

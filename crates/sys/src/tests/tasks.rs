@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use super::{create, pattern};
-use crate::fault::{recorded, script_writes};
-use crate::tasks::{TaskWork, run};
+use crate::disk::tasks::{TaskWork, run};
+use crate::hooks::{recorded, script_writes};
 use crate::{FileTask, Fill, Memory, sync_dir};
 
 /// Does a file task on this thread, where writes are scripted and effects recorded.
@@ -140,7 +140,7 @@ fn mount_small(path: &Path) -> std::io::Result<()> {
     let (none, root) = (std::ptr::null(), c"/".as_ptr());
     // SAFETY: the target is a C string; the other pointers may be null for this call.
     check(unsafe { libc::mount(none, root, none, private, std::ptr::null()) })?;
-    let target = crate::file::c_path(path)?;
+    let target = crate::fs::file::c_path(path)?;
     let (kind, options) = (c"tmpfs".as_ptr(), c"size=1m".as_ptr().cast());
     // SAFETY: all are C strings that outlive the call.
     check(unsafe { libc::mount(kind, target.as_ptr(), kind, 0, options) })?;

@@ -8,8 +8,8 @@ use io_uring::types::Timespec;
 use io_uring::{IoUring, opcode};
 
 use super::{World, create, on_every_driver, pattern, read, ring_plan, task};
-use crate::fault::{Faults, Random};
-use crate::ladder::{Step, builder, ladder};
+use crate::disk::fault::{Faults, Random};
+use crate::uring::setup::{Step, builder, ladder};
 use crate::{CpuSet, FileId, Fill, Op, Poller, cpus_allowed, pin};
 
 /// Runtime test 4: a builder that answers EINVAL to the first steps lands on the next one.
@@ -318,7 +318,7 @@ fn an_operation_that_never_ends_is_leaked_with_its_memory() {
 /// A pipe with a name, opened as file `file`; its path, and an end to write.
 fn fifo(world: &mut World, file: u64) -> (std::path::PathBuf, fs::File) {
     let path = world.dir.path().join(format!("pipe-{file}"));
-    let name = crate::file::c_path(&path).expect("a path");
+    let name = crate::fs::file::c_path(&path).expect("a path");
     // SAFETY: the path is a C string that outlives the call.
     let made = unsafe { libc::mkfifo(name.as_ptr(), 0o600) };
     assert!(made == 0 || path.exists());

@@ -1,0 +1,5 @@
+//! Readiness polling and cross-thread wake-ups.
+
+pub(crate) mod notify;
+pub(crate) mod poller;
+pub(crate) mod sockets;

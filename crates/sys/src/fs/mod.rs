@@ -1,0 +1,7 @@
+//! Blocking file access, aligned buffers, the metadata store and the directory lock.
+
+pub(crate) mod descriptors;
+pub(crate) mod file;
+pub(crate) mod kv;
+pub(crate) mod lock;
+pub(crate) mod memory;

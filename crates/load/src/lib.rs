@@ -43,12 +43,10 @@ pub use report::hgrm::hgrm;
 pub use report::html::escape;
 pub use report::{Cpu, Limits, Moves, Part, Report};
 pub use runs::runner::run;
-pub use scenario::{DiskDriver, Options, Scenario, durability_name};
-pub use verify::{Seen, Verdict, Verifier};
-pub use workdir::WorkDir;
+pub use scenario::{DiskDriver, Options, Scenario};
+pub use verify::Verdict;
 pub use workload::events::Events;
-pub use workload::payload::{HEADER_BYTES, Header};
-pub use workload::schedule::{Lag, Pace, Schedule};
+pub use workload::schedule::Lag;
 
 /// Digits of the generator's histograms: it is off the shards, so 216 KiB each do not matter.
 pub(crate) const DIGITS: u8 = 3;

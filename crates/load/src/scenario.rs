@@ -362,7 +362,7 @@ impl Options {
 
 /// Name of a durability in reports and on the command line.
 #[must_use]
-pub fn durability_name(durability: Durability) -> &'static str {
+pub(crate) fn durability_name(durability: Durability) -> &'static str {
     match durability {
         Durability::NonPersistent => "non-persistent",
         Durability::Memory => "memory",

@@ -16,7 +16,7 @@ const PREFIX: &str = "pelton-bench-";
 /// A process that is killed removes nothing, so the next run does: the directory's name carries the
 /// process id, and one whose process is gone is removed first.
 #[derive(Debug)]
-pub struct WorkDir {
+pub(crate) struct WorkDir {
     path: PathBuf,
 }
 
@@ -26,7 +26,7 @@ impl WorkDir {
     ///
     /// # Errors
     /// [`LoadError::Directory`] if it cannot be made.
-    pub fn new(parent: Option<&Path>) -> Result<WorkDir, LoadError> {
+    pub(crate) fn new(parent: Option<&Path>) -> Result<WorkDir, LoadError> {
         let parent = parent.unwrap_or(Path::new("."));
         let failed = |why| LoadError::Directory {
             path: parent.to_owned(),
@@ -45,7 +45,7 @@ impl WorkDir {
 
     /// The directory, absolute.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -53,7 +53,7 @@ impl WorkDir {
     ///
     /// # Errors
     /// [`LoadError::Directory`] if it cannot be made.
-    pub fn sub(&self, name: &str) -> Result<PathBuf, LoadError> {
+    pub(crate) fn sub(&self, name: &str) -> Result<PathBuf, LoadError> {
         let path = self.path.join(name);
         match fs::create_dir_all(&path) {
             Ok(()) => Ok(path),

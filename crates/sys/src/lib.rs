@@ -38,7 +38,7 @@ mod tests;
 mod uring;
 
 pub use clock::{Clock, ManualClock, nanos};
-pub use cpu::affinity::{CpuSet, cpus_allowed, current_cpu, pin};
+pub use cpu::affinity::{CpuSet, cpus_allowed, pin};
 pub use cpu::cgroup::{Quota, quota};
 pub use cpu::spawn::spawn_named;
 pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};

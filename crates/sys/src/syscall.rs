@@ -33,6 +33,28 @@ pub(crate) fn at(what: &str, path: &std::path::Path, error: &io::Error) -> io::E
     io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
 }
 
+/// A resource with a per-process limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resource {
+    OpenFiles,
+    LockedMemory,
+}
+
+/// Returns the soft and hard limits of `resource`.
+pub(crate) fn rlimit(resource: Resource) -> io::Result<libc::rlimit> {
+    let resource = match resource {
+        Resource::OpenFiles => libc::RLIMIT_NOFILE,
+        Resource::LockedMemory => libc::RLIMIT_MEMLOCK,
+    };
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: the pointer is valid for writing one `rlimit`.
+    check(unsafe { libc::getrlimit(resource, &raw mut limit) })?;
+    Ok(limit)
+}
+
 /// A file in memory, without a name.
 pub(crate) fn memory_file() -> io::Result<File> {
     // SAFETY: the name is a C string that outlives the call.

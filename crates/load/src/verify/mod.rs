@@ -11,7 +11,7 @@ use crate::workload::payload::Header;
 
 /// Why a delivery was not the next one expected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub(crate) enum Seen {
     /// New and in order.
     InOrder,
     /// New, but one with a higher sequence of the same producer and key came before it.
@@ -47,7 +47,7 @@ struct Consumer {
 ///
 /// After construction a message allocates nothing unless more than a million are out of order.
 #[derive(Debug, Default)]
-pub struct Verifier {
+pub(crate) struct Verifier {
     /// Messages published, by producer.
     published: Vec<u64>,
     keys: usize,
@@ -62,7 +62,7 @@ pub struct Verifier {
 impl Verifier {
     /// A run of `producers` producers whose messages carry keys below `keys`.
     #[must_use]
-    pub fn new(producers: usize, keys: usize) -> Verifier {
+    pub(crate) fn new(producers: usize, keys: usize) -> Verifier {
         Verifier {
             published: vec![0; producers],
             keys,
@@ -71,7 +71,7 @@ impl Verifier {
     }
 
     /// Adds a subscription that is to be given all messages of `producers`; its index.
-    pub fn add_subscription(
+    pub(crate) fn add_subscription(
         &mut self,
         name: impl Into<String>,
         producers: std::ops::Range<usize>,
@@ -94,7 +94,7 @@ impl Verifier {
     }
 
     /// Adds a consumer of a subscription; its index.
-    pub fn add_consumer(&mut self, subscription: usize) -> usize {
+    pub(crate) fn add_consumer(&mut self, subscription: usize) -> usize {
         self.consumers.push(Consumer {
             subscription,
             next: vec![0; self.keys],
@@ -108,42 +108,34 @@ impl Verifier {
     /// The sequence the next message of `producer` carries.
     #[inline]
     #[must_use]
-    pub fn next_sequence(&self, producer: usize) -> u64 {
+    pub(crate) fn next_sequence(&self, producer: usize) -> u64 {
         self.published[producer]
     }
 
     /// One entry of `messages` messages of `producer` was taken by the engine.
     #[inline]
-    pub fn published(&mut self, producer: usize, messages: u64) {
+    pub(crate) fn published(&mut self, producer: usize, messages: u64) {
         self.published[producer] += messages;
         self.largest_entry = self.largest_entry.max(messages);
     }
 
     /// So many entries of one message each.
     #[inline]
-    pub fn published_each(&mut self, producer: usize, entries: u64) {
+    pub(crate) fn published_each(&mut self, producer: usize, entries: u64) {
         self.published[producer] += entries;
         self.largest_entry = self.largest_entry.max(1);
     }
 
     /// `consumer` granted `messages` permits.
     #[inline]
-    pub fn granted(&mut self, consumer: usize, messages: u64) {
+    pub(crate) fn granted(&mut self, consumer: usize, messages: u64) {
         self.consumers[consumer].granted += messages;
-    }
-
-    /// Permits granted so far that no delivery has used, in messages.
-    #[inline]
-    #[must_use]
-    pub fn permits_left(&self, consumer: usize) -> u64 {
-        let consumer = &self.consumers[consumer];
-        consumer.granted.saturating_sub(consumer.delivered)
     }
 
     /// An entry of `messages` messages reached `consumer`. Call it once an entry, then
     /// [`Verifier::delivered`] for each of its messages.
     #[inline]
-    pub fn delivered_entry(&mut self, consumer: usize, messages: u64) {
+    pub(crate) fn delivered_entry(&mut self, consumer: usize, messages: u64) {
         let consumer = &mut self.consumers[consumer];
         consumer.delivered += messages;
         let overrun = consumer.delivered.saturating_sub(consumer.granted);
@@ -153,7 +145,7 @@ impl Verifier {
     /// Messages of the entry just counted: `count` with consecutive sequences from `first` on, all of
     /// its producer and key. In order they cost a message nothing.
     #[inline]
-    pub fn delivered_run(&mut self, consumer: usize, first: Header, count: u64) {
+    pub(crate) fn delivered_run(&mut self, consumer: usize, first: Header, count: u64) {
         if !self.take_run(consumer, &first, count) {
             for offset in 0..count {
                 let sequence = first.sequence.wrapping_add(offset);
@@ -187,7 +179,7 @@ impl Verifier {
 
     /// One message of the entry just counted; `None` is a payload without a header.
     #[inline]
-    pub fn delivered(&mut self, consumer: usize, header: Option<Header>) -> Seen {
+    pub(crate) fn delivered(&mut self, consumer: usize, header: Option<Header>) -> Seen {
         let consumer = &mut self.consumers[consumer];
         let subscription = &mut self.subscriptions[consumer.subscription];
         let Some(header) = header else {
@@ -214,19 +206,19 @@ impl Verifier {
     }
 
     /// A delivered message whose content is not what was published. It counts as lost.
-    pub fn damaged(&mut self, consumer: usize) {
+    pub(crate) fn damaged(&mut self, consumer: usize) {
         self.subscriptions[self.consumers[consumer].subscription].damaged += 1;
     }
 
     /// The subscription of `consumer` acked an entry of `messages`.
     #[inline]
-    pub fn acked(&mut self, consumer: usize, messages: u64) {
+    pub(crate) fn acked(&mut self, consumer: usize, messages: u64) {
         self.subscriptions[self.consumers[consumer].subscription].acked += messages;
     }
 
     /// What the engine itself counts as acked for the subscription of this name, in messages. Call it
     /// when every ack has arrived; fewer than were sent is a broken promise.
-    pub fn engine_acked(&mut self, name: &str, messages: u64) {
+    pub(crate) fn engine_acked(&mut self, name: &str, messages: u64) {
         let found = self
             .subscriptions
             .iter_mut()
@@ -238,7 +230,7 @@ impl Verifier {
 
     /// Messages that some subscription still has to be given or to ack.
     #[must_use]
-    pub fn outstanding(&self) -> u64 {
+    pub(crate) fn outstanding(&self) -> u64 {
         self.subscriptions
             .iter()
             .zip(&self.expected_from)
@@ -252,13 +244,13 @@ impl Verifier {
 
     /// Messages published by all producers.
     #[must_use]
-    pub fn published_total(&self) -> u64 {
+    pub(crate) fn published_total(&self) -> u64 {
         self.published.iter().sum()
     }
 
     /// Messages delivered to all consumers, doubled ones included.
     #[must_use]
-    pub fn delivered_total(&self) -> u64 {
+    pub(crate) fn delivered_total(&self) -> u64 {
         self.consumers
             .iter()
             .map(|consumer| consumer.delivered)
@@ -267,7 +259,7 @@ impl Verifier {
 
     /// Compares what was published with what arrived. Call it when nothing is under way any more.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         let mut verdict = Verdict {
             published: self.published_total(),
             permit_overrun_max: self

@@ -1,19 +1,19 @@
 //! What a message of the load carries: who sent it, as which one, under which key and when it was due.
 
 /// Bytes of a [`Header`] in front of every payload; no message of the load is smaller.
-pub const HEADER_BYTES: usize = 24;
+pub(crate) const HEADER_BYTES: usize = 24;
 
 /// The first [`HEADER_BYTES`] of a payload, little-endian in the order of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     /// Index of the producer in the run.
-    pub producer: u32,
+    pub(crate) producer: u32,
     /// Index of the key in the run; order is checked per key. A producer without keys has one.
-    pub key: u32,
+    pub(crate) key: u32,
     /// The producer's number for this message: 0, 1, 2 and so on.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// When the schedule wanted it sent, monotonic nanoseconds of the engine's clock.
-    pub intended_ns: u64,
+    pub(crate) intended_ns: u64,
 }
 
 impl Header {
@@ -22,7 +22,7 @@ impl Header {
     /// # Panics
     /// If `payload` is shorter.
     #[inline]
-    pub fn write(&self, payload: &mut [u8]) {
+    pub(crate) fn write(&self, payload: &mut [u8]) {
         let header: &mut [u8; HEADER_BYTES] = (&mut payload[..HEADER_BYTES])
             .try_into()
             .expect("the slice has this length");
@@ -35,7 +35,7 @@ impl Header {
     /// Reads it back; `None` if `payload` is too short to be one of ours.
     #[inline]
     #[must_use]
-    pub fn read(payload: &[u8]) -> Option<Header> {
+    pub(crate) fn read(payload: &[u8]) -> Option<Header> {
         let header: &[u8; HEADER_BYTES] = payload.first_chunk()?;
         let [p0, p1, p2, p3, k0, k1, k2, k3, rest @ ..] = *header;
         let (sequence, intended) = rest.split_first_chunk::<8>()?;

@@ -12,7 +12,7 @@ const NS_PER_S: u128 = 1_000_000_000;
 
 /// What gives the send times.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Pace {
+pub(crate) enum Pace {
     /// Closed loop: whenever there is room. The intended time is the time of sending.
     Saturated,
     /// Evenly spaced entries of `batch` messages, so many messages per second; both 1 or more.
@@ -28,7 +28,7 @@ pub enum Pace {
 
 /// The send times of one producer thread.
 #[derive(Clone, Debug)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     pace: Pace,
     start_ns: u64,
     sent: u64,
@@ -41,7 +41,7 @@ impl Schedule {
     /// # Panics
     /// If the rate or the batch is 0.
     #[must_use]
-    pub fn new(pace: Pace, start_ns: u64) -> Schedule {
+    pub(crate) fn new(pace: Pace, start_ns: u64) -> Schedule {
         if let Pace::Rate {
             messages_per_s,
             batch,
@@ -62,14 +62,14 @@ impl Schedule {
 
     /// The same, over after `entries`.
     #[must_use]
-    pub fn at_most(mut self, entries: u64) -> Schedule {
+    pub(crate) fn at_most(mut self, entries: u64) -> Schedule {
         self.limit = entries;
         self
     }
 
     /// True if times are given in advance.
     #[must_use]
-    pub fn is_open_loop(&self) -> bool {
+    pub(crate) fn is_open_loop(&self) -> bool {
         self.pace != Pace::Saturated
     }
 
@@ -77,7 +77,7 @@ impl Schedule {
     /// due `now_ns`.
     #[inline]
     #[must_use]
-    pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
+    pub(crate) fn next_ns(&self, now_ns: u64) -> Option<u64> {
         if self.sent >= self.limit {
             return None;
         }
@@ -101,19 +101,19 @@ impl Schedule {
 
     /// The next entry was sent.
     #[inline]
-    pub fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.sent += 1;
     }
 
     /// Entries that may still be sent.
     #[must_use]
-    pub fn left(&self) -> u64 {
+    pub(crate) fn left(&self) -> u64 {
         self.limit - self.sent
     }
 
     /// Entries sent so far.
     #[must_use]
-    pub fn sent(&self) -> u64 {
+    pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
 }

@@ -33,13 +33,6 @@ pub fn pin(cpu: usize) -> io::Result<()> {
     set.apply()
 }
 
-/// The CPU the calling thread runs on now.
-#[must_use]
-pub fn current_cpu() -> Option<usize> {
-    // SAFETY: sched_getcpu takes nothing and touches no memory of ours.
-    usize::try_from(unsafe { libc::sched_getcpu() }).ok()
-}
-
 impl CpuSet {
     /// No CPU.
     #[must_use]
@@ -157,7 +150,12 @@ impl fmt::Display for CpuSet {
 
 #[cfg(test)]
 mod tests {
-    use super::{CpuSet, cpus_allowed, current_cpu, pin};
+    use super::{CpuSet, cpus_allowed, pin};
+
+    fn current_cpu() -> Option<usize> {
+        // SAFETY: sched_getcpu takes nothing and touches no memory of ours.
+        usize::try_from(unsafe { libc::sched_getcpu() }).ok()
+    }
 
     #[test]
     fn a_set_is_written_as_the_kernel_writes_it() {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use crate::cpu::affinity::cpus_allowed;
+use crate::syscall::{Resource, rlimit};
 use crate::uring::seccomp::{ChildVerdict, try_in_child};
 use crate::uring::self_test::self_test;
 use crate::uring::setup::{Step, builder, ladder};
@@ -335,15 +336,9 @@ fn refusal_of(error: &io::Error) -> Refusal {
 
 /// The soft limit of locked memory, as people read it.
 pub(crate) fn memlock_limit() -> String {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer covers one rlimit that is ours to write.
-    let code = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
-    match (code, limit.rlim_cur) {
-        (0, libc::RLIM_INFINITY) => "unlimited".to_owned(),
-        (0, bytes) => format!("{} KiB", bytes / 1024),
+    match rlimit(Resource::LockedMemory).map(|limit| limit.rlim_cur) {
+        Ok(libc::RLIM_INFINITY) => "unlimited".to_owned(),
+        Ok(bytes) => format!("{} KiB", bytes / 1024),
         _ => "unknown".to_owned(),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::syscall::check;
+use crate::syscall::{Resource, rlimit};
 
 static SEGMENT_DESCRIPTORS: AtomicU64 = AtomicU64::new(0);
 
@@ -42,14 +42,8 @@ impl DescriptorBudget {
     /// Reads the current soft limit.
     #[must_use]
     pub fn new(shards: usize) -> Self {
-        let mut limit = libc::rlimit {
-            rlim_cur: 0,
-            rlim_max: 0,
-        };
-        // SAFETY: the pointer covers one rlimit that is ours to write.
-        let read = check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) });
         Self {
-            limit: read.map_or(u64::MAX, |_| limit.rlim_cur),
+            limit: rlimit(Resource::OpenFiles).map_or(u64::MAX, |limit| limit.rlim_cur),
             shards: shards as u64,
         }
     }

@@ -13,7 +13,7 @@ use crate::fs::file::{Access, IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 use crate::host::Fact;
 use crate::host::limits::raw_fdatasync_ns;
-use crate::syscall::check;
+use crate::syscall::{Resource, check, rlimit};
 
 /// One ring of 256 and 1,024 entries (runtime 1.3).
 const RING_BYTES: u64 = 36 << 10;
@@ -66,19 +66,13 @@ pub(crate) fn disk_driver(shards: usize) -> Fact {
 
 pub(crate) fn memory_and_files(shards: usize) -> Vec<Fact> {
     let shards = shards.max(1) as u64;
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer covers one rlimit that is ours to write.
-    let known = check(unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) }).is_ok();
     let need = shards * RING_BYTES;
     // SAFETY: geteuid takes nothing and touches no memory of ours.
     let root = unsafe { libc::geteuid() } == 0;
     let text = format!("limit {}, {} KiB needed", memlock_limit(), need / 1024);
     let memory = if root {
         Fact::ok("locked memory", format!("{text}, root is exempt"))
-    } else if known && limit.rlim_cur >= need {
+    } else if rlimit(Resource::LockedMemory).is_ok_and(|limit| limit.rlim_cur >= need) {
         Fact::ok("locked memory", text)
     } else {
         Fact::warn(
@@ -89,11 +83,10 @@ pub(crate) fn memory_and_files(shards: usize) -> Vec<Fact> {
     };
 
     let need = FILES_BASE + shards * FILES_PER_SHARD;
-    // SAFETY: the pointer covers one rlimit that is ours to write.
-    let known = check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) }).is_ok();
     // The hard limit: opening an engine raises the soft one to it.
-    let text = format!("limit {}, {need} needed", limit.rlim_max);
-    let files = if known && limit.rlim_max >= need {
+    let limit = rlimit(Resource::OpenFiles).map_or(0, |limit| limit.rlim_max);
+    let text = format!("limit {limit}, {need} needed");
+    let files = if limit >= need {
         Fact::ok("open files", text)
     } else {
         Fact::fail(

@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::syscall::check;
+use crate::syscall::{Resource, check, rlimit};
 
 /// Is this fact as it should be?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,13 +113,9 @@ pub fn host_report(dir: Option<&Path>, shards: usize, probe: Option<Duration>) -
 /// Raises the process's soft limit of open files to its hard limit, as whoever opens segments and
 /// rings needs. Where the kernel refuses, it stays as it was.
 pub fn raise_open_files() {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer covers one rlimit that is ours to write.
-    let known = check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) }).is_ok();
-    if known && limit.rlim_cur < limit.rlim_max {
+    if let Ok(mut limit) = rlimit(Resource::OpenFiles)
+        && limit.rlim_cur < limit.rlim_max
+    {
         limit.rlim_cur = limit.rlim_max;
         // SAFETY: the pointer covers one rlimit that outlives the call.
         let _ = check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) });

@@ -1,17 +1,13 @@
-//! An allocator that counts, for the tests that hold "0 allocations per message".
+//! A counting allocator for allocation tests (feature `counting-alloc`).
 //!
-//! Set as `#[global_allocator]` in a test binary it passes everything on to the system's allocator;
-//! between [`Counting::arm`] and [`Counting::disarm`] it counts what every thread asks for. Freeing is
-//! not counted. Behind the feature `counting-alloc`; nothing of the engine uses it.
-#![expect(
-    unsafe_code,
-    reason = "GlobalAlloc is an unsafe trait; rule H1 keeps it in this crate"
-)]
+//! Install it as `#[global_allocator]` in a test binary. It counts the allocations of all threads
+//! between [`Counting::arm`] and [`Counting::disarm`]. Deallocations are not counted.
+#![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The system's allocator with counters.
+/// A wrapper around the system allocator that counts allocations.
 #[derive(Debug)]
 pub struct Counting {
     armed: AtomicBool,
@@ -20,19 +16,19 @@ pub struct Counting {
     largest: AtomicU64,
 }
 
-/// What was asked for while the counters were armed, by all threads.
+/// Allocation totals of all threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
-    /// Calls that gave memory: alloc, zeroed alloc, and realloc.
+    /// Calls to `alloc`, `alloc_zeroed` and `realloc`.
     pub allocations: u64,
-    /// Bytes asked for by them.
+    /// Total bytes requested.
     pub bytes: u64,
-    /// The largest of them, in bytes.
+    /// The largest request, in bytes.
     pub largest: u64,
 }
 
 impl Counting {
-    /// Counts nothing until armed.
+    /// Creates a disarmed allocator.
     #[must_use]
     #[expect(
         clippy::new_without_default,
@@ -47,7 +43,7 @@ impl Counting {
         }
     }
 
-    /// Starts counting at zero.
+    /// Resets the counters and starts counting.
     pub fn arm(&self) {
         self.allocations.store(0, Ordering::SeqCst);
         self.bytes.store(0, Ordering::SeqCst);
@@ -55,7 +51,7 @@ impl Counting {
         self.armed.store(true, Ordering::SeqCst);
     }
 
-    /// Stops counting and tells.
+    /// Stops counting and returns the totals.
     pub fn disarm(&self) -> Counted {
         self.armed.store(false, Ordering::SeqCst);
         Counted {
@@ -80,19 +76,19 @@ impl Counting {
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         self.count(layout.size());
-        // SAFETY: the caller's promises about `layout` are passed on.
+        // SAFETY: the caller upholds the same contract for `layout`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         self.count(layout.size());
-        // SAFETY: the caller's promises about `layout` are passed on.
+        // SAFETY: the caller upholds the same contract for `layout`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         self.count(new_size);
-        // SAFETY: `memory` came from `System` with `layout`; the caller promises the rest.
+        // SAFETY: `memory` came from `System` with `layout`; the caller upholds the rest of the contract.
         unsafe { System.realloc(memory, layout, new_size) }
     }
 

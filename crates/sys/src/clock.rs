@@ -1,4 +1,4 @@
-//! The one monotonic clock, and the wall clock for publish times.
+//! Monotonic and wall clocks.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,18 +11,18 @@ const CHECK_BITS: u32 = 24;
 /// How far the counter may be from the kernel's clock before it is corrected.
 const TOLERANCE_NS: u64 = 10_000;
 
-/// Nanoseconds since the process first asked, monotonic, the same origin for every clock.
+/// A monotonic nanosecond clock. All handles in a process share one origin.
 ///
-/// `quanta` reads the time stamp counter where it is invariant (11 ns; std takes 28) and the
-/// kernel's monotonic clock elsewhere (runtime 9.1). A handle never shows its thread a smaller value
-/// than before, also where the counters of two CPUs differ by some ticks: each thread clones its own.
+/// Reads the time stamp counter if it is invariant (11 ns, against 28 ns for `Instant`) and the
+/// kernel's monotonic clock otherwise. A handle used by one thread never goes backwards, even if
+/// the counters of two CPUs differ, so each thread should have its own clone.
 ///
 /// A suspend or a VM migration may reset the counter or make it jump. The clock then continues from
 /// the kernel's monotonic clock.
 pub struct Clock {
     source: Source,
-    /// What this handle showed last. Stored plainly, not by read-modify-write, which would cost as
-    /// much as the read: of threads that share one handle, one may see a step back.
+    /// The last value returned. An atomic maximum would double the cost of a read, so this is a
+    /// plain store, and threads that share a handle may see time go backwards.
     last_ns: AtomicU64,
 }
 
@@ -82,7 +82,7 @@ impl Origin {
     }
 }
 
-/// The hands of a clock that a test turns; see [`Clock::manual`].
+/// Controls a clock created by [`Clock::manual`].
 #[derive(Clone, Debug, Default)]
 pub struct ManualClock {
     monotonic_ns: Arc<AtomicU64>,
@@ -90,7 +90,7 @@ pub struct ManualClock {
 }
 
 impl Clock {
-    /// A handle on the process's clock. The first one calibrates for some milliseconds.
+    /// Returns a handle to the process clock. The first call calibrates for a few milliseconds.
     #[must_use]
     pub fn new() -> Self {
         static ORIGIN: OnceLock<Origin> = OnceLock::new();
@@ -101,41 +101,41 @@ impl Clock {
         }
     }
 
-    /// A clock that stands still until its hands are turned, for tests of time.
+    /// Creates a clock for tests that only advances through the returned [`ManualClock`].
     #[must_use]
     pub fn manual() -> (Self, ManualClock) {
-        let hands = ManualClock::default();
+        let manual = ManualClock::default();
         (
             Self {
-                source: Source::Manual(hands.clone()),
+                source: Source::Manual(manual.clone()),
                 last_ns: AtomicU64::new(0),
             },
-            hands,
+            manual,
         )
     }
 
-    /// Monotonic nanoseconds; never less than this handle answered its one thread before.
+    /// Returns the time in nanoseconds. Never decreases while one thread uses the handle.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         let last = self.last_ns.load(Ordering::Relaxed);
         let read = match &self.source {
             Source::Real(origin) => origin.read(last),
-            Source::Manual(hands) => hands.monotonic_ns.load(Ordering::Relaxed),
+            Source::Manual(manual) => manual.monotonic_ns.load(Ordering::Relaxed),
         };
         let now = read.max(last);
         self.last_ns.store(now, Ordering::Relaxed);
         now
     }
 
-    /// Milliseconds since 1970 by the wall clock, which may step either way; 0 before 1970. For
-    /// publish times that people read, never for a difference.
+    /// Returns milliseconds since the Unix epoch, or 0 before it. The wall clock can jump in either
+    /// direction, so do not use it to measure durations.
     #[must_use]
     pub fn wall_ms(&self) -> u64 {
         match &self.source {
             Source::Real(_) => SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            Source::Manual(hands) => hands.wall_ms.load(Ordering::Relaxed),
+            Source::Manual(manual) => manual.wall_ms.load(Ordering::Relaxed),
         }
     }
 }
@@ -163,18 +163,18 @@ impl fmt::Debug for Clock {
 }
 
 impl ManualClock {
-    /// Sets the monotonic hand, in nanoseconds.
+    /// Sets the monotonic time in nanoseconds.
     pub fn set_ns(&self, ns: u64) {
         self.monotonic_ns.store(ns, Ordering::Relaxed);
     }
 
-    /// Sets the wall clock's hand, in milliseconds since 1970.
+    /// Sets the wall clock in milliseconds since the Unix epoch.
     pub fn set_wall_ms(&self, ms: u64) {
         self.wall_ms.store(ms, Ordering::Relaxed);
     }
 }
 
-/// A duration as every time of the engine is kept: nanoseconds, 584 years at most.
+/// Converts a duration to nanoseconds, saturating at about 584 years.
 #[must_use]
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
@@ -206,10 +206,10 @@ mod tests {
         }
     }
 
-    /// Case CLOCK-BACKWARDS, the part of the clock: the monotonic source stumbles, the wall steps.
+    /// Case CLOCK-BACKWARDS: both time sources step backwards.
     #[test]
     fn clock_backwards_is_not_shown_by_the_monotonic_clock() {
-        let (clock, hands) = Clock::manual();
+        let (clock, manual) = Clock::manual();
         let start_ms = 1_700_000_000_000;
         for (ns, wall_ms) in [
             (10, start_ms),
@@ -219,8 +219,8 @@ mod tests {
             (30, start_ms + 86_400_000),
         ] {
             let before = clock.now_ns();
-            hands.set_ns(ns);
-            hands.set_wall_ms(wall_ms);
+            manual.set_ns(ns);
+            manual.set_wall_ms(wall_ms);
             assert!(clock.now_ns() >= before, "stepped back from {before}");
             assert_eq!(clock.wall_ms(), wall_ms);
         }
@@ -234,7 +234,7 @@ mod tests {
         let there = crate::spawn_named("clock-test", || Clock::new().now_ns());
         let there = there.expect("a thread").join().expect("no panic");
         let after = here.now_ns();
-        // 1 ms of slack for counters of CPUs that differ.
+        // Allow 1 ms of skew between CPUs.
         assert!(there + 1_000_000 >= before && there <= after + 1_000_000);
         assert!(here.wall_ms() > 1_600_000_000_000);
     }

@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use std::path::Path;
 
 thread_local! {
-    /// Error numbers that the next enters of this thread's ring answer.
+    /// Errors for the next calls to `io_uring_enter`.
     static ENTERS: RefCell<VecDeque<i32>> = const { RefCell::new(VecDeque::new()) };
-    /// What files and directories of this thread went through, while it is recorded.
+    /// File operations, while recording is on.
     static EFFECTS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-    /// What the next inline writes of this thread do: so many bytes at most, or an error number.
+    /// A byte limit or errno for each of the next inline writes.
     static WRITES: RefCell<VecDeque<Result<usize, i32>>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Sets what the next inline writes of this thread do.
+/// Scripts the results of this thread's next inline writes.
 pub(crate) fn script_writes(script: impl IntoIterator<Item = Result<usize, i32>>) {
     WRITES.with_borrow_mut(|writes| {
         writes.clear();
@@ -25,7 +25,7 @@ pub(crate) fn next_write() -> Option<Result<usize, i32>> {
     WRITES.with_borrow_mut(VecDeque::pop_front)
 }
 
-/// Sets the error numbers that the next enters of this thread's ring answer.
+/// Fails this thread's next calls to `io_uring_enter` with these errors.
 pub(crate) fn script_enters(script: impl IntoIterator<Item = i32>) {
     ENTERS.with_borrow_mut(|enters| enters.extend(script));
 }
@@ -34,8 +34,8 @@ pub(crate) fn next_enter() -> Option<i32> {
     ENTERS.with_borrow_mut(VecDeque::pop_front)
 }
 
-/// Notes an effect on the disk, if this thread is recorded.
-pub(crate) fn effect(what: &str, path: &Path) {
+/// Records a file operation if recording is on.
+pub(crate) fn record_effect(what: &str, path: &Path) {
     EFFECTS.with_borrow_mut(|effects| {
         if let Some(effects) = effects {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -44,7 +44,7 @@ pub(crate) fn effect(what: &str, path: &Path) {
     });
 }
 
-/// The effects of `run` on this thread, in order.
+/// Returns the file operations that `run` performs on this thread, in order.
 pub(crate) fn recorded(run: impl FnOnce()) -> Vec<String> {
     EFFECTS.set(Some(Vec::new()));
     run();

@@ -1,22 +1,16 @@
-//! The kernel, and all the I/O: the clock, the one wait of a shard, the disk by io_uring or by a
-//! pread pool, files, metadata, pinning and the host report.
+//! The Linux interface of Pelton: clocks, polling, disk I/O, metadata, CPU affinity and host
+//! checks.
 //!
-//! What this crate does not know: frames, topics, entries, segments. A file is a [`FileId`] that
-//! the caller chose and opened; memory goes in and comes back by value.
+//! A shard sleeps in a [`Poller`] and is woken through a [`Notifier`]. It submits operations to its
+//! [`Disk`], which runs them on io_uring or on the shared [`IoPool`].
 //!
-//! Reading order: [`Poller`] (the one sleep) and [`Notifier`] (what ends it), then [`Disk`] (the
-//! operation table above one of two drivers), then [`IoPool`] (the threads beside the shards).
-#![expect(
-    unsafe_code,
-    reason = "system calls and the memory an io_uring writes to live here"
-)]
-#![expect(
-    clippy::disallowed_types,
-    reason = "this crate is where files and locks live"
-)]
+//! This crate is independent of the log format. Files are identified by a caller-assigned
+//! [`FileId`], and buffers are passed by value.
+#![expect(unsafe_code, reason = "this crate wraps system calls and io_uring")]
+#![expect(clippy::disallowed_types, reason = "this crate wraps files and locks")]
 #![expect(
     clippy::disallowed_methods,
-    reason = "this crate reads the clocks for everybody else"
+    reason = "this crate wraps the system clocks"
 )]
 #![cfg(target_os = "linux")]
 

@@ -1,10 +1,10 @@
-//! What a system call returns, as an [`io::Result`].
+//! System call helpers.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::FromRawFd;
 
-/// The result of a call that answers -1 and sets `errno`.
+/// Converts a negative return value to the error in `errno`.
 pub(crate) fn check(returned: libc::c_int) -> io::Result<libc::c_int> {
     if returned < 0 {
         Err(io::Error::last_os_error())
@@ -13,12 +13,12 @@ pub(crate) fn check(returned: libc::c_int) -> io::Result<libc::c_int> {
     }
 }
 
-/// The same for calls that return a size.
+/// Like [`check`], for calls that return a size.
 pub(crate) fn check_size(returned: isize) -> io::Result<usize> {
     usize::try_from(returned).map_err(|_| io::Error::last_os_error())
 }
 
-/// Calls again for as long as a signal interrupts the call.
+/// Retries `call` on EINTR.
 pub(crate) fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -28,8 +28,8 @@ pub(crate) fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T>
     }
 }
 
-/// Puts what was tried, and on what, in front of an error; the kind stays.
-pub(crate) fn at(what: &str, path: &std::path::Path, error: &io::Error) -> io::Error {
+/// Prefixes an error with the operation and path, preserving its kind.
+pub(crate) fn with_path(what: &str, path: &std::path::Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
 }
 
@@ -55,17 +55,17 @@ pub(crate) fn rlimit(resource: Resource) -> io::Result<libc::rlimit> {
     Ok(limit)
 }
 
-/// A file in memory, without a name.
+/// Creates an anonymous in-memory file.
 pub(crate) fn memory_file() -> io::Result<File> {
     // SAFETY: the name is a C string that outlives the call.
     let fd = check(unsafe { libc::memfd_create(c"pelton".as_ptr(), libc::MFD_CLOEXEC) })?;
-    // SAFETY: the kernel has just given us this descriptor; nobody else knows it.
+    // SAFETY: the descriptor was just created and has no other owner.
     Ok(unsafe { File::from_raw_fd(fd) })
 }
 
-/// Where the tests record what happens to files and directories; nothing otherwise.
+/// A no-op outside tests, which record file operations here.
 #[cfg(not(test))]
-pub(crate) fn effect(_what: &str, _path: &std::path::Path) {}
+pub(crate) fn record_effect(_what: &str, _path: &std::path::Path) {}
 
 #[cfg(test)]
-pub(crate) use crate::hooks::effect;
+pub(crate) use crate::hooks::record_effect;

@@ -1,4 +1,4 @@
-//! Which CPUs the process may use, and pinning a thread to one of them (runtime 3.8, 7.3).
+//! CPU affinity and thread pinning.
 
 use std::fmt;
 use std::io;
@@ -7,14 +7,13 @@ use std::sync::OnceLock;
 
 use crate::syscall::check;
 
-/// A set of CPUs, as the kernel's affinity calls take it (CPUs 0 to 1,023).
+/// An affinity mask of CPUs 0 to 1,023.
 #[derive(Clone, Copy)]
 pub struct CpuSet(libc::cpu_set_t);
 
-/// The CPUs this process could use when this was first asked.
+/// Returns the CPUs available to the process at the first call, or an empty set on error.
 ///
-/// [`pin`] asks before it narrows anything, so the answer is the one from before pinning: after
-/// it, a list of CPUs is a list of one. An empty set if the kernel did not say.
+/// [`pin`] calls this first, so pinning does not affect the result.
 #[must_use]
 pub fn cpus_allowed() -> &'static CpuSet {
     static BEFORE_PINNING: OnceLock<CpuSet> = OnceLock::new();
@@ -24,8 +23,8 @@ pub fn cpus_allowed() -> &'static CpuSet {
 /// Pins the calling thread to `cpu`.
 ///
 /// # Errors
-/// EINVAL if the CPU does not exist or the cpuset forbids it. That is a line in the report, not a
-/// reason to stop (runtime 7.3).
+/// EINVAL if the CPU does not exist or is outside the cpuset. Callers should report this and
+/// continue unpinned.
 pub fn pin(cpu: usize) -> io::Result<()> {
     let _ = cpus_allowed();
     let mut set = CpuSet::empty();
@@ -34,21 +33,21 @@ pub fn pin(cpu: usize) -> io::Result<()> {
 }
 
 impl CpuSet {
-    /// No CPU.
+    /// Creates an empty set.
     #[must_use]
     pub fn empty() -> Self {
         // SAFETY: a cpu_set_t is an array of integers; all zeros is the empty set.
         Self(unsafe { mem::zeroed() })
     }
 
-    /// The CPUs the calling thread may run on now.
+    /// Returns the affinity mask of the calling thread.
     ///
     /// # Errors
-    /// Where the kernel has more CPUs than this set has places (EINVAL).
+    /// EINVAL if the kernel's mask is larger than a `CpuSet`.
     pub fn of_this_thread() -> io::Result<Self> {
         let mut set = Self::empty();
         let size = mem::size_of::<libc::cpu_set_t>();
-        // SAFETY: the pointer covers `size` bytes that are ours to write.
+        // SAFETY: the pointer covers `size` bytes that this call may write.
         check(unsafe { libc::sched_getaffinity(0, size, &raw mut set.0) })?;
         Ok(set)
     }
@@ -56,48 +55,48 @@ impl CpuSet {
     /// Adds a CPU.
     ///
     /// # Errors
-    /// InvalidInput from CPU 1,024 on.
+    /// `InvalidInput` if `cpu` is 1,024 or greater.
     pub fn add(&mut self, cpu: usize) -> io::Result<()> {
-        if cpu >= places() {
-            let text = format!("CPU {cpu} is beyond the {} a set can name", places());
+        if cpu >= max_cpus() {
+            let text = format!("CPU {cpu} exceeds the set's capacity of {}", max_cpus());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        // SAFETY: `cpu` is below the number of places in the set, checked above.
+        // SAFETY: `cpu` is below the capacity of the set, checked above.
         unsafe { libc::CPU_SET(cpu, &mut self.0) };
         Ok(())
     }
 
-    /// Whether a CPU is in it.
+    /// Returns whether the set contains `cpu`.
     #[must_use]
     pub fn contains(&self, cpu: usize) -> bool {
-        if cpu >= places() {
+        if cpu >= max_cpus() {
             return false;
         }
-        // SAFETY: `cpu` is below the number of places in the set, checked above.
+        // SAFETY: `cpu` is below the capacity of the set, checked above.
         unsafe { libc::CPU_ISSET(cpu, &self.0) }
     }
 
-    /// Its CPUs, rising.
+    /// Iterates over the CPUs in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..places()).filter(|cpu| self.contains(*cpu))
+        (0..max_cpus()).filter(|cpu| self.contains(*cpu))
     }
 
-    /// How many CPUs it holds.
+    /// Returns the number of CPUs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether it holds none.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }
 
-    /// Makes it the mask of the calling thread.
+    /// Sets the affinity mask of the calling thread.
     ///
     /// # Errors
-    /// EINVAL if none of its CPUs exists or is allowed.
+    /// EINVAL if the set contains no available CPU.
     pub fn apply(&self) -> io::Result<()> {
         let size = mem::size_of::<libc::cpu_set_t>();
         // SAFETY: the pointer covers `size` bytes that outlive the call.
@@ -110,7 +109,7 @@ impl CpuSet {
     }
 }
 
-fn places() -> usize {
+fn max_cpus() -> usize {
     8 * mem::size_of::<libc::cpu_set_t>()
 }
 
@@ -128,7 +127,7 @@ impl fmt::Debug for CpuSet {
     }
 }
 
-/// As the kernel writes lists of CPUs: `0-3,8`.
+/// Uses the kernel's list format: `0-3,8`.
 impl fmt::Display for CpuSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut cpus = self.iter().peekable();
@@ -153,12 +152,12 @@ mod tests {
     use super::{CpuSet, cpus_allowed, pin};
 
     fn current_cpu() -> Option<usize> {
-        // SAFETY: sched_getcpu takes nothing and touches no memory of ours.
+        // SAFETY: sched_getcpu takes no arguments and accesses no user memory.
         usize::try_from(unsafe { libc::sched_getcpu() }).ok()
     }
 
     #[test]
-    fn a_set_is_written_as_the_kernel_writes_it() {
+    fn displays_in_kernel_list_format() {
         let mut set = CpuSet::empty();
         for cpu in [0, 1, 2, 5, 7, 8] {
             set.add(cpu).expect("a small number");
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn pinning_one_thread_leaves_the_known_mask_as_it_was() {
+    fn pinning_does_not_change_cpus_allowed() {
         let before = *cpus_allowed();
         let cpu = before.iter().next().expect("one CPU at least");
         let seen = crate::spawn_named("pinned", move || {
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn pinning_to_a_cpu_that_is_not_there_is_an_error() {
+    fn pinning_to_missing_cpu_fails() {
         assert!(pin(1023).is_err() || cpus_allowed().contains(1023));
     }
 }

@@ -1,4 +1,4 @@
-//! The CPU quota of the control groups, version 1 and 2 (runtime 7.3).
+//! Reads the CPU quota from cgroup v1 or v2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 pub struct Quota {
     /// Thousandths of a CPU: 500 is half a CPU.
     pub milli_cpus: u32,
-    /// The file that says so.
+    /// The file that sets the quota.
     pub set_by: PathBuf,
 }
 
-/// The quota this process lives under, `None` if nothing limits it or nothing can be read.
+/// Returns the quota of this process, or `None` if it is unlimited or unreadable.
 #[must_use]
 pub fn quota() -> Option<Quota> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
@@ -41,16 +41,16 @@ fn quota_of(groups: &str, mounts: &str) -> Option<Quota> {
         let below = group
             .strip_prefix(root.trim_end_matches('/'))
             .unwrap_or(group);
-        let mut folder = mount.join(below.trim_start_matches('/'));
+        let mut dir = mount.join(below.trim_start_matches('/'));
         loop {
-            if let Some(found) = read_quota(&folder, version_2)
+            if let Some(found) = read_quota(&dir, version_2)
                 && tightest
                     .as_ref()
                     .is_none_or(|known| found.milli_cpus < known.milli_cpus)
             {
                 tightest = Some(found);
             }
-            if folder == mount || !folder.pop() {
+            if dir == mount || !dir.pop() {
                 break;
             }
         }
@@ -58,7 +58,7 @@ fn quota_of(groups: &str, mounts: &str) -> Option<Quota> {
     tightest
 }
 
-/// Where the hierarchy is mounted, and which of its folders is the mount's root.
+/// Returns the hierarchy's mount point and the cgroup at the root of that mount.
 fn mount_of(mounts: &str, version_2: bool) -> Option<(PathBuf, String)> {
     mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
@@ -76,17 +76,17 @@ fn mount_of(mounts: &str, version_2: bool) -> Option<(PathBuf, String)> {
     })
 }
 
-fn read_quota(folder: &Path, version_2: bool) -> Option<Quota> {
+fn read_quota(dir: &Path, version_2: bool) -> Option<Quota> {
     let (set_by, quota_us, period_us) = if version_2 {
-        let file = folder.join("cpu.max");
+        let file = dir.join("cpu.max");
         let text = fs::read_to_string(&file).ok()?;
         let mut words = text.split_whitespace();
-        let quota = words.next()?.parse::<u64>().ok()?; // "max" is no number: no limit here
+        let quota = words.next()?.parse::<u64>().ok()?; // "max" means unlimited
         (file, quota, words.next()?.parse::<u64>().ok()?)
     } else {
-        let file = folder.join("cpu.cfs_quota_us");
+        let file = dir.join("cpu.cfs_quota_us");
         let quota = fs::read_to_string(&file).ok()?.trim().parse::<u64>().ok()?; // -1: no limit
-        let period = fs::read_to_string(folder.join("cpu.cfs_period_us")).ok()?;
+        let period = fs::read_to_string(dir.join("cpu.cfs_period_us")).ok()?;
         (file, quota, period.trim().parse::<u64>().ok()?)
     };
     let milli_cpus = quota_us.checked_mul(1000)?.checked_div(period_us)?;
@@ -102,8 +102,8 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn the_tightest_ancestor_of_version_2_wins() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn v2_uses_tightest_ancestor() {
+        let dir = tempfile::tempdir().expect("a directory");
         let leaf = dir.path().join("a/b");
         fs::create_dir_all(&leaf).expect("folders");
         fs::write(leaf.join("cpu.max"), "max 100000\n").expect("a file");
@@ -120,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_read_below_the_mounts_own_root() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn v1_path_is_relative_to_mount_root() {
+        let dir = tempfile::tempdir().expect("a directory");
         let leaf = dir.path().join("job");
         fs::create_dir_all(&leaf).expect("folders");
         fs::write(leaf.join("cpu.cfs_quota_us"), "150000\n").expect("a file");

@@ -1,4 +1,4 @@
-//! Threads with a name: `perf`, `top` and core dumps show who does what.
+//! Named threads, identifiable in `perf`, `top` and core dumps.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
@@ -6,7 +6,7 @@ use std::thread::{Builder, JoinHandle};
 /// Starts a thread called `name` (the kernel keeps the first 15 bytes).
 ///
 /// # Errors
-/// Why the kernel gives no thread.
+/// If the thread cannot be spawned.
 pub fn spawn_named<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,

@@ -1,8 +1,8 @@
-//! Whether an idle shard may spin before it sleeps (runtime 7.3).
+//! Decides whether an idle shard may spin before sleeping.
 
 use std::fmt;
 
-/// What the verdict depends on.
+/// The inputs to [`spin_verdict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpinInput {
     /// Shards of this engine.
@@ -17,37 +17,37 @@ pub struct SpinInput {
     pub quota_milli_cpus: Option<u32>,
 }
 
-/// May an idle shard spin?
+/// Whether an idle shard may spin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpinVerdict {
-    /// For as long as its budget says.
+    /// Spin for the full budget.
     On,
-    /// For at most this many microseconds, and only after real work: two CPUs are allowed.
+    /// Spin briefly and only after doing work, because only two CPUs are available.
     Limited {
         /// The ceiling in microseconds.
         max_us: u32,
     },
-    /// Not at all, and which clause says so.
+    /// Do not spin.
     Off(SpinOff),
 }
 
-/// The clause of runtime 7.3 that forbids spinning.
+/// The reason why spinning is disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpinOff {
-    /// One CPU: a spinning shard keeps everybody else from running.
+    /// Spinning on the only CPU would starve other threads.
     OneCpu,
     /// More shards and polling consumers than CPUs.
     MoreThreadsThanCpus,
-    /// A consumer shares the shard's CPU: its p90 grows by exactly the budget.
+    /// A consumer shares the shard's CPU, so spinning would add to its latency.
     ConsumerOnSameCpu,
-    /// The quota is below the CPUs: what is spun away is missing later, up to 100 ms in a row.
+    /// Spinning would exhaust the CPU quota and cause throttling for up to 100 ms.
     QuotaBelowCpus,
 }
 
 /// With two CPUs, the longest spin in microseconds.
 const TWO_CPUS_MAX_US: u32 = 5;
 
-/// The verdict, the first clause that applies.
+/// Returns the spin policy for `input`.
 #[must_use]
 pub fn spin_verdict(input: &SpinInput) -> SpinVerdict {
     let allowed_milli = input.cpus_allowed.saturating_mul(1000);
@@ -76,7 +76,7 @@ impl fmt::Display for SpinVerdict {
         match self {
             Self::On => f.write_str("on"),
             Self::Limited { max_us } => write!(f, "{max_us} us after real work (2 CPUs allowed)"),
-            Self::Off(clause) => write!(f, "off: {clause}"),
+            Self::Off(reason) => write!(f, "off: {reason}"),
         }
     }
 }
@@ -108,9 +108,8 @@ mod tests {
         quota_milli_cpus: None,
     };
 
-    /// Runtime test 30: cpuset of 1, 2, 4; quota 50 %; consumer on the same CPU.
     #[test]
-    fn each_clause_is_named() {
+    fn verdict_names_its_reason() {
         check(FOUR, "on");
         check(
             SpinInput {
@@ -131,13 +130,13 @@ mod tests {
             ..FOUR
         };
         check(shares, "off: a consumer shares the shard's CPU");
-        let crowd = SpinInput {
+        let oversubscribed = SpinInput {
             shards: 3,
             polling_consumers: 2,
             ..FOUR
         };
         check(
-            crowd,
+            oversubscribed,
             "off: shards and polling consumers exceed the allowed CPUs",
         );
         check(
@@ -149,7 +148,7 @@ mod tests {
         );
     }
 
-    /// Case BUSYPOLL-QUOTA, step 3: `cpu.max 50000 100000` is noticed.
+    /// Case BUSYPOLL-QUOTA with `cpu.max` set to `50000 100000`.
     #[test]
     fn busypoll_quota_below_the_cpus_stops_spinning() {
         let half = SpinInput {

@@ -1,4 +1,4 @@
-//! Tries of operations: started on a driver, judged when they come back.
+//! Submits operations to the driver and processes their results.
 
 use std::io;
 use std::sync::Arc;
@@ -8,26 +8,26 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
 use super::{Disk, Driver};
-use crate::disk::op::{Completion, RawDone};
+use crate::disk::op::{Completion, RawCompletion};
 use crate::disk::pool::{Job, Work};
-use crate::disk::table::{Flight, Kind, Next};
+use crate::disk::table::{Kind, Next, Operation};
 use crate::fs::file::SegmentFile;
-use crate::uring::NOBODY;
+use crate::uring::UNTRACKED;
 
-/// Completions taken from the ring at a time.
-const TAKEN_MAX: usize = 64;
+/// Maximum completions read from the ring at once.
+const REAP_BATCH: usize = 64;
 
 impl Disk {
-    /// Starts the next try of a slot; false if the queue it needs is full.
+    /// Starts the slot's next attempt. Returns false if the driver's queue is full.
     pub(super) fn launch(&mut self, slot: u32) -> bool {
         let user_data = self.table.user_data(slot);
-        let flight = self.table.flight(slot);
+        let operation = self.table.operation(slot);
         if let Driver::Uring(uring) = &mut self.driver
-            && let Some(entry) = entry_of(flight)
+            && let Some(entry) = submission_entry(operation)
         {
             let entry = entry.user_data(user_data);
-            // SAFETY: the memory and the file are in the table until this slot's completion is
-            // taken (`settle`), or are leaked with it (`shutdown`).
+            // SAFETY: the table owns the memory and the file until this slot's completion is reaped
+            // (`complete`), or leaks them (`shutdown`).
             if unsafe { uring.push(&entry) } {
                 return true;
             }
@@ -35,7 +35,7 @@ impl Disk {
             // SAFETY: as above.
             return unsafe { uring.push(&entry) };
         }
-        let work = work_of(flight);
+        let work = pool_work(operation);
         let Err(job) = self.pool.try_send(Job {
             user_data,
             work,
@@ -44,8 +44,10 @@ impl Disk {
             return true;
         };
         match job.work {
-            Work::Read { memory, .. } | Work::Commit { memory, .. } => flight.memory = Some(memory),
-            Work::Task(work) => flight.kind = Kind::Task(Some(work)),
+            Work::Read { memory, .. } | Work::Commit { memory, .. } => {
+                operation.memory = Some(memory)
+            }
+            Work::Task(work) => operation.kind = Kind::Task(Some(work)),
             Work::Sync { .. } | Work::Close(_) => {}
         }
         false
@@ -57,25 +59,25 @@ impl Disk {
             let Ok(raw) = self.results.try_recv() else {
                 break;
             };
-            count += self.take_in(raw, done);
+            count += self.on_result(raw, done);
         }
         count
     }
 
     pub(super) fn reap_ring(&mut self, max: usize, done: &mut impl FnMut(Completion)) -> usize {
-        let mut taken = [(0, 0); TAKEN_MAX];
+        let mut taken = [(0, 0); REAP_BATCH];
         let mut count = 0;
         while count < max {
             let Driver::Uring(uring) = &mut self.driver else {
                 break;
             };
-            let room = TAKEN_MAX.min(max - count);
+            let room = REAP_BATCH.min(max - count);
             let n = uring.take(&mut taken[..room]);
             for (user_data, code) in taken[..n].iter().copied() {
                 let result = usize::try_from(code)
                     .map_err(|_| io::Error::from_raw_os_error(code.saturating_neg()));
-                count += self.take_in(
-                    RawDone {
+                count += self.on_result(
+                    RawCompletion {
                         user_data,
                         result,
                         memory: None,
@@ -90,13 +92,17 @@ impl Disk {
         count
     }
 
-    pub(super) fn take_in(&mut self, raw: RawDone, done: &mut impl FnMut(Completion)) -> usize {
+    pub(super) fn on_result(
+        &mut self,
+        raw: RawCompletion,
+        done: &mut impl FnMut(Completion),
+    ) -> usize {
         #[cfg(test)]
         if let Some(faults) = &mut self.faults {
             faults.hold(raw);
             return 0;
         }
-        self.settle(raw, done)
+        self.complete(raw, done)
     }
 
     #[cfg(test)]
@@ -107,19 +113,19 @@ impl Disk {
             .as_mut()
             .and_then(crate::disk::fault::Faults::release)
         {
-            count += self.settle(raw, done);
+            count += self.complete(raw, done);
         }
         count
     }
 
-    /// Judges one result: the operation is over, or its rest is asked for.
-    fn settle(&mut self, raw: RawDone, done: &mut impl FnMut(Completion)) -> usize {
+    /// Completes or resubmits an operation. Returns the number of completions emitted.
+    fn complete(&mut self, raw: RawCompletion, done: &mut impl FnMut(Completion)) -> usize {
         let Some(slot) = self.table.find(raw.user_data) else {
-            self.stale += u64::from(raw.user_data != NOBODY);
+            self.stale += u64::from(raw.user_data != UNTRACKED);
             return 0;
         };
         if raw.memory.is_some() {
-            self.table.flight(slot).memory = raw.memory;
+            self.table.operation(slot).memory = raw.memory;
         }
         let again = !self.port.closing.load(Ordering::Relaxed);
         match self.table.advance(slot, raw.result) {
@@ -144,10 +150,10 @@ impl Disk {
         }
     }
 
-    /// Lets go of a file; the last to hold it has it closed by the pool.
+    /// Releases a file, closing it on the pool if this is the last reference.
     pub(super) fn retire(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) == 1 {
-            // A full queue closes it here.
+            // If the queue is full, dropping the job closes the file on this thread.
             let work = Work::Close(file);
             let _ = self.pool.try_send(Job {
                 user_data: 0,
@@ -158,16 +164,16 @@ impl Disk {
     }
 }
 
-/// The ring's entry for a flight; `None` for what the pool does under either driver.
-fn entry_of(flight: &mut Flight) -> Option<squeue::Entry> {
-    let file = flight.file.as_ref()?;
-    match &flight.kind {
+/// Builds the submission entry. Returns `None` for tasks, which always run on the pool.
+fn submission_entry(operation: &mut Operation) -> Option<squeue::Entry> {
+    let file = operation.file.as_ref()?;
+    match &operation.kind {
         Kind::Read(reading) => {
             let (fd, flags) = file.target(reading.mode);
-            let memory = flight
+            let memory = operation
                 .memory
                 .as_mut()
-                .expect("a read has memory between tries");
+                .expect("a read has memory between attempts");
             let rest = &mut memory.as_mut_slice()[reading.base..reading.len];
             let len = u32::try_from(rest.len()).expect("a read's length is a u32");
             let read = opcode::Read::new(Fd(fd), rest.as_mut_ptr(), len);
@@ -179,10 +185,10 @@ fn entry_of(flight: &mut Flight) -> Option<squeue::Entry> {
         }
         Kind::Commit(commit) => {
             let (fd, flags) = file.commit_target(commit.mode);
-            let memory = flight
+            let memory = operation
                 .memory
                 .as_ref()
-                .expect("a commit has memory between tries");
+                .expect("a commit has memory between attempts");
             let rest = &memory.as_slice()[commit.done..];
             let len = u32::try_from(rest.len()).expect("a commit's length is a u32");
             let write = opcode::Write::new(Fd(fd), rest.as_ptr(), len);
@@ -202,31 +208,31 @@ fn entry_of(flight: &mut Flight) -> Option<squeue::Entry> {
     }
 }
 
-/// The pool's work for a flight. Memory goes with it and comes back with the result.
-fn work_of(flight: &mut Flight) -> Work {
-    match &mut flight.kind {
+/// Builds the pool job, which owns the buffer until it returns its result.
+fn pool_work(operation: &mut Operation) -> Work {
+    match &mut operation.kind {
         Kind::Read(reading) => Work::Read {
-            file: flight.file.clone().expect("a read has a file"),
+            file: operation.file.clone().expect("a read has a file"),
             mode: reading.mode,
             offset: reading.offset + reading.base as u64,
             range: (reading.base, reading.len),
-            memory: flight
+            memory: operation
                 .memory
                 .take()
-                .expect("a read has memory between tries"),
+                .expect("a read has memory between attempts"),
         },
         Kind::Commit(commit) => Work::Commit {
-            file: flight.file.clone().expect("a commit has a file"),
+            file: operation.file.clone().expect("a commit has a file"),
             mode: commit.mode,
             offset: commit.offset + commit.done as u64,
             from: commit.done,
-            memory: flight
+            memory: operation
                 .memory
                 .take()
-                .expect("a commit has memory between tries"),
+                .expect("a commit has memory between attempts"),
         },
         Kind::Sync => Work::Sync {
-            file: flight.file.clone().expect("a sync has a file"),
+            file: operation.file.clone().expect("a sync has a file"),
         },
         Kind::Task(work) => Work::Task(work.take().expect("a task is sent once")),
     }

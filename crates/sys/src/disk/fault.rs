@@ -1,34 +1,34 @@
-//! Faults by seed, under the operation table: what a kernel may do and a test cannot ask it for
-//! (runtime 10.5). Ring operations are out of reach of preloading and strace.
+//! Seeded fault injection between the driver and the operation table. Neither `LD_PRELOAD` nor
+//! strace can inject faults into io_uring operations.
 
 use std::collections::VecDeque;
 use std::io;
 
-use crate::disk::op::RawDone;
+use crate::disk::op::RawCompletion;
 
-/// Shortens, fails, doubles, delays and reorders results on their way to the table.
+/// Shortens, fails, duplicates, delays and reorders results.
 #[derive(Debug)]
 pub(crate) struct Faults {
     random: Random,
-    held: Vec<RawDone>,
-    /// Results given out in this order before chance has a say.
+    held: Vec<RawCompletion>,
+    /// Faults applied in order before any random ones.
     pub(crate) script: VecDeque<Fault>,
-    /// Of 100 results, how many are shortened, turned into EINTR or EAGAIN, and doubled.
+    /// Percentages of results that are shortened, replaced by EINTR or EAGAIN, and duplicated.
     pub(crate) shorten_percent: u64,
     pub(crate) retry_percent: u64,
-    pub(crate) double_percent: u64,
-    /// So many results are kept back before one is let go, in random order.
+    pub(crate) duplicate_percent: u64,
+    /// Number of results held back for reordering.
     pub(crate) delay: usize,
-    /// Nothing is let go any more: a kernel that never answers.
+    /// Withholds all results to simulate a hung device.
     pub(crate) stuck: bool,
 }
 
-/// What becomes of one result.
+/// A fault applied to one result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
-    /// At most so many bytes.
+    /// Caps the byte count.
     Short(usize),
-    /// This error number.
+    /// Fails with this errno.
     Errno(i32),
 }
 
@@ -40,7 +40,7 @@ impl Faults {
             script: VecDeque::new(),
             shorten_percent: 0,
             retry_percent: 0,
-            double_percent: 0,
+            duplicate_percent: 0,
             delay: 0,
             stuck: false,
         }
@@ -53,20 +53,20 @@ impl Faults {
         }
     }
 
-    pub(crate) fn hold(&mut self, mut raw: RawDone) {
+    pub(crate) fn hold(&mut self, mut raw: RawCompletion) {
         match self.script.pop_front() {
             Some(Fault::Short(limit)) => raw.result = raw.result.map(|got| got.min(limit)),
             Some(Fault::Errno(errno)) => raw.result = Err(io::Error::from_raw_os_error(errno)),
             None => self.roll(&mut raw),
         }
-        if self.random.percent(self.double_percent) {
+        if self.random.percent(self.duplicate_percent) {
             let (user_data, result) = (raw.user_data, Ok(0));
-            self.held.push(RawDone {
+            self.held.push(RawCompletion {
                 user_data,
                 result,
                 memory: None,
             });
-            // The true one first: the double must find a slot that is free or used anew.
+            // The original goes first, so that the duplicate finds a free or reused slot.
             let last = self.held.len() - 1;
             self.held.insert(last, raw);
         } else {
@@ -74,8 +74,8 @@ impl Faults {
         }
     }
 
-    /// A result that may go on now.
-    pub(crate) fn release(&mut self) -> Option<RawDone> {
+    /// Returns the next result to deliver, if any.
+    pub(crate) fn release(&mut self) -> Option<RawCompletion> {
         if self.stuck || self.held.is_empty() {
             return None;
         }
@@ -87,7 +87,7 @@ impl Faults {
         } else {
             0
         };
-        // A double never overtakes its original: both carry the same user data.
+        // A duplicate has the same user data and must not overtake the original.
         let user_data = self.held[at].user_data;
         let first = self
             .held
@@ -97,7 +97,7 @@ impl Faults {
         Some(self.held.remove(first))
     }
 
-    fn roll(&mut self, raw: &mut RawDone) {
+    fn roll(&mut self, raw: &mut RawCompletion) {
         if let Ok(got) = raw.result
             && got > 0
             && self.random.percent(self.shorten_percent)
@@ -115,7 +115,7 @@ impl Faults {
     }
 }
 
-/// A small generator (splitmix64): the same seed gives the same faults everywhere.
+/// A SplitMix64 generator.
 #[derive(Debug)]
 pub(crate) struct Random(pub(crate) u64);
 

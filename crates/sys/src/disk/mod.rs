@@ -1,4 +1,4 @@
-//! The disk of one shard: the operation table above one of two drivers.
+//! Asynchronous disk I/O for one shard, backed by io_uring or a thread pool.
 
 mod drive;
 #[cfg(test)]
@@ -21,38 +21,37 @@ use crossbeam_channel::Receiver;
 
 pub use shutdown::Shutdown;
 
-use crate::disk::op::{Completion, FileId, FileTask, Op, RawDone};
+use crate::disk::op::{Completion, FileId, FileTask, Op, RawCompletion};
 use crate::disk::plan::{Backend, DiskPlan, DiskReport};
 use crate::disk::pool::{IoPool, Port};
-use crate::disk::table::{Committing, Flight, Kind, OpTable, Reading};
+use crate::disk::table::{CommitProgress, Kind, OpTable, Operation, ReadProgress};
 use crate::disk::tasks::TaskWork;
 use crate::event::notify::Notifier;
 use crate::fs::file::{Access, SegmentFile};
 use crate::fs::memory::Memory;
 use crate::uring::{CQ_ENTRIES, Uring};
 
-/// Operations in flight of one disk: as many as the completion queue has places, so that it
-/// cannot overflow (runtime 1.3).
+/// Equal to the size of the completion queue, which therefore cannot overflow.
 const IN_FLIGHT_MAX: usize = CQ_ENTRIES as usize;
 
-/// Reads, commits, syncs and file work of one shard. Made and used on the shard's thread.
+/// Runs a shard's reads, commits, syncs and file tasks. Must stay on the thread that created it:
 ///
 /// ```compile_fail,E0277
-/// fn can_move_to_another_thread<T: Send>() {}
-/// can_move_to_another_thread::<pelton_sys::Disk>();
+/// fn assert_send<T: Send>() {}
+/// assert_send::<pelton_sys::Disk>();
 /// ```
 ///
-/// Dropping it is [`Disk::shutdown`] with five seconds.
+/// Dropping it calls [`Disk::shutdown`] with a grace period of five seconds.
 pub struct Disk {
     driver: Driver,
     table: OpTable,
     files: BTreeMap<FileId, Arc<SegmentFile>>,
     pool: IoPool,
     port: Arc<Port>,
-    results: Receiver<RawDone>,
-    /// Operations that ended before they began: their file was not open.
-    refused: VecDeque<Completion>,
-    /// Slots whose next try found a full queue, oldest first.
+    results: Receiver<RawCompletion>,
+    /// Completions of operations on files that were not open.
+    rejected: VecDeque<Completion>,
+    /// Slots waiting for space in the driver's queue, oldest first.
     waiting: VecDeque<u32>,
     report: DiskReport,
     stale: u64,
@@ -72,29 +71,29 @@ pub struct DiskStats {
     pub in_flight: usize,
     /// Reads in flight.
     pub reads_in_flight: usize,
-    /// Bytes those reads ask for.
+    /// Bytes requested by reads in flight.
     pub read_bytes_in_flight: usize,
     /// Syncs in flight, commits included.
     pub syncs_in_flight: usize,
-    /// Enters of the ring.
+    /// Calls to `io_uring_enter`.
     pub enters_total: u64,
-    /// Enters that took fewer entries than were queued.
+    /// Calls to `io_uring_enter` that did not submit all queued entries.
     pub short_submits_total: u64,
-    /// Reads and commits that came back short and went on.
+    /// Short reads and commits that were resumed.
     pub short_transfers_total: u64,
-    /// Tries repeated after EINTR, EAGAIN or a refused way of reading.
+    /// Retries after EINTR, EAGAIN or an unsupported I/O mode.
     pub retries_total: u64,
-    /// Completions that belonged to nothing in flight.
+    /// Completions that matched no operation in flight.
     pub stale_total: u64,
-    /// Completions that found no room: above 0 is a bug.
+    /// Completion queue overflows. A nonzero value indicates a bug.
     pub overflow_total: u64,
 }
 
 impl Disk {
-    /// Makes the disk of the calling thread, as [`DiskPlan::decide`] settled it for all shards.
+    /// Creates a disk for the calling thread with the driver selected by `plan`.
     ///
     /// # Errors
-    /// When the ring that the plan promises cannot be had here; the text has the remedy.
+    /// If the ring cannot be created. The message includes a remedy.
     pub fn open(plan: &DiskPlan, pool: &IoPool, notifier: &Notifier) -> io::Result<Self> {
         let mut report = plan.report().clone();
         let driver = match plan.backend() {
@@ -114,7 +113,7 @@ impl Disk {
             pool: pool.clone(),
             port,
             results,
-            refused: VecDeque::new(),
+            rejected: VecDeque::new(),
             waiting: VecDeque::with_capacity(IN_FLIGHT_MAX),
             report,
             stale: 0,
@@ -123,16 +122,16 @@ impl Disk {
         })
     }
 
-    /// What it runs on, and why.
+    /// Returns the selected driver and the reason for any fallback.
     #[must_use]
     pub fn report(&self) -> &DiskReport {
         &self.report
     }
 
-    /// Opens `path` as `file`. With `direct`, reads may ask for O_DIRECT.
+    /// Opens `path` as `file`. `direct` enables O_DIRECT.
     ///
     /// # Errors
-    /// What `open` says, with the path; AlreadyExists if the number is taken.
+    /// The error of `open` with the path, or `AlreadyExists` if the id is in use.
     pub fn open_file(
         &mut self,
         file: FileId,
@@ -141,7 +140,7 @@ impl Disk {
         direct: bool,
     ) -> io::Result<()> {
         if self.files.contains_key(&file) {
-            let text = format!("{file:?} is open already; {} cannot be", path.display());
+            let text = format!("{file:?} is already in use; cannot open {}", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
         self.files
@@ -149,24 +148,23 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes the file out of the table. Its descriptors close with its last operation in flight,
-    /// on a pool thread. Nothing happens if it is not open.
+    /// Removes `file` if it is open. A pool thread closes it after its last operation completes.
     pub fn close_file(&mut self, file: FileId) {
         if let Some(file) = self.files.remove(&file) {
             self.retire(file);
         }
     }
 
-    /// An open file.
+    /// Returns the open file with this id.
     #[must_use]
     pub fn file(&self, file: FileId) -> Option<&SegmentFile> {
         self.files.get(&file).map(Arc::as_ref)
     }
 
-    /// One inline `pwrite`, see [`SegmentFile::write_at`].
+    /// Writes on the calling thread; see [`SegmentFile::write_at`].
     ///
     /// # Errors
-    /// The kernel's; EBADF if the file is not open here.
+    /// The error of `pwrite`, or EBADF if the file is not open.
     pub fn write_at(&self, file: FileId, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         let file = self
             .file(file)
@@ -174,13 +172,13 @@ impl Disk {
         file.write_at(offset, bytes)
     }
 
-    /// Takes an operation in; it is under way after the next [`Disk::enter`] or [`Disk::reap`].
+    /// Queues an operation. It starts by the next [`Disk::enter`] or [`Disk::reap`].
     ///
     /// # Errors
-    /// The operation back, if 1,024 are in flight, and after a shutdown.
+    /// Returns the operation if 1,024 are in flight or the disk has been shut down.
     pub fn submit(&mut self, user: u64, op: Op) -> Result<(), Op> {
         let closing = self.port.closing.load(Ordering::Relaxed);
-        if closing || self.table.is_full() || self.refused.len() == IN_FLIGHT_MAX {
+        if closing || self.table.is_full() || self.rejected.len() == IN_FLIGHT_MAX {
             return Err(op);
         }
         let slot = match op {
@@ -193,8 +191,8 @@ impl Disk {
             } => {
                 let len = (len as usize).min(memory.len());
                 self.insert_transfer(user, file, memory, |file, memory| {
-                    let mode = file.way(direct, memory, offset, len);
-                    Kind::Read(Reading::new(offset, len, mode))
+                    let mode = file.select_mode(direct, memory, offset, len);
+                    Kind::Read(ReadProgress::new(offset, len, mode))
                 })
             }
             Op::Commit {
@@ -203,16 +201,16 @@ impl Disk {
                 memory,
             } => self.insert_transfer(user, file, memory, |file, memory| {
                 let len = memory.len();
-                let mode = file.way(true, memory, offset, len);
-                Kind::Commit(Committing::new(offset, len, mode))
+                let mode = file.select_mode(true, memory, offset, len);
+                Kind::Commit(CommitProgress::new(offset, len, mode))
             }),
             Op::Sync { file } => {
                 let Some(file) = self.files.get(&file).cloned() else {
-                    self.refuse(user, None);
+                    self.reject(user, None);
                     return Ok(());
                 };
                 let file = Some(file);
-                Some(self.table.insert(Flight {
+                Some(self.table.insert(Operation {
                     user,
                     file,
                     memory: None,
@@ -226,7 +224,7 @@ impl Disk {
                 };
                 let work = Box::new(TaskWork { task: *task, file });
                 let kind = Kind::Task(Some(work));
-                Some(self.table.insert(Flight {
+                Some(self.table.insert(Operation {
                     user,
                     file: None,
                     memory: None,
@@ -241,8 +239,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A read or a write between a file and memory; `None` if the file is not open, which is answered
-    /// as such.
+    /// Inserts a read or commit. If the file is not open, queues EBADF and returns `None`.
     fn insert_transfer(
         &mut self,
         user: u64,
@@ -251,11 +248,11 @@ impl Disk {
         kind: impl FnOnce(&SegmentFile, &Memory) -> Kind,
     ) -> Option<u32> {
         let Some(file) = self.files.get(&file).cloned() else {
-            self.refuse(user, Some(memory));
+            self.reject(user, Some(memory));
             return None;
         };
         let kind = kind(&file, &memory);
-        Some(self.table.insert(Flight {
+        Some(self.table.insert(Operation {
             user,
             file: Some(file),
             memory: Some(memory),
@@ -263,8 +260,8 @@ impl Disk {
         }))
     }
 
-    /// Hands what was submitted to the kernel, and lets it post what is done: at most one system
-    /// call, and none if there is no reason for one.
+    /// Submits queued operations and lets the kernel post completions. Skips the system call if
+    /// there is no work.
     pub fn enter(&mut self) {
         while let Some(slot) = self.waiting.front().copied() {
             if !self.launch(slot) {
@@ -277,14 +274,15 @@ impl Disk {
         }
     }
 
-    /// Submits what waits, and gives every operation that ended to `done`, about `max` of them.
-    /// Returns how many; if it is `max` or more, there may be more to do before a sleep.
+    /// Submits queued operations and passes up to about `max` completions to `done`.
+    ///
+    /// Returns their number. If it is at least `max`, more may be pending.
     pub fn reap(&mut self, max: usize, mut done: impl FnMut(Completion)) -> usize {
         let mut count = 0;
         loop {
             self.enter();
             let before = count;
-            while let Some(completion) = self.refused.pop_front() {
+            while let Some(completion) = self.rejected.pop_front() {
                 done(completion);
                 count += 1;
             }
@@ -300,18 +298,18 @@ impl Disk {
         }
     }
 
-    /// Before a sleep: from now on every completion ends it (runtime 1.10). The caller then looks
-    /// at [`Disk::work_pending`] and does not sleep if there is any.
+    /// Enables wake-ups on completion. The caller must check [`Disk::work_pending`] afterwards and
+    /// sleep only if it is false.
     pub fn arm_sleep(&mut self) {
         self.port.armed.store(true, Ordering::Relaxed);
         if let Driver::Uring(uring) = &mut self.driver {
             uring.arm();
         }
-        // Partner of the fence in Port::tell, and of the kernel's barrier in its eventfd check.
+        // Pairs with the fence in `Port::complete` and the barrier in the kernel's eventfd check.
         fence(Ordering::SeqCst);
     }
 
-    /// After a sleep: completions no longer write the eventfd.
+    /// Disables wake-ups on completion.
     pub fn disarm(&mut self) {
         self.port.armed.store(false, Ordering::Relaxed);
         if let Driver::Uring(uring) = &mut self.driver {
@@ -319,13 +317,13 @@ impl Disk {
         }
     }
 
-    /// Whether there is something to submit or to reap now.
+    /// Returns whether there is anything to submit or reap.
     pub fn work_pending(&mut self) -> bool {
-        if !self.results.is_empty() || !self.refused.is_empty() || !self.waiting.is_empty() {
+        if !self.results.is_empty() || !self.rejected.is_empty() || !self.waiting.is_empty() {
             return true;
         }
         match &mut self.driver {
-            // Step 5 shows no pending work without a system call: enter before every sleep.
+            // Step 5 has no flag for pending task work, so enter before every sleep.
             Driver::Uring(uring) => {
                 (uring.step().0 == 5 && uring.flush(self.table.in_flight())) || uring.work_pending()
             }
@@ -333,41 +331,41 @@ impl Disk {
         }
     }
 
-    /// The longest sleep allowed now, in nanoseconds: 10 ms with operations in flight where the
-    /// kernel's flag update is no full barrier (runtime 1.11), no bound on x86-64.
+    /// Returns the maximum sleep in nanoseconds. Except on x86-64, the kernel's flag update is not
+    /// a full barrier, so sleeps are capped at 10 ms while operations are in flight.
     #[must_use]
     pub fn sleep_max_ns(&self) -> Option<u64> {
         let bounded = cfg!(not(target_arch = "x86_64")) && self.in_flight() > 0;
         bounded.then_some(10_000_000)
     }
 
-    /// Operations in flight.
+    /// Returns the number of operations in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.table.in_flight() + self.refused.len()
+        self.table.in_flight() + self.rejected.len()
     }
 
-    /// Whether something is in flight whose thread, the ring's worker or one of the pool, needs a CPU
-    /// until it is durable: then an adaptive shard does not spin (runtime 7.4).
+    /// Returns whether a sync is running on a kernel worker or pool thread. That thread needs a
+    /// CPU, so an adaptive shard should not spin.
     #[must_use]
     pub fn sync_in_flight(&self) -> bool {
         let pool_commits = matches!(self.driver, Driver::Pread) && self.table.commits > 0;
         self.table.syncs > 0 || pool_commits
     }
 
-    /// Whether a commit of the ring is in flight, which needs no thread of ours to end.
+    /// Returns whether an io_uring commit, which needs no helper thread, is in flight.
     #[must_use]
     pub fn commit_in_flight(&self) -> bool {
         matches!(self.driver, Driver::Uring(_)) && self.table.commits > 0
     }
 
-    /// Whether reads are in flight, which lengthens the spin (runtime 7.2).
+    /// Returns the number of reads in flight. Shards spin longer while there are any.
     #[must_use]
     pub fn reads_in_flight(&self) -> usize {
         self.table.reads
     }
 
-    /// Gauges and counters.
+    /// Returns the current statistics.
     pub fn stats(&mut self) -> DiskStats {
         let mut stats = DiskStats {
             in_flight: self.in_flight(),
@@ -387,9 +385,9 @@ impl Disk {
         stats
     }
 
-    fn refuse(&mut self, user: u64, memory: Option<Memory>) {
+    fn reject(&mut self, user: u64, memory: Option<Memory>) {
         let result = Err(io::Error::from_raw_os_error(libc::EBADF));
-        self.refused.push_back(Completion {
+        self.rejected.push_back(Completion {
             user,
             result,
             memory,

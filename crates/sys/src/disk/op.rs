@@ -1,4 +1,4 @@
-//! What a disk is asked and what it answers. Memory goes in and comes back by value.
+//! Disk operations and their completions.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,117 +6,118 @@ use std::path::PathBuf;
 use crate::fs::kv::{Kv, KvWrite};
 use crate::fs::memory::Memory;
 
-/// A file that the caller opened under a number of its own choice, never used twice.
+/// A caller-assigned file id. Ids must not be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u64);
 
-/// One operation. Every submitted one ends as exactly one [`Completion`].
+/// A disk operation. Each submitted operation yields exactly one [`Completion`].
 #[derive(Debug)]
 pub enum Op {
     /// Reads `len` bytes at `offset` into the front of `memory`. A short read is continued, EINTR
     /// and EAGAIN are retried: the completion has all `len` bytes, or an error.
     Read {
-        /// Which file.
+        /// The file to read.
         file: FileId,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// How many bytes; at most the length of `memory`.
+        /// The number of bytes, at most the length of `memory`.
         len: u32,
-        /// Where to. Comes back with the completion, also after an error.
+        /// The destination. Returned in the completion, even on error.
         memory: Memory,
-        /// O_DIRECT, where the file and the alignment allow; else through the page cache.
+        /// Whether to use O_DIRECT if the file and alignment allow it.
         direct: bool,
     },
-    /// Writes all of `memory` at `offset` and makes it durable: O_DIRECT with RWF_DSYNC, or through
-    /// the page cache where the file or the alignment does not allow that. It proves what it wrote
-    /// and nothing else. EINTR and EAGAIN are retried, a short write is continued once.
+    /// Durably writes `memory` at `offset` with RWF_DSYNC, using O_DIRECT if the file and alignment
+    /// allow it. Does not sync other writes. Retries EINTR and EAGAIN, and resumes a short write
+    /// once.
     Commit {
-        /// Which file.
+        /// The file to write.
         file: FileId,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// What to write. Comes back with the completion, also after an error.
+        /// The data. Returned in the completion, even on error.
         memory: Memory,
     },
-    /// `fdatasync`. Never repeated after an error (runtime 3.10).
+    /// Calls `fdatasync`. Never retried, because a second call may succeed after data was lost.
     Sync {
-        /// Which file.
+        /// The file to sync.
         file: FileId,
     },
-    /// Work on files for the I/O pool, whatever the driver. Boxed: rare and large.
+    /// A task that runs on the I/O pool with either driver. Boxed because it is large and rare.
     Task(Box<FileTask>),
 }
 
-/// File work, done by the I/O pool (runtime 3.3). Paths are the caller's; parents must exist.
+/// Blocking file work for the I/O pool. Parent directories must exist.
 #[derive(Debug)]
 pub enum FileTask {
-    /// Makes the file: fills it, writes `header` at 0, syncs the file, then the directory. A
-    /// failure leaves no file behind. `header` comes back.
+    /// Creates and fills a file, writes its header, then syncs the file and the directory. Removes
+    /// the file on failure. The completion returns `header`.
     Create {
-        /// The new file; AlreadyExists if there is one.
+        /// The new file, which must not exist.
         path: PathBuf,
-        /// Its length in bytes.
+        /// The length in bytes.
         bytes: u64,
-        /// Its first bytes, written last: an unfinished file has no valid header.
+        /// Written at offset 0 after the fill, so that an unfinished file has no valid header.
         header: Memory,
-        /// How the space is made.
+        /// How to allocate the space.
         fill: Fill,
     },
     /// Renames the file, syncs the directory, then writes and syncs a new header at 0. A failure
-    /// after the rename removes the file. `header` comes back.
+    /// after the rename removes the file. Returns `header`.
     Recycle {
-        /// Its name so far.
+        /// The current path.
         from_path: PathBuf,
-        /// Its new name; AlreadyExists if there is such a file.
+        /// The new path, which must not exist.
         to_path: PathBuf,
-        /// Its new first bytes.
+        /// The new header.
         header: Memory,
     },
-    /// Writes zeros over a part of a file and syncs them, on a descriptor of its own: a write-back
-    /// error is reported once to each, so this cannot take it away from the syncs of [`Op::Sync`].
+    /// Zeroes and syncs a range. Uses a separate descriptor: writeback errors are reported once per
+    /// descriptor, and this task must not consume one meant for [`Op::Sync`].
     Prewrite {
-        /// Which file.
+        /// The file to write.
         path: PathBuf,
-        /// Where the zeros start, in bytes.
+        /// The byte offset of the range.
         offset: u64,
-        /// How many.
+        /// The length of the range.
         bytes: u64,
-        /// At most so many bytes a second; 0 is no limit.
+        /// The rate limit; 0 is unlimited.
         bytes_per_s: u64,
     },
-    /// Removes the file and syncs the directory. A file that is gone already is no error.
+    /// Removes a file if it exists and syncs the directory.
     Unlink {
-        /// Which file.
+        /// The file to remove.
         path: PathBuf,
     },
-    /// Lets the page cache drop a file's clean pages.
+    /// Evicts a file's clean pages from the page cache.
     Forget {
-        /// Which file.
+        /// The file to evict.
         file: FileId,
     },
     /// Syncs a directory.
     SyncDir {
-        /// Which directory.
+        /// The directory to sync.
         path: PathBuf,
     },
-    /// Metadata, in one durable transaction.
+    /// Writes metadata in one durable transaction.
     Kv(KvBatch),
 }
 
-/// How a new file gets its space.
+/// How to allocate the space of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
-    /// Zeros are written in pieces of 256 KiB, each synced; a sync over written blocks takes half
-    /// the time of one over fresh ones (runtime 3.1, 3.2).
+    /// Writes and syncs zeros in 256 KiB chunks. Syncing an overwrite takes half as long as syncing
+    /// newly allocated blocks.
     Zeros {
-        /// At most so many bytes a second, so that commits do not wait behind it; 0 is no limit.
+        /// A rate limit that keeps the fill from delaying commits; 0 is unlimited.
         bytes_per_s: u64,
     },
-    /// `fallocate`: at once, but unwritten; for a roll that finds no spare.
+    /// Uses `fallocate`, which is fast but leaves blocks unwritten. For rolling without a spare
+    /// segment.
     Allocate,
 }
 
-/// Changes of metadata that happen together.
+/// An atomic batch of metadata writes.
 #[derive(Clone, Debug)]
 pub struct KvBatch {
     /// The store.
@@ -125,36 +126,36 @@ pub struct KvBatch {
     pub writes: Vec<KvWrite>,
 }
 
-/// How an operation ended.
+/// The result of an operation.
 #[derive(Debug)]
 pub struct Completion {
-    /// What the caller gave with [`Disk::submit`](crate::Disk::submit).
+    /// The tag passed to [`Disk::submit`](crate::Disk::submit).
     pub user: u64,
-    /// Bytes read, written or made, or 0 for what has no size. Errors are the kernel's, or a
-    /// [`IoFault`] inside an [`io::Error`].
+    /// Bytes read, written or allocated, or 0 if not applicable. An error comes from the OS or
+    /// wraps an [`IoFault`].
     pub result: io::Result<usize>,
-    /// The memory that went in.
+    /// The operation's buffer.
     pub memory: Option<Memory>,
 }
 
-/// A read that failed though no single system call reported an error (runtime 2.8).
+/// A read failure that has no OS error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IoFault {
     /// The file ends before the range does; kind `UnexpectedEof`.
     #[error("the file ends after {got} of {wanted} bytes")]
     Truncated {
-        /// Bytes that are there; they are in the memory.
+        /// Bytes read into the buffer.
         got: usize,
-        /// Bytes asked for.
+        /// Bytes requested.
         wanted: usize,
     },
     /// EINTR or EAGAIN nine times in a row; kind `ResourceBusy`.
-    #[error("the kernel asked for one more try 9 times in a row")]
+    #[error("the read failed with EINTR or EAGAIN 9 times in a row")]
     Busy,
 }
 
 impl IoFault {
-    /// The fault inside an error of [`Completion::result`], if it is one.
+    /// Extracts the fault from an error in [`Completion::result`].
     #[must_use]
     pub fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref::<Self>().copied()
@@ -171,11 +172,11 @@ impl From<IoFault> for io::Error {
     }
 }
 
-/// What a driver says about one try of an operation, before it is judged by the table.
+/// The driver's result for one attempt of an operation.
 #[derive(Debug)]
-pub(crate) struct RawDone {
+pub(crate) struct RawCompletion {
     pub(crate) user_data: u64,
     pub(crate) result: io::Result<usize>,
-    /// Memory that travelled to a pool thread; the ring's stays in the table.
+    /// The buffer, if it was sent to the pool. With io_uring it stays in the table.
     pub(crate) memory: Option<Memory>,
 }

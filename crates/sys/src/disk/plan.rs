@@ -1,4 +1,4 @@
-//! Whether io_uring can be had here, decided once for all shards, with the reason (runtime 4).
+//! Selects one disk driver for all shards.
 
 use std::fmt;
 use std::fs;
@@ -10,22 +10,22 @@ use crate::cpu::affinity::cpus_allowed;
 use crate::syscall::{Resource, rlimit};
 use crate::uring::seccomp::{ChildVerdict, try_in_child};
 use crate::uring::self_test::self_test;
-use crate::uring::setup::{Step, builder, ladder};
+use crate::uring::setup::{Step, builder, negotiate};
 use crate::uring::{CQ_ENTRIES, SQ_ENTRIES, UringOptions};
 
-/// What the operator wants: auto, uring or pread, by `PELTON_DISK` or by the engine's builder.
+/// The requested disk driver, from `PELTON_DISK` or the engine builder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskChoice {
-    /// io_uring where it can be had, else the pread pool.
+    /// Use io_uring if available, otherwise the pread pool.
     #[default]
     Auto,
-    /// io_uring, or no start.
+    /// Require io_uring.
     Uring,
-    /// The pread pool: the off switch (runtime 4.5).
+    /// Always use the pread pool.
     Pread,
 }
 
-/// The two drivers.
+/// A disk driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
     /// One io_uring per shard.
@@ -34,43 +34,43 @@ pub enum Backend {
     Pread,
 }
 
-/// The decision for all disks of a process.
+/// The driver configuration shared by all disks of an engine.
 #[derive(Clone, Debug)]
 pub struct DiskPlan {
     report: DiskReport,
     pub(crate) options: UringOptions,
 }
 
-/// What a disk runs on, and why. [`fmt::Display`] is one line.
+/// The selected driver and the reason for any fallback. Displays as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskReport {
     /// The driver.
     pub backend: Backend,
-    /// With io_uring: step of the ladder of flags, 1 (all of them) to 5.
+    /// The io_uring setup flags in use, from 1 (all) to 5 (the fewest).
     pub step: Option<u8>,
     /// Whether the ring is restricted to its six opcodes.
     pub restricted: bool,
-    /// Why it is not io_uring, or not step 1.
+    /// The reason for falling back to the pool or to fewer flags.
     pub why: Option<String>,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: Option<String>,
 }
 
-/// Uring is chosen, and it cannot be had (runtime 4.4).
+/// io_uring is required but unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "io_uring is asked for and cannot be had: {why}; {remedy}, or choose the driver auto (PELTON_DISK=auto)"
+    "io_uring is required but unavailable: {why}; {remedy}, or choose the driver auto (PELTON_DISK=auto)"
 )]
 pub struct DiskPlanError {
-    /// Why.
+    /// The cause.
     pub why: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: String,
 }
 
 /// Why io_uring is not used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Refusal {
+struct Unavailable {
     why: String,
     remedy: String,
 }
@@ -91,10 +91,10 @@ impl DiskChoice {
         }
     }
 
-    /// One of `auto`, `uring`, `pread`.
+    /// Parses `auto`, `uring` or `pread`.
     ///
     /// # Errors
-    /// The value, if it is none of these.
+    /// A message that quotes any other value.
     pub fn parse(value: &str) -> Result<Self, String> {
         match value.trim().to_ascii_lowercase().as_str() {
             "" | "auto" => Ok(Self::Auto),
@@ -106,12 +106,13 @@ impl DiskChoice {
 }
 
 impl DiskPlan {
-    /// Decides for an engine of `shards` shards: the same for all of them, never some on a ring
-    /// and some not. Looks, and tries a ring out, once per process; then makes as many rings as
-    /// there are shards, since the memory they lock may be limited.
+    /// Selects the driver for an engine with `shards` shards.
+    ///
+    /// Probes io_uring once per process, then checks that the locked memory limit allows one ring
+    /// per shard.
     ///
     /// # Errors
-    /// Uring is chosen and cannot be had for all, with the remedy.
+    /// If io_uring is required but not available to every shard.
     pub fn decide(choice: DiskChoice, shards: usize) -> Result<Self, DiskPlanError> {
         let plan = Self::probed(choice)?;
         if plan.backend() == Backend::Pread {
@@ -119,32 +120,35 @@ impl DiskPlan {
         }
         let step = Step(plan.report.step.unwrap_or(1));
         let build = || builder(step, CQ_ENTRIES).build(SQ_ENTRIES);
-        // All of them at once, then none: `Disk::open` waits for the memory to come back.
+        // These rings are dropped again; `Disk::open` retries until their memory is released.
         let rings: io::Result<Vec<_>> = (0..shards).map(|_| build()).collect();
         match rings {
             Ok(_) => Ok(plan),
             Err(error) => {
-                let Refusal { why, remedy } = refusal_of(&error);
-                let why = format!("not for {shards} shards: {why}");
-                Self::of(choice, Err(Refusal { why, remedy }))
+                let Unavailable { why, remedy } = diagnose(&error);
+                let why = format!("unavailable for {shards} shards: {why}");
+                Self::from_probe(choice, Err(Unavailable { why, remedy }))
             }
         }
     }
 
-    /// What the probe says, which is made once per process.
+    /// Builds a plan from the cached probe result.
     fn probed(choice: DiskChoice) -> Result<Self, DiskPlanError> {
-        static PROBED: OnceLock<Result<Step, Refusal>> = OnceLock::new();
+        static PROBED: OnceLock<Result<Step, Unavailable>> = OnceLock::new();
         let probed = match choice {
-            DiskChoice::Pread => Err(Refusal {
+            DiskChoice::Pread => Err(Unavailable {
                 why: "it is chosen".to_owned(),
                 remedy: "choose auto (PELTON_DISK=auto) for io_uring".to_owned(),
             }),
             _ => PROBED.get_or_init(|| probe(Path::new("/proc"))).clone(),
         };
-        Self::of(choice, probed)
+        Self::from_probe(choice, probed)
     }
 
-    fn of(choice: DiskChoice, probed: Result<Step, Refusal>) -> Result<Self, DiskPlanError> {
+    fn from_probe(
+        choice: DiskChoice,
+        probed: Result<Step, Unavailable>,
+    ) -> Result<Self, DiskPlanError> {
         let mut report = DiskReport {
             backend: Backend::Uring,
             step: None,
@@ -153,14 +157,14 @@ impl DiskPlan {
             remedy: None,
         };
         match probed {
-            Ok(step) => report.reached(step),
-            Err(Refusal { why, remedy }) if choice == DiskChoice::Uring => {
+            Ok(step) => report.set_step(step),
+            Err(Unavailable { why, remedy }) if choice == DiskChoice::Uring => {
                 return Err(DiskPlanError { why, remedy });
             }
-            Err(refusal) => {
+            Err(cause) => {
                 report.backend = Backend::Pread;
-                report.why = Some(refusal.why);
-                report.remedy = Some(refusal.remedy);
+                report.why = Some(cause.why);
+                report.remedy = Some(cause.remedy);
             }
         }
         Ok(Self {
@@ -169,21 +173,20 @@ impl DiskPlan {
         })
     }
 
-    /// Begins the ladder of flags lower down, for tests of the steps (runtime 2.1: everything
-    /// runs on the ring, on the ring at step 3 and on pread).
+    /// Starts flag negotiation at `step`, to test the fallbacks for older kernels.
     #[must_use]
     pub fn from_step(mut self, step: u8) -> Self {
         self.options.first_step = Step(step.clamp(1, 5));
         self
     }
 
-    /// The driver that every disk gets.
+    /// Returns the selected driver.
     #[must_use]
     pub fn backend(&self) -> Backend {
         self.report.backend
     }
 
-    /// The decision in words.
+    /// Returns a description of the selection.
     #[must_use]
     pub fn report(&self) -> &DiskReport {
         &self.report
@@ -193,33 +196,34 @@ impl DiskPlan {
         self.options
     }
 
-    /// A ring that the probe got and a shard did not, in the operator's words.
+    /// Adds a cause and remedy to an error from creating a shard's ring.
     #[expect(clippy::unused_self, reason = "the plan is what the error is about")]
     pub(crate) fn explain_build(&self, error: &io::Error) -> io::Error {
-        let refusal = refusal_of(error);
-        let text = format!("a shard's io_uring: {}; {}", refusal.why, refusal.remedy);
+        let cause = diagnose(error);
+        let text = format!("a shard's io_uring: {}; {}", cause.why, cause.remedy);
         io::Error::new(error.kind(), text)
     }
 }
 
 impl DiskReport {
-    /// A ring was built for real.
+    /// Records the properties of the ring that was created.
     pub(crate) fn built(&mut self, step: Step, restricted: bool) {
         self.restricted = restricted;
-        self.reached(step);
+        self.set_step(step);
     }
 
-    fn reached(&mut self, step: Step) {
+    fn set_step(&mut self, step: Step) {
         self.step = Some(step.0);
-        self.why = (step.0 > 1).then(|| format!("the kernel takes flags from step {} on", step.0));
+        self.why =
+            (step.0 > 1).then(|| format!("the kernel rejected flags before step {}", step.0));
         self.remedy = (step.0 > 1).then(|| {
             let lost = match step.0 {
-                2 => "nothing measurable is lost",
-                3 => "completions interrupt sleeps; correct, slower",
-                4 => "the kernel does not check who submits",
+                2 => "no measurable cost",
+                3 => "completions interrupt sleeps, which is slower",
+                4 => "the kernel does not enforce a single submitter",
                 _ => "one more system call before each sleep",
             };
-            format!("kernel 6.6 has all ({lost})")
+            format!("Linux 6.6 supports all flags (until then: {lost})")
         });
     }
 }
@@ -241,59 +245,59 @@ impl fmt::Display for DiskReport {
     }
 }
 
-/// In the order of runtime 4.1: sysctl, seccomp, build, opcodes, self-test.
-fn probe(proc: &Path) -> Result<Step, Refusal> {
-    let sysctl = read_word(&proc.join("sys/kernel/io_uring_disabled"));
+/// Checks the sysctl, seccomp, ring creation and the self-test, in that order.
+fn probe(proc: &Path) -> Result<Step, Unavailable> {
+    let sysctl = read_trimmed(&proc.join("sys/kernel/io_uring_disabled"));
     if sysctl.as_deref() == Some("2") {
-        return Err(Refusal {
+        return Err(Unavailable {
             why: "kernel.io_uring_disabled is 2".to_owned(),
             remedy: "sysctl kernel.io_uring_disabled=0".to_owned(),
         });
     }
     if seccomp_mode(proc) == Some(2) {
-        // A filter may answer with a signal that kills: a child finds out (runtime 4.2).
+        // The filter may kill the caller, so probe in a child process.
         match try_in_child() {
             ChildVerdict::Works => {}
             ChildVerdict::Errno(errno) => {
                 let name = errno_name(errno);
-                return Err(seccomp_refusal(&format!("answers {name} to io_uring")));
+                return Err(blocked_by_seccomp(&format!("returns {name} for io_uring")));
             }
             ChildVerdict::Signal(signal) => {
-                return Err(seccomp_refusal(&format!(
+                return Err(blocked_by_seccomp(&format!(
                     "kills io_uring with signal {signal}"
                 )));
             }
             ChildVerdict::Unknown(error) => {
-                return Err(seccomp_refusal(&format!(
-                    "is there and cannot be tried out ({error})"
+                return Err(blocked_by_seccomp(&format!(
+                    "is active and could not be probed ({error})"
                 )));
             }
         }
     }
-    let (ring, step) = ladder(Step(1), |step| builder(step, CQ_ENTRIES).build(SQ_ENTRIES))
+    let (ring, step) = negotiate(Step(1), |step| builder(step, CQ_ENTRIES).build(SQ_ENTRIES))
         .map_err(|error| match sysctl.as_deref() {
-            Some("1") if error.raw_os_error() == Some(libc::EPERM) => Refusal {
+            Some("1") if error.raw_os_error() == Some(libc::EPERM) => Unavailable {
                 why: "kernel.io_uring_disabled is 1 and this user is not in io_uring_group"
                     .to_owned(),
                 remedy: "sysctl kernel.io_uring_disabled=0, or add the group".to_owned(),
             },
-            _ => refusal_of(&error),
+            _ => diagnose(&error),
         })?;
-    self_test(ring).map_err(|why| Refusal {
+    self_test(ring).map_err(|why| Unavailable {
         why: format!("the self-test failed: {why}"),
-        remedy: "allow io_uring_enter and io_uring_register, or take a newer kernel".to_owned(),
+        remedy: "allow io_uring_enter and io_uring_register, or upgrade the kernel".to_owned(),
     })?;
     Ok(step)
 }
 
-/// The whole decision with another `/proc`, not remembered.
+/// Runs an uncached probe against a substitute for `/proc`.
 #[cfg(test)]
 pub(crate) fn probed_report(choice: DiskChoice, proc: &Path) -> Result<DiskReport, DiskPlanError> {
-    DiskPlan::of(choice, probe(proc)).map(|plan| plan.report)
+    DiskPlan::from_probe(choice, probe(proc)).map(|plan| plan.report)
 }
 
-fn seccomp_refusal(what: &str) -> Refusal {
-    Refusal {
+fn blocked_by_seccomp(what: &str) -> Unavailable {
+    Unavailable {
         why: format!("a seccomp filter (Seccomp: 2) {what}"),
         remedy: "allow io_uring_setup, io_uring_enter and io_uring_register in the container's \
                  seccomp profile"
@@ -301,7 +305,7 @@ fn seccomp_refusal(what: &str) -> Refusal {
     }
 }
 
-fn refusal_of(error: &io::Error) -> Refusal {
+fn diagnose(error: &io::Error) -> Unavailable {
     let errno = error.raw_os_error().unwrap_or(0);
     let (why, remedy) = match errno {
         libc::ENOMEM => {
@@ -313,7 +317,7 @@ fn refusal_of(error: &io::Error) -> Refusal {
         }
         libc::ENOSYS => (
             "ENOSYS: the kernel has no io_uring".to_owned(),
-            "take kernel 6.1 or newer",
+            "upgrade to Linux 6.1 or newer",
         ),
         libc::EPERM => (
             "EPERM: io_uring is forbidden here".to_owned(),
@@ -321,20 +325,20 @@ fn refusal_of(error: &io::Error) -> Refusal {
         ),
         libc::EINVAL => (
             "EINVAL: the kernel is older than 5.18".to_owned(),
-            "take kernel 6.1 or newer",
+            "upgrade to Linux 6.1 or newer",
         ),
         _ => (
             format!("{} ({error})", errno_name(errno)),
-            "see errno; pread works meanwhile",
+            "fix this error or use the pread pool",
         ),
     };
-    Refusal {
+    Unavailable {
         why,
         remedy: remedy.to_owned(),
     }
 }
 
-/// The soft limit of locked memory, as people read it.
+/// Formats the soft limit of locked memory.
 pub(crate) fn memlock_limit() -> String {
     match rlimit(Resource::LockedMemory).map(|limit| limit.rlim_cur) {
         Ok(libc::RLIM_INFINITY) => "unlimited".to_owned(),
@@ -343,7 +347,7 @@ pub(crate) fn memlock_limit() -> String {
     }
 }
 
-/// `Seccomp:` of this thread's status, which the shards inherit: 0 none, 1 strict, 2 filter.
+/// Returns this thread's seccomp mode, which shards inherit: 0 none, 1 strict, 2 filter.
 pub(crate) fn seccomp_mode(proc: &Path) -> Option<u32> {
     let status = fs::read_to_string(proc.join("thread-self/status")).ok()?;
     let line = status
@@ -352,7 +356,7 @@ pub(crate) fn seccomp_mode(proc: &Path) -> Option<u32> {
     line.trim().parse().ok()
 }
 
-pub(crate) fn read_word(path: &Path) -> Option<String> {
+pub(crate) fn read_trimmed(path: &Path) -> Option<String> {
     fs::read_to_string(path)
         .ok()
         .map(|text| text.trim().to_owned())

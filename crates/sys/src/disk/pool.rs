@@ -1,4 +1,4 @@
-//! The I/O pool: threads beside the shards, for preads, commits, syncs and file work (runtime 4.4).
+//! The thread pool for blocking I/O.
 
 use std::fmt;
 use std::io;
@@ -13,22 +13,21 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, select};
 
 use crate::cpu::affinity::{CpuSet, cpus_allowed};
 use crate::cpu::spawn::spawn_named;
-use crate::disk::op::RawDone;
+use crate::disk::op::RawCompletion;
 use crate::disk::tasks::{self, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 
-/// Reads, commits and syncs that wait for a thread, over all shards. A full queue keeps operations in
-/// their shard's own table, so it bounds memory and delays nobody else.
-const FAST_PLACES: usize = 1024;
-/// File work that waits for a thread.
-const SLOW_PLACES: usize = 256;
+/// Queued reads, commits and syncs of all shards. Excess operations wait in their shard's table,
+/// which bounds memory without blocking.
+const FAST_QUEUE_CAPACITY: usize = 1024;
+/// Queued file tasks.
+const SLOW_QUEUE_CAPACITY: usize = 256;
 
-/// The pool of a process. Clones share it; the last one ends the threads and waits for them.
+/// A shared I/O thread pool. Dropping the last clone joins the threads.
 ///
-/// Thread 0 does reads, commits and syncs only, so that files being filled or unlinked never hold up a
-/// commit of the pread driver.
+/// Thread 0 runs only reads, commits and syncs, so that slow file tasks cannot starve them.
 #[derive(Clone)]
 pub struct IoPool(Arc<Pool>);
 
@@ -44,7 +43,7 @@ struct Queues {
     slow: Sender<Job>,
 }
 
-/// Work for a thread, and whom to tell.
+/// A unit of work and the destination of its result.
 pub(crate) struct Job {
     pub(crate) user_data: u64,
     pub(crate) work: Work,
@@ -70,38 +69,37 @@ pub(crate) enum Work {
         file: Arc<SegmentFile>,
     },
     Task(Box<TaskWork>),
-    /// Drops a file here: the last close of an unlinked file gives its blocks back, 12 ms for
-    /// 64 MiB. Nobody is told.
+    /// Closes a file without reporting a result. The last close of an unlinked file frees its
+    /// blocks, which takes 12 ms for 64 MiB.
     Close(Arc<SegmentFile>),
 }
 
-/// The way back to one disk.
+/// The channel that returns results to one disk.
 pub(crate) struct Port {
-    /// As many places as operations can be in flight: never full.
-    results: Sender<RawDone>,
-    /// The shard sleeps, or is about to: a result writes the eventfd. The pool's counterpart of
-    /// the ring's eventfd switch (runtime 1.10).
+    /// Sized for all operations in flight, so it is never full.
+    results: Sender<RawCompletion>,
+    /// Set while the shard is sleeping or about to sleep; results then signal the eventfd.
     pub(crate) armed: AtomicBool,
-    /// The disk shuts down: a throttled task gives up.
+    /// Set on shutdown to cancel throttled tasks.
     pub(crate) closing: AtomicBool,
     notifier: Notifier,
 }
 
-/// How many threads a process with so many shards gets: 4 for each, at most 16.
+/// Returns the pool size: 4 threads per shard, between 2 and 16 in total.
 #[must_use]
 pub fn pool_threads(shards: usize) -> usize {
     shards.saturating_mul(4).clamp(2, 16)
 }
 
 impl IoPool {
-    /// Starts `threads` threads (at least 2), named `pelton-io-N`, on the CPUs from before
-    /// pinning and with all signals blocked.
+    /// Starts `threads` unpinned threads (at least 2) named `pelton-io-N`, with all signals
+    /// blocked.
     ///
     /// # Errors
-    /// When the kernel gives no thread.
+    /// If a thread cannot be spawned.
     pub fn new(threads: usize) -> io::Result<Self> {
-        let (fast, fast_jobs) = bounded(FAST_PLACES);
-        let (slow, slow_jobs) = bounded(SLOW_PLACES);
+        let (fast, fast_jobs) = bounded(FAST_QUEUE_CAPACITY);
+        let (slow, slow_jobs) = bounded(SLOW_QUEUE_CAPACITY);
         let mask = *cpus_allowed();
         let thread_count = threads.max(2);
         let mut handles = Vec::with_capacity(thread_count);
@@ -126,7 +124,7 @@ impl IoPool {
         })))
     }
 
-    /// Queues a job; a full queue gives it back.
+    /// Queues a job, or returns it if the queue is full.
     pub(crate) fn try_send(&self, job: Job) -> Result<(), Job> {
         let queues = self
             .0
@@ -144,8 +142,8 @@ impl IoPool {
 }
 
 impl Port {
-    pub(crate) fn new(places: usize, notifier: Notifier) -> (Arc<Self>, Receiver<RawDone>) {
-        let (results, receiver) = bounded(places);
+    pub(crate) fn new(capacity: usize, notifier: Notifier) -> (Arc<Self>, Receiver<RawCompletion>) {
+        let (results, receiver) = bounded(capacity);
         let (armed, closing) = (AtomicBool::new(false), AtomicBool::new(false));
         (
             Arc::new(Self {
@@ -158,10 +156,11 @@ impl Port {
         )
     }
 
-    fn tell(&self, done: RawDone) {
-        // A closed receiver is a disk that is gone; the memory dies here, its only owner.
+    fn complete(&self, done: RawCompletion) {
+        // Fails only if the disk was dropped. The result owns its buffer, so it is safe to free.
         let _ = self.results.try_send(done);
-        // Partner of the fence in Disk::arm_sleep: the result is seen there, or the flag here.
+        // Pairs with the fence in `Disk::arm_sleep`: either the shard sees the result or this
+        // thread sees the flag.
         fence(Ordering::SeqCst);
         if self.armed.load(Ordering::Relaxed) {
             self.notifier.wake();
@@ -169,23 +168,23 @@ impl Port {
     }
 }
 
-/// Signals go to the program's own threads; the CPUs are all that the process may use.
+/// Applies `mask` and blocks signals, leaving them to the application's threads.
 fn prepare_thread(mask: &CpuSet) {
-    // A cpuset that changed meanwhile refuses the old mask; the thread then keeps what it has.
+    // Fails if the cpuset has changed; the thread then keeps its inherited mask.
     let _ = mask.apply();
-    // SAFETY: a sigset_t is made of integers; all zeros is one, filled below.
+    // SAFETY: a sigset_t contains only integers; all zeros is a valid value, filled below.
     let mut all: libc::sigset_t = unsafe { mem::zeroed() };
-    // SAFETY: the set is ours to write.
+    // SAFETY: the set is valid for writes.
     unsafe { libc::sigfillset(&raw mut all) };
-    // SAFETY: the set outlives the call; the old mask is not asked for.
+    // SAFETY: the set outlives the call, and the pointer for the old mask may be null.
     unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut()) };
 }
 
-/// Works until the queues are closed and empty.
+/// Runs jobs until the queues are closed and empty.
 fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>) {
     loop {
         if let Ok(job) = fast.try_recv() {
-            do_job(job);
+            run_job(job);
             continue;
         }
         let received = select! {
@@ -193,17 +192,17 @@ fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>) {
             recv(slow) -> job => job,
         };
         match received {
-            Ok(job) => do_job(job),
-            // Both queues close together; what is left in them is done first.
+            Ok(job) => run_job(job),
+            // Both queues close together. Drain them before exiting.
             Err(_) => match fast.try_recv().or_else(|_| slow.try_recv()) {
-                Ok(job) => do_job(job),
+                Ok(job) => run_job(job),
                 Err(_) => return,
             },
         }
     }
 }
 
-fn do_job(job: Job) {
+fn run_job(job: Job) {
     let Job {
         user_data,
         work,
@@ -232,14 +231,14 @@ fn do_job(job: Job) {
         }
         Work::Sync { file } => (file.sync_data().map(|()| 0), None),
         Work::Task(work) => {
-            // A thread that dies would leave its operation in flight for ever.
+            // An uncaught panic would leave the operation in flight forever.
             let run = AssertUnwindSafe(|| tasks::run(*work, &port.closing));
             let panicked = || (Err(io::Error::other("file work panicked")), None);
             catch_unwind(run).unwrap_or_else(|_| panicked())
         }
         Work::Close(file) => return drop(file),
     };
-    port.tell(RawDone {
+    port.complete(RawCompletion {
         user_data,
         result,
         memory,

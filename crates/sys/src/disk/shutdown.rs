@@ -1,4 +1,4 @@
-//! The end of a disk: nothing the kernel may still write to is freed (runtime 2.10).
+//! Shuts a disk down without freeing memory that the kernel may still write to.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -9,26 +9,27 @@ use super::{Disk, Driver};
 use crate::clock::nanos;
 use crate::disk::op::Completion;
 use crate::disk::table::OpTable;
-use crate::uring::NOBODY;
+use crate::uring::UNTRACKED;
 
-/// Shutdown waits so long for cancels, and in all (runtime 2.10).
+/// Timeout for synchronous cancellation.
 const CANCEL_NS: u64 = 1_000_000_000;
 const DROP_GRACE: Duration = Duration::from_secs(5);
 
-/// What a shutdown came to.
+/// The result of [`Disk::shutdown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shutdown {
-    /// Operations that ended, well or not.
+    /// Operations that completed, successfully or not.
     pub completed: usize,
-    /// Operations that did not end in time. Their memory is leaked on purpose: the kernel may
-    /// still write to it.
+    /// Operations that timed out. Their buffers are leaked because the kernel may still write to
+    /// them.
     pub leaked: usize,
 }
 
 impl Disk {
-    /// Cancels what can be cancelled and waits for the rest, at most `grace` (runtime 2.10). What
-    /// ends is given to `done`; operations cancelled end with ECANCELED. What is still in flight
-    /// then is leaked, memory and all, and said on standard error.
+    /// Cancels operations and waits up to `grace` for them to complete.
+    ///
+    /// Completions are passed to `done`, cancelled ones with ECANCELED. Operations still in flight
+    /// afterwards are leaked with their buffers, and an error is logged.
     pub fn shutdown(&mut self, grace: Duration, mut done: impl FnMut(Completion)) -> Shutdown {
         let start = Instant::now();
         self.port.closing.store(true, Ordering::Relaxed);
@@ -53,8 +54,8 @@ impl Disk {
             crate::log!(
                 ERROR,
                 "disk_operations_leaked",
-                "{leaked} disk operations did not end within {grace:?} of shutdown; \
-                 their memory is kept for ever, since the kernel may still write to it"
+                "{leaked} disk operations did not complete within {grace:?} of shutdown; \
+                 their memory is leaked because the kernel may still write to it"
             );
             std::mem::forget(std::mem::replace(&mut self.table, OpTable::new(0)));
             self.waiting.clear();
@@ -74,7 +75,7 @@ impl Disk {
         for user_data in slots {
             let entry = opcode::AsyncCancel::new(user_data)
                 .build()
-                .user_data(NOBODY);
+                .user_data(UNTRACKED);
             // SAFETY: a cancel points to no memory.
             if !unsafe { uring.push(&entry) } {
                 break;
@@ -82,7 +83,7 @@ impl Disk {
         }
     }
 
-    /// Waits a little for one more completion of either kind.
+    /// Waits up to `time` for a completion from the ring or the pool.
     fn wait(&mut self, time: Duration, done: &mut impl FnMut(Completion), completed: &mut usize) {
         match &mut self.driver {
             Driver::Uring(uring) if self.table.in_flight() > self.table.tasks() => {
@@ -90,7 +91,7 @@ impl Disk {
             }
             _ => {
                 if let Ok(raw) = self.results.recv_timeout(time) {
-                    *completed += self.take_in(raw, done);
+                    *completed += self.on_result(raw, done);
                 }
             }
         }

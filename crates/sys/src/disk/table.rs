@@ -1,4 +1,4 @@
-//! The operation table: it owns what an operation uses until its last completion (runtime 2.7).
+//! The operation table, which owns each operation's buffer and file until it completes.
 
 use std::io;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use crate::disk::tasks::TaskWork;
 use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::{MEMORY_ALIGN, Memory};
 
-/// EINTR and EAGAIN are answered by another try so many times (runtime 2.8).
+/// Maximum consecutive retries after EINTR or EAGAIN.
 const RETRIES_MAX: u8 = 8;
 
-/// Slots for operations in flight; never more than the completion queue has places.
+/// Slots for operations in flight, at most one per completion queue entry.
 #[derive(Debug, Default)]
 pub(crate) struct OpTable {
     slots: Vec<Slot>,
@@ -27,14 +27,14 @@ pub(crate) struct OpTable {
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Rises with each use and each try, so that a late or doubled completion finds nothing.
+    /// Incremented for every attempt, so that stale and duplicate completions do not match.
     generation: u32,
-    flight: Option<Flight>,
+    operation: Option<Operation>,
 }
 
 /// One operation in flight.
 #[derive(Debug)]
-pub(crate) struct Flight {
+pub(crate) struct Operation {
     pub(crate) user: u64,
     pub(crate) file: Option<Arc<SegmentFile>>,
     pub(crate) memory: Option<Memory>,
@@ -43,50 +43,50 @@ pub(crate) struct Flight {
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    Read(Reading),
-    Commit(Committing),
+    Read(ReadProgress),
+    Commit(CommitProgress),
     Sync,
-    /// `Some` until it has gone to the pool.
+    /// `Some` until the task is sent to the pool.
     Task(Option<Box<TaskWork>>),
 }
 
-/// Where a read stands.
+/// The progress of a read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct ReadProgress {
     pub(crate) offset: u64,
     pub(crate) len: usize,
-    /// Bytes that are in memory for certain.
+    /// Bytes read so far.
     done: usize,
-    /// Where the current try began: `done`, or for O_DIRECT the border before it.
+    /// Start of the current attempt: `done`, rounded down to the alignment for O_DIRECT.
     pub(crate) base: usize,
     pub(crate) mode: IoMode,
-    tries: u8,
+    retries: u8,
 }
 
-/// Where a durable write stands.
+/// The progress of a durable write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Committing {
+pub(crate) struct CommitProgress {
     pub(crate) offset: u64,
     pub(crate) len: usize,
-    /// Bytes that are durable: the next try begins there.
+    /// Bytes that are durable. The next attempt starts here.
     pub(crate) done: usize,
     pub(crate) mode: IoMode,
-    tries: u8,
+    retries: u8,
 }
 
-impl Committing {
+impl CommitProgress {
     pub(crate) fn new(offset: u64, len: usize, mode: IoMode) -> Self {
         Self {
             offset,
             len,
             done: 0,
             mode,
-            tries: 0,
+            retries: 0,
         }
     }
 }
 
-impl Reading {
+impl ReadProgress {
     pub(crate) fn new(offset: u64, len: usize, mode: IoMode) -> Self {
         Self {
             offset,
@@ -94,27 +94,27 @@ impl Reading {
             done: 0,
             base: 0,
             mode,
-            tries: 0,
+            retries: 0,
         }
     }
 }
 
-/// What follows from one result.
+/// The action to take after an attempt.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// The operation is over.
+    /// Complete the operation.
     Done(io::Result<usize>),
-    /// The rest has to be asked for.
+    /// Submit the remainder.
     Again,
 }
 
 impl OpTable {
     pub(crate) fn new(capacity: usize) -> Self {
         let slots = (0..capacity).map(|_| Slot::default()).collect();
-        let places = u32::try_from(capacity).expect("a small table");
+        let count = u32::try_from(capacity).expect("a small table");
         Self {
             slots,
-            free: (0..places).rev().collect(),
+            free: (0..count).rev().collect(),
             ..Self::default()
         }
     }
@@ -127,23 +127,23 @@ impl OpTable {
         self.in_flight
     }
 
-    /// Operations that the pool does under either driver.
+    /// Returns the number of file tasks in flight.
     pub(crate) fn tasks(&self) -> usize {
         self.in_flight - self.reads - self.commits - self.syncs
     }
 
-    /// The user data of everything in flight.
+    /// Returns the user data of all operations in flight.
     pub(crate) fn all_in_flight(&self) -> Vec<u64> {
-        let places = u32::try_from(self.slots.len()).expect("a small table");
-        let slots = (0..places).filter(|slot| self.slots[*slot as usize].flight.is_some());
+        let count = u32::try_from(self.slots.len()).expect("a small table");
+        let slots = (0..count).filter(|slot| self.slots[*slot as usize].operation.is_some());
         slots.map(|slot| self.user_data(slot)).collect()
     }
 
-    /// Takes an operation in; the table must not be full.
-    pub(crate) fn insert(&mut self, flight: Flight) -> u32 {
-        let slot = self.free.pop().expect("the caller asked is_full()");
+    /// Inserts an operation and returns its slot. The table must not be full.
+    pub(crate) fn insert(&mut self, operation: Operation) -> u32 {
+        let slot = self.free.pop().expect("the caller checked is_full()");
         self.in_flight += 1;
-        match &flight.kind {
+        match &operation.kind {
             Kind::Read(reading) => {
                 self.reads += 1;
                 self.read_bytes += reading.len;
@@ -154,44 +154,44 @@ impl OpTable {
         }
         let entry = &mut self.slots[slot as usize];
         entry.generation = entry.generation.wrapping_add(1);
-        debug_assert!(entry.flight.is_none(), "slot {slot} was free and in use");
-        entry.flight = Some(flight);
+        debug_assert!(entry.operation.is_none(), "slot {slot} was free and in use");
+        entry.operation = Some(operation);
         slot
     }
 
-    /// What the kernel carries for the slot: generation above, slot below.
+    /// Packs the generation into the high 32 bits and the slot into the low 32 bits.
     pub(crate) fn user_data(&self, slot: u32) -> u64 {
         u64::from(self.slots[slot as usize].generation) << 32 | u64::from(slot)
     }
 
-    /// The slot of a completion, if it is the one in flight there.
+    /// Returns the slot for a completion, or `None` if it is stale.
     pub(crate) fn find(&self, user_data: u64) -> Option<u32> {
         let slot = (user_data & u64::from(u32::MAX)) as u32;
         let entry = self.slots.get(slot as usize)?;
         let current = u64::from(entry.generation) == user_data >> 32;
-        (current && entry.flight.is_some()).then_some(slot)
+        (current && entry.operation.is_some()).then_some(slot)
     }
 
-    pub(crate) fn flight(&mut self, slot: u32) -> &mut Flight {
+    pub(crate) fn operation(&mut self, slot: u32) -> &mut Operation {
         self.slots[slot as usize]
-            .flight
+            .operation
             .as_mut()
             .expect("a slot in flight")
     }
 
-    /// Frees the slot. The file comes back too: the last to hold it closes it.
+    /// Frees the slot. Also returns the file, so that the caller can close it on the pool.
     pub(crate) fn finish(
         &mut self,
         slot: u32,
         result: io::Result<usize>,
     ) -> (Completion, Option<Arc<SegmentFile>>) {
-        let flight = self.slots[slot as usize]
-            .flight
+        let operation = self.slots[slot as usize]
+            .operation
             .take()
             .expect("a slot in flight");
         self.free.push(slot);
         self.in_flight -= 1;
-        match &flight.kind {
+        match &operation.kind {
             Kind::Read(reading) => {
                 self.reads -= 1;
                 self.read_bytes -= reading.len;
@@ -202,40 +202,40 @@ impl OpTable {
         }
         (
             Completion {
-                user: flight.user,
+                user: operation.user,
                 result,
-                memory: flight.memory,
+                memory: operation.memory,
             },
-            flight.file,
+            operation.file,
         )
     }
 
-    /// Judges one result of the operation in `slot`.
+    /// Applies the result of an attempt to the operation in `slot`.
     pub(crate) fn advance(&mut self, slot: u32, result: io::Result<usize>) -> Next {
-        let flight = self.slots[slot as usize]
-            .flight
+        let operation = self.slots[slot as usize]
+            .operation
             .as_mut()
             .expect("a slot in flight");
-        let (next, went_on) = match &mut flight.kind {
+        let (next, progressed) = match &mut operation.kind {
             Kind::Read(reading) => {
-                let file = flight.file.as_ref().expect("a read has a file");
+                let file = operation.file.as_ref().expect("a read has a file");
                 let before = reading.done;
                 let next = reading.advance(file, result);
                 (next, reading.done > before)
             }
             Kind::Commit(commit) => {
-                let file = flight.file.as_ref().expect("a commit has a file");
+                let file = operation.file.as_ref().expect("a commit has a file");
                 let before = commit.done;
                 let next = commit.advance(file, result);
                 (next, commit.done > before)
             }
-            // A sync is never repeated, whatever it said (runtime 3.10).
+            // Never retry a sync: it may succeed although data was lost.
             Kind::Sync | Kind::Task(_) => return Next::Done(result),
         };
-        self.short_transfers += u64::from(matches!(next, Next::Again) && went_on);
-        self.retries += u64::from(matches!(next, Next::Again) && !went_on);
+        self.short_transfers += u64::from(matches!(next, Next::Again) && progressed);
+        self.retries += u64::from(matches!(next, Next::Again) && !progressed);
         if matches!(next, Next::Again) {
-            // Each try has a generation of its own: a doubled answer to this one finds nothing.
+            // Invalidate duplicates of this completion.
             let entry = &mut self.slots[slot as usize];
             entry.generation = entry.generation.wrapping_add(1);
         }
@@ -243,27 +243,27 @@ impl OpTable {
     }
 }
 
-impl Committing {
+impl CommitProgress {
     fn advance(&mut self, file: &SegmentFile, result: io::Result<usize>) -> Next {
         match result {
             Ok(got) if self.done + got >= self.len => {
                 file.committed();
                 Next::Done(Ok(self.len))
             }
-            // Once, and from a border that O_DIRECT takes (runtime 3.10).
+            // Resume a short write once, from an offset aligned for O_DIRECT.
             Ok(got) if self.done == 0 && got >= MEMORY_ALIGN => {
                 self.done = got - got % MEMORY_ALIGN;
-                self.tries = 0;
+                self.retries = 0;
                 Next::Again
             }
             Ok(_) => Next::Done(Err(io::ErrorKind::WriteZero.into())),
             Err(error) => match error.raw_os_error() {
-                Some(libc::EINTR | libc::EAGAIN) if self.tries < RETRIES_MAX => {
-                    self.tries += 1;
+                Some(libc::EINTR | libc::EAGAIN) if self.retries < RETRIES_MAX => {
+                    self.retries += 1;
                     Next::Again
                 }
                 Some(libc::EINVAL | libc::EOPNOTSUPP) if self.mode == IoMode::Direct => {
-                    file.step_down(self.mode);
+                    file.downgrade(self.mode);
                     self.mode = IoMode::Buffered;
                     Next::Again
                 }
@@ -273,7 +273,7 @@ impl Committing {
     }
 }
 
-impl Reading {
+impl ReadProgress {
     fn advance(&mut self, file: &SegmentFile, result: io::Result<usize>) -> Next {
         let got = match result {
             Ok(got) => got,
@@ -285,10 +285,10 @@ impl Reading {
         }
         if total > self.done {
             self.done = total;
-            self.tries = 0;
+            self.retries = 0;
         } else if self.mode == IoMode::Direct {
-            // No step forward: the end of the file, or less than a sector at a time. The page
-            // cache takes any offset and tells the two apart.
+            // No progress means EOF or a read of less than a sector. A buffered read accepts any
+            // offset and distinguishes the two.
             self.mode = IoMode::Buffered;
         } else {
             let fault = IoFault::Truncated {
@@ -297,7 +297,7 @@ impl Reading {
             };
             return Next::Done(Err(fault.into()));
         }
-        // O_DIRECT goes on at a border, so some bytes are read twice.
+        // O_DIRECT resumes at an aligned offset, so some bytes are read twice.
         let align = if self.mode == IoMode::Direct {
             file.direct_align()
         } else {
@@ -309,15 +309,15 @@ impl Reading {
 
     fn failed(&mut self, file: &SegmentFile, error: io::Error) -> Next {
         match error.raw_os_error() {
-            Some(libc::EINTR | libc::EAGAIN) if self.tries == RETRIES_MAX => {
+            Some(libc::EINTR | libc::EAGAIN) if self.retries == RETRIES_MAX => {
                 Next::Done(Err(IoFault::Busy.into()))
             }
             Some(libc::EINTR | libc::EAGAIN) => {
-                self.tries += 1;
+                self.retries += 1;
                 Next::Again
             }
             Some(libc::EINVAL | libc::EOPNOTSUPP) if self.mode != IoMode::Buffered => {
-                self.mode = file.step_down(self.mode);
+                self.mode = file.downgrade(self.mode);
                 self.base = self.done;
                 Next::Again
             }

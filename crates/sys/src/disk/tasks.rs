@@ -1,4 +1,4 @@
-//! File work that a shard's thread must not do itself (runtime 3.2, 3.3, 3.12).
+//! Blocking file tasks, run on the I/O pool.
 
 use std::fs;
 use std::io;
@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::file::{Access, SegmentFile, c_path, sync_dir};
 use crate::fs::memory::Memory;
-use crate::syscall::{at, check, effect, retry};
+use crate::syscall::{check, record_effect, retry, with_path};
 
-/// Zeros are written in pieces of this size, each synced: 64 MiB with one sync made commits beside
-/// it wait for 7.6 ms at p99, this 0.36 ms (runtime 3.2).
-const PIECE_BYTES: u64 = 256 << 10;
+/// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
+/// 7.6 ms with one sync per 64 MiB.
+const CHUNK_BYTES: u64 = 256 << 10;
 
-/// A task with its file found.
+/// A task and the open file it refers to, if any.
 #[derive(Debug)]
 pub(crate) struct TaskWork {
     pub(crate) task: FileTask,
     pub(crate) file: Option<Arc<SegmentFile>>,
 }
 
-/// Does the task. The memory that went in comes back; `closing` ends a throttled one early.
+/// Runs a task and returns its result and buffer. `closing` cancels a throttled task.
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<Memory>) {
     match work.task {
         FileTask::Create {
@@ -68,38 +68,38 @@ fn create(
     closing: &AtomicBool,
 ) -> io::Result<usize> {
     let file = SegmentFile::open(path, Access::CreateNew, false)?;
-    let make = || {
+    let initialize = || {
         match fill {
             Fill::Zeros { bytes_per_s } => write_zeros(&file, 0..bytes, bytes_per_s, closing)?,
             Fill::Allocate => allocate(&file, bytes, closing)?,
         }
         write_header(&file, header)?;
         sync_dir(parent(path))?;
-        // Commits are O_DIRECT: one over cached pages goes to a worker that drops them first.
+        // An O_DIRECT commit over cached pages would be offloaded to a worker to evict them.
         let _ = file.forget();
         Ok(())
     };
-    make()
+    initialize()
         .map(|()| usize::try_from(bytes).unwrap_or(usize::MAX))
         .map_err(|error| {
-            // A fallocate of 64 MiB that failed left 24 MiB behind (runtime 3.11).
+            // A failed fallocate can leave blocks allocated.
             remove_failed(path);
-            at("create", path, &error)
+            with_path("create", path, &error)
         })
 }
 
 fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
-    rename_new(from, to).map_err(|error| at("rename to", to, &error))?;
-    effect("rename to", to);
+    rename_new(from, to).map_err(|error| with_path("rename to", to, &error))?;
+    record_effect("rename to", to);
     let finish = || {
-        // The name first. A header may reach the disk at any time after its write, and under the old
-        // name it would stand in front of that name's blocks, which is what damage looks like.
+        // Make the rename durable first. The new header may reach the disk at any time after the
+        // write, and under the old name recovery would treat it as corruption.
         sync_dir(parent(to))?;
         write_header(&SegmentFile::open(to, Access::ReadWrite, false)?, header)
     };
     finish().map(|()| header.len()).map_err(|error| {
         remove_failed(to);
-        at("recycle", to, &error)
+        with_path("recycle", to, &error)
     })
 }
 
@@ -112,19 +112,19 @@ fn prewrite(
     let file = SegmentFile::open(path, Access::ReadWrite, false)?;
     write_zeros(&file, range, bytes_per_s, closing)
         .map(|()| {
-            // As after a creation.
+            // Evict the zeros for the same reason as in `create`.
             let _ = file.forget();
             0
         })
-        .map_err(|error| at("write zeros to", path, &error))
+        .map_err(|error| with_path("write zeros to", path, &error))
 }
 
 fn unlink(path: &Path) -> io::Result<usize> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(at("unlink", path, &error));
+            return Err(with_path("unlink", path, &error));
         }
-        _ => effect("unlink", path),
+        _ => record_effect("unlink", path),
     }
     sync_dir(parent(path))?;
     Ok(0)
@@ -150,24 +150,24 @@ fn write_zeros(
     closing: &AtomicBool,
 ) -> io::Result<()> {
     let bytes = range.end - range.start;
-    let zeros = vec![0; usize::try_from(PIECE_BYTES.min(bytes)).unwrap_or(0)];
+    let zeros = vec![0; usize::try_from(CHUNK_BYTES.min(bytes)).unwrap_or(0)];
     let start = Instant::now();
     let mut done = 0;
     while done < bytes {
         if closing.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ECANCELED));
         }
-        let piece = (bytes - done).min(PIECE_BYTES);
+        let chunk = (bytes - done).min(CHUNK_BYTES);
         write_all(
             file,
             range.start + done,
-            &zeros[..usize::try_from(piece).unwrap_or(0)],
+            &zeros[..usize::try_from(chunk).unwrap_or(0)],
         )?;
         file.sync_data()?;
-        done += piece;
+        done += chunk;
         if bytes_per_s > 0 {
             let due = Duration::from_nanos(pace_ns(done, bytes_per_s));
-            // The pace is kept by a pool thread of its own, which has no event to wait for.
+            // Sleeping is acceptable on a pool thread.
             std::thread::sleep(
                 due.saturating_sub(start.elapsed())
                     .min(Duration::from_millis(100)),
@@ -177,7 +177,7 @@ fn write_zeros(
     Ok(())
 }
 
-/// When `done` bytes may be written at this rate, in nanoseconds from the start.
+/// Returns the nanoseconds needed to write `done` bytes at this rate.
 fn pace_ns(done: u64, bytes_per_s: u64) -> u64 {
     let ns = u128::from(done) * 1_000_000_000 / u128::from(bytes_per_s.max(1));
     u64::try_from(ns).unwrap_or(u64::MAX)
@@ -190,7 +190,7 @@ fn allocate(file: &SegmentFile, bytes: u64, closing: &AtomicBool) -> io::Result<
     );
     // SAFETY: fallocate takes integers and an open descriptor.
     match retry(|| check(unsafe { libc::fallocate(fd, 0, 0, len) })) {
-        // A file system without it: the space has to be there all the same.
+        // Without fallocate, reserve the space by writing it.
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
             write_zeros(file, 0..bytes, 0, closing)
         }
@@ -198,13 +198,13 @@ fn allocate(file: &SegmentFile, bytes: u64, closing: &AtomicBool) -> io::Result<
     }
 }
 
-/// Renames, never over a file that exists.
+/// Renames a file, failing if the target exists.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     let (from_c, to_c) = (c_path(from)?, c_path(to)?);
     let (here, flags) = (libc::AT_FDCWD, libc::RENAME_NOREPLACE);
     // SAFETY: both paths are C strings that outlive the call.
     match check(unsafe { libc::renameat2(here, from_c.as_ptr(), here, to_c.as_ptr(), flags) }) {
-        // A file system without the flag.
+        // The file system does not support RENAME_NOREPLACE.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
             if to.exists() {
                 return Err(io::ErrorKind::AlreadyExists.into());
@@ -215,7 +215,7 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes away what a failed task left; best effort, since the first error is the one that counts.
+/// Removes the file of a failed task. Errors are ignored so as not to mask the original one.
 fn remove_failed(path: &Path) {
     let _ = fs::remove_file(path);
     let _ = sync_dir(parent(path));

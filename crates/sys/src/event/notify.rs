@@ -1,4 +1,4 @@
-//! What ends a shard's sleep: one eventfd, written by everybody, read by nobody.
+//! Wakes a shard through an eventfd.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -6,23 +6,23 @@ use std::sync::Arc;
 
 use crate::syscall::check;
 
-/// The waking end of a [`Poller`](crate::Poller): any thread may hold one.
+/// Wakes a [`Poller`](crate::Poller) from any thread.
 ///
-/// The same eventfd is registered with the shard's io_uring and written by the I/O pool, so the
-/// loop is the same with and without io_uring. It is never read: each write is a new edge, and a
-/// read would be one more system call per wake (runtime 1.8).
+/// Both io_uring and the I/O pool signal this eventfd, so the shard loop is the same for either
+/// driver. It is never read: every write triggers a new edge, and reading would add a system call
+/// per wake-up.
 #[derive(Clone, Debug)]
 pub struct Notifier(Arc<OwnedFd>);
 
 impl Notifier {
     pub(crate) fn new() -> io::Result<Self> {
-        // SAFETY: eventfd takes two integers and touches no memory of ours.
+        // SAFETY: eventfd takes two integers and accesses no user memory.
         let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?;
-        // SAFETY: the kernel has just given us this descriptor; nobody else knows it.
+        // SAFETY: the descriptor was just created and has no other owner.
         Ok(Self(Arc::new(unsafe { OwnedFd::from_raw_fd(fd) })))
     }
 
-    /// Ends the sleep of the poller this belongs to, or keeps its next one from beginning.
+    /// Wakes the poller, or makes its next wait return immediately.
     pub fn wake(&self) {
         let one = 1_u64;
         loop {
@@ -33,9 +33,9 @@ impl Notifier {
             }
             match io::Error::last_os_error().raw_os_error() {
                 Some(libc::EINTR) => {}
-                // EAGAIN: the count is at its end (2^64 wakes); the descriptor is readable, but a
-                // write gives no edge any more. Not reachable in the life of a machine.
-                other => panic!("a shard's eventfd refused a wake: errno {other:?}"),
+                // EAGAIN means that the counter is saturated and writes no longer trigger an edge.
+                // That takes 2^64 wake-ups, so it is unreachable in practice.
+                other => panic!("eventfd write failed: errno {other:?}"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The one wait of a shard: its eventfd, its timer and its sockets in one epoll (runtime 1.8, 1.14).
+//! Waits for a shard's eventfd, timer and sockets with one epoll instance.
 
 use std::fmt;
 use std::io;
@@ -13,8 +13,7 @@ use crate::event::notify::Notifier;
 use crate::event::sockets::{Ready, Sockets, ready_of};
 use crate::syscall::check;
 
-/// Deadlines nearer than this arm the timer descriptor: epoll counts whole milliseconds, rounded
-/// up (50 us asked, 1,081 us got; runtime 1.14).
+/// Shorter timeouts use the timerfd, because epoll rounds up to whole milliseconds.
 const TIMER_BELOW_NS: u64 = 2_000_000;
 const NS_PER_MS: u64 = 1_000_000;
 const NS_PER_S: u64 = 1_000_000_000;
@@ -32,29 +31,31 @@ pub struct Poller {
     timer_armed: bool,
 }
 
-/// Why [`Poller::wait`] came back. Neither: a signal, or the timer of an earlier wait.
+/// The reasons why [`Poller::wait`] returned. All are false after a signal or a stale timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Woken {
-    /// Somebody wrote the eventfd: another thread, the pool or the ring.
+    /// The eventfd was signalled by another thread, the pool or the ring.
     pub notified: bool,
-    /// The time asked for is over.
+    /// The timeout expired.
     pub timed_out: bool,
-    /// A socket has something: see [`Poller::take_ready`].
+    /// A socket is ready; see [`Poller::take_ready`].
     pub sockets: bool,
 }
 
 impl Poller {
+    /// Creates a poller.
+    ///
     /// # Errors
-    /// When the kernel gives no epoll, eventfd or timer descriptor (usually EMFILE).
+    /// If a descriptor cannot be created, usually with EMFILE.
     pub fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
         let notifier = Notifier::new()?;
         let flags = libc::TFD_CLOEXEC | libc::TFD_NONBLOCK;
-        // SAFETY: timerfd_create takes two integers and touches no memory of ours.
+        // SAFETY: timerfd_create takes two integers and accesses no user memory.
         let fd = check(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, flags) })?;
-        // SAFETY: the kernel has just given us this descriptor; nobody else knows it.
+        // SAFETY: the descriptor was just created and has no other owner.
         let timer = unsafe { OwnedFd::from_raw_fd(fd) };
-        // mio registers edge-triggered, which is what lets both stay unread.
+        // Registration is edge-triggered, so neither descriptor has to be read.
         let registry = poll.registry();
         registry.register(
             &mut SourceFd(&notifier.raw_fd()),
@@ -73,38 +74,39 @@ impl Poller {
         })
     }
 
-    /// The waking end, for other threads, the disk and the pool.
+    /// Returns a handle that wakes this poller.
     #[must_use]
     pub fn notifier(&self) -> Notifier {
         self.notifier.clone()
     }
 
-    /// Where sockets that end this wait are registered.
+    /// Returns a handle for registering sockets.
     ///
     /// # Errors
-    /// When there is no descriptor left.
+    /// If the epoll descriptor cannot be duplicated.
     pub fn sockets(&self) -> io::Result<Sockets> {
         self.poll.registry().try_clone().map(Sockets::new)
     }
 
-    /// Sockets that have something and that nobody has taken yet.
+    /// Returns whether socket events are pending.
     #[must_use]
     pub fn any_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Moves them behind what is in `into`.
+    /// Moves the pending socket events to the end of `into`.
     pub fn take_ready(&mut self, into: &mut Vec<Ready>) {
         into.append(&mut self.ready);
     }
 
-    /// Sleeps until notified, until a socket has something, or for `timeout_ns` nanoseconds; `None` has no end, 0 only looks.
+    /// Waits for a notification, a socket event or the timeout. `None` waits indefinitely and 0
+    /// does not block.
     ///
-    /// Up to 2 ms are kept by the timer descriptor, longer times are rounded down to milliseconds.
-    /// A notification given before the call is not lost. A signal ends the wait with nothing set.
+    /// Timeouts below 2 ms use the timerfd; longer ones are rounded down to milliseconds. A
+    /// notification sent before the call is not lost.
     ///
     /// # Errors
-    /// Only what a closed or broken descriptor gives; not a time-out, not a signal.
+    /// If a descriptor is invalid. Timeouts and signals are not errors.
     pub fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<Woken> {
         let timed = matches!(timeout_ns, Some(1..TIMER_BELOW_NS));
         let poll_timeout = match timeout_ns {
@@ -163,7 +165,8 @@ impl Poller {
             it_value: value,
         };
         let fd = self.timer.as_raw_fd();
-        // SAFETY: the descriptor is ours and open, `spec` outlives the call, old is not asked for.
+        // SAFETY: `self` owns the open descriptor, `spec` outlives the call, and the pointer for
+        // the old value may be null.
         check(unsafe { libc::timerfd_settime(fd, 0, &raw const spec, ptr::null_mut()) })?;
         self.timer_armed = ns > 0;
         Ok(())
@@ -184,7 +187,7 @@ mod tests {
     use crate::{Clock, TcpListener, TcpStream};
 
     #[test]
-    fn a_wake_before_the_sleep_is_not_lost_and_is_seen_once() {
+    fn wake_before_wait_is_reported_once() {
         let mut poller = Poller::new().expect("a poller");
         poller.notifier().wake();
         poller.notifier().wake();
@@ -208,27 +211,27 @@ mod tests {
     }
 
     #[test]
-    fn each_wake_of_another_thread_ends_one_sleep() {
+    fn each_wake_ends_one_wait() {
         let mut poller = Poller::new().expect("a poller");
         let notifier = poller.notifier();
-        let (ask, asked) = std::sync::mpsc::channel();
+        let (request, requests) = std::sync::mpsc::channel();
         let waker = crate::spawn_named("waker", move || {
-            while asked.recv().is_ok() {
+            while requests.recv().is_ok() {
                 notifier.wake();
             }
         })
         .expect("a thread");
         for _ in 0..1_000 {
-            ask.send(()).expect("the waker lives");
+            request.send(()).expect("the waker lives");
             assert!(poller.wait(Some(5_000_000_000)).expect("a wait").notified);
         }
-        drop(ask);
+        drop(request);
         waker.join().expect("no panic");
     }
 
     /// The epoll timeout has millisecond resolution, so shorter deadlines need the timerfd.
     #[test]
-    fn a_deadline_in_300_us_is_kept_by_the_timer() {
+    fn short_timeout_uses_timerfd() {
         let clock = Clock::new();
         let mut poller = Poller::new().expect("a poller");
         for _ in 0..50 {
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_deadline_is_rounded_down_and_an_old_timer_does_not_answer_for_it() {
+    fn long_timeout_rounds_down_and_ignores_stale_timer() {
         let clock = Clock::new();
         let mut poller = Poller::new().expect("a poller");
         poller.notifier().wake();
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_ends_the_wait_and_is_named_by_its_number() {
+    fn ready_socket_is_reported_by_id() {
         let mut poller = Poller::new().expect("a poller");
         let sockets = poller.sockets().expect("a registry");
         let any = "127.0.0.1:0".parse().expect("an address");

@@ -1,4 +1,4 @@
-//! Sockets in a shard's one wait. Who owns a socket reads and writes it; this says when.
+//! Socket registration and readiness events.
 
 use std::io;
 
@@ -7,24 +7,23 @@ use mio::{Interest, Registry, Token};
 
 pub use mio::net::{TcpListener, TcpStream};
 
-/// Tokens below are the poller's own.
+/// Lower tokens are reserved for the poller.
 const FIRST_TOKEN: usize = 2;
 
-/// Where sockets of one poller are registered. An edge is told once: read and write until the kernel
-/// says that it would block.
+/// Registers sockets with a poller. Events are edge-triggered: read and write until `WouldBlock`.
 #[derive(Debug)]
 pub struct Sockets {
     registry: Registry,
 }
 
-/// A socket that has something, under the number it was registered with.
+/// A socket readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// The number.
+    /// The id the socket was registered with.
     pub id: usize,
-    /// There may be something to read: bytes, a connection, an end or an error.
+    /// Data, a connection, EOF or an error may be pending.
     pub readable: bool,
-    /// It may take bytes again.
+    /// The socket may accept more data.
     pub writable: bool,
 }
 
@@ -33,26 +32,26 @@ impl Sockets {
         Sockets { registry }
     }
 
-    /// Watches a socket for both directions.
+    /// Registers a socket for read and write events.
     ///
     /// # Errors
-    /// What epoll says: no memory, or too many watches.
+    /// The error of `epoll_ctl`, such as too many watches.
     pub fn add(&self, socket: &mut impl Source, id: usize) -> io::Result<()> {
         let both = Interest::READABLE | Interest::WRITABLE;
         self.registry
             .register(socket, Token(FIRST_TOKEN + id), both)
     }
 
-    /// Watches it no more. What is in the list of those that are ready may still name it.
+    /// Deregisters a socket. Pending events may still refer to it.
     ///
     /// # Errors
-    /// What epoll says, e.g. that it is not watched.
+    /// The error of `epoll_ctl`, for example if the socket is not registered.
     pub fn remove(&self, socket: &mut impl Source) -> io::Result<()> {
         self.registry.deregister(socket)
     }
 }
 
-/// The socket an event is about; `None` if it is the poller's own.
+/// Converts a socket event. Returns `None` for reserved tokens.
 pub(crate) fn ready_of(event: &mio::event::Event) -> Option<Ready> {
     Some(Ready {
         id: event.token().0.checked_sub(FIRST_TOKEN)?,

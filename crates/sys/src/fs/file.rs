@@ -1,4 +1,4 @@
-//! An open file: inline writes, blocking reads for recovery, and how it takes O_DIRECT.
+//! Blocking file I/O with fallback from O_DIRECT.
 
 use std::ffi::CString;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::fs::descriptors::SegmentDescriptors;
 use crate::fs::memory::{MEMORY_ALIGN, Memory};
-use crate::syscall::{at, check_size, effect, retry};
+use crate::syscall::{check_size, record_effect, retry, with_path};
 
 /// Returns options that create a file accessible to its owner only.
 #[must_use]
@@ -32,15 +32,15 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// To read only; nothing is changed.
+    /// Read-only.
     Read,
-    /// To read and write a file that exists.
+    /// Read and write an existing file.
     ReadWrite,
-    /// To read and write a file that must not exist yet. Its directory is not synced.
+    /// Create a file for reading and writing; fails if it exists. Does not sync the directory.
     CreateNew,
 }
 
-/// How reads that ask for O_DIRECT are done on a file: the ladder of runtime 2.3.
+/// The mode used for direct reads, in fallback order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum IoMode {
@@ -58,27 +58,28 @@ pub struct SegmentFile {
     path: PathBuf,
     buffered: File,
     direct: Option<File>,
-    /// A [`IoMode`]; only ever steps down, on what the file system answers.
+    /// An [`IoMode`]. Downgraded when the file system rejects it, never upgraded.
     mode: AtomicU8,
-    /// What O_DIRECT asks of memory, offset and length, in bytes.
+    /// O_DIRECT alignment of buffers, offsets and lengths, in bytes.
     align: usize,
     _counted: SegmentDescriptors,
 }
 
 impl SegmentFile {
-    /// Opens `path`; with `direct` also for O_DIRECT reads, if its file system has them.
+    /// Opens `path`. With `direct`, also opens it with O_DIRECT if supported.
     ///
     /// # Errors
-    /// What `open` says, with the path in the text and the kind kept.
+    /// The error of `open`, with the path added.
     pub fn open(path: &Path, access: Access, direct: bool) -> io::Result<Self> {
         let mut options = private_file();
         options
             .read(true)
             .write(access != Access::Read)
             .create_new(access == Access::CreateNew);
-        let buffered = retry(|| options.open(path)).map_err(|error| at("open", path, &error))?;
+        let buffered =
+            retry(|| options.open(path)).map_err(|error| with_path("open", path, &error))?;
         if access == Access::CreateNew {
-            effect("create", path);
+            record_effect("create", path);
         }
         let (direct, mode) = if direct {
             open_direct(path, access)?
@@ -97,13 +98,13 @@ impl SegmentFile {
         })
     }
 
-    /// Its path when it was opened.
+    /// Returns the path the file was opened with.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// How reads that ask for O_DIRECT are done on it now.
+    /// Returns the mode currently used for direct reads.
     #[must_use]
     pub fn io_mode(&self) -> IoMode {
         match self.mode.load(Ordering::Relaxed) {
@@ -113,17 +114,17 @@ impl SegmentFile {
         }
     }
 
-    /// What O_DIRECT asks of memory, offset and length here, in bytes (STATX_DIOALIGN); 1 without.
+    /// Returns the O_DIRECT alignment in bytes (STATX_DIOALIGN), or 1 without O_DIRECT.
     #[must_use]
     pub fn direct_align(&self) -> usize {
         self.align
     }
 
-    /// One `pwrite`, through the page cache; EINTR repeats it, and EAGAIN eight times.
+    /// Performs one buffered `pwrite`, which may be short. Retries EINTR, and EAGAIN up to eight
+    /// times.
     ///
     /// # Errors
-    /// The kernel's. Fewer bytes than given is no error here: the caller sees the count. 0 bytes
-    /// of some is one (`WriteZero`).
+    /// The error of `pwrite`, or `WriteZero` if it made no progress.
     pub fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         let mut tries = 0;
         let written = loop {
@@ -135,15 +136,15 @@ impl SegmentFile {
         if written == 0 && !bytes.is_empty() {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        effect("write", &self.path);
+        record_effect("write", &self.path);
         Ok(written)
     }
 
-    /// Reads until `into` is full or the file ends; the count says which. Blocks: for recovery
-    /// and tools.
+    /// Reads until `into` is full or the file ends, and returns the byte count. Blocks, so it is
+    /// meant for recovery and tools.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The error of `pread`.
     pub fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < into.len() {
@@ -158,18 +159,24 @@ impl SegmentFile {
         Ok(done)
     }
 
-    /// `fdatasync`, blocking. Never call it again after an error.
+    /// Calls `fdatasync`.
     ///
     /// # Errors
-    /// The kernel's; then what was written before may be lost.
+    /// After an error, earlier writes may be lost and the call must not be retried.
     pub fn sync_data(&self) -> io::Result<()> {
         self.buffered.sync_data()?;
-        effect("sync", &self.path);
+        record_effect("sync", &self.path);
         Ok(())
     }
 
-    /// How a read is to be done: `wanted` O_DIRECT into `memory`. Misaligned: the page cache.
-    pub(crate) fn way(&self, wanted: bool, memory: &Memory, offset: u64, len: usize) -> IoMode {
+    /// Selects the mode for a transfer. It is buffered if direct I/O is not `wanted` or misaligned.
+    pub(crate) fn select_mode(
+        &self,
+        wanted: bool,
+        memory: &Memory,
+        offset: u64,
+        len: usize,
+    ) -> IoMode {
         let aligned = memory.is_aligned(self.align)
             && offset.is_multiple_of(self.align as u64)
             && len.is_multiple_of(self.align);
@@ -180,8 +187,8 @@ impl SegmentFile {
         }
     }
 
-    /// After the kernel refused `tried` (EINVAL, EOPNOTSUPP): what this file does from now on.
-    pub(crate) fn step_down(&self, tried: IoMode) -> IoMode {
+    /// Falls back to the next mode after the kernel rejected `tried` (EINVAL, EOPNOTSUPP).
+    pub(crate) fn downgrade(&self, tried: IoMode) -> IoMode {
         let next = if tried == IoMode::Direct {
             IoMode::DontCache
         } else {
@@ -191,7 +198,7 @@ impl SegmentFile {
         next
     }
 
-    /// The descriptor and the flags of a read done that way.
+    /// Returns the descriptor and flags for a read in `mode`.
     pub(crate) fn target(&self, mode: IoMode) -> (RawFd, i32) {
         match (mode, &self.direct) {
             (IoMode::Direct, Some(direct)) => (direct.as_raw_fd(), 0),
@@ -204,31 +211,31 @@ impl SegmentFile {
         self.buffered.as_raw_fd()
     }
 
-    /// One try of a read, blocking: what a pool thread does.
+    /// Performs one blocking read without retrying.
     pub(crate) fn read_once(&self, mode: IoMode, at: u64, into: &mut [u8]) -> io::Result<usize> {
         let (fd, flags) = self.target(mode);
-        let piece = libc::iovec {
+        let chunk = libc::iovec {
             iov_base: into.as_mut_ptr().cast(),
             iov_len: into.len(),
         };
         let offset = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
         // SAFETY: the one iovec covers exactly `into`, which we borrow mutably for the call.
-        check_size(unsafe { libc::preadv2(fd, &raw const piece, 1, offset, flags) })
+        check_size(unsafe { libc::preadv2(fd, &raw const chunk, 1, offset, flags) })
     }
 
-    /// One try of a write that is durable when it returns, blocking: what a pool thread does.
+    /// Performs one blocking durable write without retrying.
     pub(crate) fn commit_once(&self, mode: IoMode, at: u64, bytes: &[u8]) -> io::Result<usize> {
         let (fd, flags) = self.commit_target(mode);
-        let piece = libc::iovec {
+        let chunk = libc::iovec {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
         };
         let offset = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
         // SAFETY: the one iovec covers exactly `bytes`, which the call only reads.
-        check_size(unsafe { libc::pwritev2(fd, &raw const piece, 1, offset, flags) })
+        check_size(unsafe { libc::pwritev2(fd, &raw const chunk, 1, offset, flags) })
     }
 
-    /// The descriptor and the flags of a durable write.
+    /// Returns the descriptor and flags for a durable write in `mode`.
     pub(crate) fn commit_target(&self, mode: IoMode) -> (RawFd, i32) {
         match (mode, &self.direct) {
             (IoMode::Direct, Some(direct)) => (direct.as_raw_fd(), libc::RWF_DSYNC),
@@ -236,9 +243,9 @@ impl SegmentFile {
         }
     }
 
-    /// Tells of a durable write that has ended well, for tests of the order of effects.
+    /// Records a successful commit for ordering tests.
     pub(crate) fn committed(&self) {
-        effect("commit", &self.path);
+        record_effect("commit", &self.path);
     }
 
     /// Drops the clean pages of the file from the page cache.
@@ -261,7 +268,7 @@ fn faulty_write(file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
     }
 }
 
-/// The second descriptor, for O_DIRECT; EINVAL and the like mean the file system has none.
+/// Opens a second descriptor with O_DIRECT, if the file system supports it.
 fn open_direct(path: &Path, access: Access) -> io::Result<(Option<File>, IoMode)> {
     let mut options = OpenOptions::new();
     options
@@ -270,26 +277,26 @@ fn open_direct(path: &Path, access: Access) -> io::Result<(Option<File>, IoMode)
         .custom_flags(libc::O_DIRECT);
     match retry(|| options.open(path)) {
         Ok(file) => Ok((Some(file), IoMode::Direct)),
-        Err(error) if means_no_direct(&error) => Ok((None, IoMode::DontCache)),
-        Err(error) => Err(at("open for O_DIRECT", path, &error)),
+        Err(error) if is_direct_unsupported(&error) => Ok((None, IoMode::DontCache)),
+        Err(error) => Err(with_path("open for O_DIRECT", path, &error)),
     }
 }
 
-/// Whether an open with O_DIRECT failed because the file system has none.
-pub(crate) fn means_no_direct(error: &io::Error) -> bool {
+/// Returns whether an `open` error means that O_DIRECT is unsupported.
+pub(crate) fn is_direct_unsupported(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
 }
 
-/// What O_DIRECT asks of this file, in bytes: a power of two, at most what [`Memory`] has.
+/// Returns the file's O_DIRECT alignment: a power of two up to [`MEMORY_ALIGN`].
 fn alignment(file: &File) -> usize {
-    // SAFETY: a statx is made of integers; all zeros is one.
-    let mut answer: libc::statx = unsafe { std::mem::zeroed() };
+    // SAFETY: a statx contains only integers; all zeros is a valid value.
+    let mut stat: libc::statx = unsafe { std::mem::zeroed() };
     let mask = libc::STATX_DIOALIGN;
     let (fd, flags, empty) = (file.as_raw_fd(), libc::AT_EMPTY_PATH, c"");
-    // SAFETY: the path is a C string and the answer is ours, both outlive the call.
-    let code = unsafe { libc::statx(fd, empty.as_ptr(), flags, mask, &raw mut answer) };
-    let align = answer.stx_dio_mem_align.max(answer.stx_dio_offset_align) as usize;
-    let known = code == 0 && answer.stx_mask & mask != 0 && align.is_power_of_two();
+    // SAFETY: the path is a C string and `stat` is writable; both outlive the call.
+    let code = unsafe { libc::statx(fd, empty.as_ptr(), flags, mask, &raw mut stat) };
+    let align = stat.stx_dio_mem_align.max(stat.stx_dio_offset_align) as usize;
+    let known = code == 0 && stat.stx_mask & mask != 0 && align.is_power_of_two();
     if known {
         align.min(MEMORY_ALIGN)
     } else {
@@ -297,10 +304,10 @@ fn alignment(file: &File) -> usize {
     }
 }
 
-/// Makes the names in a directory durable; needed after create, rename and unlink (runtime 3.12).
+/// Syncs a directory, which makes a create, rename or unlink in it durable.
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = if dir.as_os_str().is_empty() {
         Path::new(".")
@@ -308,22 +315,22 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
         dir
     };
     let sync = || File::open(dir)?.sync_all();
-    sync().map_err(|error| at("sync directory", dir, &error))?;
-    effect("sync directory", dir);
+    sync().map_err(|error| with_path("sync directory", dir, &error))?;
+    record_effect("sync directory", dir);
     Ok(())
 }
 
-/// Lets the page cache drop a file's pages, dirty ones written first.
+/// Syncs a file and evicts it from the page cache.
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn drop_page_cache(path: &Path) -> io::Result<()> {
     let drop = || {
         let file = File::open(path)?;
         file.sync_data()?;
         drop_clean_pages(&file)
     };
-    drop().map_err(|error| at("drop cached pages of", path, &error))
+    drop().map_err(|error| with_path("drop cached pages of", path, &error))
 }
 
 fn drop_clean_pages(file: &File) -> io::Result<()> {
@@ -334,26 +341,25 @@ fn drop_clean_pages(file: &File) -> io::Result<()> {
     }
 }
 
-/// Writes zeros over a range and syncs it, blocking: what recovery does to a torn tail.
+/// Zeroes a range and syncs it. Recovery uses this to erase a torn tail.
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn zero_range(file: &SegmentFile, offset: u64, bytes: u64) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(bytes.min(256 << 10)).unwrap_or(256 << 10)];
     let run = || {
         let mut done = 0;
         while done < bytes {
-            let piece = usize::try_from(bytes - done)
+            let chunk = usize::try_from(bytes - done)
                 .unwrap_or(usize::MAX)
                 .min(zeros.len());
-            done += file.write_at(offset + done, &zeros[..piece])? as u64;
+            done += file.write_at(offset + done, &zeros[..chunk])? as u64;
         }
         file.sync_data()
     };
-    run().map_err(|error| at("write zeros to", file.path(), &error))
+    run().map_err(|error| with_path("write zeros to", file.path(), &error))
 }
 
-/// A path as the kernel takes it.
 pub(crate) fn c_path(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes()).map_err(|_| io::ErrorKind::InvalidInput.into())
 }

@@ -13,26 +13,26 @@ use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
 };
 
-use crate::syscall::at;
+use crate::syscall::with_path;
 
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
-/// Topic records are some hundred bytes and read once, at start.
+/// A small cache suffices: records are a few hundred bytes and are read once, at startup.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// Text keys to bytes. Clones share the store; the last one closes it.
+/// A durable map from strings to bytes. Clones share the store; the last one closes it.
 #[derive(Clone)]
 pub struct Kv(Arc<Shared>);
 
 struct Shared {
     path: PathBuf,
-    make: Make,
-    /// None while it cannot be opened again after a failure.
+    opener: Opener,
+    /// `None` if reopening after an error failed.
     database: Mutex<Option<Database>>,
 }
 
 static WRITE_FAILURES: AtomicU64 = AtomicU64::new(0);
 
-type Make = fn(&Path) -> Result<Database, redb::Error>;
+type Opener = fn(&Path) -> Result<Database, redb::Error>;
 
 /// One change of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,11 +44,11 @@ pub struct KvWrite {
 }
 
 impl Kv {
-    /// Opens the store in the file `path`, making it if there is none.
+    /// Opens or creates the store at `path`.
     ///
     /// # Errors
-    /// With the path in the text: `InvalidData` if it is no such store or is damaged, and then it is
-    /// left as it is; else it is held by another process, or the disk said no.
+    /// `InvalidData` if the file is corrupt or not a store; it is left unchanged. Also fails on I/O
+    /// errors or if another process has it open. The message includes the path.
     pub fn open(path: &Path) -> io::Result<Self> {
         check(path)?;
         Self::open_with(path, |path| {
@@ -61,10 +61,10 @@ impl Kv {
         })
     }
 
-    fn open_with(path: &Path, make: Make) -> io::Result<Self> {
+    fn open_with(path: &Path, opener: Opener) -> io::Result<Self> {
         let open = || -> Result<Database, redb::Error> {
-            let database = make(path)?;
-            // The table is made now, so that a load of a new store needs no special case.
+            let database = opener(path)?;
+            // Create the table so that `load` needs no special case for a new store.
             let mut transaction = database.begin_write()?;
             transaction.set_two_phase_commit(true);
             transaction.open_table(META)?;
@@ -78,15 +78,15 @@ impl Kv {
         }
         Ok(Self(Arc::new(Shared {
             path: path.to_owned(),
-            make,
+            opener,
             database: Mutex::new(Some(database)),
         })))
     }
 
-    /// All pairs, by rising key.
+    /// Returns all pairs in key order.
     ///
     /// # Errors
-    /// When the store cannot be read.
+    /// If the store cannot be read.
     pub fn load(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
         let open = self.0.lock();
         let load = || -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
@@ -102,13 +102,12 @@ impl Kv {
         load().map_err(|error| io::Error::other(format!("read metadata: {error}")))
     }
 
-    /// Does all of `writes` or none of them, durably: one transaction, synced before it returns.
-    /// It blocks for two disk syncs, so shards send it to the pool
+    /// Applies `writes` atomically and durably. Blocks for two syncs, so shards run it on the pool
     /// ([`FileTask::Kv`](crate::FileTask)).
     ///
     /// # Errors
-    /// When it could not be made durable; the store is as before, and once the reason is gone it
-    /// takes writes again.
+    /// If the commit fails. The store is unchanged and accepts writes again once the cause is
+    /// fixed.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
         self.commit(writes).inspect_err(|error| {
             WRITE_FAILURES.fetch_add(1, Ordering::Relaxed);
@@ -124,23 +123,27 @@ impl Kv {
 
     fn commit(&self, writes: &[KvWrite]) -> io::Result<()> {
         let mut open = self.0.lock();
-        let in_words = |error| failed("write metadata", &self.0.path, &error);
+        let with_context = |error| failed("write metadata", &self.0.path, &error);
         let database = match open.take() {
             Some(database) => database,
-            None => self.0.reopen().map_err(in_words)?,
+            None => self.0.reopen().map_err(with_context)?,
         };
         let Err(error) = write(&database, writes) else {
             *open = Some(database);
             return Ok(());
         };
-        // After an error of the disk redb refuses everything until it is opened again. What it had
-        // given up may be found complete then.
+        // After an I/O error, redb rejects all operations until it is reopened. The failed
+        // transaction may then turn out to have committed.
         drop(database);
         *open = self.0.reopen().ok();
         let done = open
             .as_ref()
-            .is_some_and(|it| holds(it, writes).unwrap_or(false));
-        if done { Ok(()) } else { Err(in_words(error)) }
+            .is_some_and(|it| is_applied(it, writes).unwrap_or(false));
+        if done {
+            Ok(())
+        } else {
+            Err(with_context(error))
+        }
     }
 }
 
@@ -150,14 +153,14 @@ impl Shared {
     }
 
     fn reopen(&self) -> Result<Database, redb::Error> {
-        (self.make)(&self.path)
+        (self.opener)(&self.path)
     }
 }
 
 fn write(database: &Database, writes: &[KvWrite]) -> Result<(), redb::Error> {
     let mut transaction = database.begin_write()?;
-    // The pages are synced before the header that names them: a failing disk, or a power cut, may keep
-    // the one and lose the others, and redb 4.6 does not open a file whose root is a page of zeros.
+    // Sync the pages before the header that points to them. Otherwise a disk or power failure may
+    // persist only the header, and redb 4.6 cannot open a file with a zeroed root page.
     transaction.set_two_phase_commit(true);
     {
         let mut table = transaction.open_table(META)?;
@@ -172,8 +175,8 @@ fn write(database: &Database, writes: &[KvWrite]) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// Whether the store is as these writes leave it.
-fn holds(database: &Database, writes: &[KvWrite]) -> Result<bool, redb::Error> {
+/// Returns whether the store reflects all of `writes`.
+fn is_applied(database: &Database, writes: &[KvWrite]) -> Result<bool, redb::Error> {
     let table = database.begin_read()?.open_table(META)?;
     for write in writes {
         let found = table.get(write.key.as_str())?;
@@ -194,35 +197,35 @@ impl fmt::Debug for Kv {
     }
 }
 
-/// Looks whether a store is sound before redb changes anything in it, on a copy in memory: what is
-/// damaged makes redb panic, or go back to an earlier transaction without a word.
+/// Checks the integrity of an in-memory copy before redb can modify the file. On corruption, redb
+/// may panic or silently roll back to an earlier transaction.
 fn check(path: &Path) -> io::Result<()> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) if bytes.is_empty() => return Ok(()),
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(at("open metadata", path, &error)),
+        Err(error) => return Err(with_path("open metadata", path, &error)),
     };
-    let look = move || -> Result<bool, DatabaseError> {
+    let verify = move || -> Result<bool, DatabaseError> {
         let copy = InMemoryBackend::new();
         copy.set_len(bytes.len() as u64)
             .and_then(|()| copy.write(0, &bytes))
             .map_err(redb::StorageError::from)?;
         drop(bytes);
-        // Not dropped after a panic: a second one in there would end the process.
+        // Do not drop during unwinding: a second panic would abort the process.
         let mut database = ManuallyDrop::new(redb::Builder::new().create_with_backend(copy)?);
-        let sound = database.check_integrity();
+        let intact = database.check_integrity();
         drop(ManuallyDrop::into_inner(database));
-        sound
+        intact
     };
-    let why = match catch_unwind(look) {
+    let why = match catch_unwind(verify) {
         Ok(Ok(true)) => return Ok(()),
-        Ok(Ok(false)) => "its checksums do not fit".to_owned(),
+        Ok(Ok(false)) => "checksum mismatch".to_owned(),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "redb cannot make sense of it".to_owned(),
+        Err(_) => "redb cannot parse it".to_owned(),
     };
     let path = path.display();
-    let text = format!("open metadata {path}: damaged, or no store of this engine ({why})");
+    let text = format!("open metadata {path}: damaged, or not a Pelton metadata store ({why})");
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
@@ -240,7 +243,7 @@ mod tests {
 
     static IS_FULL: AtomicBool = AtomicBool::new(false);
 
-    /// A file on a disk that is full while [`IS_FULL`] says so.
+    /// A backend whose writes fail while [`IS_FULL`] is set.
     #[derive(Debug)]
     struct OnFullDisk(FileBackend);
 
@@ -252,7 +255,7 @@ mod tests {
             Ok(redb::Builder::new().create_with_backend(OnFullDisk(file))?)
         }
 
-        fn room() -> io::Result<()> {
+        fn check_space() -> io::Result<()> {
             match IS_FULL.load(Ordering::Relaxed) {
                 true => Err(io::ErrorKind::StorageFull.into()),
                 false => Ok(()),
@@ -270,7 +273,7 @@ mod tests {
         }
 
         fn set_len(&self, len: u64) -> io::Result<()> {
-            Self::room()?;
+            Self::check_space()?;
             self.0.set_len(len)
         }
 
@@ -279,7 +282,7 @@ mod tests {
         }
 
         fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-            Self::room()?;
+            Self::check_space()?;
             self.0.write(offset, data)
         }
 
@@ -289,8 +292,8 @@ mod tests {
     }
 
     #[test]
-    fn a_store_on_a_disk_that_was_full_takes_writes_again() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn recovers_after_disk_full() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
         let kv = Kv::open_with(&path, OnFullDisk::create).expect("a new store");
         kv.apply(&[put("topic/a", "1")]).expect("a write");
@@ -313,8 +316,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_applied_is_there_after_a_reopen_in_key_order() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn writes_survive_reopen_in_key_order() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
         let kv = Kv::open(&path).expect("a new store");
         assert_eq!(kv.load().expect("a load"), vec![]);
@@ -340,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_store_is_an_error_with_its_path() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn foreign_file_is_rejected_with_its_path() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
         std::fs::write(&path, vec![7; 8192]).expect("a file");
         let error = Kv::open(&path).expect_err("not a store");
@@ -349,8 +352,8 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_store_is_an_error_with_its_path_and_is_left_as_it_is() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn corrupt_store_is_rejected_and_left_unchanged() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
         let kv = Kv::open(&path).expect("a new store");
         for i in 0..200 {
@@ -359,19 +362,19 @@ mod tests {
         }
         let pairs = kv.load().expect("a load");
         drop(kv);
-        let sound = std::fs::read(&path).expect("a file");
+        let intact = std::fs::read(&path).expect("a file");
         let (mut refused, mut random) = (0, 88_172_645_463_325_252_u64);
-        let mut chance = |below: usize| {
+        let mut random_below = |below: usize| {
             random ^= random << 13;
             random ^= random >> 7;
             random ^= random << 17;
             (random % below as u64) as usize
         };
         for round in 0..150 {
-            let mut bytes = sound.clone();
-            let at = chance(bytes.len());
+            let mut bytes = intact.clone();
+            let at = random_below(bytes.len());
             match round % 3 {
-                0 => bytes[at] ^= 1 << chance(8),
+                0 => bytes[at] ^= 1 << random_below(8),
                 1 => bytes.truncate(at.max(1)),
                 _ => bytes[at / 4_096 * 4_096..]
                     .iter_mut()

@@ -1,4 +1,4 @@
-//! One engine per data directory (runtime 3.12).
+//! Exclusive locking of a data directory.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -7,28 +7,28 @@ use std::path::{Path, PathBuf};
 
 use crate::syscall::{check, retry};
 
-/// Holds a data directory: `flock` on `DIR/LOCK`, which carries the holder's process id. The
-/// kernel lets go when the holder dies, however it dies; the file stays.
+/// An `flock` on `DIR/LOCK`, which contains the holder's process id. The kernel releases the lock
+/// when the process exits; the file remains.
 #[derive(Debug)]
 pub struct DirLock {
     file: File,
 }
 
-/// Its name in a data directory.
+/// The name of the lock file.
 pub const LOCK_FILE: &str = "LOCK";
 
-/// Why a data directory could not be held.
+/// An error from [`DirLock::take`].
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another engine has it.
+    /// Another engine holds the lock.
     #[error("{} is in use by process {holder}: stop it, or give this engine another directory", path.display())]
     Held {
         /// The lock file.
         path: PathBuf,
-        /// The process id in it, or `unknown`.
+        /// The holder's process id, or `unknown`.
         holder: String,
     },
-    /// The lock file could not be made or locked.
+    /// The lock file could not be created or locked.
     #[error(
         "lock {}: {source}; check the permissions of the directory and its file system",
         path.display()
@@ -36,16 +36,16 @@ pub enum LockError {
     Io {
         /// The lock file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl DirLock {
-    /// Takes the lock of `dir`, which must exist.
+    /// Locks `dir`, which must exist.
     ///
     /// # Errors
-    /// [`LockError::Held`] names the process that has it, this one included.
+    /// [`LockError::Held`] if any process, including this one, holds the lock.
     pub fn take(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK_FILE);
         match Self::try_take(&path) {
@@ -64,7 +64,7 @@ impl DirLock {
             .truncate(false)
             .open(path)?;
         let fd = file.as_raw_fd();
-        // SAFETY: the descriptor is open; flock touches no memory of ours.
+        // SAFETY: the descriptor is open; flock accesses no user memory.
         let locked = retry(|| check(unsafe { libc::flock(fd, libc::LOCK_EX | libc::LOCK_NB) }));
         if let Err(error) = locked {
             if error.raw_os_error() != Some(libc::EWOULDBLOCK) {
@@ -91,7 +91,7 @@ impl Drop for DirLock {
     fn drop(&mut self) {
         // Closing is not enough: a child that another thread has forked holds the descriptor, and the
         // lock with it, until its exec.
-        // SAFETY: the descriptor is open; flock touches no memory of ours.
+        // SAFETY: the descriptor is open; flock accesses no user memory.
         let _ = unsafe { libc::flock(self.file.as_raw_fd(), libc::LOCK_UN) };
     }
 }
@@ -101,8 +101,8 @@ mod tests {
     use super::{DirLock, LockError};
 
     #[test]
-    fn a_second_opener_is_told_who_holds_the_directory() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn second_lock_reports_the_holder() {
+        let dir = tempfile::tempdir().expect("a directory");
         let lock = DirLock::take(dir.path()).expect("the first");
         let Err(LockError::Held { holder, .. }) = DirLock::take(dir.path()) else {
             panic!("a second lock was given");
@@ -113,10 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn a_forked_child_that_holds_the_descriptor_does_not_hold_the_lock() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn inherited_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().expect("a directory");
         let lock = DirLock::take(dir.path()).expect("the first");
-        // What a child has before its exec: the same open file description.
+        // Like a forked child before exec, this shares the open file description.
         let _child = lock.file.try_clone().expect("a descriptor");
         drop(lock);
         drop(DirLock::take(dir.path()).expect("free again"));
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_missing_directory_is_an_io_error_with_its_path() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let error = DirLock::take(&dir.path().join("none")).expect_err("no such folder");
         assert!(error.to_string().contains("none/LOCK"), "{error}");
     }

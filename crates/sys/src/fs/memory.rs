@@ -1,15 +1,15 @@
-//! Memory for the disk: 4 KiB aligned, one owner at a time, moved by value.
+//! Aligned buffers for disk I/O.
 
 use std::fmt;
 
-/// The alignment of every buffer, in bytes: at least what any file asks of O_DIRECT (runtime 2.4).
+/// Buffer alignment in bytes, sufficient for O_DIRECT on any file.
 pub const MEMORY_ALIGN: usize = 4096;
 
-/// A piece of memory whose first byte sits on a 4 KiB border.
+/// An owned buffer aligned to 4 KiB.
 ///
-/// It is a `Vec<u8>` of which a part is used, so that a layer without `unsafe` can hold the same
-/// thing: [`Memory::into_parts`] and [`Memory::from_parts`] convert without a copy. An operation
-/// takes it by value and its completion gives it back; between the two nobody can touch it.
+/// It is a range of a `Vec<u8>`, so crates without `unsafe` can hold it too: [`Memory::into_parts`]
+/// and [`Memory::from_parts`] do not copy. An operation owns its buffer until the completion
+/// returns it.
 pub struct Memory {
     bytes: Vec<u8>,
     start: usize,
@@ -17,19 +17,20 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// `len` bytes of zeros, aligned. The pages are touched by whoever uses them first.
+    /// Allocates `len` zeroed bytes. Pages are faulted in on first use.
     #[must_use]
     pub fn new(len: usize) -> Self {
         let bytes = vec![0; len + MEMORY_ALIGN - 1];
         let start = bytes.as_ptr().align_offset(MEMORY_ALIGN);
-        // `align_offset` may decline to answer; then the memory is usable, only not aligned.
+        // `align_offset` may return `usize::MAX`. The buffer is then unaligned but usable.
         let start = if start < MEMORY_ALIGN { start } else { 0 };
         Self { bytes, start, len }
     }
 
-    /// Memory of parts that another owner kept: `len` bytes from `start` of `bytes`.
+    /// Creates a buffer from `bytes[start..start + len]`.
     ///
-    /// Panics if the range is not inside `bytes`.
+    /// # Panics
+    /// If the range is out of bounds.
     #[must_use]
     pub fn from_parts(bytes: Vec<u8>, start: usize, len: usize) -> Self {
         assert!(
@@ -40,37 +41,37 @@ impl Memory {
         Self { bytes, start, len }
     }
 
-    /// The parts: all bytes, where the aligned part starts, and how long it is.
+    /// Returns the allocation and the start and length of the aligned range.
     #[must_use]
     pub fn into_parts(self) -> (Vec<u8>, usize, usize) {
         (self.bytes, self.start, self.len)
     }
 
-    /// Its length in bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it holds no byte.
+    /// Returns whether the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether it starts on a border of `align` bytes (a power of two).
+    /// Returns whether the buffer is aligned to `align`, a power of two.
     #[must_use]
     pub fn is_aligned(&self, align: usize) -> bool {
         (self.as_slice().as_ptr() as usize).is_multiple_of(align.max(1))
     }
 
-    /// Its bytes.
+    /// Returns the contents.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[self.start..self.start + self.len]
     }
 
-    /// Its bytes, to write.
+    /// Returns the contents mutably.
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.bytes[self.start..self.start + self.len]
@@ -90,7 +91,7 @@ mod tests {
     use super::{MEMORY_ALIGN, Memory};
 
     #[test]
-    fn every_length_starts_on_a_page_border_and_survives_the_parts() {
+    fn alignment_survives_round_trip_through_parts() {
         for len in [0, 1, 511, 4096, 262_144] {
             let mut memory = Memory::new(len);
             assert!(memory.is_aligned(MEMORY_ALIGN));
@@ -105,7 +106,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "lies outside")]
-    fn parts_outside_of_the_bytes_are_refused() {
+    fn out_of_bounds_parts_panic() {
         let _ = Memory::from_parts(vec![0; 8], 4, 5);
     }
 }

@@ -1,4 +1,4 @@
-//! The facts of the host report, each from where the kernel says it.
+//! The individual host checks.
 
 use std::fs;
 use std::path::Path;
@@ -8,21 +8,21 @@ use crate::clock::nanos;
 use crate::cpu::affinity::cpus_allowed;
 use crate::cpu::cgroup::quota;
 use crate::cpu::spin::{SpinInput, SpinVerdict, spin_verdict};
-use crate::disk::plan::{Backend, DiskChoice, DiskPlan, memlock_limit, read_word};
+use crate::disk::plan::{Backend, DiskChoice, DiskPlan, memlock_limit, read_trimmed};
 use crate::fs::file::{Access, IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 use crate::host::Fact;
 use crate::host::limits::raw_fdatasync_ns;
 use crate::syscall::{Resource, check, rlimit};
 
-/// One ring of 256 and 1,024 entries (runtime 1.3).
+/// Locked memory of a ring with 256 submission and 1,024 completion entries.
 const RING_BYTES: u64 = 36 << 10;
-/// Descriptors a shard owns besides files and sockets, and a margin for those.
+/// A shard's fixed descriptors plus an allowance for files and sockets.
 const FILES_PER_SHARD: u64 = 4 + 64;
 const FILES_BASE: u64 = 64;
 
 pub(crate) fn kernel() -> Fact {
-    let release = read_word(Path::new("/proc/sys/kernel/osrelease")).unwrap_or_default();
+    let release = read_trimmed(Path::new("/proc/sys/kernel/osrelease")).unwrap_or_default();
     let mut numbers = release
         .split(|c: char| !c.is_ascii_digit())
         .map(|word| word.parse::<u32>());
@@ -33,7 +33,7 @@ pub(crate) fn kernel() -> Fact {
         _ => Fact::warn(
             "kernel",
             release,
-            "6.1 or newer has the io_uring that Pelton is made for",
+            "upgrade to Linux 6.1 or newer for the io_uring features that Pelton uses",
         ),
     }
 }
@@ -67,7 +67,7 @@ pub(crate) fn disk_driver(shards: usize) -> Fact {
 pub(crate) fn memory_and_files(shards: usize) -> Vec<Fact> {
     let shards = shards.max(1) as u64;
     let need = shards * RING_BYTES;
-    // SAFETY: geteuid takes nothing and touches no memory of ours.
+    // SAFETY: geteuid takes no arguments and accesses no user memory.
     let root = unsafe { libc::geteuid() } == 0;
     let text = format!("limit {}, {} KiB needed", memlock_limit(), need / 1024);
     let memory = if root {
@@ -105,7 +105,7 @@ pub(crate) fn cpus(shards: usize) -> Vec<Fact> {
     let cpus = if shards <= count {
         Fact::ok("CPUs", text)
     } else {
-        Fact::warn("CPUs", text, format!("take at most {count} shards"))
+        Fact::warn("CPUs", text, format!("use at most {count} shards"))
     };
     let limit = quota();
     let quota_milli_cpus = limit.as_ref().map(|quota| quota.milli_cpus);
@@ -113,14 +113,14 @@ pub(crate) fn cpus(shards: usize) -> Vec<Fact> {
         None => Fact::ok("CPU quota", "none"),
         Some(quota) => {
             let text = format!(
-                "{}.{:03} CPUs, by {}",
+                "{}.{:03} CPUs, set by {}",
                 quota.milli_cpus / 1000,
                 quota.milli_cpus % 1000,
                 quota.set_by.display()
             );
             if (quota.milli_cpus as usize) < count * 1000 {
-                let remedy = "raise cpu.max to the allowed CPUs, or allow fewer CPUs: a used-up \
-                              quota stops the engine for up to 100 ms";
+                let remedy = "raise cpu.max to the allowed CPUs, or allow fewer CPUs: an exhausted \
+                              quota stalls the engine for up to 100 ms";
                 Fact::warn("CPU quota", text, remedy)
             } else {
                 Fact::ok("CPU quota", text)
@@ -136,7 +136,8 @@ pub(crate) fn cpus(shards: usize) -> Vec<Fact> {
     });
     let spinning = match verdict {
         SpinVerdict::Off(_) => {
-            let remedy = "more CPUs, or fewer shards; without spinning a wake costs 13 to 31 us";
+            let remedy =
+                "add CPUs or use fewer shards; a wake-up without spinning takes 13 to 31 us";
             Fact::warn("spinning", verdict.to_string(), remedy)
         }
         _ => Fact::ok("spinning", verdict.to_string()),
@@ -149,15 +150,15 @@ pub(crate) fn scheduler() -> Vec<Fact> {
         Some(hz) => Fact::ok("tick", format!("{hz} Hz, {} us", 1_000_000 / hz)),
         None => Fact::ok("tick", "unknown"),
     };
-    let preemption = match read_word(Path::new("/sys/kernel/debug/sched/preempt")) {
+    let preemption = match read_trimmed(Path::new("/sys/kernel/debug/sched/preempt")) {
         Some(text) => Fact::ok("preemption", text),
         None => {
-            let version = read_word(Path::new("/proc/sys/kernel/version")).unwrap_or_default();
+            let version = read_trimmed(Path::new("/proc/sys/kernel/version")).unwrap_or_default();
             let word = version.split(' ').find(|word| word.starts_with("PREEMPT"));
             Fact::ok("preemption", word.unwrap_or("none").to_owned())
         }
     };
-    let autogroup = match read_word(Path::new("/proc/sys/kernel/sched_autogroup_enabled")) {
+    let autogroup = match read_trimmed(Path::new("/proc/sys/kernel/sched_autogroup_enabled")) {
         Some(text) if text == "1" => Fact::ok("autogroup", "on"),
         Some(_) => Fact::ok("autogroup", "off"),
         None => Fact::ok("autogroup", "not there"),
@@ -165,9 +166,9 @@ pub(crate) fn scheduler() -> Vec<Fact> {
     vec![tick, preemption, autogroup]
 }
 
-/// The tick from the kernel's own configuration, where it can be read.
+/// Returns `CONFIG_HZ` if the kernel configuration is readable.
 fn tick_hz() -> Option<u32> {
-    let release = read_word(Path::new("/proc/sys/kernel/osrelease"))?;
+    let release = read_trimmed(Path::new("/proc/sys/kernel/osrelease"))?;
     let config = fs::read_to_string(format!("/boot/config-{release}")).ok()?;
     let line = config
         .lines()
@@ -177,7 +178,7 @@ fn tick_hz() -> Option<u32> {
 
 pub(crate) fn clock_source() -> Fact {
     let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
-    match read_word(Path::new(path)) {
+    match read_trimmed(Path::new(path)) {
         None => Fact::ok("clock", "unknown"),
         Some(name) if ["tsc", "kvm-clock", "arch_sys_counter"].contains(&name.as_str()) => {
             Fact::ok("clock", name)
@@ -192,7 +193,7 @@ pub(crate) fn clock_source() -> Fact {
 
 pub(crate) fn data_dir(dir: &Path) -> Vec<Fact> {
     if !dir.is_dir() {
-        let text = format!("{} is no directory", dir.display());
+        let text = format!("{} is not a directory", dir.display());
         return vec![Fact::fail(
             "data directory",
             text,
@@ -201,11 +202,11 @@ pub(crate) fn data_dir(dir: &Path) -> Vec<Fact> {
     }
     let kind = file_system(dir);
     let text = format!("{} on {kind}", dir.display());
-    let place = match kind.as_str() {
+    let location = match kind.as_str() {
         "tmpfs" | "ramfs" => Fact::warn(
             "data directory",
             text,
-            "use a disk: this is lost when the machine stops",
+            "use a disk: this file system is lost on reboot",
         ),
         "nfs" | "overlayfs" => Fact::warn(
             "data directory",
@@ -223,18 +224,22 @@ pub(crate) fn data_dir(dir: &Path) -> Vec<Fact> {
         Ok((IoMode::Direct, align)) => Fact::ok("O_DIRECT", format!("{align} bytes aligned")),
         Ok(_) => Fact::warn(
             "O_DIRECT",
-            format!("refused by {kind}"),
+            format!("not supported by {kind}"),
             "use ext4 or xfs: backlog reads go through the page cache here",
         ),
     };
-    vec![place, direct]
+    vec![location, direct]
 }
 
 /// Measures durable writes for half of the time and cold reads for the other.
 pub(crate) fn measure(dir: &Path, time: Duration) -> Vec<Fact> {
     let half = time / 2;
     let durable = match durable_ns(dir, half) {
-        Err(error) => Fact::fail("durable 4 KiB", error.to_string(), "see the error"),
+        Err(error) => Fact::fail(
+            "durable 4 KiB",
+            error.to_string(),
+            "check the directory and its disk",
+        ),
         Ok(ns) => {
             let text = format!("{} us", ns / 1000);
             if near_tick(ns, tick_hz().unwrap_or(250)) {
@@ -247,13 +252,17 @@ pub(crate) fn measure(dir: &Path, time: Duration) -> Vec<Fact> {
         }
     };
     let read = match read_ns(dir, half) {
-        Err(error) => Fact::fail("read 4 KiB", error.to_string(), "see the error"),
+        Err(error) => Fact::fail(
+            "read 4 KiB",
+            error.to_string(),
+            "check the directory and its disk",
+        ),
         Ok(ns) => Fact::ok("read 4 KiB", format!("{} us", ns / 1000)),
     };
     vec![durable, read]
 }
 
-/// Whether a time is within 5 % of a multiple of the tick (runtime 4.6).
+/// Returns whether `ns` is within 5% of a multiple of the scheduler tick.
 fn near_tick(ns: u64, hz: u32) -> bool {
     let tick = 1_000_000_000 / u64::from(hz.max(1));
     let times = (ns + tick / 2) / tick;
@@ -272,7 +281,7 @@ fn read_ns(dir: &Path, time: Duration) -> std::io::Result<u64> {
         let mut memory = Memory::new(4096);
         let (start, mut took) = (Instant::now(), Vec::new());
         while took.len() < 3 || (start.elapsed() < time && took.len() < 10_000) {
-            // Not in order, so that no layer below reads ahead.
+            // Stride through the file to defeat readahead.
             let page = (took.len() as u64 * 389) % PAGES;
             let before = Instant::now();
             file.read_once(file.io_mode(), page * 4096, memory.as_mut_slice())?;
@@ -283,7 +292,7 @@ fn read_ns(dir: &Path, time: Duration) -> std::io::Result<u64> {
     })?
 }
 
-/// Runs with a synced file of so many 4 KiB pages, and removes it.
+/// Calls `run` with a synced temporary file of `pages` 4 KiB pages.
 fn with_scratch<T>(
     dir: &Path,
     pages: u64,
@@ -298,19 +307,19 @@ fn with_scratch<T>(
     result
 }
 
-/// The name of the file system under a directory.
+/// Returns the name of the file system that contains `dir`.
 fn file_system(dir: &Path) -> String {
     let Ok(path) = crate::fs::file::c_path(dir) else {
         return "unknown".to_owned();
     };
-    // SAFETY: a statfs is made of integers; all zeros is one.
-    let mut answer: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path is a C string and the answer is ours, both outlive the call.
-    if check(unsafe { libc::statfs(path.as_ptr(), &raw mut answer) }).is_err() {
+    // SAFETY: a statfs contains only integers; all zeros is a valid value.
+    let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
+    // SAFETY: the path is a C string and `stat` is writable; both outlive the call.
+    if check(unsafe { libc::statfs(path.as_ptr(), &raw mut stat) }).is_err() {
         return "unknown".to_owned();
     }
-    // Numbers of linux/magic.h; their type differs by target, their low 32 bits do not.
-    match answer.f_type as u32 {
+    // Constants from linux/magic.h. Their type varies by target, but the low 32 bits do not.
+    match stat.f_type as u32 {
         0xef53 => "ext4".to_owned(),
         0x5846_5342 => "xfs".to_owned(),
         0x9123_683e => "btrfs".to_owned(),
@@ -329,7 +338,7 @@ mod tests {
     use super::near_tick;
 
     #[test]
-    fn a_sync_of_whole_ticks_is_noticed() {
+    fn detects_latency_near_a_tick_multiple() {
         for (ns, expected) in [
             (160_000, false),
             (3_900_000, true),

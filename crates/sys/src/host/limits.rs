@@ -1,4 +1,4 @@
-//! The machine's own limits, to judge the product against in the same run (runtime 11.5).
+//! Raw disk performance and resource usage, as baselines for benchmarks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -12,21 +12,21 @@ use std::time::Instant;
 use io_uring::types::Fd;
 use io_uring::{IoUring, opcode};
 
-use crate::fs::file::means_no_direct;
+use crate::fs::file::is_direct_unsupported;
 use crate::fs::memory::Memory;
-use crate::syscall::at;
+use crate::syscall::with_path;
 
 const PAGE_BYTES: usize = 4096;
-/// A sync each 4 MiB, the commit buffer's size (runtime 11.5).
+/// Matches the size of the commit buffer.
 const SYNC_EACH_BYTES: u64 = 4 << 20;
 const WRITE_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 256 << 10;
 /// Reads in flight.
 const READ_DEPTH: usize = 4;
-/// The region a raw commit is measured in; it wraps there, over written blocks.
+/// Size of the prewritten region that measured commits cycle through.
 const COMMIT_REGION_BYTES: u64 = 4 << 20;
 
-/// What a directory's disk can do, by itself.
+/// Raw performance of the disk that holds a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawLimits {
     /// Median of one `pwrite` of 4 KiB and one `fdatasync` over written blocks, in nanoseconds.
@@ -37,19 +37,19 @@ pub struct RawLimits {
     pub read_bytes_per_s: u64,
 }
 
-/// Switches of a thread, since it began.
+/// Context switches of a thread since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Switches {
-    /// It waited for something.
+    /// Times the thread blocked.
     pub voluntary: u64,
-    /// It was preempted.
+    /// Times the thread was preempted.
     pub involuntary: u64,
 }
 
-/// All three limits of a directory's disk, with files of `bytes` and `rounds` commits.
+/// Measures [`RawLimits`] with files of `bytes` bytes and `rounds` commits.
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn raw_limits(dir: &Path, bytes: u64, rounds: usize) -> io::Result<RawLimits> {
     Ok(RawLimits {
         fdatasync_ns: raw_fdatasync_ns(dir, rounds)?,
@@ -58,48 +58,49 @@ pub fn raw_limits(dir: &Path, bytes: u64, rounds: usize) -> io::Result<RawLimits
     })
 }
 
-/// Median of `rounds` (at least 1) raw commits: `pwrite` of 4 KiB, `fdatasync`, over written
-/// blocks, in nanoseconds.
+/// Returns the median nanoseconds to overwrite 4 KiB and `fdatasync`, over `rounds` rounds (at
+/// least one).
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn raw_fdatasync_ns(dir: &Path, rounds: usize) -> io::Result<u64> {
     let scratch = Scratch::new(dir, COMMIT_REGION_BYTES)?;
     let page = [1; PAGE_BYTES];
-    let mut took = Vec::with_capacity(rounds.max(1));
+    let mut samples = Vec::with_capacity(rounds.max(1));
     for round in 0..rounds.max(1) {
         let offset = (round as u64 * PAGE_BYTES as u64) % COMMIT_REGION_BYTES;
         let start = Instant::now();
         scratch
             .file
             .write_all_at(&page, offset)
-            .map_err(|error| scratch.at("write", &error))?;
+            .map_err(|error| scratch.with_path("write", &error))?;
         scratch
             .file
             .sync_data()
-            .map_err(|error| scratch.at("sync", &error))?;
-        took.push(start.elapsed().as_nanos());
+            .map_err(|error| scratch.with_path("sync", &error))?;
+        samples.push(start.elapsed().as_nanos());
     }
-    took.sort_unstable();
-    Ok(u64::try_from(took[took.len() / 2]).unwrap_or(u64::MAX))
+    samples.sort_unstable();
+    Ok(u64::try_from(samples[samples.len() / 2]).unwrap_or(u64::MAX))
 }
 
-/// Sequential writes of `bytes` over written blocks, a sync each 4 MiB, in bytes per second.
+/// Measures sequential overwrites of `bytes` bytes with a sync every 4 MiB, in bytes per second.
 ///
 /// # Errors
-/// The kernel's, with the path.
+/// Any I/O error, with the path added.
 pub fn raw_write_bytes_per_s(dir: &Path, bytes: u64) -> io::Result<u64> {
     let scratch = Scratch::new(dir, bytes)?;
     let start = Instant::now();
-    write_through(&scratch.file, scratch.bytes).map_err(|error| scratch.at("write", &error))?;
+    write_through(&scratch.file, scratch.bytes)
+        .map_err(|error| scratch.with_path("write", &error))?;
     Ok(per_second(scratch.bytes, start))
 }
 
-/// O_DIRECT reads of a file of `bytes`, 256 KiB each, four in flight, in bytes per second; by
-/// io_uring, or by four threads where it cannot be had.
+/// Measures 256 KiB O_DIRECT reads of a file of `bytes` bytes at queue depth 4, in bytes per
+/// second. Uses four threads if io_uring is unavailable.
 ///
 /// # Errors
-/// The kernel's, with the path; Unsupported where the file system has no O_DIRECT.
+/// Any I/O error, with the path added; `Unsupported` if the file system lacks O_DIRECT.
 pub fn raw_read_bytes_per_s(dir: &Path, bytes: u64) -> io::Result<u64> {
     let scratch = Scratch::new(dir, bytes)?;
     let mut options = OpenOptions::new();
@@ -107,35 +108,36 @@ pub fn raw_read_bytes_per_s(dir: &Path, bytes: u64) -> io::Result<u64> {
         .read(true)
         .custom_flags(libc::O_DIRECT)
         .open(&scratch.path);
-    let file = file.map_err(|error| scratch.at("open for O_DIRECT", &told_apart(error)))?;
+    let file =
+        file.map_err(|error| scratch.with_path("open for O_DIRECT", &classify_open_error(error)))?;
     let start = Instant::now();
     match IoUring::new(8) {
         Ok(ring) => read_by_ring(ring, &file, scratch.bytes),
         Err(_) => read_by_threads(&file, scratch.bytes),
     }
-    .map_err(|error| scratch.at("read", &error))?;
+    .map_err(|error| scratch.with_path("read", &error))?;
     Ok(per_second(scratch.bytes, start))
 }
 
-/// CPU time the calling thread has used, in nanoseconds.
+/// Returns the CPU time of the calling thread in nanoseconds.
 #[must_use]
 pub fn thread_cpu_ns() -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: the pointer covers one timespec that is ours to write.
+    // SAFETY: the pointer covers one timespec that this call may write.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     seconds * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
 }
 
-/// How often the calling thread was switched out.
+/// Returns the context switch counts of the calling thread.
 #[must_use]
 pub fn thread_switches() -> Switches {
-    // SAFETY: a rusage is made of integers; all zeros is one.
+    // SAFETY: a rusage contains only integers; all zeros is a valid value.
     let mut usage: libc::rusage = unsafe { mem::zeroed() };
-    // SAFETY: the pointer covers one rusage that is ours to write.
+    // SAFETY: the pointer covers one rusage that this call may write.
     if unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) } != 0 {
         return Switches::default();
     }
@@ -145,7 +147,7 @@ pub fn thread_switches() -> Switches {
     }
 }
 
-/// Memory the process has resident, in bytes; 0 if it cannot be read.
+/// Returns the resident set size in bytes, or 0 if it cannot be read.
 #[must_use]
 pub fn process_rss_bytes() -> u64 {
     // SAFETY: sysconf takes an integer.
@@ -158,16 +160,16 @@ pub fn process_rss_bytes() -> u64 {
     pages.unwrap_or(0) * page
 }
 
-/// std takes the EINVAL of an open with O_DIRECT for a wrong argument.
-fn told_apart(error: io::Error) -> io::Error {
-    if means_no_direct(&error) {
+/// Maps EINVAL from an O_DIRECT open to `Unsupported` instead of `InvalidInput`.
+fn classify_open_error(error: io::Error) -> io::Error {
+    if is_direct_unsupported(&error) {
         io::Error::new(io::ErrorKind::Unsupported, error)
     } else {
         error
     }
 }
 
-/// A file of written blocks that goes away with its owner.
+/// A prewritten temporary file, removed on drop.
 struct Scratch {
     file: File,
     path: PathBuf,
@@ -181,17 +183,17 @@ impl Scratch {
         let path = dir.join(format!(".pelton-raw-{}-{number}", std::process::id()));
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).open(&path);
-        let file = file.map_err(|error| at("create", &path, &error))?;
+        let file = file.map_err(|error| with_path("create", &path, &error))?;
         let bytes = bytes
             .next_multiple_of(WRITE_BYTES as u64)
             .max(WRITE_BYTES as u64);
         let scratch = Self { file, path, bytes };
-        write_through(&scratch.file, bytes).map_err(|error| scratch.at("write", &error))?;
+        write_through(&scratch.file, bytes).map_err(|error| scratch.with_path("write", &error))?;
         Ok(scratch)
     }
 
-    fn at(&self, what: &str, error: &io::Error) -> io::Error {
-        at(what, &self.path, error)
+    fn with_path(&self, what: &str, error: &io::Error) -> io::Error {
+        with_path(what, &self.path, error)
     }
 }
 
@@ -202,10 +204,10 @@ impl Drop for Scratch {
 }
 
 fn write_through(file: &File, bytes: u64) -> io::Result<()> {
-    let piece = vec![1; WRITE_BYTES];
+    let chunk = vec![1; WRITE_BYTES];
     let mut done = 0;
     while done < bytes {
-        file.write_all_at(&piece, done)?;
+        file.write_all_at(&chunk, done)?;
         done += WRITE_BYTES as u64;
         if done.is_multiple_of(SYNC_EACH_BYTES) {
             file.sync_data()?;
@@ -228,13 +230,14 @@ fn read_by_ring(mut ring: IoUring, file: &File, bytes: u64) -> io::Result<()> {
     let mut free: Vec<usize> = (0..READ_DEPTH).collect();
     while next < bytes || in_flight > 0 {
         while next < bytes
-            && let Some(place) = free.pop()
+            && let Some(slot) = free.pop()
         {
-            let into = base.wrapping_add(place * READ_BYTES);
+            let into = base.wrapping_add(slot * READ_BYTES);
             let read = opcode::Read::new(Fd(file.as_raw_fd()), into, READ_BYTES as u32);
-            let entry = read.offset(next).build().user_data(place as u64);
-            // SAFETY: each place is in flight at most once, and `memory` outlives them all.
-            unsafe { ring.submission().push(&entry) }.expect("four of eight places");
+            let entry = read.offset(next).build().user_data(slot as u64);
+            // SAFETY: each slot is in flight at most once, and `memory` outlives them all.
+            unsafe { ring.submission().push(&entry) }
+                .expect("the queue is larger than the read depth");
             next += READ_BYTES as u64;
             in_flight += 1;
         }
@@ -248,7 +251,7 @@ fn read_by_ring(mut ring: IoUring, file: &File, bytes: u64) -> io::Result<()> {
             if got != READ_BYTES {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            free.push(usize::try_from(done.user_data()).expect("a place"));
+            free.push(usize::try_from(done.user_data()).expect("a slot index"));
             in_flight -= 1;
         }
     }
@@ -285,34 +288,34 @@ mod tests {
     use crate::{Clock, drop_page_cache};
 
     #[test]
-    fn limits_are_measured_and_leave_nothing_behind() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn measurement_removes_its_files() {
+        let dir = tempfile::tempdir().expect("a directory");
         let limits = raw_limits(dir.path(), 8 << 20, 5).expect("limits");
         assert!(limits.fdatasync_ns > 1_000, "{limits:?}");
         assert!(limits.write_bytes_per_s > 100_000, "{limits:?}");
         assert!(limits.read_bytes_per_s > 100_000, "{limits:?}");
-        assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 0);
     }
 
     #[test]
-    fn a_file_system_without_o_direct_is_told_from_a_failure() {
+    fn missing_o_direct_is_reported_as_unsupported() {
         for (errno, kind) in [
             (libc::EINVAL, io::ErrorKind::Unsupported),
             (libc::EOPNOTSUPP, io::ErrorKind::Unsupported),
             (libc::EACCES, io::ErrorKind::PermissionDenied),
         ] {
-            let error = at(
+            let error = with_path(
                 "open",
                 Path::new("p"),
-                &told_apart(io::Error::from_raw_os_error(errno)),
+                &classify_open_error(io::Error::from_raw_os_error(errno)),
             );
             assert_eq!(error.kind(), kind, "{error}");
         }
     }
 
     #[test]
-    fn threads_read_where_no_ring_can_be_had() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn threaded_read_fallback() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("file");
         fs::write(&path, vec![1; 1 << 20]).expect("a file");
         let file = std::fs::File::open(&path).expect("the file");
@@ -325,14 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn a_threads_own_time_and_switches_rise() {
+    fn thread_cpu_time_and_switches_increase() {
         let clock = Clock::new();
         let (cpu, switches) = (thread_cpu_ns(), thread_switches());
         let until = clock.now_ns() + 2_000_000;
         while clock.now_ns() < until {}
         assert!(thread_cpu_ns() > cpu);
         let mut poller = crate::Poller::new().expect("a poller");
-        // A wait whose time is over before it begins is no switch.
+        // A wait that expires before it blocks causes no context switch.
         assert!((0..100).any(|_| {
             poller.wait(Some(100_000)).expect("a wait");
             thread_switches().voluntary > switches.voluntary

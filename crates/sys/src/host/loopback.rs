@@ -1,5 +1,4 @@
-//! A message there and back over TCP inside this machine, with nothing around it: what a server is judged
-//! against in the same run (runtime 11.5).
+//! Measures TCP loopback latency, the baseline for server benchmarks.
 
 use std::hint::spin_loop;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -9,47 +8,48 @@ use std::thread::yield_now;
 use crate::clock::Clock;
 use crate::cpu::spawn::spawn_named;
 
-/// Looks at a socket before the CPU is given up: the other side may have none.
-const LOOKS: u32 = 256;
+/// Yield periodically, because the echo thread may share this CPU.
+const POLLS_PER_YIELD: u32 = 256;
 
-/// Round trips of `bytes` to a thread that sends back what it gets, one due each `every_ns`, for
-/// `for_ns`: the median from the time each was due, in nanoseconds. This side spins, the other one
-/// sleeps until something arrives, as a server does.
+/// Returns the median round trip of `bytes` bytes to an echo thread, in nanoseconds.
+///
+/// Sends every `every_ns` for `for_ns` and measures from the scheduled send time. The client spins;
+/// the echo thread blocks, as a server would.
 ///
 /// # Errors
-/// When the kernel gives no socket or thread.
+/// If a socket or thread cannot be created.
 pub fn loopback_rtt_ns(bytes: usize, every_ns: u64, for_ns: u64) -> io::Result<u64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let mut near = TcpStream::connect(listener.local_addr()?)?;
-    let (far, _) = listener.accept()?;
-    for stream in [&near, &far] {
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (server, _) = listener.accept()?;
+    for stream in [&client, &server] {
         stream.set_nodelay(true)?;
     }
-    let echo = spawn_named("pelton-limit", move || send_back(far, bytes))?;
-    near.set_nonblocking(true)?;
+    let echo = spawn_named("pelton-limit", move || run_echo(server, bytes))?;
+    client.set_nonblocking(true)?;
     let clock = Clock::new();
-    let (start_ns, mut message, mut took) = (clock.now_ns(), vec![1; bytes], Vec::new());
+    let (start_ns, mut message, mut samples) = (clock.now_ns(), vec![1; bytes], Vec::new());
     loop {
-        let due_ns = start_ns + took.len() as u64 * every_ns;
-        if due_ns >= start_ns + for_ns && !took.is_empty() {
+        let due_ns = start_ns + samples.len() as u64 * every_ns;
+        if due_ns >= start_ns + for_ns && !samples.is_empty() {
             break;
         }
         while clock.now_ns() < due_ns {
             spin_loop();
         }
-        near.write_all(&message)?;
-        read_spinning(&mut near, &mut message)?;
-        took.push(clock.now_ns() - due_ns);
+        client.write_all(&message)?;
+        read_spinning(&mut client, &mut message)?;
+        samples.push(clock.now_ns() - due_ns);
     }
-    drop(near);
+    drop(client);
     echo.join()
         .map_err(|_| io::Error::other("a measuring thread panicked"))??;
-    took.sort_unstable();
-    Ok(took[took.len() / 2])
+    samples.sort_unstable();
+    Ok(samples[samples.len() / 2])
 }
 
-/// Until the other side is gone.
-fn send_back(mut stream: TcpStream, bytes: usize) -> io::Result<()> {
+/// Echoes messages until the peer disconnects.
+fn run_echo(mut stream: TcpStream, bytes: usize) -> io::Result<()> {
     let mut message = vec![0; bytes];
     loop {
         match stream.read_exact(&mut message) {
@@ -61,14 +61,14 @@ fn send_back(mut stream: TcpStream, bytes: usize) -> io::Result<()> {
 }
 
 fn read_spinning(stream: &mut TcpStream, message: &mut [u8]) -> io::Result<()> {
-    let (mut read, mut looks) = (0, 0_u32);
+    let (mut read, mut polls) = (0, 0_u32);
     while read < message.len() {
         match stream.read(&mut message[read..]) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(more) => read += more,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                looks += 1;
-                if looks.is_multiple_of(LOOKS) {
+                polls += 1;
+                if polls.is_multiple_of(POLLS_PER_YIELD) {
                     yield_now();
                 }
             }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_trip_takes_time_and_ends() {
+    fn measures_a_round_trip() {
         let rtt_ns = loopback_rtt_ns(200, 100_000, 5_000_000).expect("loopback");
         assert!(rtt_ns > 500, "{rtt_ns}");
     }

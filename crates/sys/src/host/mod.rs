@@ -1,4 +1,4 @@
-//! The host report: one fact per line with its verdict and what to do about it (runtime 4.6).
+//! Checks whether the host is suitable for running an engine.
 
 mod facts;
 pub(crate) mod limits;
@@ -10,34 +10,34 @@ use std::time::Duration;
 
 use crate::syscall::{Resource, check, rlimit};
 
-/// Is this fact as it should be?
+/// The outcome of a host check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes.
+    /// No problem was found.
     Ok,
-    /// It works, with a loss that the remedy names.
+    /// The engine works, but is degraded.
     Warn,
-    /// Something that matters is missing.
+    /// A requirement is not met.
     Fail,
 }
 
 /// One line of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fact {
-    /// What was looked at.
+    /// The name of the check.
     pub name: &'static str,
-    /// What was found.
+    /// The observed value.
     pub value: String,
-    /// How that is to be taken.
+    /// The outcome.
     pub verdict: Verdict,
-    /// What to do, exactly; empty if nothing.
+    /// The suggested fix; empty if none is needed.
     pub remedy: String,
 }
 
-/// What an engine finds on this machine.
+/// The results of all host checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostReport {
-    /// The lines, in reading order.
+    /// The results, in display order.
     pub facts: Vec<Fact>,
 }
 
@@ -79,7 +79,7 @@ impl Fact {
 }
 
 impl HostReport {
-    /// The worst verdict of all lines.
+    /// Returns the worst verdict.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let has = |verdict| self.facts.iter().any(|fact| fact.verdict == verdict);
@@ -91,9 +91,9 @@ impl HostReport {
     }
 }
 
-/// Looks at the machine, for an engine of `shards` shards with its data in `dir`.
+/// Checks the host for an engine with `shards` shards and its data in `dir`.
 ///
-/// `probe` is how long to measure the disk: 2 s give a steady median, `None` measures nothing.
+/// `probe` is how long to measure disk latency; 2 s gives a stable median. `None` skips it.
 #[must_use]
 pub fn host_report(dir: Option<&Path>, shards: usize, probe: Option<Duration>) -> HostReport {
     let mut facts = vec![facts::kernel(), facts::disk_driver(shards)];
@@ -110,8 +110,7 @@ pub fn host_report(dir: Option<&Path>, shards: usize, probe: Option<Duration>) -
     HostReport { facts }
 }
 
-/// Raises the process's soft limit of open files to its hard limit, as whoever opens segments and
-/// rings needs. Where the kernel refuses, it stays as it was.
+/// Raises the soft limit of open files to the hard limit. Errors are ignored.
 pub fn raise_open_files() {
     if let Ok(mut limit) = rlimit(Resource::OpenFiles)
         && limit.rlim_cur < limit.rlim_max
@@ -163,8 +162,8 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_report_says_all_it_was_asked_one_fact_a_line() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn report_has_one_line_per_fact() {
+        let dir = tempfile::tempdir().expect("a directory");
         let report = host_report(Some(dir.path()), 1, Some(Duration::from_millis(50)));
         let text = report.to_string();
         for name in [
@@ -198,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_line_is_the_verdict() {
+    fn overall_verdict_is_the_worst() {
         let mut report = HostReport::default();
         assert_eq!(report.verdict(), Verdict::Ok);
         report.facts.push(Fact::fail("a", "x", "y"));
@@ -207,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_a_failed_line() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn missing_directory_fails() {
+        let dir = tempfile::tempdir().expect("a directory");
         let report = host_report(Some(&dir.path().join("none")), 1, None);
         assert_eq!(report.verdict(), Verdict::Fail, "{report}");
     }

@@ -1,4 +1,4 @@
-//! Tests of the disk as a whole, on the ring, on the ring at step 3, and on the pread pool.
+//! Disk tests, run on io_uring with all flags, on io_uring at step 3 and on the pread pool.
 
 mod cases;
 mod disk;
@@ -19,26 +19,25 @@ use crate::{
     Poller,
 };
 
-/// Nothing a test waits for takes longer on a machine that works.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A shard's part of this crate: its poller, its disk, a folder.
-pub(super) struct World {
+/// A poller, a disk and a temporary directory.
+pub(super) struct Fixture {
     pub(super) dir: TempDir,
     pub(super) poller: Poller,
     pub(super) disk: Disk,
     pub(super) name: &'static str,
 }
 
-/// Runs on the ring, on the ring at step 3, and on pread; says which are not to be had.
-pub(super) fn on_every_driver(run: impl Fn(World)) {
+/// Runs a test on each available driver and reports the skipped ones.
+pub(super) fn on_every_driver(run: impl Fn(Fixture)) {
     for plan in plans() {
-        run(World::new(&plan.1, plan.0));
+        run(Fixture::new(&plan.1, plan.0));
     }
 }
 
 pub(super) fn plans() -> Vec<(&'static str, DiskPlan)> {
-    let pread = DiskPlan::decide(DiskChoice::Pread, 1).expect("always to be had");
+    let pread = DiskPlan::decide(DiskChoice::Pread, 1).expect("always available");
     let mut plans = vec![("pread", pread)];
     match DiskPlan::decide(DiskChoice::Uring, 1) {
         Ok(plan) => {
@@ -50,19 +49,19 @@ pub(super) fn plans() -> Vec<(&'static str, DiskPlan)> {
     plans
 }
 
-/// The ring alone, or `None` with a line that says why.
+/// Returns an io_uring plan, or reports a skip if io_uring is unavailable.
 pub(super) fn ring_plan() -> Option<DiskPlan> {
     DiskPlan::decide(DiskChoice::Uring, 1)
         .inspect_err(|error| skip("io_uring", error))
         .ok()
 }
 
-impl World {
+impl Fixture {
     pub(super) fn new(plan: &DiskPlan, name: &'static str) -> Self {
         let poller = Poller::new().expect("a poller");
         let pool = IoPool::new(4).expect("a pool");
         let disk = Disk::open(plan, &pool, &poller.notifier()).expect("a disk");
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         Self {
             dir,
             poller,
@@ -71,7 +70,7 @@ impl World {
         }
     }
 
-    /// Writes a file and opens it as number `file`.
+    /// Writes a file and opens it with id `file`.
     pub(super) fn file(&mut self, file: u64, bytes: &[u8], direct: bool) {
         let path = self.dir.path().join(file.to_string());
         std::fs::write(&path, bytes).expect("a file");
@@ -89,11 +88,11 @@ impl World {
 
     pub(super) fn submit(&mut self, user: u64, op: Op) {
         if let Err(op) = self.disk.submit(user, op) {
-            panic!("{}: {op:?} was not taken", self.name);
+            panic!("{}: {op:?} was rejected", self.name);
         }
     }
 
-    /// Reaps until so many operations have ended, sleeping as a shard does (runtime 1.10).
+    /// Reaps `count` completions, sleeping in between as a shard does.
     pub(super) fn finish(&mut self, count: usize) -> Vec<Completion> {
         let start = Instant::now();
         let mut all = Vec::new();
@@ -104,11 +103,11 @@ impl World {
             }
             self.disk.arm_sleep();
             if !self.disk.work_pending() {
-                // With faults that hold results back there is nothing to wait for.
+                // Results withheld by fault injection cause no wake-up.
                 let wait_ns = if self.disk.faults.is_some() {
                     100_000
                 } else {
-                    PATIENCE.as_nanos() as u64
+                    TIMEOUT.as_nanos() as u64
                 };
                 let woken = self.poller.wait(Some(wait_ns)).expect("a wait");
                 let lost = woken.timed_out && wait_ns > 1_000_000;
@@ -116,7 +115,7 @@ impl World {
             }
             self.disk.disarm();
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < TIMEOUT,
                 "{}: {} of {count}",
                 self.name,
                 all.len()
@@ -126,7 +125,7 @@ impl World {
         all
     }
 
-    /// One operation, from submit to end.
+    /// Submits an operation and waits for its completion.
     pub(super) fn one(&mut self, op: Op) -> Completion {
         self.submit(77, op);
         let mut all = self.finish(1);
@@ -152,7 +151,7 @@ pub(super) fn task(task: FileTask) -> Op {
     Op::Task(Box::new(task))
 }
 
-/// Bytes that differ from place to place.
+/// Returns bytes that vary with their offset.
 pub(super) fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at / 7 + at % 251) as u8).collect()
 }

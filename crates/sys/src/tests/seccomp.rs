@@ -1,23 +1,22 @@
-//! Where io_uring cannot be had: filters, sysctl, locked memory (runtime tests 19 and 20).
+//! Fallback when seccomp, a sysctl or the locked memory limit blocks io_uring.
 //!
-//! A filter stays for the life of a process, so each of these runs in a child: this test binary
-//! again, with the one test below that is otherwise ignored.
+//! Filters cannot be removed, so these tests re-execute the test binary to run `child_process`.
 
 use std::process::Command;
 
-use super::{World, pattern, read};
+use super::{Fixture, pattern, read};
 use crate::syscall::check;
 use crate::{Backend, DiskChoice, DiskPlan, FileId, Op};
 
 const ROLE: &str = "PELTON_TEST_CHILD";
 
-/// What the child printed, if it ended well.
+/// Runs a child, asserts that it succeeds and returns its output.
 fn child(role: &str) -> String {
     let program = std::env::current_exe().expect("this test binary");
     let output = Command::new(program)
         .args([
             "--exact",
-            "tests::seccomp::the_child",
+            "tests::seccomp::child_process",
             "--ignored",
             "--nocapture",
         ])
@@ -36,10 +35,10 @@ fn child(role: &str) -> String {
     text
 }
 
-/// Runs as a child only: `--ignored` with a role in the environment.
+/// The child's entry point. The environment selects its role.
 #[test]
 #[ignore = "run by the other tests of this file, as a child with a role"]
-fn the_child() {
+fn child_process() {
     let Ok(role) = std::env::var(ROLE) else {
         return;
     };
@@ -83,26 +82,26 @@ fn the_child() {
         ),
         other => panic!("no role {other}"),
     }
-    let plan = DiskPlan::decide(DiskChoice::Auto, 1).expect("auto always gives something");
+    let plan = DiskPlan::decide(DiskChoice::Auto, 1).expect("auto never fails");
     println!("report: {}", plan.report());
     match DiskPlan::decide(DiskChoice::Uring, 1) {
-        Ok(_) => println!("uring: to be had"),
+        Ok(_) => println!("uring: available"),
         Err(error) => println!("uring: {error}"),
     }
-    let mut world = World::new(&plan, "child");
+    let mut fixture = Fixture::new(&plan, "child");
     let bytes = pattern(1 << 16);
-    world.file(1, &bytes, true);
-    let done = world.one(read(1, 4096, 8192, true));
+    fixture.file(1, &bytes, true);
+    let done = fixture.one(read(1, 4096, 8192, true));
     assert_eq!(done.result.expect("a read"), 8192);
     assert!(done.memory.expect("the memory").as_slice() == &bytes[4096..12_288]);
-    world
+    fixture
         .one(Op::Sync { file: FileId(1) })
         .result
         .expect("a sync");
     println!("works");
 }
 
-/// The report of a child that must have fallen back, with the cause and a remedy in one line.
+/// Asserts that the child falls back to the pool and reports `cause` and `remedy`.
 fn check_fallback(role: &str, cause: &str, remedy: &str) {
     let text = child(role);
     let line = |start: &str| {
@@ -116,10 +115,10 @@ fn check_fallback(role: &str, cause: &str, remedy: &str) {
         "{role}: {text}"
     );
     assert!(report.contains(remedy), "{role}: {text}");
-    // Runtime test 20: asked for by name, it is an error with the same cause and remedy.
+    // Requiring io_uring fails with the same cause and remedy.
     let uring = line("uring: ");
     assert!(
-        uring.contains("cannot be had") && uring.contains(cause),
+        uring.contains("required but unavailable") && uring.contains(cause),
         "{role}: {text}"
     );
     assert!(uring.contains(remedy), "{role}: {text}");
@@ -127,17 +126,17 @@ fn check_fallback(role: &str, cause: &str, remedy: &str) {
 }
 
 #[test]
-fn a_filter_that_answers_eperm_leaves_pread() {
-    check_fallback("EPERM", "Seccomp: 2) answers EPERM", "seccomp profile");
+fn eperm_filter_falls_back_to_pread() {
+    check_fallback("EPERM", "Seccomp: 2) returns EPERM", "seccomp profile");
 }
 
 #[test]
-fn a_filter_that_answers_enosys_leaves_pread() {
-    check_fallback("ENOSYS", "Seccomp: 2) answers ENOSYS", "seccomp profile");
+fn enosys_filter_falls_back_to_pread() {
+    check_fallback("ENOSYS", "Seccomp: 2) returns ENOSYS", "seccomp profile");
 }
 
 #[test]
-fn a_filter_that_kills_kills_a_child_of_the_probe_only() {
+fn trap_filter_kills_only_the_probe_child() {
     check_fallback("TRAP", "kills io_uring with signal 31", "seccomp profile");
     check_fallback(
         "TRAP enter",
@@ -147,29 +146,29 @@ fn a_filter_that_kills_kills_a_child_of_the_probe_only() {
 }
 
 #[test]
-fn a_filter_on_one_of_the_three_calls_is_found() {
+fn filter_on_register_alone_is_detected() {
     check_fallback(
         "EPERM register",
-        "Seccomp: 2) answers EPERM",
+        "Seccomp: 2) returns EPERM",
         "seccomp profile",
     );
 }
 
 #[test]
-fn a_filter_that_leaves_io_uring_alone_changes_nothing() {
+fn unrelated_filter_keeps_io_uring() {
     if super::ring_plan().is_none() {
         return;
     }
     let text = child("harmless");
     assert!(
-        text.contains("report: io_uring") && text.contains("uring: to be had"),
+        text.contains("report: io_uring") && text.contains("uring: available"),
         "{text}"
     );
     assert!(text.contains("works"), "{text}");
 }
 
 #[test]
-fn too_little_locked_memory_is_named_with_its_limit() {
+fn memlock_failure_reports_the_limit() {
     if !rings_count_as_locked() {
         return;
     }
@@ -188,33 +187,33 @@ fn uring_memlock_all_shards_run_on_the_same_driver() {
     }
     let text = child("memlock-many");
     assert!(text.contains("64 shards: Pread"), "{text}");
-    assert!(text.contains("not for 64 shards: ENOMEM"), "{text}");
+    assert!(text.contains("unavailable for 64 shards: ENOMEM"), "{text}");
     assert!(text.contains("50 rounds"), "{text}");
 }
 
 fn memlock_many() {
     for shards in [1, 8, 64] {
-        let plan = DiskPlan::decide(DiskChoice::Auto, shards).expect("auto gives something");
+        let plan = DiskPlan::decide(DiskChoice::Auto, shards).expect("auto never fails");
         println!("{shards} shards: {:?}: {}", plan.backend(), plan.report());
-        let worlds: Vec<World> = (0..shards).map(|_| World::new(&plan, "child")).collect();
+        let fixtures: Vec<Fixture> = (0..shards).map(|_| Fixture::new(&plan, "child")).collect();
         assert!(
-            worlds
+            fixtures
                 .iter()
-                .all(|world| world.disk.report().backend == plan.backend())
+                .all(|fixture| fixture.disk.report().backend == plan.backend())
         );
     }
     for _ in 0..50 {
-        let plan = DiskPlan::decide(DiskChoice::Auto, 1).expect("auto gives something");
-        let mut world = World::new(&plan, "child");
-        world.file(1, &pattern(4096), true);
-        world.one(read(1, 0, 4096, true)).result.expect("a read");
+        let plan = DiskPlan::decide(DiskChoice::Auto, 1).expect("auto never fails");
+        let mut fixture = Fixture::new(&plan, "child");
+        fixture.file(1, &pattern(4096), true);
+        fixture.one(read(1, 0, 4096, true)).result.expect("a read");
     }
     println!("50 rounds");
 }
 
 #[test]
-fn the_sysctl_is_named() {
-    let proc = tempfile::tempdir().expect("a folder");
+fn disabling_sysctl_is_reported() {
+    let proc = tempfile::tempdir().expect("a directory");
     let kernel = proc.path().join("sys/kernel");
     std::fs::create_dir_all(&kernel).expect("folders");
     std::fs::write(kernel.join("io_uring_disabled"), "2\n").expect("a file");
@@ -230,14 +229,14 @@ fn the_sysctl_is_named() {
         crate::disk::plan::probed_report(DiskChoice::Uring, proc.path()).expect_err("no start");
     assert_eq!(
         error.to_string(),
-        "io_uring is asked for and cannot be had: kernel.io_uring_disabled is 2; \
+        "io_uring is required but unavailable: kernel.io_uring_disabled is 2; \
          sysctl kernel.io_uring_disabled=0, or choose the driver auto (PELTON_DISK=auto)"
     );
 }
 
 #[test]
-fn pread_by_choice_says_so() {
-    let plan = DiskPlan::decide(DiskChoice::Pread, 1).expect("always to be had");
+fn explicit_pread_choice_is_reported() {
+    let plan = DiskPlan::decide(DiskChoice::Pread, 1).expect("always available");
     assert_eq!(
         plan.report().to_string(),
         "pread pool: it is chosen; choose auto (PELTON_DISK=auto) for io_uring"
@@ -252,7 +251,7 @@ const ALL: &[libc::c_long] = &[
     libc::SYS_io_uring_register,
 ];
 
-/// Answers `action` to the calls and allows all others, on every thread of the process.
+/// Installs a filter on all threads that applies `action` to `calls` and allows the rest.
 fn filter(calls: &[libc::c_long], action: u32) {
     let step = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter {
         code: u16::try_from(code).expect("an opcode"),
@@ -307,7 +306,7 @@ fn become_nobody() {
     check(unsafe { libc::setuid(65_534) }).expect("root may");
 }
 
-/// Kernels from 7 on (7.3 seen) give rings to whoever may lock nothing: there the limit ends nothing.
+/// Returns whether rings count towards RLIMIT_MEMLOCK. On Linux 7.3 they do not.
 fn rings_count_as_locked() -> bool {
     if !root_with_ring() {
         return false;
@@ -323,7 +322,7 @@ fn rings_count_as_locked() -> bool {
 }
 
 fn root_with_ring() -> bool {
-    // SAFETY: geteuid takes nothing and touches no memory of ours.
+    // SAFETY: geteuid takes no arguments and accesses no user memory.
     let root = unsafe { libc::geteuid() } == 0;
     if !root {
         super::skip("root", "the child process calls setuid");

@@ -1,4 +1,4 @@
-//! File work: what is synced when, and what a failure leaves (runtime 3.2, 3.11, 3.12).
+//! Sync ordering and failure cleanup of file tasks.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -11,8 +11,8 @@ use crate::disk::tasks::{TaskWork, run};
 use crate::hooks::{recorded, script_writes};
 use crate::{FileTask, Fill, Memory, sync_dir};
 
-/// Does a file task on this thread, where writes are scripted and effects recorded.
-fn do_here(file_task: FileTask) -> std::io::Result<usize> {
+/// Runs a task on this thread, so that the thread-local hooks apply.
+fn run_inline(file_task: FileTask) -> std::io::Result<usize> {
     run(
         TaskWork {
             task: file_task,
@@ -24,16 +24,16 @@ fn do_here(file_task: FileTask) -> std::io::Result<usize> {
 }
 
 #[test]
-fn seg_dir_fsync_a_new_name_is_synced_after_its_file_and_a_changed_one_before_its_header() {
+fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
     let dir = tempfile::Builder::new()
         .prefix("d")
         .rand_bytes(0)
-        .tempdir_in(tempfile::tempdir().expect("a folder").keep());
-    let dir = dir.expect("a folder");
+        .tempdir_in(tempfile::tempdir().expect("a directory").keep());
+    let dir = dir.expect("a directory");
     let (a, b) = (dir.path().join("a"), dir.path().join("b"));
     let zeros = Fill::Zeros { bytes_per_s: 0 };
     let effects = recorded(|| {
-        do_here(create(&a, 512 << 10, zeros)).expect("created");
+        run_inline(create(&a, 512 << 10, zeros)).expect("created");
     });
     let expected = [
         "create a",
@@ -48,7 +48,7 @@ fn seg_dir_fsync_a_new_name_is_synced_after_its_file_and_a_changed_one_before_it
     assert_eq!(effects, expected);
     let effects = recorded(|| {
         let (from_path, to_path, header) = (a.clone(), b.clone(), Memory::new(4096));
-        do_here(FileTask::Recycle {
+        run_inline(FileTask::Recycle {
             from_path,
             to_path,
             header,
@@ -60,7 +60,7 @@ fn seg_dir_fsync_a_new_name_is_synced_after_its_file_and_a_changed_one_before_it
         ["rename to b", "sync directory d", "write b", "sync b"]
     );
     let effects = recorded(|| {
-        do_here(FileTask::Unlink { path: b.clone() }).expect("unlinked");
+        run_inline(FileTask::Unlink { path: b.clone() }).expect("unlinked");
     });
     assert_eq!(effects, ["unlink b", "sync directory d"]);
     let effects = recorded(|| {
@@ -72,18 +72,18 @@ fn seg_dir_fsync_a_new_name_is_synced_after_its_file_and_a_changed_one_before_it
 }
 
 #[test]
-fn a_create_or_recycle_that_fails_half_way_leaves_no_file() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn partial_create_or_recycle_leaves_no_file() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (a, b) = (dir.path().join("a"), dir.path().join("b"));
     let zeros = Fill::Zeros { bytes_per_s: 0 };
     script_writes([Ok(256 << 10), Ok(1000), Err(libc::ENOSPC)]);
-    let error = do_here(create(&a, 1 << 20, zeros)).expect_err("a full disk");
+    let error = run_inline(create(&a, 1 << 20, zeros)).expect_err("a full disk");
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
     assert!(!a.exists());
     fs::write(&a, pattern(64 << 10)).expect("a file");
     script_writes([Err(libc::EIO)]);
     let (from_path, to_path, header) = (a.clone(), b.clone(), Memory::new(4096));
-    do_here(FileTask::Recycle {
+    run_inline(FileTask::Recycle {
         from_path,
         to_path,
         header,
@@ -91,14 +91,14 @@ fn a_create_or_recycle_that_fails_half_way_leaves_no_file() {
     .expect_err("a bad disk");
     assert!(
         !a.exists() && !b.exists(),
-        "a consumed segment without a header is nothing"
+        "a segment without a header must be removed"
     );
 }
 
-/// Runtime test 16, on a memory file system of 1 MiB in a mount namespace of this thread.
+/// Uses a 1 MiB tmpfs in a private mount namespace.
 #[test]
-fn a_full_disk_gets_back_what_a_failed_create_took() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn failed_create_frees_its_space() {
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_owned();
     let test = move || {
         if let Err(error) = mount_small(&path) {
@@ -107,7 +107,7 @@ fn a_full_disk_gets_back_what_a_failed_create_took() {
         }
         for fill in [Fill::Zeros { bytes_per_s: 0 }, Fill::Allocate] {
             let big = path.join("big");
-            let error = do_here(create(&big, 4 << 20, fill)).expect_err("4 MiB into 1 MiB");
+            let error = run_inline(create(&big, 4 << 20, fill)).expect_err("4 MiB into 1 MiB");
             assert_eq!(
                 error.kind(),
                 std::io::ErrorKind::StorageFull,
@@ -115,15 +115,15 @@ fn a_full_disk_gets_back_what_a_failed_create_took() {
             );
             assert!(!big.exists());
             let small = path.join("small");
-            do_here(create(&small, 768 << 10, fill)).expect("the space is free again");
-            // Overwriting what is allocated works on a full disk.
+            run_inline(create(&small, 768 << 10, fill)).expect("the space is free again");
+            // Allocated blocks can be overwritten on a full disk.
             let file = fs::OpenOptions::new()
                 .write(true)
                 .open(&small)
                 .expect("the file");
             file.write_all_at(&vec![1; 768 << 10], 0)
                 .expect("overwritten");
-            do_here(FileTask::Unlink { path: small }).expect("unlinked");
+            run_inline(FileTask::Unlink { path: small }).expect("unlinked");
         }
     };
     crate::spawn_named("mount", test)
@@ -148,14 +148,14 @@ fn mount_small(path: &Path) -> std::io::Result<()> {
 }
 
 #[test]
-fn zeros_are_written_no_faster_than_asked() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn zero_fill_respects_rate_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
     let start = Instant::now();
     let fill = Fill::Zeros {
         bytes_per_s: 8 << 20,
     };
-    do_here(create(&dir.path().join("a"), 2 << 20, fill)).expect("created");
-    // The last of the eight pieces may go at 7/8 of a quarter of a second.
+    run_inline(create(&dir.path().join("a"), 2 << 20, fill)).expect("created");
+    // The last of eight chunks is due after 7/8 of 250 ms.
     assert!(
         start.elapsed() >= Duration::from_millis(215),
         "{:?}",
@@ -164,15 +164,15 @@ fn zeros_are_written_no_faster_than_asked() {
 }
 
 #[test]
-fn zeros_ahead_of_the_tail_touch_nothing_else_and_are_synced() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn prewrite_zeroes_and_syncs_only_its_range() {
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("a");
     fs::write(&path, pattern(1 << 20)).expect("written");
     let (offset, bytes) = (64 << 10, 300 << 10);
     let effects = recorded(|| {
         let path = path.clone();
         let bytes_per_s = 0;
-        do_here(FileTask::Prewrite {
+        run_inline(FileTask::Prewrite {
             path,
             offset,
             bytes,
@@ -190,6 +190,6 @@ fn zeros_ahead_of_the_tail_touch_nothing_else_and_are_synced() {
         bytes,
         bytes_per_s: 0,
     };
-    let error = do_here(gone).expect_err("no such file").to_string();
+    let error = run_inline(gone).expect_err("no such file").to_string();
     assert!(error.contains("/b"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! The ring: every step of the ladder, wake-ups, workers, shutdown (runtime tests 1, 3, 4, 9, 14).
+//! io_uring flag negotiation, wake-ups, workers and shutdown.
 
 use std::fs;
 use std::io::{self, Write};
@@ -7,18 +7,17 @@ use std::time::Duration;
 use io_uring::types::Timespec;
 use io_uring::{IoUring, opcode};
 
-use super::{World, create, on_every_driver, pattern, read, ring_plan, task};
+use super::{Fixture, create, on_every_driver, pattern, read, ring_plan, task};
 use crate::disk::fault::{Faults, Random};
-use crate::uring::setup::{Step, builder, ladder};
+use crate::uring::setup::{Step, builder, negotiate};
 use crate::{CpuSet, FileId, Fill, Op, Poller, cpus_allowed, pin};
 
-/// Runtime test 4: a builder that answers EINVAL to the first steps lands on the next one.
 #[test]
-fn the_ladder_goes_down_one_step_for_each_einval() {
+fn negotiation_falls_back_one_step_per_einval() {
     for refused in 0..5 {
-        let mut asked = Vec::new();
-        let landed = ladder(Step(1), |step| {
-            asked.push(step.0);
+        let mut tried = Vec::new();
+        let landed = negotiate(Step(1), |step| {
+            tried.push(step.0);
             if step.0 <= refused {
                 Err(io::Error::from_raw_os_error(libc::EINVAL))
             } else {
@@ -26,17 +25,17 @@ fn the_ladder_goes_down_one_step_for_each_einval() {
             }
         });
         assert_eq!(landed.expect("a step").1, Step(refused + 1));
-        assert!(asked.into_iter().eq(1..=refused + 1));
+        assert!(tried.into_iter().eq(1..=refused + 1));
     }
-    let einval = ladder(Step(1), |_| {
+    let einval = negotiate(Step(1), |_| {
         Err::<(), _>(io::Error::from_raw_os_error(libc::EINVAL))
     });
     assert_eq!(
-        einval.expect_err("below the ladder").raw_os_error(),
+        einval.expect_err("no step is supported").raw_os_error(),
         Some(libc::EINVAL)
     );
     let mut tries = 0;
-    let eperm = ladder(Step(1), |_| {
+    let eperm = negotiate(Step(1), |_| {
         tries += 1;
         Err::<(), _>(io::Error::from_raw_os_error(libc::EPERM))
     });
@@ -46,33 +45,32 @@ fn the_ladder_goes_down_one_step_for_each_einval() {
     );
 }
 
-/// Runtime tests 1 and 4: at every step, what is read cached, O_DIRECT, and from a pipe that is
-/// written while the shard sleeps ends the sleep; a sleep that ends by its time-out fails in `finish`.
+/// Covers buffered, direct and pipe reads. `finish` fails if a sleep times out.
 #[test]
-fn at_every_step_of_the_ladder_every_completion_ends_the_sleep() {
+fn completions_wake_the_poller_at_every_step() {
     let Some(plan) = ring_plan() else { return };
     for step in 1..=5 {
-        let mut world = World::new(&plan.clone().from_step(step), "ring");
+        let mut fixture = Fixture::new(&plan.clone().from_step(step), "ring");
         assert!(
-            world.disk.report().step >= Some(step),
+            fixture.disk.report().step >= Some(step),
             "{}",
-            world.disk.report()
+            fixture.disk.report()
         );
         let bytes = pattern(1 << 20);
-        world.file(1, &bytes, true);
-        let (pipe, mut writer) = fifo(&mut world, 2);
+        fixture.file(1, &bytes, true);
+        let (pipe, mut writer) = fifo(&mut fixture, 2);
         for round in 0..30_u64 {
             for direct in [false, true] {
-                let done = world.one(read(1, round * 4096, 4096, direct));
+                let done = fixture.one(read(1, round * 4096, 4096, direct));
                 assert_eq!(done.result.expect("a read"), 4096);
             }
-            world.submit(round, read(2, 0, 1, false));
-            world.disk.enter();
+            fixture.submit(round, read(2, 0, 1, false));
+            fixture.disk.enter();
             let write = crate::spawn_named("pipe", move || {
                 writer.write_all(&[7]).expect("a written pipe");
                 writer
             });
-            let done = world.finish(1).pop().expect("one");
+            let done = fixture.finish(1).pop().expect("one");
             assert_eq!(done.memory.expect("the memory").as_slice(), [7]);
             writer = write.expect("a thread").join().expect("no panic");
         }
@@ -80,9 +78,8 @@ fn at_every_step_of_the_ladder_every_completion_ends_the_sleep() {
     }
 }
 
-/// Runtime test 1, the last column: a time-out of the ring wakes through the eventfd too.
 #[test]
-fn at_every_step_of_the_ladder_a_ring_timeout_ends_the_sleep() {
+fn ring_timeout_wakes_the_poller_at_every_step() {
     if ring_plan().is_none() {
         return;
     }
@@ -98,12 +95,12 @@ fn at_every_step_of_the_ladder_a_ring_timeout_ends_the_sleep() {
             // SAFETY: `after` lives until the completion, awaited below.
             unsafe { ring.submission().push(&timeout) }.expect("room");
             ring.submit().expect("submitted");
-            // A wake may come for the timer and for the work it leaves: the second finds nothing.
+            // The timer and its task work may each cause a wake-up, so one can be spurious.
             let done = loop {
                 let woken = poller
-                    .wait(Some(super::PATIENCE.as_nanos() as u64))
+                    .wait(Some(super::TIMEOUT.as_nanos() as u64))
                     .expect("a wait");
-                // At step 3 it is a signal that interrupts the sleep (runtime 1.2).
+                // At step 3, a signal interrupts the sleep.
                 assert!(!woken.timed_out, "step {step}: no wake");
                 ring.submit().expect("work run");
                 if let Some(done) = ring.completion().next() {
@@ -115,7 +112,7 @@ fn at_every_step_of_the_ladder_a_ring_timeout_ends_the_sleep() {
     }
 }
 
-/// Runtime test 3: an enter runs at most 20 pieces of deferred work.
+/// An enter runs at most 20 items of deferred task work.
 #[test]
 fn fifty_timers_due_at_once_take_three_enters() {
     if ring_plan().is_none() {
@@ -142,9 +139,8 @@ fn fifty_timers_due_at_once_take_three_enters() {
     assert!(enters <= 3, "{enters} enters");
 }
 
-/// Runtime test 3: 100 operations through 16 places come back complete and in order.
 #[test]
-fn a_hundred_nops_through_sixteen_places_all_come_back() {
+fn overflowed_completions_arrive_in_order() {
     if ring_plan().is_none() {
         return;
     }
@@ -165,10 +161,9 @@ fn a_hundred_nops_through_sixteen_places_all_come_back() {
         assert!(seen.len() > before, "stuck at {before}");
     }
     assert!(seen.into_iter().eq(0..100));
-    assert!(overflowed, "16 places held 100 completions");
+    assert!(overflowed, "16 entries held 100 completions");
 }
 
-/// Runtime 4.5: the ring takes its six opcodes and no other.
 #[test]
 fn a_restricted_ring_refuses_other_opcodes() {
     let Some(plan) = ring_plan() else { return };
@@ -189,24 +184,23 @@ fn a_restricted_ring_refuses_other_opcodes() {
     assert_eq!(taken[0], (1, -libc::EACCES));
 }
 
-/// Runtime test 14: the worker has the process's mask, not the shard's one CPU, and is alone.
 #[test]
-fn workers_run_on_all_cpus_of_the_process_and_are_few() {
+fn single_worker_does_not_inherit_pinning() {
     let Some(plan) = ring_plan() else { return };
     let allowed = *cpus_allowed();
     let shard = crate::spawn_named("shard", move || {
         pin(allowed.iter().next().expect("a CPU")).expect("pinned");
-        let mut world = World::new(&plan, "ring");
-        world.file(1, &pattern(4096), true);
+        let mut fixture = Fixture::new(&plan, "ring");
+        fixture.file(1, &pattern(4096), true);
         for user in 0..64 {
-            world
+            fixture
                 .disk
                 .write_at(FileId(1), user * 4096, &[1; 4096])
                 .expect("dirty pages");
-            world.submit(user, Op::Sync { file: FileId(1) });
+            fixture.submit(user, Op::Sync { file: FileId(1) });
         }
-        world.finish(64);
-        // SAFETY: gettid takes nothing and touches no memory of ours.
+        fixture.finish(64);
+        // SAFETY: gettid takes no arguments and accesses no user memory.
         (
             workers_of(unsafe { libc::gettid() }),
             CpuSet::of_this_thread().expect("a mask").len(),
@@ -217,7 +211,7 @@ fn workers_run_on_all_cpus_of_the_process_and_are_few() {
     assert_eq!(workers, [allowed.to_string()]);
 }
 
-/// The masks of the ring's workers that the thread has.
+/// Returns the affinity masks of the thread's io_uring workers.
 fn workers_of(thread: libc::pid_t) -> Vec<String> {
     let name = format!("iou-wrk-{thread}");
     let tasks = fs::read_dir("/proc/self/task").expect("the process's threads");
@@ -230,21 +224,20 @@ fn workers_of(thread: libc::pid_t) -> Vec<String> {
     masks.collect()
 }
 
-/// Runtime test 9: whatever is in flight at a shutdown ends, once, and nothing is leaked.
 #[test]
-fn a_shutdown_at_any_point_ends_everything() {
-    on_every_driver(|mut world| {
-        let ring = world.name != "pread";
+fn shutdown_at_any_point_completes_every_operation_once() {
+    on_every_driver(|mut fixture| {
+        let ring = fixture.name != "pread";
         let bytes = pattern(1 << 20);
         for seed in 0..30 {
             let mut random = Random(seed);
             let poller = Poller::new().expect("a poller");
             let pool = crate::IoPool::new(2).expect("a pool");
-            world.disk =
-                crate::Disk::open(&plan_of(&world), &pool, &poller.notifier()).expect("a disk");
-            world.poller = poller;
-            world.file(1, &bytes, true);
-            let pipe = ring.then(|| fifo(&mut world, 2));
+            fixture.disk =
+                crate::Disk::open(&plan_of(&fixture), &pool, &poller.notifier()).expect("a disk");
+            fixture.poller = poller;
+            fixture.file(1, &bytes, true);
+            let pipe = ring.then(|| fifo(&mut fixture, 2));
             let (count, reap_at) = (1 + random.below(150), random.below(150));
             let mut ended = 0;
             for user in 0..count {
@@ -252,7 +245,7 @@ fn a_shutdown_at_any_point_ends_everything() {
                     0 => Op::Sync { file: FileId(1) },
                     1 if pipe.is_some() => read(2, 0, 8, false),
                     2 => {
-                        let path = world.dir.path().join(format!("new-{seed}-{user}"));
+                        let path = fixture.dir.path().join(format!("new-{seed}-{user}"));
                         task(create(
                             &path,
                             1 << 20,
@@ -263,23 +256,28 @@ fn a_shutdown_at_any_point_ends_everything() {
                     }
                     _ => read(1, random.below(200) as u64 * 4096, 65_536, true),
                 };
-                world.submit(user as u64, op);
+                fixture.submit(user as u64, op);
                 if user == reap_at {
-                    ended += world.disk.reap(8, drop);
+                    ended += fixture.disk.reap(8, drop);
                 }
             }
-            world.disk.close_file(FileId(1));
-            let end = world.disk.shutdown(super::PATIENCE, drop);
-            assert_eq!(end.leaked, 0, "{}, seed {seed}", world.name);
-            assert_eq!(ended + end.completed, count, "{}, seed {seed}", world.name);
-            assert_eq!(world.disk.in_flight(), 0);
+            fixture.disk.close_file(FileId(1));
+            let end = fixture.disk.shutdown(super::TIMEOUT, drop);
+            assert_eq!(end.leaked, 0, "{}, seed {seed}", fixture.name);
+            assert_eq!(
+                ended + end.completed,
+                count,
+                "{}, seed {seed}",
+                fixture.name
+            );
+            assert_eq!(fixture.disk.in_flight(), 0);
             assert!(
-                world.disk.submit(0, read(1, 0, 512, false)).is_err(),
-                "taken after the end"
+                fixture.disk.submit(0, read(1, 0, 512, false)).is_err(),
+                "accepted after shutdown"
             );
         }
-        // Files of creates that were called off are gone; finished ones are whole.
-        for entry in fs::read_dir(world.dir.path())
+        // Cancelled creates leave no file, and finished ones are complete.
+        for entry in fs::read_dir(fixture.dir.path())
             .expect("the folder")
             .flatten()
         {
@@ -290,39 +288,38 @@ fn a_shutdown_at_any_point_ends_everything() {
     });
 }
 
-fn plan_of(world: &World) -> crate::DiskPlan {
+fn plan_of(fixture: &Fixture) -> crate::DiskPlan {
     let mut plans = super::plans().into_iter();
     plans
-        .find(|(name, _)| *name == world.name)
+        .find(|(name, _)| *name == fixture.name)
         .expect("the world's plan")
         .1
 }
 
-/// Runtime test 9: what never ends is leaked on purpose, after the time given.
 #[test]
-fn an_operation_that_never_ends_is_leaked_with_its_memory() {
-    on_every_driver(|mut world| {
-        world.file(1, &pattern(4096), true);
+fn stuck_operation_is_leaked_after_grace_period() {
+    on_every_driver(|mut fixture| {
+        fixture.file(1, &pattern(4096), true);
         let mut faults = Faults::new(1);
         faults.stuck = true;
-        world.disk.faults = Some(faults);
+        fixture.disk.faults = Some(faults);
         for user in 0..3 {
-            world.submit(user, read(1, 0, 4096, true));
+            fixture.submit(user, read(1, 0, 4096, true));
         }
-        let end = world.disk.shutdown(Duration::from_millis(50), drop);
-        assert_eq!((end.completed, end.leaked), (0, 3), "{}", world.name);
-        assert_eq!(world.disk.in_flight(), 0);
+        let end = fixture.disk.shutdown(Duration::from_millis(50), drop);
+        assert_eq!((end.completed, end.leaked), (0, 3), "{}", fixture.name);
+        assert_eq!(fixture.disk.in_flight(), 0);
     });
 }
 
-/// A pipe with a name, opened as file `file`; its path, and an end to write.
-fn fifo(world: &mut World, file: u64) -> (std::path::PathBuf, fs::File) {
-    let path = world.dir.path().join(format!("pipe-{file}"));
+/// Opens a FIFO with id `file`. Returns its path and a writer.
+fn fifo(fixture: &mut Fixture, file: u64) -> (std::path::PathBuf, fs::File) {
+    let path = fixture.dir.path().join(format!("pipe-{file}"));
     let name = crate::fs::file::c_path(&path).expect("a path");
     // SAFETY: the path is a C string that outlives the call.
     let made = unsafe { libc::mkfifo(name.as_ptr(), 0o600) };
     assert!(made == 0 || path.exists());
-    world.open(file, &path, false);
+    fixture.open(file, &path, false);
     let writer = fs::OpenOptions::new()
         .write(true)
         .open(&path)

@@ -1,4 +1,4 @@
-//! One io_uring, made and used by one thread (runtime 1.2 to 1.13).
+//! A single-threaded io_uring instance.
 
 pub(crate) mod seccomp;
 pub(crate) mod self_test;
@@ -18,28 +18,27 @@ use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use crate::cpu::affinity::CpuSet;
 use crate::event::notify::Notifier;
 use crate::syscall::memory_file;
-use crate::uring::setup::{Step, build_patiently, ladder};
+use crate::uring::setup::{Step, build_with_retry, negotiate};
 
-/// Submission queue entries; with the completion queue 36 KiB of locked memory (runtime 1.3).
+/// Submission queue size. Both queues together lock 36 KiB of memory.
 pub(crate) const SQ_ENTRIES: u32 = 256;
-/// Completion queue entries, and with that the most operations in flight.
+/// Completion queue size, which also limits the operations in flight.
 pub(crate) const CQ_ENTRIES: u32 = 1024;
-/// Worker threads, bounded and unbounded: 8 and 96,365 by default (runtime 3.8 allows 2 and 2).
-/// One is all that one sync in flight needs, and a second one would be made later, by the pinned
-/// thread, with its one CPU (see [`Uring::make_worker`]).
+/// Limits for bounded and unbounded kernel workers. One suffices for one sync in flight, and a
+/// second would be spawned later and inherit the shard's pinning (see [`Uring::spawn_worker`]).
 const WORKERS_MAX: [u32; 2] = [1, 1];
-/// What the operation that makes the worker waits for its end, in nanoseconds.
+/// Timeout for the operation that spawns the worker.
 const WORKER_WAIT_NS: u64 = 1_000_000_000;
-/// User data of operations that nobody waits for.
-pub(crate) const NOBODY: u64 = u64::MAX;
-/// `IORING_REGISTER_RING_FDS` and its opposite; the crate keeps its own index in a borrow.
+/// User data of operations whose completion is ignored.
+pub(crate) const UNTRACKED: u64 = u64::MAX;
+/// Issued directly, because the `io_uring` crate ties the registered index to a borrow.
 const REGISTER_RING_FDS: libc::c_uint = 20;
 const UNREGISTER_RING_FDS: libc::c_uint = 21;
 
-/// The ring and what its thread needs to use it.
+/// An io_uring bound to the thread that created it.
 ///
-/// `!Send` and `!Sync`: a SINGLE_ISSUER ring answers EEXIST to any other thread, and the
-/// library's type would let it move.
+/// Unlike [`IoUring`], it is `!Send` and `!Sync`: a SINGLE_ISSUER ring fails with EEXIST on any
+/// other thread.
 pub(crate) struct Uring {
     ring: IoUring,
     /// The registered index, or the descriptor itself.
@@ -53,14 +52,14 @@ pub(crate) struct Uring {
     _thread: PhantomData<*mut ()>,
 }
 
-/// How the ring is made.
+/// Ring configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UringOptions {
-    /// Where the ladder begins; 1 unless a test or an earlier ring says more.
+    /// The first set of flags to try; 1 except in tests.
     pub(crate) first_step: Step,
     /// CPUs of the ring's workers.
     pub(crate) worker_cpus: CpuSet,
-    /// Places of the submission and of the completion queue.
+    /// Sizes of the submission and completion queues.
     pub(crate) entries: (u32, u32),
 }
 
@@ -81,7 +80,7 @@ struct RingFdUpdate {
     data: u64,
 }
 
-/// Registered rings and enters with a wait use this (struct io_uring_getevents_arg).
+/// `struct io_uring_getevents_arg`.
 #[repr(C)]
 struct WaitArgument {
     sigmask: u64,
@@ -91,24 +90,26 @@ struct WaitArgument {
 }
 
 impl Uring {
-    /// Makes the ring of the calling thread, with its eventfd registered and switched off.
+    /// Creates a ring for the calling thread, with its eventfd registered but disabled.
     ///
     /// # Errors
-    /// The kernel's: EINVAL below step 5, EPERM and ENOSYS where it is forbidden, ENOMEM for
-    /// locked memory.
+    /// EINVAL if no set of flags is supported, EPERM or ENOSYS if io_uring is blocked, and ENOMEM
+    /// if locked memory is exhausted.
     pub(crate) fn new(options: &UringOptions, notifier: &Notifier) -> io::Result<Self> {
-        // The step that held once holds for the process; the next ring does not try the others.
-        static HELD: AtomicU8 = AtomicU8::new(1);
-        let first = options.first_step.max(Step(HELD.load(Ordering::Relaxed)));
+        // Cache the supported step so that later rings skip the rejected ones.
+        static SUPPORTED_STEP: AtomicU8 = AtomicU8::new(1);
+        let first = options
+            .first_step
+            .max(Step(SUPPORTED_STEP.load(Ordering::Relaxed)));
         let ((ring, restricted), step) =
-            ladder(first, |step| build_patiently(step, options.entries))?;
+            negotiate(first, |step| build_with_retry(step, options.entries))?;
         if options.first_step.0 <= 1 {
-            HELD.store(step.0, Ordering::Relaxed);
+            SUPPORTED_STEP.store(step.0, Ordering::Relaxed);
         }
         let submitter = ring.submitter();
         submitter.register_eventfd(notifier.raw_fd())?;
-        // Before the first operation: later calls leave existing workers where they are. Without
-        // them (before 5.15) the workers inherit the shard's CPU: slower, not wrong.
+        // These must precede the first operation, as they do not affect existing workers. Before
+        // Linux 5.15 they fail and workers inherit the shard's CPU, which only costs speed.
         let _ = submitter.register_iowq_max_workers(&mut { WORKERS_MAX });
         if !options.worker_cpus.is_empty() {
             let _ = submitter.register_iowq_aff(options.worker_cpus.raw());
@@ -128,18 +129,17 @@ impl Uring {
         };
         uring.disarm();
         uring.register_ring_fd();
-        // Best effort: without it syncs run on the shard's CPU, slower and not wrong.
-        let _ = uring.make_worker(&options.worker_cpus);
+        // Best effort: on failure, syncs run on the shard's CPU, which only costs speed.
+        let _ = uring.spawn_worker(&options.worker_cpus);
         Ok(uring)
     }
 
-    /// Makes the worker now, under the mask it is to have.
+    /// Spawns the kernel worker with the affinity mask `cpus`.
     ///
-    /// A worker is a copy of the thread whose ring it serves, and since 6.2 a mask that a program
-    /// set limits what the kernel sets later: registering the affinity alone leaves the workers of
-    /// a pinned thread on its one CPU. So the thread takes the mask, has a sync done, which always
-    /// goes to a worker, and takes its own mask back. The last idle worker stays for ever.
-    fn make_worker(&mut self, cpus: &CpuSet) -> io::Result<()> {
+    /// A worker inherits the submitting thread's mask, and since Linux 6.2 the registered affinity
+    /// cannot widen a user-set mask. This thread therefore adopts `cpus`, submits a sync, which
+    /// always runs on a worker, and restores its mask. The last idle worker never exits.
+    fn spawn_worker(&mut self, cpus: &CpuSet) -> io::Result<()> {
         let own = CpuSet::of_this_thread()?;
         if cpus.is_empty() {
             return Ok(());
@@ -148,7 +148,7 @@ impl Uring {
         let sync = opcode::Fsync::new(Fd(file.as_raw_fd())).build();
         cpus.apply()?;
         // SAFETY: a sync points to no memory.
-        if unsafe { self.push(&sync.user_data(NOBODY)) } {
+        if unsafe { self.push(&sync.user_data(UNTRACKED)) } {
             self.wait_ns(WORKER_WAIT_NS);
             self.take(&mut [(0, 0)]);
         }
@@ -163,25 +163,24 @@ impl Uring {
         self.restricted
     }
 
-    /// Queues an entry; false if the submission queue is full.
+    /// Queues an entry. Returns false if the submission queue is full.
     ///
     /// # Safety
-    /// Everything the entry points to stays valid and untouched until its completion was taken.
+    /// Everything the entry points to must stay valid and untouched until its completion is reaped.
     pub(crate) unsafe fn push(&mut self, entry: &squeue::Entry) -> bool {
         let mut queue = self.ring.submission();
         // SAFETY: the caller keeps what the entry points to valid until its completion.
         unsafe { queue.push(entry) }.is_ok()
     }
 
-    /// Submits what is queued and lets the kernel post what is done: one enter, and only if there
-    /// is a reason. True if it made progress, false if there was nothing or the kernel asks to
-    /// reap first (EAGAIN, ENOMEM, EBUSY).
+    /// Submits queued entries and runs deferred task work with at most one enter. Returns false if
+    /// there was no work or the caller must reap first (EAGAIN, ENOMEM, EBUSY).
     pub(crate) fn flush(&mut self, in_flight: usize) -> bool {
         let queue = self.ring.submission();
         let queued = queue.len();
         let flagged = queue.taskrun() || queue.cq_overflow();
         drop(queue);
-        // Step 5 has no syscall-free word of pending work (runtime 1.2).
+        // Step 5 has no flag for pending task work.
         if queued == 0 && !flagged && (self.step.0 < 5 || in_flight == 0) {
             return false;
         }
@@ -194,15 +193,15 @@ impl Uring {
         }
     }
 
-    /// Waits in the ring for one completion, at most so long; for shutdown only (runtime 1.13).
+    /// Blocks for up to `timeout_ns` until a completion arrives. For startup and shutdown only.
     pub(crate) fn wait_ns(&mut self, timeout_ns: u64) {
         let queued = self.ring.submission().len();
         let timeout = timespec(timeout_ns);
         let _ = self.enter(u32::try_from(queued).unwrap_or(u32::MAX), 1, Some(&timeout));
     }
 
-    /// One enter with GETEVENTS, repeated after a signal. An error left over is one that a reap
-    /// or a timeout cures.
+    /// Enters with GETEVENTS, retrying EINTR unless there is a timeout. Returned errors are
+    /// transient.
     fn enter(
         &mut self,
         to_submit: u32,
@@ -234,12 +233,10 @@ impl Uring {
             };
             match error.raw_os_error() {
                 Some(libc::EINTR) if timeout.is_none() => {}
-                // A completion was lost, or another thread uses the ring, or it is closed: what
-                // the kernel does to our memory is not known any more.
+                // A completion was lost, another thread used the ring, or it was closed. It is no
+                // longer known which buffers the kernel may write to.
                 Some(errno @ (libc::EBADR | libc::EEXIST | libc::EBADF)) => {
-                    eprintln!(
-                        "pelton: io_uring enter failed with errno {errno}, which must not be"
-                    );
+                    eprintln!("pelton: io_uring enter failed with errno {errno}; aborting");
                     std::process::abort();
                 }
                 _ => return Err(error),
@@ -259,19 +256,19 @@ impl Uring {
             return Err(io::Error::from_raw_os_error(errno));
         }
         let (call, fd, bits) = (libc::SYS_io_uring_enter, self.enter_fd, flags.bits());
-        // SAFETY: the ring is ours and open; the argument is null or outlives the call; the
-        // entries queued were vouched for when they were pushed.
+        // SAFETY: `self` owns the open ring; the argument is null or outlives the call; the callers
+        // of `push` guarantee that the queued entries are valid.
         let taken = unsafe { libc::syscall(call, fd, to_submit, wait_for, bits, argument, size) };
         usize::try_from(taken).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Takes completions, user data and result, as many as fit; the count.
+    /// Fills `into` with the user data and result of completions. Returns their number.
     pub(crate) fn take(&mut self, into: &mut [(u64, i32)]) -> usize {
         let mut taken = 0;
         let mut queue = self.ring.completion();
         while taken < into.len() {
             let Some(entry) = queue.next() else { break };
-            // None of our operations answers twice; what says it will is not over.
+            // No multishot operation is used, but never treat such a completion as final.
             if !cqueue::more(entry.flags()) {
                 into[taken] = (entry.user_data(), entry.result());
                 taken += 1;
@@ -280,7 +277,7 @@ impl Uring {
         taken
     }
 
-    /// Whether there is something to submit, to reap or to let the kernel post (runtime 1.10).
+    /// Returns whether submissions, completions or task work are pending.
     pub(crate) fn work_pending(&mut self) -> bool {
         let queue = self.ring.submission();
         let queued = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
@@ -288,23 +285,23 @@ impl Uring {
         queued || !self.ring.completion().is_empty()
     }
 
-    /// Completions that found no room in the queue; above 0 is a bug (runtime 1.3).
+    /// Returns the completion queue's overflow count. A nonzero value indicates a bug.
     pub(crate) fn overflow(&mut self) -> u32 {
         self.ring.completion().overflow()
     }
 
-    /// From now on completions write the eventfd.
+    /// Enables eventfd notifications.
     pub(crate) fn arm(&mut self) {
         self.ring.completion().enable_eventfd();
     }
 
-    /// From now on they do not: an awake shard looks by itself.
+    /// Disables eventfd notifications, which a polling shard does not need.
     pub(crate) fn disarm(&mut self) {
         self.ring.completion().disable_eventfd();
     }
 
-    /// Cancels all that can be cancelled, for at most `timeout_ns`; false where the kernel has no
-    /// such call (before 6.0).
+    /// Cancels all operations, waiting up to `timeout_ns`. Returns false if synchronous
+    /// cancellation is unsupported (before Linux 6.0).
     pub(crate) fn cancel_all(&mut self, timeout_ns: u64) -> bool {
         let timeout = timespec(timeout_ns);
         let cancelled = self
@@ -317,7 +314,7 @@ impl Uring {
         )
     }
 
-    /// A registered ring descriptor saves 60 of 480 ns per enter (runtime 1.7).
+    /// Registers the ring descriptor, which saves 60 of 480 ns per enter.
     fn register_ring_fd(&mut self) {
         let data = u64::try_from(self.ring.as_raw_fd()).expect("an open descriptor");
         let mut update = RingFdUpdate {
@@ -346,7 +343,7 @@ impl Drop for Uring {
         if !self.registered {
             return;
         }
-        // The index holds the ring open for as long as the thread lives, locked memory included.
+        // The registration would keep the ring and its locked memory until the thread exits.
         let offset = u32::try_from(self.enter_fd).expect("a small index");
         let mut update = RingFdUpdate {
             offset,

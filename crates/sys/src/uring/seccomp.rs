@@ -1,38 +1,38 @@
-//! Trying io_uring out in a child that may be killed for it (runtime 4.2).
+//! Probes io_uring in a child process, because a seccomp filter may kill the caller.
 
 use std::io;
 use std::mem;
 
 use crate::syscall::{check, retry};
 
-/// What became of the child.
+/// The outcome of the probe.
 #[derive(Debug)]
 pub(crate) enum ChildVerdict {
-    /// A ring was made, registered with and entered.
+    /// Setup, register and enter all succeeded.
     Works,
-    /// One of the three calls answered so.
+    /// A call failed with this errno.
     Errno(i32),
     /// The filter sent this signal.
     Signal(i32),
-    /// The child could not be made or waited for.
+    /// `clone` or `waitpid` failed.
     Unknown(io::Error),
 }
 
-/// `struct io_uring_params`: 120 bytes, all zeros ask for defaults.
+/// `struct io_uring_params`: 120 bytes; all zeros selects the defaults.
 #[repr(C)]
 struct Params([u64; 15]);
 
 const REGISTER_PROBE: libc::c_uint = 8;
-/// Exit codes below are an errno of io_uring_setup; from here on an errno of the other two.
+/// Added to the errno in the exit code if a call after `io_uring_setup` failed.
 const LATER_STAGE: i32 = 128;
 
-/// Forks a child that makes raw system calls only, and exits.
+/// Forks a child that makes only raw system calls.
 ///
-/// The program may be a service of the user's own: it is not executed again, its SIGCHLD handler
-/// is not called (the child ends without a signal), and no handler of `fork` runs.
+/// This must not disturb an embedding application, so it does not re-execute the program, raise
+/// SIGCHLD or run `pthread_atfork` handlers.
 pub(crate) fn try_in_child() -> ChildVerdict {
-    // SAFETY: without flags clone is fork: the child goes on with a copy of everything. It calls
-    // only what is safe between fork and exec (`child` below) and never returns.
+    // SAFETY: `clone` without flags is `fork`, so the child has its own copy of the address space.
+    // It makes only calls that are safe between fork and exec (see `child`) and never returns.
     let pid = unsafe { libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0) };
     if pid == 0 {
         child();
@@ -43,7 +43,7 @@ pub(crate) fn try_in_child() -> ChildVerdict {
     let mut status = 0;
     let pointer = &raw mut status;
     // A child without an exit signal is a "clone" child: only __WALL finds it.
-    // SAFETY: the pointer covers one integer that is ours to write.
+    // SAFETY: the pointer covers one integer that this call may write.
     match retry(|| check(unsafe { libc::waitpid(pid, pointer, libc::__WALL) })) {
         Err(error) => ChildVerdict::Unknown(error),
         Ok(_) if libc::WIFSIGNALED(status) => ChildVerdict::Signal(libc::WTERMSIG(status)),
@@ -54,32 +54,32 @@ pub(crate) fn try_in_child() -> ChildVerdict {
     }
 }
 
-/// In the child: no allocation, no lock, no return.
+/// Runs in the child, where allocating and locking are not allowed.
 fn child() -> ! {
-    // A killed child is expected: no core dump, and no handler of the program for the signal.
-    // SAFETY: prctl takes integers here.
+    // Being killed is expected, so disable core dumps and the application's SIGSYS handler.
+    // SAFETY: this prctl takes only integers.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
-    // SAFETY: setting a signal to its default touches no memory of ours.
+    // SAFETY: setting a signal to its default accesses no user memory.
     unsafe { libc::signal(libc::SIGSYS, libc::SIG_DFL) };
     let code = child_calls();
     // SAFETY: _exit does not return and runs no handlers.
     unsafe { libc::_exit(code) }
 }
 
-/// Setup, register and enter: a filter may forbid each alone.
+/// Tries setup, register and enter, since a filter may block any one of them.
 fn child_calls() -> i32 {
     let mut params = Params([0; 15]);
     let pointer = &raw mut params;
-    // SAFETY: the pointer covers one params that is ours to write.
+    // SAFETY: the pointer covers one params that this call may write.
     let fd = unsafe { libc::syscall(libc::SYS_io_uring_setup, 4, pointer) };
     if fd < 0 {
         return errno().clamp(1, LATER_STAGE - 1);
     }
-    // 16 bytes of header and 256 places of 8.
-    // SAFETY: an array of integers; all zeros is one.
+    // 16 bytes of header and 256 entries of 8 bytes.
+    // SAFETY: an array of integers; all zeros is a valid value.
     let mut probe: [u64; 2 + 256] = unsafe { mem::zeroed() };
     let pointer = probe.as_mut_ptr();
-    // SAFETY: the pointer covers a probe with the 256 places announced.
+    // SAFETY: the pointer covers a probe with the stated 256 entries.
     let code = unsafe {
         libc::syscall(
             libc::SYS_io_uring_register,
@@ -92,7 +92,7 @@ fn child_calls() -> i32 {
     if code < 0 {
         return LATER_STAGE + errno().clamp(1, LATER_STAGE - 1);
     }
-    // SAFETY: nothing to submit, nothing to wait for, no argument.
+    // SAFETY: the call submits nothing, waits for nothing and passes no pointer.
     let code = unsafe { libc::syscall(libc::SYS_io_uring_enter, fd, 0, 0, 0, 0, 0) };
     if code < 0 {
         LATER_STAGE + errno().clamp(1, LATER_STAGE - 1)

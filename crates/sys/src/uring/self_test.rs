@@ -1,5 +1,4 @@
-//! The self-test of a ring: opcodes, a NOP, a read, a cancel, a wake of the eventfd, each within a
-//! second (runtime 4.1).
+//! Tests a ring's opcodes, NOP, read, cancellation and eventfd, allowing one second per step.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,9 +12,9 @@ use crate::event::poller::Poller;
 use crate::syscall::memory_file;
 
 const PAGE: usize = 4096;
-const STEP_MAX: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Takes the ring through everything a disk will ask of it; the text says what failed.
+/// Exercises the features that a disk needs. The error names the failed step.
 pub(crate) fn self_test(ring: IoUring) -> Result<(), String> {
     opcodes(&ring)?;
     let mut poller = Poller::new().map_err(|error| format!("no poller: {error}"))?;
@@ -36,7 +35,7 @@ fn opcodes(ring: &IoUring) -> Result<(), String> {
         ("NOP", opcode::Nop::CODE),
     ];
     match needed.iter().find(|(_, code)| !probe.is_supported(*code)) {
-        Some((name, _)) => Err(format!("opcode {name} is not there")),
+        Some((name, _)) => Err(format!("opcode {name} is not supported")),
         None => Ok(()),
     }
 }
@@ -47,30 +46,30 @@ fn run(mut ring: IoUring, poller: &mut Poller) -> Result<(), (&'static str, io::
         .register_eventfd(notifier.raw_fd())
         .map_err(|error| ("eventfd", error))?;
     let nop = opcode::Nop::new().build().user_data(1);
-    one(&mut ring, poller, &nop, 0).map_err(|error| ("NOP", error))?;
+    submit_and_wait(&mut ring, poller, &nop, 0).map_err(|error| ("NOP", error))?;
 
     let file = memory_file().map_err(|error| ("memory file", error))?;
     file.write_all_at(&[7; PAGE], 0)
         .map_err(|error| ("memory file", error))?;
-    // Leaked if the read never ends, as a disk would do it: the kernel may still write there.
+    // Leaked if the read does not complete, because the kernel may still write to it.
     let mut memory = std::mem::ManuallyDrop::new(vec![0_u8; PAGE]);
     let read = opcode::Read::new(Fd(file.as_raw_fd()), memory.as_mut_ptr(), PAGE as u32);
     let read = read.build().user_data(2);
-    one(&mut ring, poller, &read, PAGE as i32).map_err(|error| ("read", error))?;
+    submit_and_wait(&mut ring, poller, &read, PAGE as i32).map_err(|error| ("read", error))?;
     let memory = std::mem::ManuallyDrop::into_inner(memory);
     if memory.iter().any(|byte| *byte != 7) {
-        return Err(("read", io::Error::other("other bytes than were written")));
+        return Err(("read", io::Error::other("data mismatch")));
     }
 
     cancel(&mut ring, poller).map_err(|error| ("cancel", error))
 }
 
-/// A read of a pipe that nobody writes stays until it is cancelled.
+/// Cancels a read that is blocked on an empty pipe.
 fn cancel(ring: &mut IoUring, poller: &mut Poller) -> io::Result<()> {
-    let (silent, _writer) = io::pipe()?;
+    let (reader, _writer) = io::pipe()?;
     // Leaked if the cancel fails, as above.
     let mut memory = std::mem::ManuallyDrop::new(vec![0_u8; 8]);
-    let read = opcode::Read::new(Fd(silent.as_raw_fd()), memory.as_mut_ptr(), 8);
+    let read = opcode::Read::new(Fd(reader.as_raw_fd()), memory.as_mut_ptr(), 8);
     push(ring, &read.build().user_data(3))?;
     let cancel = opcode::AsyncCancel::new(3).build().user_data(4);
     push(ring, &cancel)?;
@@ -80,7 +79,7 @@ fn cancel(ring: &mut IoUring, poller: &mut Poller) -> io::Result<()> {
 }
 
 /// Pushes one entry, submits, and waits for its completion through the eventfd.
-fn one(
+fn submit_and_wait(
     ring: &mut IoUring,
     poller: &mut Poller,
     entry: &io_uring::squeue::Entry,
@@ -104,16 +103,18 @@ fn await_result(
                 return match done.result() {
                     result if result == expected => Ok(()),
                     result if result < 0 => Err(io::Error::from_raw_os_error(-result)),
-                    result => Err(io::Error::other(format!("{result}, not {expected}"))),
+                    result => Err(io::Error::other(format!(
+                        "expected {expected}, got {result}"
+                    ))),
                 };
             }
         }
-        let left = STEP_MAX.saturating_sub(start.elapsed());
+        let left = STEP_TIMEOUT.saturating_sub(start.elapsed());
         if left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
         poller.wait(Some(u64::try_from(left.as_nanos()).unwrap_or(1)))?;
-        // Deferred work runs in an enter only.
+        // Deferred task work only runs during an enter.
         ring.submit()?;
     }
 }

@@ -1,4 +1,4 @@
-//! How a ring is made: the ladder of flags, and the restrictions (runtime 1.2, 4.5).
+//! Ring creation: setup flags with fallbacks for older kernels, and opcode restrictions.
 
 use std::io;
 use std::time::Duration;
@@ -6,19 +6,18 @@ use std::time::Duration;
 use io_uring::register::Restriction;
 use io_uring::{IoUring, opcode};
 
-/// A ring that was just closed gives its locked memory back a little later; so long is waited for
-/// it, in steps of 1 ms.
+/// Retries, 1 ms apart, while recently closed rings release their locked memory.
 const ENOMEM_TRIES: u32 = 1000;
-/// The registrations that stay allowed once restrictions hold: eventfd, its opposite, probe,
-/// iowq affinity, iowq workers, ring descriptor, its opposite, sync cancel.
+/// Register opcodes allowed on a restricted ring: (un)register eventfd, probe, worker affinity,
+/// worker limit, (un)register ring descriptor and synchronous cancel.
 const REGISTER_ALLOWED: [u8; 8] = [4, 5, 8, 17, 19, 20, 21, 24];
 
-/// Step of the ladder of runtime 1.2, 1 (all flags) to 5 (the least).
+/// A set of setup flags, from 1 (all) to 5 (the fewest).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Step(pub(crate) u8);
 
-/// Goes down the ladder: EINVAL means one step further, anything else is final.
-pub(crate) fn ladder<R>(
+/// Tries each step starting at `first`. Falls back on EINVAL and returns any other error.
+pub(crate) fn negotiate<R>(
     first: Step,
     mut build: impl FnMut(Step) -> io::Result<R>,
 ) -> io::Result<(R, Step)> {
@@ -32,7 +31,7 @@ pub(crate) fn ladder<R>(
     }
 }
 
-/// The builder of one step of the ladder.
+/// Returns a builder with the flags of `step`.
 pub(crate) fn builder(step: Step, cq_entries: u32) -> io_uring::Builder {
     let mut builder = IoUring::builder();
     builder
@@ -56,15 +55,15 @@ pub(crate) fn builder(step: Step, cq_entries: u32) -> io_uring::Builder {
     builder
 }
 
-/// Makes a ring of one step, restricted where the kernel lets us. ENOMEM is tried again for a
-/// while: an engine that restarts asks before the old rings have given their memory back.
-pub(crate) fn build_patiently(step: Step, entries: (u32, u32)) -> io::Result<(IoUring, bool)> {
+/// Creates a ring and returns whether it is restricted. Retries ENOMEM, because after an engine
+/// restart the old rings may still hold locked memory.
+pub(crate) fn build_with_retry(step: Step, entries: (u32, u32)) -> io::Result<(IoUring, bool)> {
     let mut tries = 0;
     loop {
         match build_ring(step, entries) {
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && tries < ENOMEM_TRIES => {
                 tries += 1;
-                // The kernel announces the return of memory to nobody; this is at start only.
+                // There is no notification to wait for, and this only runs at startup.
                 std::thread::sleep(Duration::from_millis(1));
             }
             other => return other,
@@ -88,7 +87,7 @@ fn build_ring(step: Step, entries: (u32, u32)) -> io::Result<(IoUring, bool)> {
     let operations = operations.into_iter().map(Restriction::sqe_op);
     let registrations = REGISTER_ALLOWED.into_iter().map(Restriction::register_op);
     let mut restrictions: Vec<Restriction> = operations.chain(registrations).collect();
-    // A refusal leaves a ring without restrictions, which works the same (runtime 4.5).
+    // Restrictions are optional: an unrestricted ring behaves the same.
     let restricted = submitter.register_restrictions(&mut restrictions).is_ok();
     submitter.register_enable_rings()?;
     Ok((ring, restricted))

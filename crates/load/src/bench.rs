@@ -1,4 +1,4 @@
-//! What all scenarios share: the engine, the topics, the yardsticks, and what is read at the end.
+//! Setup, baselines and measurements shared by all scenarios.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use pelton_metrics::{Counter, Histogram};
 use crate::baseline::crossbeam::pipeline_per_s;
 use crate::baseline::limits;
 use crate::client::embedded::Client;
-use crate::client::recorder::{Content, Seen};
+use crate::client::recorder::{Content, Recorder};
 use crate::client::sender::queue;
 use crate::error::LoadError;
 use crate::report::compare::{Comparison, Figure, Round};
@@ -31,20 +31,20 @@ use crate::workload::schedule::Lag;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time of a raw round at most: more says nothing new, and whoever stops a run waits for its end.
-const RAW_NS_MAX: u64 = 500_000_000;
+/// Maximum duration of a baseline measurement, which cannot be interrupted.
+const BASELINE_NS_MAX: u64 = 500_000_000;
 
-/// Commits of a round, raw or the engine's: a median of fewer says little, more say nothing new.
+/// Bounds on the commits per round. Fewer give an unreliable median; more do not improve it.
 pub(crate) const SYNCS_MIN: usize = 25;
 const SYNCS_MAX: usize = 300;
 
-/// Raw writes are synced at each of these.
+/// Sync interval of the write baseline.
 const SYNC_EACH_BYTES: u64 = 4 << 20;
 
-/// Rounds of product and yardstick in turn (`runtime.md` 11.5).
+/// Rounds that alternate between the baseline and the engine.
 pub(crate) const ROUNDS: u64 = 5;
 
-/// One run: options, clock, directory, and the limits measured so far.
+/// The state of one benchmark run.
 pub(crate) struct Bench<'a> {
     pub(crate) options: &'a Options,
     pub(crate) clock: Clock,
@@ -53,12 +53,11 @@ pub(crate) struct Bench<'a> {
     work: Option<WorkDir>,
 }
 
-/// Who watches a run.
+/// Progress reporting and cancellation for a run.
 pub struct Watch<'a> {
-    /// Told now and then what is being done, in a few words.
+    /// Called with a short description of the current step.
     pub progress: &'a dyn Fn(&str),
-    /// Once true the run ends early, in order: what is under way arrives and is checked, and the
-    /// report has what was measured until then.
+    /// Set to stop early. Messages in flight are still verified, and partial results are reported.
     pub stop: Arc<AtomicBool>,
 }
 
@@ -71,7 +70,7 @@ impl fmt::Debug for Watch<'_> {
 }
 
 impl<'a> Watch<'a> {
-    /// Told by `progress`, never stopped.
+    /// Creates a watch whose stop flag is unset.
     pub fn new(progress: &'a dyn Fn(&str)) -> Watch<'a> {
         Watch {
             progress,
@@ -80,31 +79,32 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Topics and who is attached to them.
+/// The topology and message parameters of a workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
-    /// On each topic.
+    /// Producers per topic.
     pub(crate) producers: usize,
-    /// On each topic.
+    /// Subscriptions per topic.
     pub(crate) subscriptions: usize,
-    /// On each subscription.
+    /// Consumers per subscription.
     pub(crate) consumers: usize,
-    /// Keys of the messages; `None`: every producer is a key of its own.
+    /// Number of keys; `None` means one per producer.
     pub(crate) keys: Option<usize>,
     pub(crate) message_bytes: usize,
     pub(crate) batch: usize,
     pub(crate) durability: Durability,
-    /// Every so many entries the receipt is timed.
+    /// One receipt is timed per this many entries.
     pub(crate) sample: u64,
-    /// Messages a consumer asks for ahead.
+    /// Each consumer's prefetch window, in messages.
     pub(crate) window: u32,
-    /// Entries that a closed loop keeps under way to each subscription; by default two queues of its
-    /// producer, as the channels that are the yardstick have.
-    pub(crate) under_way: Option<u64>,
+    /// Maximum entries in flight per subscription in a closed loop. Defaults to two producer
+    /// queues, like the two channels of the baseline.
+    pub(crate) in_flight: Option<u64>,
 }
 
 impl Shape {
-    /// A producer and a consumer on each topic, single messages, every receipt timed.
+    /// Returns a shape with one producer and consumer per topic, no batching and every receipt
+    /// timed.
     pub(crate) fn one_to_one(options: &Options) -> Shape {
         Shape {
             producers: 1,
@@ -116,17 +116,17 @@ impl Shape {
             durability: options.durability(),
             sample: 1,
             window: 512,
-            under_way: None,
+            in_flight: None,
         }
     }
 }
 
-/// Time to warm up: `longest_ns`, but no more than a fifth of what is measured afterwards.
+/// Returns the warm-up time: a fifth of the measured time, capped at `longest_ns`.
 pub(crate) fn warm_up_ns(longest_ns: u64, measured_s: f64) -> u64 {
     longest_ns.min((measured_s * 1e9) as u64 / 5)
 }
 
-/// A sample so rare that no receipt is kept.
+/// A sampling interval that disables receipt timing.
 pub(crate) const NO_SAMPLE: u64 = u64::MAX;
 
 impl<'a> Bench<'a> {
@@ -140,30 +140,29 @@ impl<'a> Bench<'a> {
         }
     }
 
-    /// Says what is being done now.
-    pub(crate) fn say(&self, what: &str) {
+    /// Reports the current step.
+    pub(crate) fn progress(&self, what: &str) {
         (self.watch.progress)(what);
     }
 
-    /// What ends the run early once it is true.
+    /// Returns the stop flag.
     pub(crate) fn stop(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.watch.stop)
     }
 
-    /// True once the run is to end early.
     pub(crate) fn stopped(&self) -> bool {
         self.watch.stop.load(Ordering::Relaxed)
     }
 
-    /// The directory of this run, made when it is first needed.
+    /// Returns the working directory, creating it on first use.
     pub(crate) fn work(&mut self) -> Result<&WorkDir, LoadError> {
         if self.work.is_none() {
             self.work = Some(WorkDir::new(self.options.dir.as_deref())?);
         }
-        Ok(self.work.as_ref().expect("just made"))
+        Ok(self.work.as_ref().expect("initialized above"))
     }
 
-    /// An engine with nothing in it: in memory, or in a directory of its own.
+    /// Opens an engine in memory or in the subdirectory `name`.
     pub(crate) fn engine(
         &mut self,
         durability: Durability,
@@ -173,7 +172,7 @@ impl<'a> Bench<'a> {
         builder.open().map_err(LoadError::engine)
     }
 
-    /// What opens such an engine, or, with the name of one that is closed, what that has left.
+    /// Returns the builder for [`Bench::engine`]. Reusing a name reopens that engine's data.
     pub(crate) fn builder(
         &mut self,
         durability: Durability,
@@ -192,13 +191,13 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// A client without producers and consumers, of messages of so many bytes.
+    /// Creates a client for messages of `bytes` bytes, without producers or consumers.
     pub(crate) fn bare_client(&self, engine: &Engine, verifier: Verifier, bytes: usize) -> Client {
         let stop = Arc::clone(&self.watch.stop);
         Client::new(engine.clock(), stop, verifier, Content::Filled { bytes })
     }
 
-    /// One topic per shard, attached as `shape` says, all driven by this thread.
+    /// Creates one topic per shard and a client attached to them according to `shape`.
     pub(crate) fn client(
         &self,
         engine: &Engine,
@@ -208,7 +207,7 @@ impl<'a> Bench<'a> {
         let topics = topics_on_all_shards(engine, name, shape.durability)?;
         let producers = topics.len() * shape.producers;
         let mut verifier = Verifier::new(producers, shape.keys.unwrap_or(producers));
-        let mut places = Vec::new();
+        let mut attachments = Vec::new();
         for (t, topic) in topics.iter().enumerate() {
             for s in 0..shape.subscriptions {
                 let subscription = format!("sub-{s}");
@@ -217,7 +216,7 @@ impl<'a> Bench<'a> {
                 let index = verifier.add_subscription(label, from);
                 for _ in 0..shape.consumers {
                     verifier.add_consumer(index);
-                    places.push((t, subscription.clone()));
+                    attachments.push((t, subscription.clone()));
                 }
             }
         }
@@ -226,9 +225,9 @@ impl<'a> Bench<'a> {
             1 => SubscriptionKind::Exclusive,
             _ => SubscriptionKind::Shared,
         };
-        for (t, subscription) in places {
+        for (t, subscription) in attachments {
             let builder = topics[t].subscribe(subscription).kind(kind);
-            client.add_taker(builder, shape.window)?;
+            client.add_consumer(builder, shape.window)?;
         }
         for topic in &topics {
             for _ in 0..shape.producers {
@@ -237,29 +236,29 @@ impl<'a> Bench<'a> {
         }
         let subscriptions = (topics.len() * shape.subscriptions) as u64;
         let entries = shape
-            .under_way
+            .in_flight
             .unwrap_or_else(|| 2 * queue(shape.message_bytes * shape.batch) as u64);
-        client.bound(entries.saturating_mul(shape.batch as u64 * subscriptions));
+        client.limit_in_flight(entries.saturating_mul(shape.batch as u64 * subscriptions));
         Ok(client)
     }
 
-    /// Crossbeam over the same hops for a while; kept as the limit of the run.
+    /// Measures and records the crossbeam baseline, in messages per second.
     pub(crate) fn crossbeam(&mut self, message_bytes: usize, for_ns: u64) -> f64 {
-        let per_s = pipeline_per_s(&self.clock, message_bytes, for_ns.min(RAW_NS_MAX));
+        let per_s = pipeline_per_s(&self.clock, message_bytes, for_ns.min(BASELINE_NS_MAX));
         keep_highest(&mut self.limits.crossbeam_pipeline_per_s, per_s);
         per_s
     }
 
-    /// Round trip over two rings; the median in nanoseconds.
+    /// Measures and records the median round trip over two rings.
     pub(crate) fn ring_rtt_ns(&mut self, for_ns: u64) -> Result<f64, LoadError> {
-        let trips = limits::ring_round_trips(for_ns.min(RAW_NS_MAX))?;
+        let trips = limits::ring_round_trips(for_ns.min(BASELINE_NS_MAX))?;
         if keep_lowest(&mut self.limits.ring_rtt_ns_p50, trips.p50_ns) {
             self.limits.ring_rtt_noisy = trips.are_noisy();
         }
         Ok(trips.p50_ns as f64)
     }
 
-    /// `bytes` there and back over loopback, one each `every_ns`, for `for_ns`; the median in nanoseconds.
+    /// Measures and records the median loopback round trip, sending `bytes` every `every_ns`.
     pub(crate) fn loopback_ns(
         &mut self,
         bytes: usize,
@@ -271,7 +270,7 @@ impl<'a> Bench<'a> {
         Ok(ns as f64)
     }
 
-    /// What a message at a rate can take at best, in nanoseconds: a sync, or a ring round trip.
+    /// Measures the latency floor in nanoseconds: a sync or a ring round trip.
     pub(crate) fn latency_limit(&mut self, durability: Durability) -> Result<f64, LoadError> {
         match durability {
             Durability::Synced => self.fdatasync_ns(100_000_000),
@@ -279,14 +278,14 @@ impl<'a> Bench<'a> {
         }
     }
 
-    /// Messages per second over rings alone.
+    /// Measures and records the throughput of bare rings.
     pub(crate) fn ring_per_s(&mut self, for_ns: u64) -> Result<(), LoadError> {
-        let per_s = limits::ring_per_s(for_ns.min(RAW_NS_MAX))?;
+        let per_s = limits::ring_per_s(for_ns.min(BASELINE_NS_MAX))?;
         keep_highest(&mut self.limits.ring_per_s, per_s);
         Ok(())
     }
 
-    /// Write and fdatasync of 4 KiB, for about `for_ns`; the median in nanoseconds.
+    /// Measures and records the median 4 KiB write and fdatasync, for about `for_ns`.
     pub(crate) fn fdatasync_ns(&mut self, for_ns: u64) -> Result<f64, LoadError> {
         let known_ns = self.limits.fdatasync_ns_p50;
         let rounds = known_ns.map_or(0, |ns| for_ns / ns.max(1));
@@ -297,9 +296,9 @@ impl<'a> Bench<'a> {
         Ok(ns as f64)
     }
 
-    /// Sequential write with a sync each 4 MiB, for about `for_ns`; in bytes per second.
+    /// Measures and records sequential write bandwidth, for about `for_ns`.
     pub(crate) fn write_bytes_per_s(&mut self, for_ns: u64) -> Result<f64, LoadError> {
-        // The file is written once before, so that what is measured are writes over written blocks.
+        // Halved because the file is written twice: only the overwrite is measured.
         let known_per_s = self.limits.write_bytes_per_s.unwrap_or(0.0) / 2.0;
         let syncs = (known_per_s * for_ns as f64 / 1e9) as u64 / SYNC_EACH_BYTES;
         let bytes = syncs.clamp(4, 16) * SYNC_EACH_BYTES;
@@ -308,7 +307,7 @@ impl<'a> Bench<'a> {
         Ok(per_s)
     }
 
-    /// O_DIRECT reads, in bytes per second; `None` where the file system has no O_DIRECT.
+    /// Measures and records O_DIRECT read bandwidth. Returns `None` if O_DIRECT is unsupported.
     pub(crate) fn read_bytes_per_s(&mut self, bytes: u64) -> Result<Option<f64>, LoadError> {
         let per_s = limits::read_bytes_per_s(self.work()?.path(), bytes)?;
         if let Some(per_s) = per_s {
@@ -317,7 +316,7 @@ impl<'a> Bench<'a> {
         Ok(per_s)
     }
 
-    /// Facts of the host, by name.
+    /// Returns the host report's values by name.
     pub(crate) fn host(&self) -> BTreeMap<String, String> {
         let dir = self.work.as_ref().map(WorkDir::path);
         let report = pelton::host_report(dir, self.options.shards(), None);
@@ -328,13 +327,13 @@ impl<'a> Bench<'a> {
     }
 }
 
-/// A limit is what the machine could do at its best; ratios use the rounds instead.
+/// Keeps the best rate as the reported limit. Ratios use per-round values instead.
 fn keep_highest(limit: &mut Option<f64>, per_s: f64) {
     let best = limit.get_or_insert(per_s);
     *best = per_s.max(*best);
 }
 
-/// True if it is the new limit.
+/// Keeps the best latency and returns whether `ns` improved it.
 fn keep_lowest(limit: &mut Option<u64>, ns: u64) -> bool {
     let lowest = limit.is_none_or(|best| ns < best);
     if lowest {
@@ -343,14 +342,14 @@ fn keep_lowest(limit: &mut Option<u64>, ns: u64) -> bool {
     lowest
 }
 
-/// Topics named after `name`, one on each shard.
+/// Creates one topic on each shard, with `name` as the prefix.
 pub(crate) fn topics_on_all_shards(
     engine: &Engine,
     name: &str,
     durability: Durability,
 ) -> Result<Vec<Topic>, LoadError> {
     let mut found: Vec<Option<Topic>> = (0..engine.shards()).map(|_| None).collect();
-    // Names are spread by hash: the last shard is found after some n ln n of them.
+    // Placement is by hash, so covering n shards takes about n ln n names.
     for i in 0.. {
         if found.iter().all(Option::is_some) {
             break;
@@ -359,21 +358,21 @@ pub(crate) fn topics_on_all_shards(
         let topic = engine.topic(&candidate).durability(durability).open();
         let topic = topic.map_err(LoadError::engine)?;
         match &mut found[topic.shard()] {
-            place @ None => *place = Some(topic),
+            slot @ None => *slot = Some(topic),
             Some(_) => engine.delete_topic(&candidate).map_err(LoadError::engine)?,
         }
     }
     Ok(found.into_iter().flatten().collect())
 }
 
-/// What the engine counted and what it cost, from one moment to another.
+/// Collects engine statistics and CPU usage over an interval.
 pub(crate) struct Meter<'e> {
     engine: &'e Engine,
     switches: u64,
 }
 
 impl<'e> Meter<'e> {
-    /// Starts counting at zero.
+    /// Starts the interval by reading, and thereby resetting, the engine's statistics.
     pub(crate) fn start(engine: &'e Engine) -> Result<Meter<'e>, LoadError> {
         engine.stats().map_err(LoadError::engine)?;
         Ok(Meter {
@@ -382,14 +381,14 @@ impl<'e> Meter<'e> {
         })
     }
 
-    /// Adds stages and cost to the part, and takes the engine's word on what was acked.
+    /// Like [`Meter::read`], and passes the engine's ack counts to the verifier.
     pub(crate) fn stop(self, client: &mut Client, part: &mut Part) -> Result<(), LoadError> {
         client.flush_acks()?;
         let stats = self.read(part)?;
         for (topic, subscription, label) in client.subscriptions() {
             if let Some(found) = stats.subscription(&topic, &subscription) {
                 client
-                    .seen
+                    .recorder
                     .verifier
                     .engine_acked(&label, found.acked_messages);
             }
@@ -397,9 +396,9 @@ impl<'e> Meter<'e> {
         Ok(())
     }
 
-    /// Adds stages and cost to the part; everything the engine counted.
+    /// Adds stage latencies and CPU usage to `part` and returns the engine's statistics.
     pub(crate) fn read(self, part: &mut Part) -> Result<EngineStats, LoadError> {
-        // Shards of other engines in the process may have ended meanwhile, with what they counted.
+        // The sum can decrease if another engine's shard threads have exited.
         let switches = shard_switches().saturating_sub(self.switches);
         let stats = self.engine.stats().map_err(LoadError::engine)?;
         let measured: ShardMetrics = stats.merged();
@@ -417,7 +416,7 @@ impl<'e> Meter<'e> {
     }
 }
 
-/// Voluntary switches of all shard threads, from the process's own status files.
+/// Returns the voluntary context switches of all shard threads.
 fn shard_switches() -> u64 {
     sum_of_shards("status", |status| {
         let mut lines = status.lines();
@@ -426,8 +425,8 @@ fn shard_switches() -> u64 {
     })
 }
 
-/// Time that all shard threads have had a CPU, in nanoseconds; 0 if the kernel does not say. What others
-/// take of the machine is not in it, but for what they push out of its caches.
+/// Returns the CPU time of all shard threads, or 0 if unavailable. Other processes affect it only
+/// through cache pressure.
 pub(crate) fn shard_cpu_ns() -> u64 {
     sum_of_shards("schedstat", |times| {
         times.split_whitespace().next()?.parse().ok()
@@ -447,13 +446,13 @@ fn sum_of_shards(file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
         .sum()
 }
 
-/// The median latency of a part over what it can be at best, measured before and after it: receipts
-/// over a sync where topics are synced, else deliveries over a ring round trip. `others` is the share
-/// of the CPUs that other processes used meanwhile.
+/// Compares a part's median latency with the baselines measured before and after it: receipts with
+/// fdatasync for synced topics, otherwise deliveries with a ring round trip. `others` is the CPU
+/// share of other processes.
 pub(crate) fn p50_over_limit(
     part: &Part,
     durability: Durability,
-    (raw, others): ([f64; 2], f64),
+    (baseline, others): ([f64; 2], f64),
 ) -> Option<Comparison> {
     let (histogram, name, what, against) = match durability {
         Durability::Synced => (
@@ -469,37 +468,37 @@ pub(crate) fn p50_over_limit(
             "the round trip over two rings",
         ),
     };
-    let product = histogram.quantile(5_000)? as f64;
-    let rounds = raw.map(|raw| Round {
-        product,
-        raw,
+    let measured = histogram.quantile(5_000)? as f64;
+    let rounds = baseline.map(|baseline| Round {
+        measured,
+        baseline,
         others,
     });
-    Comparison::of_rounds(name, what, against, Figure::LatencyNs, &rounds)
+    Comparison::from_rounds(name, what, against, Figure::LatencyNs, &rounds)
 }
 
-/// A part with its rates, verdict and histograms, from what the client has seen since its restart.
+/// Builds a part from the client's measurements since its last reset.
 pub(crate) fn part_of(
     name: &'static str,
     shape: &Shape,
     client: &mut Client,
     seconds: f64,
 ) -> Part {
-    let figures = (&mut client.seen, &client.publish_receipt, &client.lag);
+    let figures = (&mut client.recorder, &client.publish_receipt, &client.lag);
     part_from(name, durability_name(shape.durability), figures, seconds)
 }
 
-/// The same, from what a client has seen, its receipts and how late it was.
+/// Builds a part from recorded deliveries, receipt latencies and schedule lag.
 pub(crate) fn part_from(
     name: &'static str,
     durability: &'static str,
-    (seen, publish_receipt, lag): (&mut Seen, &Histogram, &Lag),
+    (recorder, publish_receipt, lag): (&mut Recorder, &Histogram, &Lag),
     seconds: f64,
 ) -> Part {
-    seen.flush();
+    recorder.flush();
     let mut part = Part::new(name, durability);
     part.seconds = seconds;
-    // Stopped before anything was measured: no rate is better than an infinite one.
+    // Avoid dividing by zero if the run was stopped before measuring.
     let per_s = |count: u64| {
         if seconds > 0.0 {
             count as f64 / seconds
@@ -507,9 +506,9 @@ pub(crate) fn part_from(
             0.0
         }
     };
-    part.achieved_per_s = per_s(seen.messages);
-    part.bytes_per_s = per_s(seen.bytes);
-    part.end_to_end.merge(&seen.end_to_end);
+    part.achieved_per_s = per_s(recorder.messages);
+    part.bytes_per_s = per_s(recorder.bytes);
+    part.end_to_end.merge(&recorder.end_to_end);
     part.publish_receipt.merge(publish_receipt);
     part.lag.merge(lag);
     part
@@ -517,12 +516,12 @@ pub(crate) fn part_from(
 
 /// Shuts an engine down gracefully.
 pub(crate) fn close(bench: &Bench<'_>, engine: Engine) -> Result<(), LoadError> {
-    bench.say("stopping the engine");
+    bench.progress("stopping the engine");
     let report = engine.shutdown(SHUTDOWN_TIMEOUT);
     if report.clean {
         return Ok(());
     }
     Err(LoadError::engine(format!(
-        "stopping the engine was not clean: {report:?}; this is a fault of the engine, report it"
+        "the engine did not shut down cleanly: {report:?}; please report this bug"
     )))
 }

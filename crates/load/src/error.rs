@@ -1,8 +1,8 @@
-//! Why a run could not be made. What a run found wrong with the engine is in the report instead.
+//! Errors that prevent a run. Verification failures are part of the report instead.
 
 use std::path::PathBuf;
 
-/// One line each: what was tried, on what, why it failed, what to do.
+/// An error from running a benchmark. Displays as one line with the cause and a remedy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoadError {
@@ -11,57 +11,57 @@ pub enum LoadError {
     Input {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         why: String,
-        /// What to do.
+        /// The suggested fix.
         remedy: &'static str,
     },
-    /// Options that do not go together; a usage error.
+    /// The options are invalid or conflict.
     #[error("{why}; {remedy}")]
     Options {
-        /// What is wrong.
+        /// The cause.
         why: String,
-        /// What to do.
+        /// The suggested fix.
         remedy: &'static str,
     },
-    /// The directory for the run could not be made.
-    #[error("making the directory {} failed: {why}; give --dir a directory you may write to", path.display())]
+    /// The working directory could not be created.
+    #[error("creating directory {} failed: {why}; set --dir to a writable directory", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         why: std::io::Error,
     },
-    /// The engine refused something; its own line says all.
+    /// An engine operation failed.
     #[error("{0}")]
     Engine(String),
-    /// The server that is driven could not be reached, or refused something.
+    /// The target server is unreachable or rejected a request.
     #[error(
-        "driving the server at {server} failed: {why}; see that it runs and takes clients of Apache Pulsar"
+        "benchmarking the server at {server} failed: {why}; check that it is running and accepts Pulsar clients"
     )]
     Server {
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// What it, or the system, said.
+        /// The cause.
         why: String,
     },
-    /// A limit of the machine could not be measured.
-    #[error("measuring {what} in {} failed: {why}; give --dir a directory on a disk with some GB free", dir.display())]
+    /// A baseline could not be measured.
+    #[error("measuring {what} in {} failed: {why}; set --dir to a directory with several GB free", dir.display())]
     Limit {
-        /// The limit.
+        /// The baseline's name.
         what: &'static str,
-        /// Where.
+        /// The directory being measured.
         dir: PathBuf,
-        /// What the system said.
+        /// The cause.
         why: String,
     },
     /// Stopped before anything was measured.
-    #[error("interrupted before anything was measured; nothing is left behind")]
+    #[error("interrupted before anything was measured; temporary files were removed")]
     Interrupted,
 }
 
 impl LoadError {
-    /// True if the command was wrong, not the run.
+    /// Returns whether this is a command-line usage error.
     #[must_use]
     pub fn is_usage(&self) -> bool {
         matches!(self, LoadError::Options { .. })

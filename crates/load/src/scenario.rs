@@ -1,4 +1,4 @@
-//! The named loads, what each takes and what it starts from.
+//! Scenario names, defaults and option validation.
 
 use std::path::{Path, PathBuf};
 
@@ -7,16 +7,16 @@ use pelton::Durability;
 use crate::error::LoadError;
 use crate::workload::payload::HEADER_BYTES;
 
-/// A load by name.
+/// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// A tour of about 10 s: short parts of `rtt`, `throughput`, `batch` and `synced`.
+    /// Short runs of `rtt`, `throughput`, `batch` and `synced`, about 10 s in total.
     Mix,
     /// One message in flight, to a consumer on another thread and to a handler on the shard.
     Rtt,
-    /// Single-message entries, as many as go through.
+    /// Single-message entries, at maximum rate.
     Throughput,
-    /// Entries of 100 messages, as many as go through.
+    /// Entries of 100 messages, at maximum rate.
     Batch,
     /// Durable receipts: one in flight, then saturated with 256 B, then with 4 KiB.
     Synced,
@@ -28,24 +28,24 @@ pub enum Scenario {
     Fanout,
     /// Control requests while the data lane is full.
     Control,
-    /// A topic that goes to and fro between two busy shards.
+    /// A topic moved repeatedly between two busy shards.
     Move,
-    /// 20 topics of uneven load on one shard, and the balancer that moves them.
+    /// Rebalancing of 20 unevenly loaded topics that start on one shard.
     Balance,
-    /// The lines of a file.
+    /// Events replayed from a file.
     Replay,
-    /// 100,000 topics with one subscription each, and nothing to do.
+    /// 100,000 idle topics with one subscription each.
     IdleTopics,
-    /// 16 consumers that come and go on a KeyShared subscription, under load with 10,000 keys.
+    /// 16 KeyShared consumers joining and leaving under a load of 10,000 keys.
     KeyChurn,
-    /// A million holes in what one subscription has acked.
+    /// A million ack holes in one subscription.
     AckHoles,
     /// 10 to 10,000 consumers on one subscription, Shared and KeyShared.
     Consumers,
 }
 
 impl Scenario {
-    /// All of them, the tour first.
+    /// All scenarios.
     pub const ALL: [Scenario; 16] = [
         Scenario::Mix,
         Scenario::Rtt,
@@ -65,7 +65,7 @@ impl Scenario {
         Scenario::Consumers,
     ];
 
-    /// Name on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -88,45 +88,43 @@ impl Scenario {
         }
     }
 
-    /// One line of help.
+    /// Returns a one-line description.
     #[must_use]
     pub fn help(self) -> &'static str {
         match self {
-            Scenario::Mix => "a tour of 10 s: short parts of rtt, throughput, batch and synced",
-            Scenario::Rtt => "one message in flight: publish to delivery, by ring and by handler",
-            Scenario::Throughput => "single-message entries, as many as go through",
-            Scenario::Batch => "entries of 100 messages, as many as go through",
-            Scenario::Synced => "durable receipts: one in flight, saturated 256 B, saturated 4 KiB",
-            Scenario::Backlog => {
-                "write several times the tail memory, then drain it cold from disk"
-            }
+            Scenario::Mix => "10 s overview: short runs of rtt, throughput, batch and synced",
+            Scenario::Rtt => "latency to a consumer and to a handler, one message in flight",
+            Scenario::Throughput => "single-message entries, at maximum rate",
+            Scenario::Batch => "entries of 100 messages, at maximum rate",
+            Scenario::Synced => "durable publish latency, and throughput at 256 B and 4 KiB",
+            Scenario::Backlog => "drain a large uncached backlog from disk",
             Scenario::Shared => "one Shared subscription with 100 consumers",
             Scenario::Fanout => "ten subscriptions on one topic",
-            Scenario::Control => "control requests while the data lane is full",
-            Scenario::Balance => "20 topics of uneven load on one shard, moved by the balancer",
+            Scenario::Control => "control request latency while data queues are full",
+            Scenario::Balance => "rebalance 20 unevenly loaded topics that start on one shard",
             Scenario::Move => "a topic moved 1,000 times between two shards at 70 % load",
-            Scenario::Replay => "the lines of a file (--input), at the pace of their time_ms",
+            Scenario::Replay => "replay a JSON Lines file (--input), paced by its time_ms field",
             Scenario::IdleTopics => "100,000 idle topics: memory and open time of each",
-            Scenario::KeyChurn => "order of 10,000 keys while their 16 consumers come and go",
-            Scenario::AckHoles => "1,000,000 acked entries with gaps between: ack cost, recovery",
-            Scenario::Consumers => "cost of a message with 10 to 10,000 consumers, two types",
+            Scenario::KeyChurn => "ordering of 10,000 keys while 16 consumers join and leave",
+            Scenario::AckHoles => "ack cost and recovery time with 1,000,000 ack holes",
+            Scenario::Consumers => {
+                "cost per message with 10 to 10,000 Shared or KeyShared consumers"
+            }
         }
     }
 
-    /// True if its report has a latency.
+    /// Returns whether the scenario reports message or request latency.
     #[must_use]
     pub fn has_latency(self) -> bool {
         use Scenario::{AckHoles, Backlog, Consumers, IdleTopics};
         !matches!(self, Backlog | IdleTopics | AckHoles | Consumers)
     }
 
-    /// True if it can be put on a server.
-    fn is_for_servers(self) -> bool {
+    fn supports_server(self) -> bool {
         use Scenario::{Batch, Mix, Rtt, Throughput};
         matches!(self, Mix | Rtt | Throughput | Batch)
     }
 
-    /// True if it can be given a rate.
     fn takes_rate(self) -> bool {
         use Scenario::{Batch, Fanout, Replay, Shared, Throughput};
         matches!(self, Throughput | Batch | Shared | Fanout | Replay)
@@ -140,8 +138,7 @@ impl Scenario {
         }
     }
 
-    /// True if there is nothing to it in memory.
-    fn is_on_disk(self) -> bool {
+    fn needs_disk(self) -> bool {
         use Scenario::{AckHoles, Backlog, KeyChurn, Synced};
         matches!(self, Synced | Backlog | KeyChurn | AckHoles)
     }
@@ -161,29 +158,29 @@ impl Scenario {
     }
 }
 
-/// Which disk driver the engine is to use.
+/// The engine's disk driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskDriver {
-    /// io_uring where it can be had, else the pread pool.
+    /// Use io_uring if available, otherwise the pread pool.
     Auto,
-    /// io_uring or an error.
+    /// Require io_uring.
     Uring,
-    /// The pread pool.
+    /// Use the pread pool.
     Pread,
 }
 
-/// What was asked for. `None` leaves a value to the scenario.
+/// Benchmark options. `None` selects the scenario's default.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The load.
+    /// The scenario to run.
     pub scenario: Scenario,
-    /// `pulsar://HOST:PORT` of a server to drive; an engine inside this process otherwise.
+    /// The target server as `pulsar://HOST:PORT`. Defaults to an in-process engine.
     pub server: Option<String>,
     /// File to replay.
     pub input: Option<PathBuf>,
-    /// Field of its lines that holds the key.
+    /// The input field to use as the message key.
     pub key: Option<String>,
-    /// How many times as fast as recorded; above 0.
+    /// Replay speed relative to the recording; must be positive.
     pub speed: Option<f64>,
     /// Measured time in seconds; above 0.
     pub seconds: Option<f64>,
@@ -193,18 +190,18 @@ pub struct Options {
     pub shards: usize,
     /// Durability of the topics.
     pub durability: Option<Durability>,
-    /// Bytes of a message, [`HEADER_BYTES`] or more.
+    /// Message size, at least the 24 bytes of the benchmark header.
     pub message_bytes: Option<usize>,
     /// Messages in an entry.
     pub batch: Option<usize>,
-    /// Where the run makes its own directory; the current directory otherwise.
+    /// The parent of the working directory. Defaults to the current directory.
     pub dir: Option<PathBuf>,
-    /// Disk driver; the engine's own choice otherwise, which the environment's `PELTON_DISK` decides.
+    /// The disk driver. Defaults to the value of `PELTON_DISK`.
     pub disk: Option<DiskDriver>,
 }
 
 impl Options {
-    /// A scenario with nothing else said.
+    /// Returns the default options for `scenario`.
     #[must_use]
     pub fn new(scenario: Scenario) -> Options {
         Options {
@@ -224,18 +221,18 @@ impl Options {
         }
     }
 
-    /// Measured time in seconds.
+    /// Returns the measurement duration in seconds.
     #[must_use]
     pub fn seconds(&self) -> f64 {
         let default = match self.scenario {
-            // Balancing is done by the second.
+            // The balancer works on a scale of seconds.
             Scenario::Balance => 60.0,
             _ => 10.0,
         };
         self.seconds.unwrap_or(default)
     }
 
-    /// Shards of the engine: a topic that is to move needs two.
+    /// Returns the shard count, at least 2 for scenarios that move topics.
     pub(crate) fn shards(&self) -> usize {
         match self.scenario {
             Scenario::Move | Scenario::Balance => self.shards.max(2),
@@ -255,90 +252,92 @@ impl Options {
         self.batch.unwrap_or(self.scenario.batch())
     }
 
-    /// Says what does not go together.
+    /// Validates the options.
     ///
     /// # Errors
-    /// [`LoadError::Options`], a usage error.
+    /// [`LoadError::Options`] if a value is out of range or options conflict.
     pub fn check(&self) -> Result<(), LoadError> {
         let scenario = self.scenario;
         let replay = scenario == Scenario::Replay;
-        let refuse = |why: String, remedy| Err(LoadError::Options { why, remedy });
-        let not_here =
-            |option: &str| format!("{option} has no meaning for scenario {}", scenario.name());
+        let invalid = |why: String, remedy| Err(LoadError::Options { why, remedy });
+        let not_applicable =
+            |option: &str| format!("{option} does not apply to scenario {}", scenario.name());
         match () {
-            () if self.server.is_some() && !scenario.is_for_servers() => refuse(
-                format!("{} is about an engine in this process", scenario.name()),
-                "drive a server with mix, rtt, throughput or batch",
+            () if self.server.is_some() && !scenario.supports_server() => invalid(
+                format!("{} requires an in-process engine", scenario.name()),
+                "benchmark a server with mix, rtt, throughput or batch",
             ),
-            () if self.server.is_some() && (self.shards > 1 || self.disk.is_some()) => refuse(
+            () if self.server.is_some() && (self.shards > 1 || self.disk.is_some()) => invalid(
                 "a server has its own shards and disk driver".into(),
-                "leave --shards and --disk out, and give them to the server",
+                "pass --shards and --disk to the server instead",
             ),
-            () if replay && self.input.is_none() => {
-                refuse("replay needs a file".into(), "name one with --input FILE")
-            }
-            () if !replay && self.input.is_some() => {
-                refuse(not_here("--input"), "use it with replay, or leave it out")
-            }
-            () if !replay && (self.key.is_some() || self.speed.is_some()) => refuse(
-                not_here("--key or --speed"),
+            () if replay && self.input.is_none() => invalid(
+                "replay needs a file".into(),
+                "specify one with --input FILE",
+            ),
+            () if !replay && self.input.is_some() => invalid(
+                not_applicable("--input"),
                 "use it with replay, or leave it out",
             ),
-            () if self.rate.is_some() && !scenario.takes_rate() => refuse(
-                not_here("--rate"),
+            () if !replay && (self.key.is_some() || self.speed.is_some()) => invalid(
+                not_applicable("--key or --speed"),
+                "use it with replay, or leave it out",
+            ),
+            () if self.rate.is_some() && !scenario.takes_rate() => invalid(
+                not_applicable("--rate"),
                 "use it with throughput, batch, shared, fanout or replay",
             ),
-            () if self.batch.is_some() && (replay || !scenario.takes_rate()) => refuse(
-                not_here("--batch"),
+            () if self.batch.is_some() && (replay || !scenario.takes_rate()) => invalid(
+                not_applicable("--batch"),
                 "use it with throughput, batch, shared or fanout",
             ),
             () if self.rate == Some(0) => {
-                refuse("a rate of 0 never sends".into(), "give --rate 1 or more")
+                invalid("the rate must be positive".into(), "use --rate 1 or more")
             }
-            () if self.dir.as_deref().is_some_and(|dir| !dir.is_dir()) => refuse(
+            () if self.dir.as_deref().is_some_and(|dir| !dir.is_dir()) => invalid(
                 format!(
-                    "{} is no directory",
+                    "{} is not a directory",
                     self.dir.as_deref().unwrap_or(Path::new("")).display()
                 ),
-                "name one that exists with --dir DIR",
+                "specify an existing one with --dir DIR",
             ),
-            () if scenario == Scenario::Rtt && self.shards > 1 => refuse(
-                not_here("--shards"),
-                "leave it out: one message in flight is on one shard",
+            () if scenario == Scenario::Rtt && self.shards > 1 => invalid(
+                not_applicable("--shards"),
+                "leave it out: rtt uses a single shard",
             ),
-            () if !(1..=64).contains(&self.shards) => refuse(
-                format!("{} shards cannot be had", self.shards),
-                "give --shards 1 to 64",
+            () if !(1..=64).contains(&self.shards) => invalid(
+                format!("shard count {} is out of range", self.shards),
+                "use --shards 1 to 64",
             ),
             () => self.check_sizes(),
         }
     }
 
     fn check_sizes(&self) -> Result<(), LoadError> {
-        let refuse = |why: String, remedy| Err(LoadError::Options { why, remedy });
+        let invalid = |why: String, remedy| Err(LoadError::Options { why, remedy });
         let scenario = self.scenario;
         let memory = self.durability() == Durability::Memory;
         let mixes = scenario == Scenario::Mix && self.server.is_none();
         let entry_bytes = self.message_bytes().saturating_mul(self.batch());
         match () {
-            () if self.message_bytes() < HEADER_BYTES => refuse(
+            () if self.message_bytes() < HEADER_BYTES => invalid(
                 format!(
-                    "a message of {} bytes has no room for its producer and sequence",
+                    "a message of {} bytes is too small for the benchmark header",
                     self.message_bytes()
                 ),
-                "give --size 24 or more",
+                "use --size 24 or more",
             ),
-            () if self.batch() == 0 || self.batch() > 100_000 => refuse(
-                format!("an entry of {} messages cannot be had", self.batch()),
-                "give --batch 1 to 100000",
+            () if self.batch() == 0 || self.batch() > 100_000 => invalid(
+                format!("batch size {} is out of range", self.batch()),
+                "use --batch 1 to 100000",
             ),
-            () if entry_bytes > 4 << 20 => refuse(
+            () if entry_bytes > 4 << 20 => invalid(
                 format!("an entry of {entry_bytes} bytes is larger than 4 MiB"),
-                "give a smaller --size or --batch",
+                "use a smaller --size or --batch",
             ),
-            () if memory && scenario.is_on_disk() => refuse(
-                format!("{} is about the disk", scenario.name()),
-                "give --durability written or synced, or leave it out",
+            () if memory && scenario.needs_disk() => invalid(
+                format!("{} requires topics on disk", scenario.name()),
+                "use --durability written or synced, or leave it out",
             ),
             () if !memory
                 && matches!(
@@ -346,21 +345,21 @@ impl Options {
                     Scenario::IdleTopics | Scenario::Consumers | Scenario::Balance
                 ) =>
             {
-                refuse(
-                    format!("{} is about topics in memory", scenario.name()),
-                    "leave --durability out",
+                invalid(
+                    format!("{} requires in-memory topics", scenario.name()),
+                    "omit --durability",
                 )
             }
-            () if self.durability.is_some() && mixes => refuse(
-                "the tour has parts of every durability".into(),
-                "name a scenario, or leave --durability out",
+            () if self.durability.is_some() && mixes => invalid(
+                "mix sets the durability of each part itself".into(),
+                "choose another scenario, or omit --durability",
             ),
             () => Ok(()),
         }
     }
 }
 
-/// Name of a durability in reports and on the command line.
+/// Returns the name used on the command line and in reports.
 #[must_use]
 pub(crate) fn durability_name(durability: Durability) -> &'static str {
     match durability {
@@ -375,43 +374,47 @@ pub(crate) fn durability_name(durability: Durability) -> &'static str {
 mod tests {
     use super::*;
 
-    fn refused(change: impl Fn(&mut Options)) -> String {
+    fn error_for(change: impl Fn(&mut Options)) -> String {
         let mut options = Options::new(Scenario::Throughput);
         change(&mut options);
-        let error = options.check().expect_err("it does not go together");
+        let error = options.check().expect_err("invalid options");
         assert!(error.is_usage());
         error.to_string()
     }
 
     #[test]
-    fn every_scenario_can_be_run_with_nothing_else_said_but_replay() {
+    fn defaults_are_valid_except_for_replay() {
         for scenario in Scenario::ALL {
-            let fine = Options::new(scenario).check().is_ok();
-            assert_eq!(fine, scenario != Scenario::Replay, "{}", scenario.name());
+            let valid = Options::new(scenario).check().is_ok();
+            assert_eq!(valid, scenario != Scenario::Replay, "{}", scenario.name());
         }
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused_with_what_to_do() {
-        assert!(refused(|o| o.scenario = Scenario::Replay).contains("--input FILE"));
-        assert!(refused(|o| o.input = Some("x".into())).contains("throughput"));
-        assert!(refused(|o| o.key = Some("x".into())).contains("--key"));
-        assert!(refused(|o| o.rate = Some(0)).contains("--rate 1"));
+    fn invalid_options_are_rejected_with_a_remedy() {
+        assert!(error_for(|o| o.scenario = Scenario::Replay).contains("--input FILE"));
+        assert!(error_for(|o| o.input = Some("x".into())).contains("throughput"));
+        assert!(error_for(|o| o.key = Some("x".into())).contains("--key"));
+        assert!(error_for(|o| o.rate = Some(0)).contains("--rate 1"));
         assert!(
-            refused(|o| (o.scenario, o.rate) = (Scenario::Rtt, Some(5)))
-                .contains("--rate has no meaning")
+            error_for(|o| (o.scenario, o.rate) = (Scenario::Rtt, Some(5)))
+                .contains("--rate does not apply")
         );
-        assert!(refused(|o| o.message_bytes = Some(23)).contains("--size 24"));
-        assert!(refused(|o| o.batch = Some(0)).contains("--batch 1"));
+        assert!(error_for(|o| o.message_bytes = Some(23)).contains("--size 24"));
+        assert!(error_for(|o| o.batch = Some(0)).contains("--batch 1"));
         assert!(
-            refused(|o| (o.batch, o.message_bytes) = (Some(1_000), Some(5_000))).contains("4 MiB")
+            error_for(|o| (o.batch, o.message_bytes) = (Some(1_000), Some(5_000)))
+                .contains("4 MiB")
         );
-        assert!(refused(|o| (o.scenario, o.shards) = (Scenario::Rtt, 2)).contains("--shards has"));
-        assert!(refused(|o| o.shards = 0).contains("--shards 1"));
-        assert!(refused(|o| o.dir = Some("/nowhere/at/all".into())).contains("--dir DIR"));
+        assert!(
+            error_for(|o| (o.scenario, o.shards) = (Scenario::Rtt, 2))
+                .contains("--shards does not apply")
+        );
+        assert!(error_for(|o| o.shards = 0).contains("--shards 1"));
+        assert!(error_for(|o| o.dir = Some("/nowhere/at/all".into())).contains("--dir DIR"));
         let memory = Some(Durability::Memory);
         assert!(
-            refused(|o| (o.scenario, o.durability) = (Scenario::Synced, memory)).contains("disk")
+            error_for(|o| (o.scenario, o.durability) = (Scenario::Synced, memory)).contains("disk")
         );
     }
 }

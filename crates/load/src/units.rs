@@ -1,6 +1,6 @@
-//! Numbers for people: three significant digits and always a unit.
+//! Human-readable number formatting, with three significant digits and a unit.
 
-/// A duration given in nanoseconds: `391 ns`, `1.25 us`, `60.0 s`.
+/// Formats nanoseconds: `391 ns`, `1.25 us`, `60.0 s`.
 #[must_use]
 pub fn duration(ns: u64) -> String {
     let ns = ns as f64;
@@ -12,14 +12,14 @@ pub fn duration(ns: u64) -> String {
     }
 }
 
-/// A rate in things per second: `950 msg/s`, `1.25 M msg/s`.
+/// Formats a rate: `950 msg/s`, `1.25 M msg/s`.
 #[must_use]
 pub fn rate(per_s: f64, what: &str) -> String {
     let (value, prefix) = scaled(per_s);
     format!("{value} {prefix}{what}/s")
 }
 
-/// A number of bytes with decimal prefixes, as disks and networks count: `1.25 GB`.
+/// Formats bytes with decimal prefixes: `1.25 GB`.
 #[must_use]
 pub fn bytes(bytes: f64) -> String {
     let (value, prefix) = scaled(bytes);
@@ -31,7 +31,7 @@ pub fn bytes(bytes: f64) -> String {
     format!("{value} {prefix}B")
 }
 
-/// A count with thousands separators.
+/// Formats a count with thousands separators.
 #[must_use]
 pub fn count(count: u64) -> String {
     let digits = count.to_string();
@@ -45,7 +45,7 @@ pub fn count(count: u64) -> String {
     out
 }
 
-/// How many times: `1,000`, `1.25`, `2.0e-4`; never 0 for something.
+/// Formats a multiplier without rounding it to zero: `1,000`, `1.25`, `2.0e-4`.
 #[must_use]
 pub fn factor(factor: f64) -> String {
     match factor {
@@ -55,21 +55,21 @@ pub fn factor(factor: f64) -> String {
     }
 }
 
-/// So many of something whose plural has an s: `1 file`, `1,200 files`.
+/// Formats a count and a noun with a regular plural: `1 file`, `1,200 files`.
 #[must_use]
 pub fn many(number: u64, what: &str) -> String {
     let s = if number == 1 { "" } else { "s" };
     format!("{} {what}{s}", count(number))
 }
 
-/// So many entries: `1 entry`, `1,200 entries`.
+/// Formats an entry count: `1 entry`, `1,200 entries`.
 #[must_use]
 pub fn entries(number: u64) -> String {
     let what = if number == 1 { "entry" } else { "entries" };
     format!("{} {what}", count(number))
 }
 
-/// A ratio of two like things: `1.25 x`.
+/// Formats a ratio: `1.25 x`.
 #[must_use]
 pub fn ratio(ratio: f64) -> String {
     if ratio < 0.1 {
@@ -79,7 +79,7 @@ pub fn ratio(ratio: f64) -> String {
     }
 }
 
-/// `part` of `whole`, in percent; never 0 % for something nor 100 % for less than all.
+/// Formats `part / whole` as a percentage, never rounding to 0 or 100.
 #[must_use]
 pub fn percent(part: u64, whole: u64) -> String {
     let share = part as f64 * 100.0 / whole.max(1) as f64;
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_keep_three_digits_and_step_up_before_they_would_show_a_fourth() {
+    fn durations_have_three_significant_digits() {
         let cases = [
             (0, "0 ns"),
             (999, "999 ns"),

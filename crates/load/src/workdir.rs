@@ -1,4 +1,4 @@
-//! A directory for one run, removed with it.
+//! The temporary working directory of a run.
 
 use std::{
     fs, io,
@@ -11,21 +11,17 @@ use crate::error::LoadError;
 
 const PREFIX: &str = "pelton-bench-";
 
-/// A fresh directory that is removed when it is dropped, also when the run fails or panics.
+/// A directory that is removed on drop.
 ///
-/// A process that is killed removes nothing, so the next run does: the directory's name carries the
-/// process id, and one whose process is gone is removed first.
+/// Its name contains the process id, so that a later run can remove it if this process is killed.
 #[derive(Debug)]
 pub(crate) struct WorkDir {
     path: PathBuf,
 }
 
 impl WorkDir {
-    /// Makes one in `parent`, which exists, or in the current directory: a system's temporary directory is often
-    /// kept in memory, where a sync costs nothing and says nothing.
-    ///
-    /// # Errors
-    /// [`LoadError::Directory`] if it cannot be made.
+    /// Creates a directory in `parent` or the current directory. The system's temporary directory
+    /// is avoided because it is often a tmpfs, where syncs are free.
     pub(crate) fn new(parent: Option<&Path>) -> Result<WorkDir, LoadError> {
         let parent = parent.unwrap_or(Path::new("."));
         let failed = |why| LoadError::Directory {
@@ -43,16 +39,13 @@ impl WorkDir {
         }
     }
 
-    /// The directory, absolute.
+    /// Returns the absolute path.
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A directory of its own inside, made now.
-    ///
-    /// # Errors
-    /// [`LoadError::Directory`] if it cannot be made.
+    /// Creates a subdirectory and returns its path.
     pub(crate) fn sub(&self, name: &str) -> Result<PathBuf, LoadError> {
         let path = self.path.join(name);
         match fs::create_dir_all(&path) {
@@ -64,7 +57,7 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        // Nobody is left to tell; the next run tries again.
+        // On failure, the next run removes it.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
@@ -90,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_leaves_nothing_behind_even_if_it_panics_and_sweeps_what_a_killed_one_left() {
+    fn cleans_up_after_panics_and_killed_runs() {
         let parent = std::env::temp_dir().join(format!("pelton-workdir-test-{}", process::id()));
         fs::create_dir_all(parent.join(format!("{PREFIX}4294967295-0/shard-0"))).unwrap();
         fs::create_dir_all(parent.join(format!("{PREFIX}not-ours"))).unwrap();

@@ -1,5 +1,5 @@
-//! The yardstick for throughput: the same hops, threads, burst and message size over two bounded
-//! channels of crossbeam, and nothing else done with a message.
+//! The throughput baseline: two bounded crossbeam channels, with the same hops, threads, burst size
+//! and message size as the engine benchmark.
 
 use std::{hint::spin_loop, thread};
 
@@ -10,16 +10,16 @@ use crate::client::embedded::BURST;
 use crate::client::sender::CAPACITY;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
-/// Looks between two offers of the CPU, as many as the channel's own blocking receive takes.
+/// Polls between yields, matching the channel's blocking receive.
 const SPINS: u32 = 128;
 
-/// Messages per second that go from this thread to a second one and back, for `for_ns`.
+/// Measures messages per second to a second thread and back, for `for_ns`.
 ///
 /// # Panics
-/// If a message is lost or reordered, or if the second thread cannot be made.
+/// If a message is lost or reordered, or the thread cannot be spawned.
 #[must_use]
 pub(crate) fn pipeline_per_s(clock: &Clock, message_bytes: usize, for_ns: u64) -> f64 {
-    // By value as far as that is sensible: what a user of a channel would do with small messages.
+    // Pass small messages by value, as a channel user would.
     match message_bytes {
         ..=32 => pipeline(clock, [0_u8; 32], for_ns),
         33..=64 => pipeline(clock, [0_u8; 64], for_ns),
@@ -42,34 +42,34 @@ where
         thread::Builder::new()
             .name("pelton-load-mid".into())
             .spawn_scoped(scope, move || forward(&from_client, &to_client))
-            .expect("a thread for the yardstick");
+            .expect("failed to spawn the baseline thread");
         client(clock, message, to_middle, &from_middle, for_ns)
     })
 }
 
-/// What the shard thread is to the engine: takes one, passes it on, spins when there is none.
+/// Forwards messages in place of the shard thread, spinning when idle.
 fn forward<M>(from_client: &Receiver<M>, to_client: &Sender<M>) {
-    let mut looks = 0;
+    let mut polls = 0;
     loop {
         match from_client.try_recv() {
             Ok(message) => {
-                looks = 0;
+                polls = 0;
                 let mut waiting = message;
                 while let Err(TrySendError::Full(back)) = to_client.try_send(waiting) {
                     waiting = back;
-                    wait(&mut looks);
+                    wait(&mut polls);
                 }
             }
-            Err(TryRecvError::Empty) => wait(&mut looks),
+            Err(TryRecvError::Empty) => wait(&mut polls),
             Err(TryRecvError::Disconnected) => return,
         }
     }
 }
 
-/// Spins, then offers the CPU: where a third thread wants it, a spinning pair would starve itself.
-fn wait(looks: &mut u32) {
-    *looks += 1;
-    if looks.is_multiple_of(SPINS) {
+/// Spins and periodically yields, so that the two threads progress when CPUs are contended.
+fn wait(polls: &mut u32) {
+    *polls += 1;
+    if polls.is_multiple_of(SPINS) {
         thread::yield_now();
     } else {
         spin_loop();
@@ -88,7 +88,7 @@ where
 {
     let start_ns = clock.now_ns();
     let (mut sent, mut received) = (0_u64, 0_u64);
-    let mut looks = 0;
+    let mut polls = 0;
     loop {
         let before = sent + received;
         let now_ns = clock.now_ns();
@@ -114,13 +114,13 @@ where
             let Ok(back) = from_middle.try_recv() else {
                 break;
             };
-            let header = Header::read(back.as_ref()).expect("as long as it was sent");
+            let header = Header::read(back.as_ref()).expect("every message has a header");
             assert_eq!(header.sequence, received, "a channel keeps the order");
             received += 1;
         }
         match sent + received > before {
-            true => looks = 0,
-            false => wait(&mut looks),
+            true => polls = 0,
+            false => wait(&mut polls),
         }
     }
     let seconds = (clock.now_ns() - start_ns) as f64 / 1e9;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_yardstick_moves_messages_of_any_size_in_order() {
+    fn pipeline_supports_all_message_sizes() {
         let clock = Clock::new();
         for bytes in [24, 64, 65, 4_096, 10_000] {
             assert!(pipeline_per_s(&clock, bytes, 2_000_000) > 0.0, "{bytes}");

@@ -1,5 +1,4 @@
-//! The machine's own limits, by way of the shard's raw measurements: rings without an engine around
-//! them, the disk without a log.
+//! Ring, loopback and disk baselines: wrappers around [`pelton::limits`] that add error context.
 
 use std::{io, path::Path};
 
@@ -7,50 +6,48 @@ use pelton::limits::RoundTrips;
 
 use crate::error::LoadError;
 
-/// A message over one SPSC ring and back over another, two spinning threads, for `for_ns`.
+/// Measures round trips between two spinning threads over two SPSC rings.
 pub(crate) fn ring_round_trips(for_ns: u64) -> Result<RoundTrips, LoadError> {
     pelton::limits::ring_round_trips(for_ns)
-        .map_err(|error| unmeasured("the ring round trip", Path::new("memory"), &error))
+        .map_err(|error| baseline_error("the ring round trip", Path::new("memory"), &error))
 }
 
-/// `bytes` there and back over loopback, one each `every_ns`, for `for_ns`; the median in nanoseconds.
+/// Measures the median loopback round trip, sending `bytes` every `every_ns`.
 pub(crate) fn loopback_rtt_ns(bytes: usize, every_ns: u64, for_ns: u64) -> Result<u64, LoadError> {
     pelton::limits::loopback_rtt_ns(bytes, every_ns, for_ns)
-        .map_err(|error| unmeasured("a round trip over loopback", Path::new("memory"), &error))
+        .map_err(|error| baseline_error("a round trip over loopback", Path::new("memory"), &error))
 }
 
-/// Messages per second from this thread over one SPSC ring to a second thread and back over another,
-/// for `for_ns`.
+/// Measures messages per second to a second thread and back over two SPSC rings.
 pub(crate) fn ring_per_s(for_ns: u64) -> Result<f64, LoadError> {
     pelton::limits::ring_pipeline_per_s(for_ns)
         .map(|per_s| per_s as f64)
-        .map_err(|error| unmeasured("ring throughput", Path::new("memory"), &error))
+        .map_err(|error| baseline_error("ring throughput", Path::new("memory"), &error))
 }
 
-/// One 4 KiB write and fdatasync over written blocks; the median in nanoseconds.
+/// Measures the median 4 KiB overwrite and fdatasync.
 pub(crate) fn fdatasync_ns(dir: &Path, rounds: usize) -> Result<u64, LoadError> {
     pelton::limits::raw_fdatasync_ns(dir, rounds)
-        .map_err(|error| unmeasured("write + fdatasync", dir, &error))
+        .map_err(|error| baseline_error("write + fdatasync", dir, &error))
 }
 
-/// Sequential writes with a sync each 4 MiB, in bytes per second.
+/// Measures sequential writes with a sync every 4 MiB.
 pub(crate) fn write_bytes_per_s(dir: &Path, bytes: u64) -> Result<f64, LoadError> {
     pelton::limits::raw_write_bytes_per_s(dir, bytes)
         .map(|per_s| per_s as f64)
-        .map_err(|error| unmeasured("write bandwidth", dir, &error))
+        .map_err(|error| baseline_error("write bandwidth", dir, &error))
 }
 
-/// O_DIRECT reads of 256 KiB, four in flight, in bytes per second; `None` where the file system has
-/// no O_DIRECT.
+/// Measures 256 KiB O_DIRECT reads at queue depth 4. Returns `None` if O_DIRECT is unsupported.
 pub(crate) fn read_bytes_per_s(dir: &Path, bytes: u64) -> Result<Option<f64>, LoadError> {
     match pelton::limits::raw_read_bytes_per_s(dir, bytes) {
         Ok(per_s) => Ok(Some(per_s as f64)),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
-        Err(error) => Err(unmeasured("read bandwidth", dir, &error)),
+        Err(error) => Err(baseline_error("read bandwidth", dir, &error)),
     }
 }
 
-fn unmeasured(what: &'static str, dir: &Path, error: &io::Error) -> LoadError {
+fn baseline_error(what: &'static str, dir: &Path, error: &io::Error) -> LoadError {
     LoadError::Limit {
         what,
         dir: dir.to_owned(),

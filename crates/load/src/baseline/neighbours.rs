@@ -1,32 +1,31 @@
-//! How much of the machine went to others while something was measured.
+//! Measures the CPU usage of other processes during a benchmark.
 
 use std::fs;
 
 /// CPU time so far, in the kernel's ticks of 10 ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ticks {
-    /// Of all CPUs, idle or not.
+    /// Total time of all CPUs.
     all: u64,
-    /// Of all CPUs, not idle; what the hypervisor gave to other machines counts.
+    /// Non-idle time of all CPUs, including steal time.
     busy: u64,
-    /// Of this process.
+    /// Time used by this process.
     own: u64,
 }
 
-/// A moment to look back to. Where `/proc` tells nothing, it is always quiet.
+/// A snapshot of CPU counters. Reports no load if `/proc` is unreadable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Neighbours {
     since: Option<Ticks>,
 }
 
 impl Neighbours {
-    /// Now.
     pub(crate) fn now() -> Neighbours {
         Neighbours { since: read() }
     }
 
-    /// Share of all CPUs, 0 to 1, that went to other processes and other virtual machines since then;
-    /// 0 if that was so short that ticks say nothing.
+    /// Returns the fraction of all CPUs used by other processes and VMs since the snapshot, or 0 if
+    /// the interval is too short.
     pub(crate) fn share(&self) -> f64 {
         match (self.since, read()) {
             (Some(since), Some(now)) => share(since, now),
@@ -35,7 +34,7 @@ impl Neighbours {
     }
 }
 
-/// 100 ms of two CPUs: below that one tick is more than what matters.
+/// 100 ms on two CPUs. Ticks are too coarse for shorter intervals.
 const TICKS_MIN: u64 = 20;
 
 fn share(since: Ticks, now: Ticks) -> f64 {
@@ -73,9 +72,9 @@ fn parse(machine: &str, process: &str) -> Option<Ticks> {
     })
 }
 
-/// CPU time of a process, from the text of its `stat`.
+/// Parses the CPU time from `/proc/PID/stat`.
 pub(crate) fn process_ticks(stat: &str) -> Option<u64> {
-    // The name may hold blanks and brackets; the last bracket ends it. Fields 14 and 15 are its times.
+    // The name may contain spaces and parentheses. Fields 14 and 15 are utime and stime.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut times = fields.split_whitespace().skip(11).map(str::parse::<u64>);
     Some(times.next()?.ok()? + times.next()?.ok()?)
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_neither_idle_nor_ours_went_to_others() {
+    fn share_excludes_idle_and_own_time() {
         let process = |user, system| format!("7 (a) b) R 1 2 3 4 5 6 7 8 9 10 {user} {system} 0 0");
         let since = parse("cpu  100 0 10 500 5 0 0 0 0 0\ncpu0 ...", &process(40, 2)).unwrap();
         // 100 ticks later: 60 user, 10 stolen, 30 idle; 50 of them ours.
@@ -97,11 +96,14 @@ mod tests {
             busy: since.busy + TICKS_MIN - 1,
             ..since
         };
-        assert!(share(since, later) < f64::EPSILON, "too short to say");
+        assert!(
+            share(since, later) < f64::EPSILON,
+            "the interval is too short"
+        );
     }
 
     #[test]
-    fn this_machine_can_be_read_and_nonsense_is_refused() {
+    fn reads_proc_and_rejects_malformed_input() {
         assert!(read().is_some());
         assert_eq!(parse("cpu  1 2 3\n", "7 (a) R 1"), None);
         assert_eq!(parse("", ""), None);

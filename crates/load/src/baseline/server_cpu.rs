@@ -14,7 +14,7 @@ pub(crate) struct ServerCpu {
 }
 
 impl ServerCpu {
-    /// `None` if it is on another machine, or another user's.
+    /// Finds the listening process. Returns `None` if it is remote or belongs to another user.
     pub(crate) fn of(address: SocketAddr) -> Option<ServerCpu> {
         if !address.ip().is_loopback() {
             return None;
@@ -26,31 +26,31 @@ impl ServerCpu {
             .find_map(|table| listener(table, address.port()))?;
         let socket = PathBuf::from(format!("socket:[{inode}]"));
         let processes = fs::read_dir("/proc").ok()?.flatten();
-        let has_it = |process: &PathBuf| {
+        let owns_socket = |process: &PathBuf| {
             let files = fs::read_dir(process.join("fd")).into_iter().flatten();
             let mut links = files.flatten().map(|file| fs::read_link(file.path()));
             links.any(|link| link.is_ok_and(|link| link == socket))
         };
-        let process = processes.map(|entry| entry.path()).find(has_it)?;
+        let process = processes.map(|entry| entry.path()).find(owns_socket)?;
         let stat = process.join("stat");
         Some(ServerCpu { stat })
     }
 
-    /// What all its threads have used, those that have ended too, in nanoseconds and steps of 10 ms.
-    /// `None` once it is gone.
+    /// Returns the process's CPU time, including exited threads, at 10 ms resolution. Returns
+    /// `None` after it exits.
     pub(crate) fn ns(&self) -> Option<u64> {
         let stat = fs::read_to_string(&self.stat).ok()?;
         Some(process_ticks(&stat)? * TICK_NS)
     }
 }
 
-/// The socket that listens on a port, in a table of the kernel's.
+/// Returns the inode of the socket listening on `port` in a `/proc/net/tcp` table.
 fn listener(table: &str, port: u16) -> Option<u64> {
-    const LISTENS: &str = "0A";
+    const TCP_LISTEN: &str = "0A";
     let port = format!(":{port:04X}");
     table.lines().find_map(|line| {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        let listens = columns.get(1)?.ends_with(&port) && *columns.get(3)? == LISTENS;
+        let listens = columns.get(1)?.ends_with(&port) && *columns.get(3)? == TCP_LISTEN;
         listens.then(|| columns.get(9)?.parse().ok()).flatten()
     })
 }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_found_by_its_port_and_keeps_the_time_of_threads_that_ended() {
+    fn finds_process_by_port_and_counts_exited_threads() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let cpu = ServerCpu::of(listener.local_addr().unwrap()).expect("it is this process");
         let enough_ns = cpu.ns().unwrap() + 5 * TICK_NS;
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_listens_counts() {
+    fn only_listening_sockets_match() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
              0: 0100007F:19FA 0100007F:C350 01 00000000:00000000 00:00000000 00000000     0        0 11 1\n\
              1: 0100007F:19FA 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 22 1\n";

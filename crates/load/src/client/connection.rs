@@ -1,8 +1,7 @@
-//! A connection to a server that speaks Pulsar's protocol, as a client has it: questions that wait for
-//! their answer, and frames that wait for nothing.
+//! A Pulsar client connection with blocking requests and non-blocking frame I/O.
 #![expect(
     clippy::disallowed_types,
-    reason = "a client has a socket of its own; no shard is near it"
+    reason = "the benchmark client does not run on a shard"
 )]
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -17,36 +16,34 @@ use crate::error::LoadError;
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 
-/// How long a server may take for an answer.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The ids that this client gives.
+/// The id used for the only producer, the only consumer and all requests.
 pub(crate) const ID: u64 = 1;
 
-/// The connection.
 #[derive(Debug)]
-pub(crate) struct Link {
-    /// The port that serves the topic.
+pub(crate) struct Connection {
+    /// The server's `HOST:PORT`.
     address: String,
     stream: TcpStream,
-    pub(crate) received: Received,
-    /// Frames to write, and how many bytes of them are written.
+    pub(crate) received: ReadBuffer,
+    /// Encoded frames, of which the first `written` bytes have been sent.
     pub(crate) out: Vec<u8>,
     written: usize,
 }
 
-/// Bytes that have arrived: those from `taken` to `end` are still to be looked at.
+/// Received bytes; `start..end` is not yet parsed.
 #[derive(Debug, Default)]
-pub(crate) struct Received {
+pub(crate) struct ReadBuffer {
     bytes: Vec<u8>,
-    taken: usize,
+    start: usize,
     end: usize,
 }
 
-impl Received {
+impl ReadBuffer {
     fn fill(&mut self, stream: &mut TcpStream) -> io::Result<()> {
-        self.bytes.copy_within(self.taken..self.end, 0);
-        (self.taken, self.end) = (0, self.end - self.taken);
+        self.bytes.copy_within(self.start..self.end, 0);
+        (self.start, self.end) = (0, self.end - self.start);
         if self.bytes.len() < self.end + READ_BYTES {
             self.bytes.resize(self.end + READ_BYTES, 0);
         }
@@ -59,12 +56,12 @@ impl Received {
         }
     }
 
-    /// The next frame that is there as a whole; or why the bytes are none.
+    /// Returns the next complete frame, or an error if it is malformed.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Frame<'_>>, String> {
-        let rest = &self.bytes[self.taken..self.end];
+        let rest = &self.bytes[self.start..self.end];
         match split(rest, frame_bytes_max(MESSAGE_BYTES_MAX)) {
             Ok(Split::Whole { frame, bytes }) => {
-                self.taken += bytes;
+                self.start += bytes;
                 Ok(Some(frame))
             }
             Ok(Split::Partial { .. }) => Ok(None),
@@ -73,27 +70,27 @@ impl Received {
     }
 }
 
-impl Link {
-    /// Connects to whoever serves `topic`, as `server` tells.
-    pub(crate) fn to_owner_of(topic: &str, server: &str) -> Result<Link, LoadError> {
-        let mut link = Link::open(address_of(server))?;
-        let owner = link.look_up(topic)?;
-        match owner == link.address {
-            true => Ok(link),
-            false => Link::open(&owner),
+impl Connection {
+    /// Looks up `topic` on `server` and connects to its owner.
+    pub(crate) fn to_owner_of(topic: &str, server: &str) -> Result<Connection, LoadError> {
+        let mut connection = Connection::open(address_of(server))?;
+        let owner = connection.look_up(topic)?;
+        match owner == connection.address {
+            true => Ok(connection),
+            false => Connection::open(&owner),
         }
     }
 
-    fn open(address: &str) -> Result<Link, LoadError> {
+    fn open(address: &str) -> Result<Connection, LoadError> {
         let connected = TcpStream::connect(address).and_then(|stream| {
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(ANSWER))?;
+            stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             Ok(stream)
         });
-        let mut link = Link {
+        let mut connection = Connection {
             address: address.to_owned(),
             stream: connected.map_err(|error| failed(address, &error.to_string()))?,
-            received: Received::default(),
+            received: ReadBuffer::default(),
             out: Vec::new(),
             written: 0,
         };
@@ -102,22 +99,20 @@ impl Link {
             protocol_version: Some(20),
             ..Connect::default()
         };
-        link.ask(connect, |command| match command {
+        connection.request(connect, |command| match command {
             Command::Connected(_) => Some(()),
             _ => None,
         })?;
-        Ok(link)
+        Ok(connection)
     }
 
-    /// Who it is connected to.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
         self.stream.peer_addr().ok()
     }
 
-    /// Whether reads and writes wait for the other side.
-    pub(crate) fn set_waiting(&mut self, waits: bool) -> Result<(), LoadError> {
-        let set = self.stream.set_nonblocking(!waits);
-        set.map_err(|e| self.broken(&e))
+    pub(crate) fn set_blocking(&mut self, blocking: bool) -> Result<(), LoadError> {
+        let set = self.stream.set_nonblocking(!blocking);
+        set.map_err(|e| self.io_error(&e))
     }
 
     fn look_up(&mut self, topic: &str) -> Result<String, LoadError> {
@@ -126,19 +121,19 @@ impl Link {
             request_id: ID,
             ..Lookup::default()
         };
-        let found = self.ask(lookup, |command| match command {
+        let found = self.request(lookup, |command| match command {
             Command::LookupResponse(found) => Some(found.broker_service_url.map(str::to_owned)),
             _ => None,
         })?;
-        let url = found.ok_or_else(|| self.refused("LOOKUP names nobody who serves the topic"))?;
+        let url = found.ok_or_else(|| self.error("the lookup response has no broker URL"))?;
         Ok(address_of(&url).to_owned())
     }
 
-    /// Sends a request, and waits for the answer that `wanted` knows; the link must be waiting.
-    pub(crate) fn ask<'a, T>(
+    /// Sends a request and waits for a response that `extract` accepts. Requires blocking mode.
+    pub(crate) fn request<'a, T>(
         &mut self,
         request: impl Into<Command<'a>>,
-        wanted: impl Fn(Command<'_>) -> Option<T>,
+        extract: impl Fn(Command<'_>) -> Option<T>,
     ) -> Result<T, LoadError> {
         encode(request, &mut self.out);
         self.write()?;
@@ -147,37 +142,37 @@ impl Link {
                 Ok(Some(frame)) => {
                     if let Command::Error(error) = frame.command {
                         let why = format!("{:?}: {}", error.error, error.message);
-                        return Err(self.refused(&why));
+                        return Err(self.error(&why));
                     }
-                    if let Some(answer) = wanted(frame.command) {
-                        return Ok(answer);
+                    if let Some(response) = extract(frame.command) {
+                        return Ok(response);
                     }
                 }
                 Ok(None) => {
                     let filled = self.received.fill(&mut self.stream);
-                    filled.map_err(|e| self.broken(&e))?;
+                    filled.map_err(|e| self.io_error(&e))?;
                 }
-                Err(why) => return Err(self.refused(&why)),
+                Err(why) => return Err(self.error(&why)),
             }
         }
     }
 
-    /// Reads what is there; whether anything was.
+    /// Reads available bytes and returns whether there were any.
     pub(crate) fn read(&mut self) -> Result<bool, LoadError> {
         match self.received.fill(&mut self.stream) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
-            Err(error) => Err(self.broken(&error)),
+            Err(error) => Err(self.io_error(&error)),
         }
     }
 
-    /// Writes what the other side takes of `out`.
+    /// Writes `out` until it is empty or the socket would block.
     pub(crate) fn write(&mut self) -> Result<(), LoadError> {
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]) {
                 Ok(written) => self.written += written,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(self.broken(&error)),
+                Err(error) => return Err(self.io_error(&error)),
             }
         }
         self.out.clear();
@@ -185,12 +180,12 @@ impl Link {
         Ok(())
     }
 
-    fn broken(&self, error: &io::Error) -> LoadError {
-        self.refused(&error.to_string())
+    fn io_error(&self, error: &io::Error) -> LoadError {
+        self.error(&error.to_string())
     }
 
-    /// The other side did what it should not.
-    pub(crate) fn refused(&self, why: &str) -> LoadError {
+    /// Creates an error that names this server.
+    pub(crate) fn error(&self, why: &str) -> LoadError {
         failed(&self.address, why)
     }
 }
@@ -200,7 +195,7 @@ fn failed(address: &str, why: &str) -> LoadError {
     LoadError::Server { server, why }
 }
 
-/// `HOST:PORT` of `pulsar://HOST:PORT`.
+/// Extracts `HOST:PORT` from `pulsar://HOST:PORT`.
 fn address_of(url: &str) -> &str {
     url.trim_start_matches("pulsar://").trim_end_matches('/')
 }

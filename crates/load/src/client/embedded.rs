@@ -1,5 +1,5 @@
-//! Drives an engine inside this process: one thread that sends when the schedule says so, receives in
-//! between, checks and acks everything, and waits for whatever comes next.
+//! A single-threaded client for an in-process engine. It sends on a schedule, and receives,
+//! verifies and acks between sends.
 
 use std::{
     hint::spin_loop,
@@ -14,43 +14,42 @@ use pelton::{Clock, Consumer, InitialPosition, SubscribeBuilder, Topic, Verdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::client::recorder::{Content, Seen};
+use crate::client::recorder::{Content, Recorder};
 use crate::client::sender::Sender;
 use crate::client::waker::ThreadWaker;
 use crate::error::LoadError;
 use crate::verify::Verifier;
 use crate::workload::schedule::{Lag, Schedule};
 
-/// Entries sent, then received, before the other is looked at, at most.
+/// Maximum entries per burst before switching between sending and receiving.
 pub(crate) const BURST: usize = 64;
 
-/// Bytes of a burst: more would push each other out of the first caches.
+/// Maximum bytes per burst, so that it stays in the CPU's nearest caches.
 const BURST_BYTES: usize = 16 << 10;
 
 /// Deliveries that share a clock read: 16 take well below a microsecond.
 const PER_CLOCK_READ: usize = 16;
 
-/// Nothing to do for this long: the thread parks. Longer than a wake-up takes, so that a busy engine
-/// never pays for one.
+/// Idle time before parking. Longer than a wake-up, so that a busy engine never pays for one.
 const SPIN_NS: u64 = 30_000;
 
-/// A park is no longer than this: nobody wakes it for a run that is to end early.
-const STOP_LOOK_NS: u64 = 50_000_000;
+/// Maximum park time, because setting the stop flag does not wake the thread.
+const STOP_POLL_NS: u64 = 50_000_000;
 
-/// Before a due send the thread wakes up this much early and spins: a timer is late by as much.
+/// Spin instead of parking this close to a scheduled send, to absorb timer slack.
 const EARLY_NS: u64 = 120_000;
 
-/// Nothing arrived for this long while something was owed: it is lost.
+/// Outstanding messages count as lost after this long without progress.
 pub(crate) const STALL_NS: u64 = 10_000_000_000;
 
-/// A consumer and what it has granted.
+/// A consumer and its flow control state.
 #[derive(Debug)]
-pub(crate) struct Taker {
+pub(crate) struct ConsumerSlot {
     consumer: Consumer,
-    /// Its number in the verifier.
+    /// The consumer's index in the verifier.
     index: usize,
     window: u32,
-    /// 0 while the consumer is not to be given anything.
+    /// The permit level to maintain; 0 until the window is opened.
     target: u32,
 }
 
@@ -58,23 +57,23 @@ pub(crate) struct Taker {
 #[derive(Debug)]
 pub(crate) struct Client {
     clock: Clock,
-    /// Once true nothing more is sent.
+    /// Stops sending when set.
     stop: Arc<AtomicBool>,
     senders: Vec<Sender>,
-    takers: Vec<Taker>,
-    pub(crate) seen: Seen,
+    consumers: Vec<ConsumerSlot>,
+    pub(crate) recorder: Recorder,
     pub(crate) publish_receipt: Histogram,
     pub(crate) lag: Lag,
     waker: ThreadWaker,
-    /// Messages owed to all subscriptions together, above which a closed loop does not send.
-    under_way_max: u64,
-    /// Entries sent, then received, before the other is looked at.
+    /// Limit on outstanding messages across all subscriptions in a closed loop.
+    in_flight_max: u64,
+    /// Entries per burst.
     burst: usize,
-    /// One producer of single messages at full speed: they go by bursts.
-    by_bursts: bool,
-    /// A producer's queue was full when something was due.
-    held: bool,
-    /// Something owed did not arrive.
+    /// Enables the bulk send path for a single unbatched producer in a closed loop.
+    send_in_bursts: bool,
+    /// Whether a scheduled send found the producer's queue full.
+    backpressured: bool,
+    /// Whether outstanding messages timed out.
     pub(crate) stalled: bool,
     idle_since_ns: Option<u64>,
 }
@@ -90,23 +89,23 @@ impl Client {
             clock,
             stop,
             senders: Vec::new(),
-            takers: Vec::new(),
-            seen: Seen::new(verifier, content),
+            consumers: Vec::new(),
+            recorder: Recorder::new(verifier, content),
             publish_receipt: Histogram::new(DIGITS),
             lag: Lag::new(),
             waker: ThreadWaker::new(),
-            under_way_max: u64::MAX,
+            in_flight_max: u64::MAX,
             burst: BURST,
-            by_bursts: false,
-            held: false,
+            send_in_bursts: false,
+            backpressured: false,
             stalled: false,
             idle_since_ns: None,
         }
     }
 
-    /// A closed loop keeps at most so many messages under way to all subscriptions together.
-    pub(crate) fn bound(&mut self, under_way: u64) {
-        self.under_way_max = under_way;
+    /// Limits the outstanding messages across all subscriptions in a closed loop.
+    pub(crate) fn limit_in_flight(&mut self, in_flight: u64) {
+        self.in_flight_max = in_flight;
     }
 
     /// Adds a producer of entries of `batch` messages of `size` bytes.
@@ -123,17 +122,17 @@ impl Client {
         Ok(())
     }
 
-    /// Attaches the consumer of the verifier with the same number, with nothing granted yet.
-    pub(crate) fn add_taker(
+    /// Attaches the verifier's next consumer, without granting permits.
+    pub(crate) fn add_consumer(
         &mut self,
         subscribe: SubscribeBuilder,
         window: u32,
     ) -> Result<(), LoadError> {
-        self.attach(subscribe.name("load"), window, self.takers.len())
+        self.attach(subscribe.name("load"), window, self.consumers.len())
     }
 
-    /// Attaches a consumer that counts as number `index` of the verifier: several may, one after the
-    /// other or at once, and are then checked as one.
+    /// Attaches a consumer as verifier consumer `index`. Consumers with the same index are verified
+    /// as one.
     pub(crate) fn attach(
         &mut self,
         subscribe: SubscribeBuilder,
@@ -144,7 +143,7 @@ impl Client {
             .initial(InitialPosition::Earliest)
             .window(window)
             .manual_permits();
-        self.takers.push(Taker {
+        self.consumers.push(ConsumerSlot {
             consumer: subscribe.open().map_err(LoadError::engine)?,
             index,
             window,
@@ -153,64 +152,64 @@ impl Client {
         Ok(())
     }
 
-    /// Consumers attached.
-    pub(crate) fn takers(&self) -> usize {
-        self.takers.len()
+    /// Returns the number of attached consumers.
+    pub(crate) fn consumers(&self) -> usize {
+        self.consumers.len()
     }
 
-    /// Detaches a consumer, once its acks are where they are wanted. Whatever it was given and had not
-    /// received goes to others.
+    /// Flushes a consumer's acks and detaches it. Its prefetched messages are redelivered to
+    /// others.
     pub(crate) fn detach(&mut self, i: usize) -> Result<(), LoadError> {
-        let taker = self.takers.swap_remove(i);
-        taker.consumer.close().map_err(LoadError::engine)
+        let slot = self.consumers.swap_remove(i);
+        slot.consumer.close().map_err(LoadError::engine)
     }
 
-    /// Topic, subscription and the verifier's name of every consumer.
+    /// Returns the topic, subscription and verifier label of each consumer.
     pub(crate) fn subscriptions(&self) -> Vec<(String, String, String)> {
-        let names = self.takers.iter().map(|taker| {
-            let (topic, subscription) = (taker.consumer.topic(), taker.consumer.subscription());
+        let names = self.consumers.iter().map(|slot| {
+            let (topic, subscription) = (slot.consumer.topic(), slot.consumer.subscription());
             let label = format!("{topic}/{subscription}");
             (topic.to_owned(), subscription.to_owned(), label)
         });
         names.collect()
     }
 
-    /// Lets every consumer have its window from now on.
+    /// Starts granting each consumer its full window.
     pub(crate) fn open_windows(&mut self) -> Result<(), LoadError> {
-        for taker in &mut self.takers {
-            taker.target = taker.window;
+        for slot in &mut self.consumers {
+            slot.target = slot.window;
         }
-        (0..self.takers.len()).try_for_each(|i| self.grant(i))
+        (0..self.consumers.len()).try_for_each(|i| self.grant(i))
     }
 
     pub(crate) fn now_ns(&self) -> u64 {
         self.clock.now_ns()
     }
 
-    /// Begins a measured time: all figures start at zero, the checks go on.
-    pub(crate) fn restart(&mut self) {
-        self.seen.restart();
+    /// Resets the measurements but not the verifier.
+    pub(crate) fn reset(&mut self) {
+        self.recorder.reset();
         self.publish_receipt.clear();
         self.lag = Lag::new();
         self.senders.iter_mut().for_each(Sender::forget_receipts);
     }
 
-    /// Sends entries by the schedule, all producers in turn, and receives, until `end_ns`, the
-    /// schedule's end or that of the run.
+    /// Sends round-robin across producers and receives, until `end_ns`, the end of the schedule or
+    /// a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
-        self.by_bursts = matches!(&self.senders[..], [only] if only.is_single());
+        self.send_in_bursts = matches!(&self.senders[..], [only] if only.is_single());
         let ran = self.run_with(schedule, end_ns, |client, n, due_ns| {
             let count = client.senders.len();
-            // One after the other; the remainder of one is what a division would be paid for.
+            // Skip the division for a single producer.
             let i = if count == 1 { 0 } else { n as usize % count };
             client.try_send_entry(i, due_ns)
         });
-        self.by_bursts = false;
+        self.send_in_bursts = false;
         ran
     }
 
-    /// As [`Client::run`]; `send` is given the entry's number and its due time, and says false if
-    /// there was no room for it.
+    /// Like [`Client::run`], but calls `send` with each entry's index and scheduled time. `send`
+    /// returns false if the queue is full.
     pub(crate) fn run_with(
         &mut self,
         schedule: &mut Schedule,
@@ -230,42 +229,42 @@ impl Client {
                 worked += self.send_due(schedule, now_ns, &mut send)?;
             }
             worked += self.receive_burst()?;
-            worked += self.settle_receipts()?;
-            // A saturated schedule is always due; what is waited for then is room, or a delivery.
+            worked += self.poll_receipts()?;
+            // A saturated schedule is always due, so wait for queue space or a delivery instead.
             let next_ns = schedule.next_ns(now_ns).filter(|&due_ns| due_ns > now_ns);
-            self.rest(worked, next_ns.unwrap_or(u64::MAX).min(end_ns))?;
+            self.idle(worked, next_ns.unwrap_or(u64::MAX).min(end_ns))?;
         }
     }
 
-    /// Receives until nothing is owed any more, or nothing has arrived for 10 s: what is owed then is
-    /// lost, the verdict says so, and further calls of this and [`Client::run`] do nothing.
+    /// Receives all outstanding messages. After [`STALL_NS`] without progress they count as lost,
+    /// and further calls to this method and [`Client::run`] do nothing.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
         let mut progress_ns = self.clock.now_ns();
-        while self.owed() && !self.stalled {
-            let worked = self.receive_burst()? + self.settle_receipts()?;
+        while self.has_outstanding() && !self.stalled {
+            let worked = self.receive_burst()? + self.poll_receipts()?;
             let now_ns = self.clock.now_ns();
             if worked > 0 {
                 progress_ns = now_ns;
             } else if now_ns - progress_ns > STALL_NS {
                 self.stalled = true;
             }
-            self.rest(worked, now_ns + STALL_NS / 10)?;
+            self.idle(worked, now_ns + STALL_NS / 10)?;
         }
-        self.seen.flush();
+        self.recorder.flush();
         Ok(())
     }
 
-    /// A closed loop keeps a bounded number of messages under way, as a channel of that capacity does;
-    /// an open loop sends what is due, whatever became of the last one.
+    /// A closed loop bounds the messages in flight; an open loop always sends on schedule.
     fn may_send(&self, schedule: &Schedule) -> bool {
-        schedule.is_open_loop() || self.seen.verifier.outstanding() < self.under_way_max
+        schedule.is_open_loop() || self.recorder.verifier.outstanding() < self.in_flight_max
     }
 
-    fn owed(&self) -> bool {
-        self.seen.verifier.outstanding() > 0 || self.senders.iter().any(Sender::owes_receipts)
+    fn has_outstanding(&self) -> bool {
+        self.recorder.verifier.outstanding() > 0
+            || self.senders.iter().any(Sender::has_pending_receipts)
     }
 
-    /// Sends what is due, at most a burst. A burst of a saturated schedule shares its intended time.
+    /// Sends up to one burst of due entries. In a closed loop they share one intended time.
     fn send_due(
         &mut self,
         schedule: &mut Schedule,
@@ -273,12 +272,12 @@ impl Client {
         send: &mut impl FnMut(&mut Client, u64, u64) -> Result<bool, LoadError>,
     ) -> Result<usize, LoadError> {
         let open_loop = schedule.is_open_loop();
-        if self.by_bursts && !open_loop {
+        if self.send_in_bursts && !open_loop {
             let left = usize::try_from(schedule.left()).unwrap_or(usize::MAX);
             let burst = self.burst.min(left);
-            let sent = self.senders[0].send_burst(&mut self.seen.verifier, burst, now_ns)?;
+            let sent = self.senders[0].send_burst(&mut self.recorder.verifier, burst, now_ns)?;
             (0..sent).for_each(|_| schedule.advance());
-            self.held = sent < burst;
+            self.backpressured = sent < burst;
             return Ok(sent);
         }
         let mut sent = 0;
@@ -287,26 +286,27 @@ impl Client {
                 break;
             };
             if !send(self, schedule.sent(), due_ns)? {
-                self.held = true;
+                self.backpressured = true;
                 return Ok(sent);
             }
             if open_loop {
-                self.lag.sent(due_ns, self.clock.now_ns(), self.held);
+                self.lag
+                    .sent(due_ns, self.clock.now_ns(), self.backpressured);
             }
             schedule.advance();
             sent += 1;
         }
-        // The ring took all that was due: whatever is late from now on is not its fault.
-        self.held &= sent == self.burst;
+        // The schedule has caught up, so later lag is not caused by backpressure.
+        self.backpressured &= sent == self.burst;
         Ok(sent)
     }
 
-    /// Sends one entry of producer `i`; false if its queue is full.
+    /// Sends one entry from producer `i`. Returns false if its queue is full.
     pub(crate) fn try_send_entry(&mut self, i: usize, intended_ns: u64) -> Result<bool, LoadError> {
-        self.senders[i].try_send(&mut self.seen.verifier, intended_ns)
+        self.senders[i].try_send(&mut self.recorder.verifier, intended_ns)
     }
 
-    /// Sends `content` as one message of producer `i` under `key`; false if its queue is full.
+    /// Sends `content` with `key` from producer `i`. Returns false if its queue is full.
     pub(crate) fn try_send_content(
         &mut self,
         i: usize,
@@ -314,54 +314,54 @@ impl Client {
         content: &[u8],
         intended_ns: u64,
     ) -> Result<bool, LoadError> {
-        self.senders[i].try_send_content(&mut self.seen.verifier, key, content, intended_ns)
+        self.senders[i].try_send_content(&mut self.recorder.verifier, key, content, intended_ns)
     }
 
-    /// Takes what has arrived, at most a burst per consumer, and acks it; how many entries.
+    /// Receives and acks up to one burst per consumer. Returns the number of entries.
     pub(crate) fn receive_burst(&mut self) -> Result<usize, LoadError> {
-        let (clock, seen, burst) = (&self.clock, &mut self.seen, self.burst);
+        let (clock, recorder, burst) = (&self.clock, &mut self.recorder, self.burst);
         let mut received = 0;
-        for taker in &mut self.takers {
+        for slot in &mut self.consumers {
             let (mut n, mut now_ns) = (0, 0);
-            let index = taker.index;
-            let shown = taker.consumer.try_for_each(burst, |entry| {
+            let index = slot.index;
+            let handled = slot.consumer.try_for_each(burst, |entry| {
                 if n % PER_CLOCK_READ == 0 {
                     now_ns = clock.now_ns();
                 }
                 n += 1;
-                seen.entry(index, entry, now_ns);
+                recorder.entry(index, entry, now_ns);
                 Verdict::Ack
             });
-            received += shown.map_err(LoadError::engine)?;
+            received += handled.map_err(LoadError::engine)?;
         }
-        (0..self.takers.len()).try_for_each(|i| self.grant(i))?;
+        (0..self.consumers.len()).try_for_each(|i| self.grant(i))?;
         Ok(received)
     }
 
     /// Keeps the window of consumer `i` at least half full.
     fn grant(&mut self, i: usize) -> Result<(), LoadError> {
-        let taker = &mut self.takers[i];
-        let left = i64::from(taker.target) - taker.consumer.permits();
-        if left > i64::from(taker.target / 2) {
+        let slot = &mut self.consumers[i];
+        let left = i64::from(slot.target) - slot.consumer.permits();
+        if left > i64::from(slot.target / 2) {
             let more = u32::try_from(left).expect("at most the window and one batch");
             self.grant_more(i, more)?;
         }
         Ok(())
     }
 
-    /// Grants consumer `i` so many messages more.
+    /// Grants `messages` permits to consumer `i`.
     pub(crate) fn grant_more(&mut self, i: usize, messages: u32) -> Result<(), LoadError> {
-        // First: what is granted counts from the moment the engine can see it.
-        let index = self.takers[i].index;
-        self.seen.verifier.granted(index, u64::from(messages));
-        self.takers[i]
+        // Record the permits before the engine can use them.
+        let index = self.consumers[i].index;
+        self.recorder.verifier.granted(index, u64::from(messages));
+        self.consumers[i]
             .consumer
             .grant(messages)
             .map_err(LoadError::engine)
     }
 
-    /// Times the receipts that have come; how many.
-    pub(crate) fn settle_receipts(&mut self) -> Result<usize, LoadError> {
+    /// Records the latency of completed receipts and returns their number.
+    pub(crate) fn poll_receipts(&mut self) -> Result<usize, LoadError> {
         let mut settled = 0;
         for sender in &mut self.senders {
             settled += sender.settle(&self.clock, &mut self.publish_receipt)?;
@@ -369,26 +369,26 @@ impl Client {
         Ok(settled)
     }
 
-    /// Publishes one entry of producer `i`, waits for its receipt, and receives what is there.
+    /// Publishes one entry from producer `i`, waits for its receipt and receives one burst.
     pub(crate) fn publish_and_wait(&mut self, i: usize) -> Result<(), LoadError> {
         let intended_ns = self.clock.now_ns();
-        self.senders[i].send_and_wait(&mut self.seen.verifier, intended_ns)?;
+        self.senders[i].send_and_wait(&mut self.recorder.verifier, intended_ns)?;
         self.publish_receipt
             .record(self.clock.now_ns() - intended_ns);
         self.receive_burst()?;
         Ok(())
     }
 
-    /// Has all consumers together take so many messages and no more: permits are granted for these
-    /// only, a window ahead.
-    pub(crate) fn take_exactly(&mut self, messages: u64) -> Result<(), LoadError> {
+    /// Receives exactly `messages` messages across all consumers by granting only that many
+    /// permits.
+    pub(crate) fn receive_exactly(&mut self, messages: u64) -> Result<(), LoadError> {
         let mut to_grant = messages;
-        let until = self.seen.messages + messages;
+        let until = self.recorder.messages + messages;
         let mut progress_ns = self.clock.now_ns();
-        while self.seen.messages < until {
-            for i in 0..self.takers.len() {
-                let window = i64::from(self.takers[i].window);
-                let room = (window - self.takers[i].consumer.permits())
+        while self.recorder.messages < until {
+            for i in 0..self.consumers.len() {
+                let window = i64::from(self.consumers[i].window);
+                let room = (window - self.consumers[i].consumer.permits())
                     .max(0)
                     .unsigned_abs();
                 let more = room.min(to_grant);
@@ -405,7 +405,7 @@ impl Client {
                 self.stalled = true;
                 break;
             }
-            self.rest(worked, now_ns + STALL_NS / 10)?;
+            self.idle(worked, now_ns + STALL_NS / 10)?;
         }
         Ok(())
     }
@@ -415,17 +415,16 @@ impl Client {
         self.senders.iter_mut().try_for_each(Sender::flush)
     }
 
-    /// Waits until every ack is where its topic's durability wants it.
+    /// Waits until all acks have reached their topic's durability level.
     pub(crate) fn flush_acks(&mut self) -> Result<(), LoadError> {
-        for taker in &mut self.takers {
-            taker.consumer.flush_acks().map_err(LoadError::engine)?;
+        for slot in &mut self.consumers {
+            slot.consumer.flush_acks().map_err(LoadError::engine)?;
         }
         Ok(())
     }
 
-    /// After a round of the loop: nothing if it did something, else spin, then park until something
-    /// arrives or `until_ns` comes near.
-    pub(crate) fn rest(&mut self, worked: usize, until_ns: u64) -> Result<(), LoadError> {
+    /// If `worked` is 0, spins and eventually parks until an event or shortly before `until_ns`.
+    pub(crate) fn idle(&mut self, worked: usize, until_ns: u64) -> Result<(), LoadError> {
         if worked > 0 {
             self.idle_since_ns = None;
             return Ok(());
@@ -442,25 +441,25 @@ impl Client {
 
     fn park(&mut self, ns: u64) -> Result<(), LoadError> {
         let mut context = Context::from_waker(self.waker.arm());
-        for (i, taker) in self.takers.iter_mut().enumerate() {
-            if let Poll::Ready(delivery) = taker.consumer.poll_recv(&mut context) {
+        for (i, slot) in self.consumers.iter_mut().enumerate() {
+            if let Poll::Ready(delivery) = slot.consumer.poll_recv(&mut context) {
                 let delivery = delivery.map_err(LoadError::engine)?;
                 let now_ns = self.clock.now_ns();
-                self.seen.entry(taker.index, delivery.entry(), now_ns);
+                self.recorder.entry(slot.index, delivery.entry(), now_ns);
                 delivery.ack();
                 self.idle_since_ns = None;
                 return self.grant(i);
             }
         }
-        let held = self.held;
+        let backpressured = self.backpressured;
         if self
             .senders
             .iter_mut()
-            .any(|sender| sender.poll(&mut context, held))
+            .any(|sender| sender.poll(&mut context, backpressured))
         {
             return Ok(());
         }
-        self.waker.park(ns.min(STOP_LOOK_NS));
+        self.waker.park(ns.min(STOP_POLL_NS));
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What consumers see: checked, timed, counted. One place for every message that arrives.
+//! Verifies, times and counts delivered messages.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use crate::verify::Verifier;
 use crate::workload::events::Events;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
-/// Fills a payload behind its header; the last byte of every payload without content of its own.
+/// The padding byte of generated payloads.
 pub(crate) const FILL: u8 = 0xA5;
 
-/// What a payload must hold behind its header.
+/// The expected payload after the header.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// [`FILL`] up to this many bytes in all; the length and the last byte are checked.
+    /// [`FILL`] up to a total size of `bytes`. Only the length and the last byte are checked.
     Filled { bytes: usize },
-    /// A line of a file: the one that the producer sent as this sequence. Checked byte by byte.
+    /// A line of the replayed file, compared in full.
     Lines {
         events: Arc<Events>,
-        /// By producer, by sequence: the line.
+        /// Line indexes by producer and sequence.
         sent: Vec<Vec<u32>>,
     },
 }
@@ -47,7 +47,7 @@ impl Content {
     }
 }
 
-/// Messages of an entry that follow each other.
+/// Messages with consecutive sequences within an entry.
 #[derive(Clone, Copy)]
 struct Run {
     first: Header,
@@ -56,7 +56,7 @@ struct Run {
 
 impl Run {
     #[inline]
-    fn goes_on_with(&self, header: &Header) -> bool {
+    fn continues_with(&self, header: &Header) -> bool {
         let expected = Header {
             sequence: self.first.sequence.wrapping_add(self.count),
             ..self.first
@@ -65,24 +65,24 @@ impl Run {
     }
 }
 
-/// Verifier, histogram and counts of one thread that receives.
+/// The verifier and measurements of one receiving thread.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Recorder {
     pub(crate) verifier: Verifier,
     pub(crate) content: Content,
     /// Intended send time to receipt by the consumer.
     pub(crate) end_to_end: Histogram,
-    /// Since the last [`Seen::restart`].
+    /// Totals since the last [`Recorder::reset`].
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// Equal latencies in a row are recorded at once: bursts share their clock reads.
+    /// A run of equal latencies, recorded together. Bursts share clock reads, so runs are common.
     repeated_ns: u64,
     repeated: u64,
 }
 
-impl Seen {
-    pub(crate) fn new(verifier: Verifier, content: Content) -> Seen {
-        Seen {
+impl Recorder {
+    pub(crate) fn new(verifier: Verifier, content: Content) -> Recorder {
+        Recorder {
             verifier,
             content,
             end_to_end: Histogram::new(DIGITS),
@@ -93,14 +93,14 @@ impl Seen {
         }
     }
 
-    /// An entry that `consumer` received at `now_ns` and is about to ack.
+    /// Records an entry that `consumer` received at `now_ns` and is about to ack.
     #[inline]
     pub(crate) fn entry(&mut self, consumer: usize, entry: Entry<'_>, now_ns: u64) {
         let payloads = entry.messages().map(|message| message.payload);
         self.payloads(consumer, entry.message_count(), payloads, now_ns);
     }
 
-    /// The same of an entry that is known by its payloads.
+    /// Like [`Recorder::entry`], for an entry given as its payloads.
     #[inline]
     pub(crate) fn payloads<'a>(
         &mut self,
@@ -122,7 +122,7 @@ impl Seen {
                 self.verifier.damaged(consumer);
             }
             match &mut run {
-                Some(run) if run.goes_on_with(&header) => run.count += 1,
+                Some(run) if run.continues_with(&header) => run.count += 1,
                 _ => {
                     self.end_run(consumer, run, now_ns);
                     run = Some(Run {
@@ -152,14 +152,14 @@ impl Seen {
         }
     }
 
-    /// Everything seen, in the histogram.
+    /// Adds the pending run of latencies to the histogram.
     pub(crate) fn flush(&mut self) {
         self.end_to_end.record_n(self.repeated_ns, self.repeated);
         (self.repeated_ns, self.repeated) = (0, 0);
     }
 
-    /// Begins a measured time: figures start at zero, the verifier goes on.
-    pub(crate) fn restart(&mut self) {
+    /// Resets the measurements but not the verifier.
+    pub(crate) fn reset(&mut self) {
         self.flush();
         self.end_to_end.clear();
         (self.messages, self.bytes) = (0, 0);

@@ -1,5 +1,4 @@
-//! Drives a server that speaks Pulsar's protocol: a producer and a consumer of one topic, on one
-//! connection, by the thread that measures.
+//! A single-threaded Pulsar client with one producer and one consumer on one connection.
 
 use std::collections::VecDeque;
 use std::hint::spin_loop;
@@ -18,55 +17,54 @@ use pelton_wire::{
 };
 
 use crate::DIGITS;
-use crate::client::connection::{ID, Link};
+use crate::client::connection::{Connection, ID};
 use crate::client::embedded::{BURST, STALL_NS};
-use crate::client::recorder::{Content, FILL, Seen};
+use crate::client::recorder::{Content, FILL, Recorder};
 use crate::error::LoadError;
 use crate::verify::Verifier;
 use crate::workload::payload::Header;
 use crate::workload::schedule::{Lag, Schedule};
 
-/// Permits its consumer has, in messages; renewed by halves, as clients do.
+/// The consumer's window in messages, replenished when half is used.
 const WINDOW: u32 = 10_000;
 
-/// Entries without a receipt that a closed loop keeps under way: what clients allow by default.
-const UNDER_WAY_MAX: usize = 1_000;
+/// Maximum entries awaiting a receipt in a closed loop, the default of Pulsar clients.
+const IN_FLIGHT_MAX: usize = 1_000;
 
-/// Acks are gathered for so long or so many, as the C++ client does.
+/// Time and size limits for ack grouping, as in the C++ client.
 const ACK_NS: u64 = 100_000_000;
 const ACKS_MAX: usize = 1_000;
 
-/// Looks at an idle socket before the CPU is given up.
-const LOOKS: u32 = 256;
+const POLLS_PER_YIELD: u32 = 256;
 
 /// A client of a server.
 #[derive(Debug)]
 pub(crate) struct Remote {
-    link: Link,
+    connection: Connection,
     clock: Clock,
-    /// Once true nothing more is sent.
+    /// Stops sending when set.
     stop: Arc<AtomicBool>,
     name: String,
     message: Vec<u8>,
     batch: u32,
-    /// Memory of an entry while it is made.
+    /// Scratch buffers for encoding an entry.
     payload: Vec<u8>,
     head: Vec<u8>,
-    /// When the entries without a receipt were due, the oldest first.
-    under_way: VecDeque<u64>,
+    /// Intended send times of entries awaiting a receipt, oldest first.
+    in_flight: VecDeque<u64>,
     used_permits: u32,
     to_ack: Vec<MessageId<'static>>,
     ack_ns: u64,
-    looks: u32,
-    restarted_ns: u64,
-    pub(crate) seen: Seen,
+    polls: u32,
+    reset_ns: u64,
+    pub(crate) recorder: Recorder,
     pub(crate) publish_receipt: Histogram,
     pub(crate) lag: Lag,
 }
 
 impl Remote {
-    /// Connects to whoever serves `topic`, and attaches a producer and a consumer to it. Messages have
-    /// `message_bytes`, entries `batch` of them.
+    /// Connects to the owner of `topic` and attaches a consumer and a producer. Each entry has
+    /// `batch` messages of `message_bytes` bytes.
     pub(crate) fn open(
         server: &str,
         topic: &str,
@@ -78,7 +76,7 @@ impl Remote {
         verifier.add_consumer(0);
         let bytes = message_bytes;
         let mut remote = Remote {
-            link: Link::to_owner_of(topic, server)?,
+            connection: Connection::to_owner_of(topic, server)?,
             clock: Clock::new(),
             stop,
             name: String::new(),
@@ -86,24 +84,23 @@ impl Remote {
             batch: batch as u32,
             payload: Vec::new(),
             head: Vec::new(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             used_permits: 0,
             to_ack: Vec::new(),
             ack_ns: 0,
-            looks: 0,
-            restarted_ns: 0,
-            seen: Seen::new(verifier, Content::Filled { bytes }),
+            polls: 0,
+            reset_ns: 0,
+            recorder: Recorder::new(verifier, Content::Filled { bytes }),
             publish_receipt: Histogram::new(DIGITS),
             lag: Lag::new(),
         };
         remote.attach(topic)?;
-        remote.link.set_waiting(false)?;
+        remote.connection.set_blocking(false)?;
         Ok(remote)
     }
 
-    /// Who it is connected to.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
-        self.link.peer()
+        self.connection.peer()
     }
 
     fn attach(&mut self, topic: &str) -> Result<(), LoadError> {
@@ -115,28 +112,29 @@ impl Remote {
             initial_position: Some(InitialPosition::Earliest),
             ..Subscribe::default()
         };
-        self.link.ask(subscribe, |command| match command {
-            Command::Success(_) => Some(()),
-            _ => None,
-        })?;
+        self.connection
+            .request(subscribe, |command| match command {
+                Command::Success(_) => Some(()),
+                _ => None,
+            })?;
         let producer = Producer {
             topic,
             producer_id: ID,
             request_id: ID,
             ..Producer::default()
         };
-        self.name = self.link.ask(producer, |command| match command {
-            Command::ProducerSuccess(made) => Some(made.producer_name.to_owned()),
+        self.name = self.connection.request(producer, |command| match command {
+            Command::ProducerSuccess(created) => Some(created.producer_name.to_owned()),
             _ => None,
         })?;
         self.grant(WINDOW);
         Ok(())
     }
 
-    /// Begins a measured time: all figures start at zero, the checks go on.
-    pub(crate) fn restart(&mut self) {
-        self.restarted_ns = self.clock.now_ns();
-        self.seen.restart();
+    /// Resets the measurements but not the verifier.
+    pub(crate) fn reset(&mut self) {
+        self.reset_ns = self.clock.now_ns();
+        self.recorder.reset();
         self.publish_receipt.clear();
         self.lag = Lag::new();
     }
@@ -145,18 +143,16 @@ impl Remote {
         self.clock.now_ns()
     }
 
-    /// Since [`Remote::restart`], in seconds.
+    /// Returns the seconds since [`Remote::reset`].
     pub(crate) fn measured_s(&self) -> f64 {
-        (self.now_ns() - self.restarted_ns) as f64 / 1e9
+        (self.now_ns() - self.reset_ns) as f64 / 1e9
     }
 
-    /// Whether the run is to end early.
     pub(crate) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Sends entries by the schedule, and receives, until `end_ns`, the schedule's end or that of the
-    /// run.
+    /// Sends and receives until `end_ns`, the end of the schedule or a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
         loop {
             let now_ns = self.clock.now_ns();
@@ -169,16 +165,15 @@ impl Remote {
     }
 
     /// Sends one entry, and waits for its receipt and its message.
-    pub(crate) fn there_and_back(&mut self) -> Result<(), LoadError> {
+    pub(crate) fn round_trip(&mut self) -> Result<(), LoadError> {
         self.send(self.clock.now_ns());
         self.drain()
     }
 
-    /// Receives until nothing is owed any more, or nothing has arrived for 10 s: what is owed then is
-    /// lost, and the verdict says so.
+    /// Receives all outstanding messages. After [`STALL_NS`] without progress they count as lost.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
         let mut progress_ns = self.clock.now_ns();
-        while self.seen.verifier.outstanding() > 0 || !self.under_way.is_empty() {
+        while self.recorder.verifier.outstanding() > 0 || !self.in_flight.is_empty() {
             let now_ns = self.clock.now_ns();
             if self.turn(now_ns)? > 0 {
                 progress_ns = now_ns;
@@ -186,30 +181,31 @@ impl Remote {
                 break;
             }
         }
-        self.seen.flush();
+        self.recorder.flush();
         Ok(())
     }
 
-    /// Sends the last acks and ends the subscription, so that the server keeps nothing of the run.
+    /// Sends the remaining acks and unsubscribes, so that the server retains no messages.
     pub(crate) fn finish(&mut self) -> Result<(), LoadError> {
         self.ack();
-        self.link.set_waiting(true)?;
+        self.connection.set_blocking(true)?;
         let unsubscribe = Unsubscribe {
             consumer_id: ID,
             request_id: ID,
             ..Unsubscribe::default()
         };
-        self.link.ask(unsubscribe, |command| match command {
-            Command::Success(_) => Some(()),
-            _ => None,
-        })
+        self.connection
+            .request(unsubscribe, |command| match command {
+                Command::Success(_) => Some(()),
+                _ => None,
+            })
     }
 
     fn send_due(&mut self, schedule: &mut Schedule, now_ns: u64) {
         let open_loop = schedule.is_open_loop();
         for _ in 0..BURST {
             let due_ns = schedule.next_ns(now_ns).filter(|&due_ns| due_ns <= now_ns);
-            let Some(due_ns) = due_ns.filter(|_| open_loop || self.under_way.len() < UNDER_WAY_MAX)
+            let Some(due_ns) = due_ns.filter(|_| open_loop || self.in_flight.len() < IN_FLIGHT_MAX)
             else {
                 return;
             };
@@ -221,9 +217,9 @@ impl Remote {
         }
     }
 
-    /// Puts an entry behind what is to be written.
+    /// Appends an entry to the output buffer.
     fn send(&mut self, intended_ns: u64) {
-        let sequence_id = self.seen.verifier.next_sequence(0);
+        let sequence_id = self.recorder.verifier.next_sequence(0);
         self.payload.clear();
         for sequence in sequence_id..sequence_id + u64::from(self.batch) {
             let header = Header {
@@ -260,83 +256,92 @@ impl Remote {
         encode_before(
             send,
             self.head.len() + self.payload.len(),
-            &mut self.link.out,
+            &mut self.connection.out,
         );
-        self.link.out.extend_from_slice(&self.head);
-        self.link.out.extend_from_slice(&self.payload);
-        self.seen.verifier.published(0, u64::from(self.batch));
-        self.under_way.push_back(intended_ns);
+        self.connection.out.extend_from_slice(&self.head);
+        self.connection.out.extend_from_slice(&self.payload);
+        self.recorder.verifier.published(0, u64::from(self.batch));
+        self.in_flight.push_back(intended_ns);
     }
 
-    /// Writes and receives what is there; how many frames came.
+    /// Performs one round of non-blocking I/O and returns the number of frames received.
     fn turn(&mut self, now_ns: u64) -> Result<usize, LoadError> {
         let acks = self.to_ack.len();
         if acks >= ACKS_MAX || (acks > 0 && now_ns - self.ack_ns > ACK_NS) {
             self.ack();
         }
-        self.link.write()?;
-        let came = self.receive()?;
-        if came == 0 {
-            self.looks = self.looks.wrapping_add(1);
-            match self.looks.is_multiple_of(LOOKS) {
+        self.connection.write()?;
+        let frames = self.receive()?;
+        if frames == 0 {
+            self.polls = self.polls.wrapping_add(1);
+            match self.polls.is_multiple_of(POLLS_PER_YIELD) {
                 true => std::thread::yield_now(),
                 false => spin_loop(),
             }
         }
-        Ok(came)
-    }
-
-    fn receive(&mut self) -> Result<usize, LoadError> {
-        if !self.link.read()? {
-            return Ok(0);
-        }
-        let now_ns = self.clock.now_ns();
-        let mut received = std::mem::take(&mut self.link.received);
-        let mut frames = 0;
-        while let Some(frame) = received.next_frame().map_err(|e| self.link.refused(&e))? {
-            self.take(frame.command, frame.content, now_ns)?;
-            frames += 1;
-        }
-        self.link.received = received;
         Ok(frames)
     }
 
-    fn take(&mut self, command: Command<'_>, content: &[u8], now_ns: u64) -> Result<(), LoadError> {
+    fn receive(&mut self) -> Result<usize, LoadError> {
+        if !self.connection.read()? {
+            return Ok(0);
+        }
+        let now_ns = self.clock.now_ns();
+        let mut received = std::mem::take(&mut self.connection.received);
+        let mut frames = 0;
+        while let Some(frame) = received
+            .next_frame()
+            .map_err(|e| self.connection.error(&e))?
+        {
+            self.on_command(frame.command, frame.content, now_ns)?;
+            frames += 1;
+        }
+        self.connection.received = received;
+        Ok(frames)
+    }
+
+    fn on_command(
+        &mut self,
+        command: Command<'_>,
+        content: &[u8],
+        now_ns: u64,
+    ) -> Result<(), LoadError> {
         match command {
-            Command::Message(message) => return self.take_message(&message, content, now_ns),
+            Command::Message(message) => return self.on_message(&message, content, now_ns),
             Command::SendReceipt(_) => {
-                let due_ns = self.under_way.pop_front();
-                let due_ns = due_ns.ok_or_else(|| self.link.refused("a receipt for nothing"))?;
+                let due_ns = self.in_flight.pop_front();
+                let due_ns =
+                    due_ns.ok_or_else(|| self.connection.error("unexpected send receipt"))?;
                 self.publish_receipt.record(now_ns.saturating_sub(due_ns));
             }
-            Command::Ping(_) => encode(Pong {}, &mut self.link.out),
+            Command::Ping(_) => encode(Pong {}, &mut self.connection.out),
             Command::SendError(error) => {
                 return Err(self
-                    .link
-                    .refused(&format!("{:?}: {}", error.error, error.message)));
+                    .connection
+                    .error(&format!("{:?}: {}", error.error, error.message)));
             }
             Command::CloseProducer(_) | Command::CloseConsumer(_) => {
-                return Err(self.link.refused("it closed the producer or consumer"));
+                return Err(self.connection.error("it closed the producer or consumer"));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn take_message(
+    fn on_message(
         &mut self,
         message: &Message<'_>,
         content: &[u8],
         now_ns: u64,
     ) -> Result<(), LoadError> {
-        let entry = Entry::received(content).map_err(|e| self.link.refused(&e.to_string()))?;
+        let entry = Entry::received(content).map_err(|e| self.connection.error(&e.to_string()))?;
         let messages = entry.metadata.message_count();
         if entry.metadata.is_batch() {
             let singles = Batch::new(entry.payload, messages).map_while(Result::ok);
             let payloads = singles.map(|single| single.payload);
-            self.seen.payloads(0, messages, payloads, now_ns);
+            self.recorder.payloads(0, messages, payloads, now_ns);
         } else {
-            self.seen
+            self.recorder
                 .payloads(0, 1, std::iter::once(entry.payload), now_ns);
         }
         if self.to_ack.is_empty() {
@@ -357,12 +362,14 @@ impl Remote {
     }
 
     fn grant(&mut self, message_permits: u32) {
-        self.seen.verifier.granted(0, u64::from(message_permits));
+        self.recorder
+            .verifier
+            .granted(0, u64::from(message_permits));
         let flow = Flow {
             consumer_id: ID,
             message_permits,
         };
-        encode(flow, &mut self.link.out);
+        encode(flow, &mut self.connection.out);
     }
 
     fn ack(&mut self) {
@@ -372,7 +379,7 @@ impl Remote {
             ..Ack::default()
         };
         if !self.to_ack.is_empty() {
-            encode(ack, &mut self.link.out);
+            encode(ack, &mut self.connection.out);
         }
         self.to_ack.clear();
     }

@@ -1,4 +1,4 @@
-//! A producer of the load: frames its messages, sends them, and times some of their receipts.
+//! A producer that generates payloads and samples receipt latency.
 
 use std::{
     collections::VecDeque,
@@ -17,38 +17,37 @@ use crate::workload::payload::{HEADER_BYTES, Header};
 /// Maximum entries in a producer's queue. The crossbeam baseline uses the same capacity.
 pub(crate) const CAPACITY: usize = 1_024;
 
-/// Bytes in a producer's queue: each slot keeps its body's memory, and all of them take turns.
+/// Target size of a producer's queue. Slots keep their buffers, so all of it passes through the
+/// cache.
 const QUEUE_BYTES: usize = 512 << 10;
 
-/// Receipts kept at a time to be timed. A full list skips entries, it never waits.
-const RECEIPTS_KEPT: usize = 4_096;
+/// Sampling is skipped while this many receipts are pending.
+const PENDING_RECEIPTS_MAX: usize = 4_096;
 
-/// Entries in a producer's queue.
+/// Returns the queue capacity for entries of `entry_bytes` bytes.
 pub(crate) fn queue(entry_bytes: usize) -> usize {
     let entries = QUEUE_BYTES / entry_bytes;
     entries.clamp(16, CAPACITY).next_power_of_two()
 }
 
-/// One producer and what it sends.
 #[derive(Debug)]
 pub(crate) struct Sender {
     producer: Producer,
-    /// Its number in the verifier.
+    /// The producer's index in the verifier.
     index: usize,
     /// The payloads being sent.
     buffer: Vec<u8>,
     size: usize,
     batch: usize,
     receipts: VecDeque<(u64, Receipt)>,
-    /// Every so many entries keep their receipt.
+    /// One receipt is timed per this many entries.
     sample: u64,
-    /// Entries sent since the last one whose receipt was kept.
+    /// Entries sent since the last sample.
     unsampled: u64,
 }
 
 impl Sender {
-    /// Producer number `index`, of entries of `batch` messages of `size` bytes, the receipt of every
-    /// `sample`th of which is timed.
+    /// Opens producer `index` for entries of `batch` messages of `size` bytes.
     pub(crate) fn open(
         topic: &Topic,
         index: usize,
@@ -62,29 +61,27 @@ impl Sender {
             buffer: Vec::new(),
             size,
             batch,
-            receipts: VecDeque::with_capacity(RECEIPTS_KEPT),
+            receipts: VecDeque::with_capacity(PENDING_RECEIPTS_MAX),
             sample,
             unsampled: 0,
         })
     }
 
-    /// True if it sends single messages, so that a burst can go with one call.
+    /// Returns whether entries are unbatched, as [`Sender::send_burst`] requires.
     pub(crate) fn is_single(&self) -> bool {
         self.batch == 1
     }
 
-    /// True while receipts are being waited for.
-    pub(crate) fn owes_receipts(&self) -> bool {
+    pub(crate) fn has_pending_receipts(&self) -> bool {
         !self.receipts.is_empty()
     }
 
-    /// Forgets the receipts being waited for.
+    /// Discards the pending receipts.
     pub(crate) fn forget_receipts(&mut self) {
         self.receipts.clear();
     }
 
-    /// Sends up to `entries` single-message entries with one look at the shard for all of them; how
-    /// many had room.
+    /// Sends up to `entries` single-message entries in one call. Returns the number accepted.
     pub(crate) fn send_burst(
         &mut self,
         verifier: &mut Verifier,
@@ -100,12 +97,12 @@ impl Sender {
             .map_err(LoadError::engine)?;
         if let Some(receipt) = last {
             verifier.published_each(self.index, sent as u64);
-            self.keep(intended_ns, receipt, sent as u64);
+            self.sample_receipt(intended_ns, receipt, sent as u64);
         }
         Ok(sent)
     }
 
-    /// Sends one entry; false if the queue is full.
+    /// Sends one entry. Returns false if the queue is full.
     #[inline]
     pub(crate) fn try_send(
         &mut self,
@@ -131,11 +128,11 @@ impl Sender {
                 .map_err(LoadError::engine)?
         };
         verifier.published(self.index, self.batch as u64);
-        self.keep(intended_ns, receipt, 1);
+        self.sample_receipt(intended_ns, receipt, 1);
         Ok(true)
     }
 
-    /// Sends `content` as one message under `key`; false if the queue is full.
+    /// Sends `content` as a keyed message. Returns false if the queue is full.
     pub(crate) fn try_send_content(
         &mut self,
         verifier: &mut Verifier,
@@ -153,7 +150,7 @@ impl Sender {
         let mut message = Message::new(&self.buffer).intended_ns(intended_ns);
         message.key = key_name;
         match self.producer.try_send_message(message) {
-            Ok(receipt) => self.keep(intended_ns, receipt, 1),
+            Ok(receipt) => self.sample_receipt(intended_ns, receipt, 1),
             Err(TrySendError::Full(_)) => return Ok(false),
             Err(error) => return Err(LoadError::engine(error)),
         }
@@ -161,7 +158,7 @@ impl Sender {
         Ok(true)
     }
 
-    /// Sends one entry and blocks until its receipt is there.
+    /// Sends one entry and waits for its receipt.
     pub(crate) fn send_and_wait(
         &mut self,
         verifier: &mut Verifier,
@@ -177,7 +174,7 @@ impl Sender {
         receipt.wait().map(drop).map_err(LoadError::engine)
     }
 
-    /// Times the receipts that have come; how many.
+    /// Records the latency of completed receipts and returns their number.
     pub(crate) fn settle(
         &mut self,
         clock: &Clock,
@@ -186,10 +183,10 @@ impl Sender {
         let mut settled = 0;
         let mut now_ns = None;
         while let Some((intended_ns, receipt)) = self.receipts.front() {
-            let Some(answer) = receipt.try_get() else {
+            let Some(result) = receipt.try_get() else {
                 break;
             };
-            answer.map_err(LoadError::engine)?;
+            result.map_err(LoadError::engine)?;
             let now_ns = *now_ns.get_or_insert_with(|| clock.now_ns());
             publish_receipt.record(now_ns.saturating_sub(*intended_ns));
             self.receipts.pop_front();
@@ -203,20 +200,19 @@ impl Sender {
         self.producer.flush().map_err(LoadError::engine)
     }
 
-    /// True if there is something to do: room, where that is waited for, or a receipt. Else the waker
-    /// is woken when there is.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>, waits_for_room: bool) -> bool {
-        if waits_for_room && self.producer.poll_ready(context).is_ready() {
+    /// Returns whether a receipt or, if requested, queue capacity is available. Otherwise registers
+    /// the waker.
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>, needs_capacity: bool) -> bool {
+        if needs_capacity && self.producer.poll_ready(context).is_ready() {
             return true;
         }
         let first = self.receipts.front_mut();
         first.is_some_and(|(_, receipt)| Pin::new(receipt).poll(context).is_ready())
     }
 
-    /// True if its queue has no room.
     pub(crate) fn is_full(&mut self) -> bool {
-        let mut nobody = Context::from_waker(Waker::noop());
-        matches!(self.producer.poll_ready(&mut nobody), Poll::Pending)
+        let mut context = Context::from_waker(Waker::noop());
+        matches!(self.producer.poll_ready(&mut context), Poll::Pending)
     }
 
     fn header(&self, verifier: &Verifier, intended_ns: u64) -> Header {
@@ -229,7 +225,7 @@ impl Sender {
         }
     }
 
-    /// The next `messages` payloads, in the buffer.
+    /// Writes the next `messages` payloads to the buffer.
     #[inline]
     fn fill(&mut self, verifier: &Verifier, messages: usize, intended_ns: u64) {
         let mut header = self.header(verifier, intended_ns);
@@ -240,10 +236,10 @@ impl Sender {
         }
     }
 
-    /// The receipt of the last of `entries` just sent: kept if one is due.
-    fn keep(&mut self, intended_ns: u64, receipt: Receipt, entries: u64) {
+    /// Counts `entries` sends and keeps the last one's receipt if a sample is due.
+    fn sample_receipt(&mut self, intended_ns: u64, receipt: Receipt, entries: u64) {
         self.unsampled += entries;
-        if self.unsampled >= self.sample && self.receipts.len() < RECEIPTS_KEPT {
+        if self.unsampled >= self.sample && self.receipts.len() < PENDING_RECEIPTS_MAX {
             self.unsampled = 0;
             self.receipts.push_back((intended_ns, receipt));
         }
@@ -255,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_is_a_power_of_two_and_small_enough_to_stay_in_a_cache() {
+    fn queue_capacity_is_a_bounded_power_of_two() {
         for (entry_bytes, entries) in [(24, 1_024), (512, 1_024), (6_400, 128), (4 << 20, 16)] {
             assert_eq!(queue(entry_bytes), entries, "{entry_bytes}");
         }

@@ -1,4 +1,4 @@
-//! One thread that waits for many consumers at once: a waker that unparks it.
+//! A waker that unparks a thread, so that it can wait for many consumers at once.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-/// The waker of the thread that made it.
+/// Wakes the thread that created it.
 #[derive(Debug)]
 pub(crate) struct ThreadWaker {
     shared: Arc<Shared>,
@@ -35,7 +35,6 @@ impl Wake for Shared {
 }
 
 impl ThreadWaker {
-    /// For the calling thread.
     pub(crate) fn new() -> ThreadWaker {
         let shared = Arc::new(Shared {
             thread: thread::current(),
@@ -47,8 +46,8 @@ impl ThreadWaker {
         }
     }
 
-    /// To be left with whoever may wake. Wake-ups before this call are forgotten: look once more
-    /// after leaving it, then [`ThreadWaker::park`].
+    /// Clears earlier wake-ups and returns the waker. Poll with it before calling
+    /// [`ThreadWaker::park`].
     pub(crate) fn arm(&self) -> &Waker {
         self.shared.woken.store(false, Ordering::Release);
         &self.waker
@@ -71,7 +70,7 @@ mod tests {
         let waker = ThreadWaker::new();
         let armed = waker.arm().clone();
         armed.wake_by_ref();
-        // An hour, if it were lost.
+        // Blocks for an hour if the wake-up is lost.
         waker.park(3_600_000_000_000);
         thread::scope(|scope| {
             let armed = waker.arm().clone();

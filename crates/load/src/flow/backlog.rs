@@ -1,66 +1,67 @@
-//! A backlog that a limit makes and one that slow consumers make look alike; the counters do not.
+//! Checks that the counters distinguish a throttled backlog from one caused by slow consumers.
 
 use pelton::{DispatchRate, SubscriptionStats};
 
-use super::figure::{Figure, Must};
+use super::figure::{Expected, Figure};
 use super::harness::take;
 use super::legacy::{Entry, Reader};
-use super::legacy_limit::{Counts, Limit};
+use super::legacy_limit::{Limit, Unit};
 use super::limits::{SECOND, limited, topic_limit};
 use crate::error::LoadError;
 
 const PUBLISHED: usize = 1_000;
 const SECONDS: u64 = 60;
-/// What gets through in a second, by a limit or by what the consumer asks for.
+/// Messages per second, imposed by either the limit or the consumer.
 const PER_S: u32 = 10;
-/// Never reached.
+/// A byte limit that is never reached.
 const BYTES_PER_S: u64 = 1_000_000;
 const SINGLE: Entry = Entry {
     messages: 1,
     bytes: 64,
 };
 
-/// A minute with a consumer that asks for `asks` each second, at so many messages a second.
-fn minute(asks: u32, messages: i64) -> Result<SubscriptionStats, LoadError> {
+/// Runs for a minute under a limit of `messages` per second, topping the consumer up to `permits`
+/// every second.
+fn run_minute(permits: u32, messages: i64) -> Result<SubscriptionStats, LoadError> {
     let rate = DispatchRate {
         messages,
         bytes: BYTES_PER_S.cast_signed(),
         ..DispatchRate::default()
     };
-    let (mut stage, topic) = limited(&topic_limit(rate))?;
+    let (mut harness, topic) = limited(&topic_limit(rate))?;
     let subscribe = topic.subscribe("all").window(PUBLISHED as u32);
-    let mut consumer = stage.attach(subscribe.manual_permits())?;
-    stage.publish(&topic, &[SINGLE; PUBLISHED])?;
-    let start_ns = stage.now_ns;
+    let mut consumer = harness.attach(subscribe.manual_permits())?;
+    harness.publish(&topic, &[SINGLE; PUBLISHED])?;
+    let start_ns = harness.now_ns;
     for second in 0..=SECONDS {
-        stage.pass(start_ns + second * SECOND, |_| {
+        harness.advance_to(start_ns + second * SECOND, |_| {
             Ok(take(&mut consumer, |_| ())?.entries > 0)
         })?;
-        let missing = i64::from(asks) - consumer.permits();
+        let missing = i64::from(permits) - consumer.permits();
         consumer
             .grant(missing.max(0) as u32)
             .map_err(LoadError::engine)?;
-        stage.settle()?;
+        harness.settle()?;
         take(&mut consumer, |_| ())?;
     }
-    stage.settle()?;
-    stage.subscription(&consumer)
+    harness.settle()?;
+    harness.subscription(&consumer)
 }
 
-/// Events by the old rule: each read whose budget a limit lowered.
-fn old_events(asks: u32, messages: Option<u64>) -> i64 {
+/// Counts the legacy model's throttle events: one per read that a limit reduced.
+fn legacy_events(permits: u32, messages: Option<u64>) -> i64 {
     let backlog = [SINGLE; PUBLISHED];
-    let mut reader = Reader::ample(&backlog);
-    let bytes = Limit::new(Counts::Bytes, BYTES_PER_S);
-    let messages = messages.map(|per_s| Limit::new(Counts::Messages, per_s));
+    let mut reader = Reader::unlimited(&backlog);
+    let bytes = Limit::new(Unit::Bytes, BYTES_PER_S);
+    let messages = messages.map(|per_s| Limit::new(Unit::Messages, per_s));
     let mut limits: Vec<Limit> = messages.into_iter().chain([bytes]).collect();
     let mut events = 0;
     for second in 0..=SECONDS {
         let now_ns = second * SECOND;
-        reader.permits = asks.into();
+        reader.permits = permits.into();
         let (mut lowered, mut left) = (false, u64::MAX);
         for limit in &mut limits {
-            lowered |= limit.lowers(now_ns, reader.batch_max);
+            lowered |= limit.throttles(now_ns, reader.batch_max);
             left = left.min(limit.entries(now_ns));
         }
         events += i64::from(lowered);
@@ -71,8 +72,8 @@ fn old_events(asks: u32, messages: Option<u64>) -> i64 {
 }
 
 pub(super) fn backlogs() -> Result<Vec<Figure>, LoadError> {
-    let slow = minute(PER_S, 0)?;
-    let limited = minute(PUBLISHED as u32, PER_S.into())?;
+    let slow = run_minute(PER_S, 0)?;
+    let limited = run_minute(PUBLISHED as u32, PER_S.into())?;
     let both = |count: fn(&SubscriptionStats) -> f64| vec![count(&slow), count(&limited)];
     let events = |stats: &SubscriptionStats| {
         let events = stats.throttled.events.iter().flatten();
@@ -83,24 +84,24 @@ pub(super) fn backlogs() -> Result<Vec<Figure>, LoadError> {
         ns.sum::<u64>() as f64 / 1e9
     };
     Ok(vec![
-        Figure::alone(
+        Figure::without_legacy(
             "backlog after a minute, messages: slow consumers / limit",
-            Must::be([390, 390]),
+            Expected::be([390, 390]),
             both(|stats| stats.backlog_messages as f64),
         ),
         Figure::new(
             "throttle events: slow consumers / limit",
-            // One at the first refusal, and one after each token.
-            Must::be([0, 601]),
+            // One when throttling starts and one after each token.
+            Expected::be([0, 601]),
             both(events),
             [
-                old_events(PER_S, None),
-                old_events(PUBLISHED as u32, Some(PER_S.into())),
+                legacy_events(PER_S, None),
+                legacy_events(PUBLISHED as u32, Some(PER_S.into())),
             ],
         ),
-        Figure::alone(
+        Figure::without_legacy(
             "seconds in which a limit held it up: slow consumers / limit",
-            Must::be([0, 60]),
+            Expected::be([0, 60]),
             both(seconds),
         ),
     ])

@@ -1,13 +1,13 @@
-//! What limits in bytes let go within 100 ms, to the byte: on the clock of the scene, since a thread that
-//! the system holds up moves instants, not tokens.
+//! Measures the most bytes that a rate limit admits in any 100 ms. Uses the manual clock, because
+//! preemption would distort the timestamps.
 
 use pelton::{Consumer, DispatchRate, Durability, Engine, Policy};
 
-use super::dispatches::{Handed, merged, most_within};
-use super::figure::{Figure, Must};
-use super::harness::{START_NS, Stage, take};
+use super::dispatches::{Dispatch, max_in_window, merged};
+use super::figure::{Expected, Figure};
+use super::harness::{Harness, START_NS, take};
 use super::legacy::{Entry, Reader};
-use super::legacy_limit::{Counts, Limit, play};
+use super::legacy_limit::{Limit, Unit, simulate};
 use super::limits::{MS, SECOND, topic_limit};
 use crate::error::LoadError;
 
@@ -30,47 +30,47 @@ pub(super) fn bursts() -> Result<Vec<Figure>, LoadError> {
     ])
 }
 
-/// So many partitions that share so many bytes a second, by a limit of the engine or of the topic.
+/// Measures `partitions` topics that share an engine or topic limit of `per_s` bytes per second.
 fn figure(
     what: &str,
     (partitions, per_s): (u64, u64),
-    (of_engine, policy): (DispatchRate, Policy),
+    (engine_rate, policy): (DispatchRate, Policy),
 ) -> Result<Figure, LoadError> {
     let entry = Entry {
         messages: 1,
         bytes: 5_000,
     };
-    let mut stage = Stage::open(Engine::in_memory().dispatch_rate(of_engine))?;
+    let mut harness = Harness::open(Engine::in_memory().dispatch_rate(engine_rate))?;
     let backlog = vec![entry; ((SECONDS + 2) * per_s / partitions / entry.bytes) as usize];
     let mut consumers: Vec<Consumer> = Vec::new();
     for number in 0..partitions {
-        let topic = stage.topic(&format!("t-partition-{number}"), Durability::Memory)?;
+        let topic = harness.topic(&format!("t-partition-{number}"), Durability::Memory)?;
         let setting = topic.begin_set_policy(&policy);
-        stage.wait(setting)?;
-        consumers.push(stage.attach(topic.subscribe("all"))?);
-        stage.publish(&topic, &backlog)?;
+        harness.wait(setting)?;
+        consumers.push(harness.attach(topic.subscribe("all"))?);
+        harness.publish(&topic, &backlog)?;
     }
-    let stats = stage.stats()?;
+    let stats = harness.stats()?;
     let topic = stats.topic("t-partition-0").cloned().unwrap_or_default();
     let entry_bytes = topic.bytes / topic.entries.max(1);
-    let mut handed = Vec::new();
-    stage.pass(START_NS + SECONDS * SECOND, |at_ns| {
+    let mut dispatched = Vec::new();
+    harness.advance_to(START_NS + SECONDS * SECOND, |at_ns| {
         let mut entries = 0;
         for consumer in &mut consumers {
             entries += take(consumer, |_| ())?.entries;
         }
         let amount = entries * entry_bytes;
-        handed.extend((entries > 0).then_some(Handed { at_ns, amount }));
+        dispatched.extend((entries > 0).then_some(Dispatch { at_ns, amount }));
         Ok(entries > 0)
     })?;
-    let mut readers = vec![Reader::ample(&backlog); partitions as usize];
-    let mut limit = Limit::new(Counts::Bytes, per_s);
-    let old = merged(&play(&mut readers, &mut limit, SECONDS * SECOND));
+    let mut readers = vec![Reader::unlimited(&backlog); partitions as usize];
+    let mut limit = Limit::new(Unit::Bytes, per_s);
+    let old = merged(&simulate(&mut readers, &mut limit, SECONDS * SECOND));
     let most = per_s / 10 + per_s + entry_bytes;
     Ok(Figure::new(
         what,
-        Must::AtMost(most as f64),
-        most_within(&handed, 100 * MS),
-        most_within(&old, 100 * MS),
+        Expected::AtMost(most as f64),
+        max_in_window(&dispatched, 100 * MS),
+        max_in_window(&old, 100 * MS),
     ))
 }

@@ -1,4 +1,4 @@
-//! One line of the table: what was measured, what it must be, and what the old rule makes of it.
+//! A row of the flow report: the measured, expected and legacy values.
 
 use std::fmt;
 
@@ -6,85 +6,88 @@ use serde::{Serialize, Serializer, ser::SerializeSeq as _};
 
 use crate::units;
 
-/// What a scene measured.
+/// One measurement of a scene.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Figure {
-    /// What it is, with its unit.
+    /// A description, including the unit.
     pub what: String,
-    /// What makes it hold.
-    pub must: Must,
-    /// On the engine.
+    /// The expected value or range.
+    pub expected: Expected,
+    /// The engine's result.
     pub pelton: Value,
-    /// By the old rule with the same input; `None` where it has no such thing.
+    /// The legacy model's result for the same input, if it has an equivalent.
     pub old: Option<Value>,
 }
 
-/// A number, or several that belong together, in order.
+/// One number or a sequence of related numbers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Value(Vec<f64>);
 
-/// What a figure must be; of several numbers, each.
+/// The expectation for a [`Value`]. Bounds apply to each of its numbers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Must {
-    /// Exactly this.
+pub enum Expected {
+    /// An exact value.
     Be(Value),
-    /// This or less.
+    /// An inclusive upper bound.
     AtMost(f64),
-    /// From the first to the second.
+    /// An inclusive range.
     Between(f64, f64),
 }
 
 impl Figure {
-    /// `old` is what the old rule gives.
     pub(super) fn new(
         what: impl Into<String>,
-        must: Must,
+        expected: Expected,
         pelton: impl Into<Value>,
         old: impl Into<Value>,
     ) -> Figure {
         Figure {
             what: what.into(),
-            must,
+            expected,
             pelton: pelton.into(),
             old: Some(old.into()),
         }
     }
 
-    /// The old rule has nothing to compare with.
-    pub(super) fn alone(what: impl Into<String>, must: Must, pelton: impl Into<Value>) -> Figure {
+    /// Creates a figure that has no legacy equivalent.
+    pub(super) fn without_legacy(
+        what: impl Into<String>,
+        expected: Expected,
+        pelton: impl Into<Value>,
+    ) -> Figure {
         Figure {
             what: what.into(),
-            must,
+            expected,
             pelton: pelton.into(),
             old: None,
         }
     }
 
-    /// Whether the engine did what it must.
+    /// Returns whether the engine's result meets the expectation.
     #[must_use]
     pub fn holds(&self) -> bool {
         let Value(numbers) = &self.pelton;
         !numbers.is_empty()
-            && match &self.must {
-                Must::Be(value) => value == &self.pelton,
-                Must::AtMost(most) => numbers.iter().all(|number| number <= most),
-                Must::Between(least, most) => numbers
+            && match &self.expected {
+                Expected::Be(value) => value == &self.pelton,
+                Expected::AtMost(most) => numbers.iter().all(|number| number <= most),
+                Expected::Between(least, most) => numbers
                     .iter()
                     .all(|number| (least..=most).contains(&number)),
             }
     }
 }
 
-impl Must {
-    pub(super) fn be(value: impl Into<Value>) -> Must {
-        Must::Be(value.into())
+impl Expected {
+    pub(super) fn be(value: impl Into<Value>) -> Expected {
+        Expected::Be(value.into())
     }
 
-    /// No further from `of` than so many percent of it.
-    pub(super) fn within(percent: f64, of: f64) -> Must {
+    /// Expects a value within `percent` percent of `of`.
+    pub(super) fn within(percent: f64, of: f64) -> Expected {
         let off = of * percent / 100.0;
-        Must::Between(of - off, of + off)
+        Expected::Between(of - off, of + off)
     }
 }
 
@@ -118,12 +121,12 @@ impl<const N: usize> From<[i64; N]> for Value {
     }
 }
 
-/// Numbers without a needless fraction.
+/// Serializes whole numbers as integers.
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Value(numbers) = self;
         if let [number] = numbers[..] {
-            return match whole(number) {
+            return match as_integer(number) {
                 Some(number) => serializer.serialize_i64(number),
                 None => serializer.serialize_f64(number),
             };
@@ -139,29 +142,30 @@ impl Serialize for Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Value(numbers) = self;
-        let all: Vec<String> = numbers.iter().copied().map(shown).collect();
+        let all: Vec<String> = numbers.iter().copied().map(format_number).collect();
         f.write_str(&all.join(" / "))
     }
 }
 
-impl fmt::Display for Must {
+impl fmt::Display for Expected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Must::Be(value) => value.fmt(f),
-            Must::AtMost(most) => write!(f, "<= {}", shown(*most)),
-            Must::Between(least, most) => write!(f, "{} to {}", shown(*least), shown(*most)),
+            Expected::Be(value) => value.fmt(f),
+            Expected::AtMost(most) => write!(f, "<= {}", format_number(*most)),
+            Expected::Between(least, most) => {
+                write!(f, "{} to {}", format_number(*least), format_number(*most))
+            }
         }
     }
 }
 
-/// The number if nothing stands behind its point.
-fn whole(number: f64) -> Option<i64> {
+fn as_integer(number: f64) -> Option<i64> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e15;
     is_whole.then_some(number as i64)
 }
 
-fn shown(number: f64) -> String {
-    match whole(number) {
+fn format_number(number: f64) -> String {
+    match as_integer(number) {
         Some(number) => {
             let sign = if number < 0 { "-" } else { "" };
             format!("{sign}{}", units::count(number.unsigned_abs()))
@@ -179,20 +183,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_holds_only_if_each_of_its_numbers_does() {
-        let holds = |must, numbers: &[f64]| Figure::new("x", must, numbers.to_vec(), 0_u64).holds();
-        assert!(holds(Must::be([1, 2]), &[1.0, 2.0]));
-        assert!(!holds(Must::be([1, 2]), &[1.0]));
-        assert!(holds(Must::AtMost(1.001), &[1.0, 1.001]));
-        assert!(!holds(Must::AtMost(1.001), &[1.0, 1.002]));
-        assert!(holds(Must::within(1.0, 200.0), &[198.0, 202.0]));
-        assert!(!holds(Must::within(1.0, 200.0), &[197.9]));
-        assert!(!holds(Must::AtMost(1.0), &[f64::NAN]), "0 of 0 is no ratio");
-        assert!(!holds(Must::AtMost(1.0), &[]), "nothing was measured");
+    fn every_number_must_meet_the_expectation() {
+        let holds =
+            |expected, numbers: &[f64]| Figure::new("x", expected, numbers.to_vec(), 0_u64).holds();
+        assert!(holds(Expected::be([1, 2]), &[1.0, 2.0]));
+        assert!(!holds(Expected::be([1, 2]), &[1.0]));
+        assert!(holds(Expected::AtMost(1.001), &[1.0, 1.001]));
+        assert!(!holds(Expected::AtMost(1.001), &[1.0, 1.002]));
+        assert!(holds(Expected::within(1.0, 200.0), &[198.0, 202.0]));
+        assert!(!holds(Expected::within(1.0, 200.0), &[197.9]));
+        assert!(!holds(Expected::AtMost(1.0), &[f64::NAN]), "NaN must fail");
+        assert!(!holds(Expected::AtMost(1.0), &[]), "nothing was measured");
     }
 
     #[test]
-    fn numbers_are_shown_and_written_without_a_needless_fraction() {
+    fn whole_numbers_have_no_fraction() {
         let value = Value::from(vec![0.0, 9.01, -19_800.0, 1.0004]);
         assert_eq!(value.to_string(), "0 / 9.01 / -19,800 / 1");
         assert_eq!(

@@ -1,5 +1,5 @@
-//! An engine whose clock the scene turns: this thread drives its one shard, so an instant is exact and
-//! a minute passes in as many turns as the engine has timers in it.
+//! A single-shard engine driven by the calling thread, with a manual clock that skips from one
+//! timer to the next.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,31 +13,30 @@ use pelton_metrics::Counter;
 use super::legacy::Entry;
 use crate::error::LoadError;
 
-/// Entries that a producer's queue takes; it cannot wait for room on the thread that drives.
+/// Producer queue size. Sends must fit, because blocking would deadlock the driving thread.
 const QUEUE_ENTRIES: usize = 256;
 
-/// How long the disk is waited for before another look at it.
-const LOOK: Duration = Duration::from_millis(5);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Monotonic time at which a scene begins; not 0, which stands for "never" in places.
+/// Initial monotonic time. Nonzero because 0 means "never" in some places.
 pub(super) const START_NS: u64 = 1_000_000_000;
-/// Unix time at which it begins.
+/// Initial Unix time.
 const START_MS: u64 = 1_700_000_000_000;
 
-/// An engine of one shard, and the hands of its clock.
+/// The engine, its driver and its clock.
 #[derive(Debug)]
-pub(super) struct Stage {
-    // Dropped in this order: the driver ends the shard.
+pub(super) struct Harness {
+    // Declared first so that it is dropped first, which stops the shard.
     driver: Driver,
     pub(super) engine: Engine,
-    hands: ManualClock,
-    /// Monotonic, from [`START_NS`] on.
+    clock_control: ManualClock,
+    /// Monotonic time, starting at [`START_NS`].
     pub(super) now_ns: u64,
-    wall_off_ms: i64,
+    wall_offset_ms: i64,
     pub(super) reads: Reads,
 }
 
-/// Reads of the disk, those of the stage before included.
+/// Cumulative disk read counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reads {
     started: u64,
@@ -46,51 +45,52 @@ pub(super) struct Reads {
     pub(super) messages: u64,
 }
 
-/// What a consumer was sent.
+/// Totals received by a consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Got {
+pub(super) struct Received {
     pub(super) entries: u64,
     pub(super) messages: u64,
 }
 
-impl Stage {
-    pub(super) fn open(builder: Builder) -> Result<Stage, LoadError> {
-        let (clock, hands) = Clock::manual();
-        hands.set_ns(START_NS);
-        hands.set_wall_ms(START_MS);
+impl Harness {
+    pub(super) fn open(builder: Builder) -> Result<Harness, LoadError> {
+        let (clock, clock_control) = Clock::manual();
+        clock_control.set_ns(START_NS);
+        clock_control.set_wall_ms(START_MS);
         let (engine, driver) = builder
             .clock(clock)
             .open_driven()
             .map_err(LoadError::engine)?;
-        Ok(Stage {
+        Ok(Harness {
             driver,
             engine,
-            hands,
+            clock_control,
             now_ns: START_NS,
-            wall_off_ms: 0,
+            wall_offset_ms: 0,
             reads: Reads::default(),
         })
     }
 
-    /// With a backlog that is on disk and nowhere else, and a consumer of it that has no permits yet.
+    /// Writes `backlog`, reopens the engine so that it is only on disk, and attaches a consumer
+    /// without permits.
     pub(super) fn with_backlog_on_disk(
         dir: PathBuf,
         backlog: &[Entry],
         window: u32,
-    ) -> Result<(Stage, Consumer), LoadError> {
-        let attach = |stage: &mut Stage| {
-            let topic = stage.topic("backlog", Durability::Written)?;
+    ) -> Result<(Harness, Consumer), LoadError> {
+        let attach = |harness: &mut Harness| {
+            let topic = harness.topic("backlog", Durability::Written)?;
             let subscribe = topic.subscribe("all").window(window);
-            let consumer = stage.attach(subscribe.manual_permits())?;
+            let consumer = harness.attach(subscribe.manual_permits())?;
             Ok::<_, LoadError>((topic, consumer))
         };
-        let mut before = Stage::open(Engine::builder(dir.clone()))?;
+        let mut before = Harness::open(Engine::builder(dir.clone()))?;
         let (topic, consumer) = attach(&mut before)?;
         before.publish(&topic, backlog)?;
         drop((consumer, before));
-        let mut stage = Stage::open(Engine::builder(dir))?;
-        let (_, consumer) = attach(&mut stage)?;
-        Ok((stage, consumer))
+        let mut harness = Harness::open(Engine::builder(dir))?;
+        let (_, consumer) = attach(&mut harness)?;
+        Ok((harness, consumer))
     }
 
     pub(super) fn topic(&mut self, name: &str, durability: Durability) -> Result<Topic, LoadError> {
@@ -98,19 +98,19 @@ impl Stage {
         self.wait(opening)
     }
 
-    /// A consumer of everything from the first entry on.
+    /// Attaches a consumer at the earliest position.
     pub(super) fn attach(&mut self, subscribe: SubscribeBuilder) -> Result<Consumer, LoadError> {
         let attaching = subscribe.initial(InitialPosition::Earliest).begin();
         self.wait(attaching)
     }
 
-    /// Stores these entries, as durable as the topic, each message `bytes / messages` long.
+    /// Publishes `entries` and waits for their receipts.
     pub(super) fn publish(&mut self, topic: &Topic, entries: &[Entry]) -> Result<(), LoadError> {
         let opening = topic.producer().queue(QUEUE_ENTRIES).begin();
         let mut producer = self.wait(opening)?;
-        for some in entries.chunks(QUEUE_ENTRIES) {
+        for chunk in entries.chunks(QUEUE_ENTRIES) {
             let mut last = None;
-            for entry in some {
+            for entry in chunk {
                 let payload = vec![0_u8; (entry.bytes / entry.messages) as usize];
                 let messages = (0..entry.messages).map(|_| Message::from(payload.as_slice()));
                 last = Some(producer.send_batch(messages).map_err(LoadError::engine)?);
@@ -122,15 +122,15 @@ impl Stage {
         Ok(())
     }
 
-    /// Turns the loop until the answer is there. Time stands still.
+    /// Drives the engine until `future` completes, without advancing the clock.
     pub(super) fn wait<T, E: std::fmt::Display>(
         &mut self,
-        answer: impl Future<Output = Result<T, E>>,
+        future: impl Future<Output = Result<T, E>>,
     ) -> Result<T, LoadError> {
-        self.driver.run_until(answer).map_err(LoadError::engine)
+        self.driver.run_until(future).map_err(LoadError::engine)
     }
 
-    /// Lets the engine do everything that it can do now, reads of the disk included.
+    /// Drives the engine until it is idle and no disk read is in flight.
     pub(super) fn settle(&mut self) -> Result<(), LoadError> {
         loop {
             let work = self.driver.run_once();
@@ -142,44 +142,44 @@ impl Stage {
             }
             self.stats()?;
             if self.reads.started > self.reads.ended {
-                self.driver.park(LOOK);
+                self.driver.park(DISK_POLL_INTERVAL);
             } else if !self.has_more() {
                 return Ok(());
             }
         }
     }
 
-    /// Whether another turn finds something, which it then has done.
+    /// Runs one turn and returns whether it found work.
     fn has_more(&mut self) -> bool {
         let work = self.driver.run_once();
         work.items > 0 || work.more
     }
 
-    /// Turns the clock.
+    /// Sets the clock.
     pub(super) fn set(&mut self, now_ns: u64) {
         self.now_ns = now_ns;
-        self.hands.set_ns(now_ns);
+        self.clock_control.set_ns(now_ns);
         let passed_ms = (now_ns - START_NS) / 1_000_000;
-        let wall_ms = (START_MS + passed_ms).saturating_add_signed(self.wall_off_ms);
-        self.hands.set_wall_ms(wall_ms);
+        let wall_ms = (START_MS + passed_ms).saturating_add_signed(self.wall_offset_ms);
+        self.clock_control.set_wall_ms(wall_ms);
     }
 
-    /// Sets the wall clock wrong by so much more.
+    /// Shifts the wall clock relative to the monotonic clock.
     pub(super) fn jump_wall(&mut self, by_ms: i64) {
-        self.wall_off_ms += by_ms;
+        self.wall_offset_ms += by_ms;
         self.set(self.now_ns);
     }
 
-    /// Lets time pass up to then. The clock stops wherever the engine has something to do, and once that
-    /// is done `look` is called with the time; it says whether it gave the engine more to do.
-    pub(super) fn pass(
+    /// Advances to `until_ns`, stopping at every engine deadline. Calls `on_idle` with the time
+    /// whenever the engine is idle; it returns whether it created more work.
+    pub(super) fn advance_to(
         &mut self,
         until_ns: u64,
-        mut look: impl FnMut(u64) -> Result<bool, LoadError>,
+        mut on_idle: impl FnMut(u64) -> Result<bool, LoadError>,
     ) -> Result<(), LoadError> {
         loop {
             let work = self.driver.run_once();
-            if work.items > 0 || work.more || look(self.now_ns)? {
+            if work.items > 0 || work.more || on_idle(self.now_ns)? {
                 continue;
             }
             if self.now_ns >= until_ns {
@@ -191,8 +191,8 @@ impl Stage {
     }
 
     pub(super) fn stats(&mut self) -> Result<EngineStats, LoadError> {
-        let asking = self.engine.begin_stats();
-        let stats = self.wait(asking)?;
+        let request = self.engine.begin_stats();
+        let stats = self.wait(request)?;
         for shard in &stats.shards {
             let counters = &shard.metrics.counters;
             self.reads.started += counters.get(Counter::DiskReads);
@@ -203,7 +203,7 @@ impl Stage {
         Ok(stats)
     }
 
-    /// What the engine says of a consumer's subscription.
+    /// Returns the statistics of the consumer's subscription.
     pub(super) fn subscription(
         &mut self,
         consumer: &Consumer,
@@ -215,17 +215,17 @@ impl Stage {
     }
 }
 
-/// Takes and acks everything that was handed over.
+/// Receives and acks all available deliveries.
 pub(super) fn take(
     consumer: &mut Consumer,
     mut each: impl FnMut(&Delivery),
-) -> Result<Got, LoadError> {
-    let mut got = Got::default();
+) -> Result<Received, LoadError> {
+    let mut received = Received::default();
     while let Some(delivery) = consumer.try_recv().map_err(LoadError::engine)? {
-        got.entries += 1;
-        got.messages += u64::from(delivery.message_count());
+        received.entries += 1;
+        received.messages += u64::from(delivery.message_count());
         each(&delivery);
         delivery.ack();
     }
-    Ok(got)
+    Ok(received)
 }

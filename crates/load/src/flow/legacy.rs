@@ -1,12 +1,11 @@
-//! The rule that Pelton replaces, played through with the input of a scene. It is here to be compared
-//! with and must not be used for anything else.
+//! A model of Pulsar's legacy permit handling, for comparison only.
 //!
-//! | what it does | public report |
+//! | Behaviour | Report |
 //! |---|---|
-//! | permits are messages, yet a read takes as many entries, and all of them are handed over | apache/pulsar#6719 |
-//! | with its estimate on, permits are divided by a moving average; what then finds no permit is read again | apache/pulsar#6719, #7266 |
+//! | Permits count messages, but that many entries are read and dispatched | apache/pulsar#6719 |
+//! | With estimation, permits are divided by a moving average and excess entries are read again | apache/pulsar#6719, #7266 |
 
-/// Entries that a read takes by default.
+/// Default maximum entries per read.
 pub(super) const BATCH_MAX: u64 = 100;
 
 /// A stored entry.
@@ -20,13 +19,13 @@ pub(super) struct Entry {
 #[derive(Clone, Debug)]
 pub(super) struct Reader<'a> {
     pub(super) backlog: &'a [Entry],
-    /// Messages that it may still be sent; below zero it was sent too many.
+    /// Remaining permits; negative after an overrun.
     pub(super) permits: i64,
-    /// Entries that one read takes at most.
+    /// Maximum entries per read.
     pub(super) batch_max: u64,
-    /// Messages per entry, 0 before the first; `None`: entries are counted as messages.
+    /// Moving average of messages per entry, initially 0. `None` disables estimation.
     average: Option<f64>,
-    /// Messages read from the store, those read again included.
+    /// Messages read from storage, including repeated reads.
     pub(super) read_messages: u64,
     pub(super) read_entries: u64,
     pub(super) delivered_messages: u64,
@@ -45,8 +44,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// With permits for everything.
-    pub(super) fn ample(backlog: &'a [Entry]) -> Reader<'a> {
+    /// Creates a reader with effectively unlimited permits.
+    pub(super) fn unlimited(backlog: &'a [Entry]) -> Reader<'a> {
         let permits = i64::MAX / 2;
         Reader {
             permits,
@@ -54,7 +53,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The same with `preciseDispatcherFlowControl`.
+    /// Enables `preciseDispatcherFlowControl`.
     pub(super) fn estimating(self) -> Reader<'a> {
         let average = Some(0.0);
         Reader { average, ..self }
@@ -66,40 +65,40 @@ impl<'a> Reader<'a> {
         while !self.read(u64::MAX).is_empty() {}
     }
 
-    /// One read, of `left` entries at most, and what of it was handed over.
+    /// Reads up to `left` entries and returns those that were dispatched.
     pub(super) fn read(&mut self, left: u64) -> &'a [Entry] {
         let permits = self.permits.max(0).unsigned_abs();
-        let wished = match self.average {
+        let wanted = match self.average {
             Some(average) if average > 0.0 => (permits as f64 / average).ceil() as u64,
             _ => permits,
         };
-        let count = wished.min(self.batch_max).min(left);
+        let count = wanted.min(self.batch_max).min(left);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let read = &self.backlog[..count.min(self.backlog.len())];
         self.read_entries += read.len() as u64;
         self.read_messages += messages(read);
-        let mut handed = read.len();
+        let mut dispatched = read.len();
         if self.average.is_some() {
             let mut permits = self.permits;
-            let pays = |entry: &&Entry| {
-                let pays = permits > 0;
+            let has_permits = |entry: &&Entry| {
+                let has_permits = permits > 0;
                 permits -= entry.messages.cast_signed();
-                pays
+                has_permits
             };
-            handed = read.iter().take_while(pays).count();
+            dispatched = read.iter().take_while(has_permits).count();
         }
-        let (handed, rest) = (&read[..handed], &self.backlog[handed..]);
+        let (dispatched, rest) = (&read[..dispatched], &self.backlog[dispatched..]);
         self.backlog = rest;
-        self.permits -= messages(handed).cast_signed();
-        self.delivered_messages += messages(handed);
-        if let (Some(average), false) = (&mut self.average, handed.is_empty()) {
-            let sample = messages(handed) as f64 / handed.len() as f64;
+        self.permits -= messages(dispatched).cast_signed();
+        self.delivered_messages += messages(dispatched);
+        if let (Some(average), false) = (&mut self.average, dispatched.is_empty()) {
+            let sample = messages(dispatched) as f64 / dispatched.len() as f64;
             *average = match *average {
                 0.0 => sample,
                 old => 0.9 * old + 0.1 * sample,
             };
         }
-        handed
+        dispatched
     }
 }
 
@@ -121,7 +120,7 @@ mod tests {
 
     /// The example of apache/pulsar#6719.
     #[test]
-    fn it_reads_as_many_entries_as_there_are_permits() {
+    fn reads_one_entry_per_permit() {
         let backlog = entries(&[1000; 600]);
         let mut reader = Reader::new(&backlog, 500);
         reader.grant(1000);
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn its_estimate_reads_what_it_then_may_not_hand_over() {
+    fn estimation_reads_more_than_it_dispatches() {
         let backlog = entries(&[1, 1, 1, 1000, 1000, 1000, 1000]);
         let mut reader = Reader::new(&backlog, 500).estimating();
         reader.grant(3);

@@ -1,50 +1,50 @@
-//! The rate limits of the rule that Pelton replaces; as `old.rs`, to be compared with and no more.
+//! A model of Pulsar's legacy rate limiter, for comparison only.
 //!
-//! | what it does | public report |
+//! | Behaviour | Report |
 //! |---|---|
-//! | each reader looks at the tokens, then reads, and only then are they taken: all readers see the same ones | apache/pulsar#8599, #25061 |
-//! | tokens are messages, yet a read takes as many entries; a limit in bytes does not bound a read at all | apache/pulsar#18553, #11044 |
-//! | without a token it looks again after a second | apache/pulsar#16241 |
-//! | rate x nanoseconds is a 64-bit product | apache/pulsar#25262, bucket4j#51 |
+//! | Tokens are checked before a read and charged after it, so readers spend the same tokens | apache/pulsar#8599, #25061 |
+//! | Tokens count messages, but that many entries are read; byte limits do not bound a read | apache/pulsar#18553, #11044 |
+//! | A throttled reader retries after one second | apache/pulsar#16241 |
+//! | Rate times nanoseconds overflows 64 bits | apache/pulsar#25262, bucket4j#51 |
 
-use super::dispatches::Handed;
+use super::dispatches::Dispatch;
 use super::legacy::{Entry, Reader};
 
-/// When a reader that found no token looks again.
+/// Retry delay of a throttled reader.
 const RETRY_NS: u64 = 1_000_000_000;
-/// Bytes of one read at most.
+/// Maximum bytes per read.
 const READ_BYTES: i64 = 5 << 20;
 
-/// What a limit counts.
+/// The unit of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Counts {
+pub(super) enum Unit {
     Messages,
     Bytes,
 }
 
-/// One limit, which any number of readers share.
+/// A token bucket shared by any number of readers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
-    counts: Counts,
+    unit: Unit,
     per_s: i64,
     tokens: i64,
     refilled_ns: u64,
 }
 
 impl Limit {
-    /// Full: it holds the tokens of a second.
-    pub(super) fn new(counts: Counts, per_s: u64) -> Limit {
+    /// Creates a full bucket that holds one second of tokens.
+    pub(super) fn new(unit: Unit, per_s: u64) -> Limit {
         let per_s = per_s.cast_signed();
         Limit {
-            counts,
+            unit,
             per_s,
             tokens: per_s,
             refilled_ns: 0,
         }
     }
 
-    /// Tokens in hand.
-    pub(super) fn look(&mut self, now_ns: u64) -> i64 {
+    /// Refills the bucket and returns its balance.
+    pub(super) fn refill(&mut self, now_ns: u64) -> i64 {
         let elapsed_ns = (now_ns - self.refilled_ns).cast_signed();
         let new = self.per_s.wrapping_mul(elapsed_ns) / 1_000_000_000;
         self.tokens = self.tokens.saturating_add(new).min(self.per_s);
@@ -52,67 +52,72 @@ impl Limit {
         self.tokens
     }
 
-    /// Entries that a read may take by this limit.
+    /// Returns the number of entries that a read may fetch.
     pub(super) fn entries(&mut self, now_ns: u64) -> u64 {
-        match (self.look(now_ns), self.counts) {
+        match (self.refill(now_ns), self.unit) {
             (..=0, _) => 0,
-            (tokens, Counts::Messages) => tokens.unsigned_abs(),
-            (_, Counts::Bytes) => u64::MAX,
+            (tokens, Unit::Messages) => tokens.unsigned_abs(),
+            (_, Unit::Bytes) => u64::MAX,
         }
     }
 
-    /// Whether a read now counts as throttled: it may take less than without the limit.
-    pub(super) fn lowers(&mut self, now_ns: u64, batch_max: u64) -> bool {
-        let most = match self.counts {
-            Counts::Messages => batch_max.cast_signed(),
-            Counts::Bytes => READ_BYTES,
+    /// Returns whether the limit reduces the size of a read, which counts as a throttle event.
+    pub(super) fn throttles(&mut self, now_ns: u64, batch_max: u64) -> bool {
+        let most = match self.unit {
+            Unit::Messages => batch_max.cast_signed(),
+            Unit::Bytes => READ_BYTES,
         };
-        self.look(now_ns) < most
+        self.refill(now_ns) < most
     }
 
-    /// Takes the tokens of what was handed over, in hand or not.
-    pub(super) fn charge(&mut self, handed: &[Entry]) {
-        self.tokens -= self.of(handed).cast_signed();
+    /// Charges for dispatched entries. The balance may become negative.
+    pub(super) fn charge(&mut self, dispatched: &[Entry]) {
+        self.tokens -= self.cost(dispatched).cast_signed();
     }
 
-    fn of(&self, entries: &[Entry]) -> u64 {
-        let count = |entry: &Entry| match self.counts {
-            Counts::Messages => entry.messages,
-            Counts::Bytes => entry.bytes,
+    fn cost(&self, entries: &[Entry]) -> u64 {
+        let count = |entry: &Entry| match self.unit {
+            Unit::Messages => entry.messages,
+            Unit::Bytes => entry.bytes,
         };
         entries.iter().map(count).sum()
     }
 }
 
-/// Lets readers that begin together read under one limit, for so long. Gives the entries that each handed
-/// over, as the limit counts them.
-pub(super) fn play(
+/// Runs `readers` under one limit from time 0 to `until_ns`. Returns each reader's dispatches in
+/// the limit's unit.
+pub(super) fn simulate(
     readers: &mut [Reader<'_>],
     limit: &mut Limit,
     until_ns: u64,
-) -> Vec<Vec<Handed>> {
-    let mut handed = vec![Vec::new(); readers.len()];
-    let mut looks_ns = vec![0; readers.len()];
-    while let Some(at_ns) = looks_ns.iter().copied().min()
+) -> Vec<Vec<Dispatch>> {
+    let mut dispatched = vec![Vec::new(); readers.len()];
+    let mut next_reads_ns = vec![0; readers.len()];
+    while let Some(at_ns) = next_reads_ns.iter().copied().min()
         && at_ns < until_ns
     {
         let left = limit.entries(at_ns);
-        let due = looks_ns.iter_mut().zip(&mut *readers).zip(&mut handed);
-        for ((look_ns, reader), handed) in due.filter(|((look_ns, _), _)| **look_ns == at_ns) {
+        let due = next_reads_ns
+            .iter_mut()
+            .zip(&mut *readers)
+            .zip(&mut dispatched);
+        for ((next_read_ns, reader), dispatched) in
+            due.filter(|((next_read_ns, _), _)| **next_read_ns == at_ns)
+        {
             if left == 0 {
-                *look_ns += RETRY_NS;
+                *next_read_ns += RETRY_NS;
                 continue;
             }
             let read = reader.read(left);
             limit.charge(read);
             if read.is_empty() {
-                *look_ns = u64::MAX;
+                *next_read_ns = u64::MAX;
             }
-            let amounts = read.chunks(1).map(|entry| limit.of(entry));
-            handed.extend(amounts.map(|amount| Handed { at_ns, amount }));
+            let amounts = read.chunks(1).map(|entry| limit.cost(entry));
+            dispatched.extend(amounts.map(|amount| Dispatch { at_ns, amount }));
         }
     }
-    handed
+    dispatched
 }
 
 #[cfg(test)]
@@ -127,31 +132,31 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_look_together_all_get_the_limit() {
+    fn concurrent_readers_each_spend_the_full_limit() {
         let backlog = entries(1);
-        let mut readers = vec![Reader::ample(&backlog); 8];
-        let mut limit = Limit::new(Counts::Messages, 100);
-        let handed = play(&mut readers, &mut limit, 7 * SECOND);
-        let one = Handed {
+        let mut readers = vec![Reader::unlimited(&backlog); 8];
+        let mut limit = Limit::new(Unit::Messages, 100);
+        let dispatched = simulate(&mut readers, &mut limit, 7 * SECOND);
+        let one = Dispatch {
             at_ns: 0,
             amount: 1,
         };
-        assert_eq!(handed, vec![vec![one; 100]; 8]);
+        assert_eq!(dispatched, vec![vec![one; 100]; 8]);
     }
 
     #[test]
-    fn a_limit_in_bytes_bounds_no_read() {
+    fn byte_limit_does_not_bound_a_read() {
         let backlog = entries(1);
-        let mut limit = Limit::new(Counts::Bytes, 10_000);
-        let handed = play(&mut [Reader::ample(&backlog)], &mut limit, SECOND);
-        assert_eq!(handed[0].len(), 100);
+        let mut limit = Limit::new(Unit::Bytes, 10_000);
+        let dispatched = simulate(&mut [Reader::unlimited(&backlog)], &mut limit, SECOND);
+        assert_eq!(dispatched[0].len(), 100);
     }
 
     #[test]
-    fn its_refill_leaves_64_bits_after_8_6_seconds_at_a_gibibyte() {
-        let mut limit = Limit::new(Counts::Bytes, 1 << 30);
-        assert_eq!(limit.look(8_500_000_000), 1 << 30);
-        let mut limit = Limit::new(Counts::Bytes, 1 << 30);
-        assert!(limit.look(8_600_000_000) < -(1 << 30));
+    fn refill_overflows_after_8_6_seconds_at_1_gib_per_second() {
+        let mut limit = Limit::new(Unit::Bytes, 1 << 30);
+        assert_eq!(limit.refill(8_500_000_000), 1 << 30);
+        let mut limit = Limit::new(Unit::Bytes, 1 << 30);
+        assert!(limit.refill(8_600_000_000) < -(1 << 30));
     }
 }

@@ -1,10 +1,8 @@
-//! Exact flow control, shown on the engine scene by scene, beside what the rule that it replaces makes
-//! of the same input: `pelton bench flow`.
+//! `pelton bench flow`: checks that flow control is exact, and compares it with a model of Pulsar's
+//! legacy flow control (the "old rule" in the report).
 //!
-//! Most scenes run on an engine that this thread drives and whose clock the scene turns (`stage.rs`):
-//! a minute passes in a moment, and an instant is exact. Scenes with more than one shard, and those
-//! about rates that a machine must really hold, run on threads and in real time, and are judged by the
-//! instants at which the engine handed over. The old rule lives in `old.rs` and nowhere else.
+//! Most scenes drive the engine on this thread with a manual clock (`harness`), so they are fast
+//! and deterministic. Scenes that need several shards or sustained rates run in real time.
 
 mod backlog;
 mod bursts;
@@ -27,75 +25,75 @@ use crate::bench::Watch;
 use crate::error::LoadError;
 use crate::workdir::WorkDir;
 
-pub use figure::{Figure, Must, Value};
+pub use figure::{Expected, Figure, Value};
 
-/// What can be shown.
+/// A flow control check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scene {
-    /// Entries larger than what was asked for.
+    /// Large entries relative to the granted permits.
     Permits,
-    /// What a fresh subscription is sent, and what it owes afterwards.
+    /// Permit debt of a new subscription.
     Debt,
-    /// Batches of all sizes, for a minute.
+    /// Mixed batch sizes for one minute.
     Mixed,
-    /// When entries leave that are larger than their limit.
+    /// Dispatch times of entries larger than the rate limit.
     Instants,
-    /// Limits in bytes, in their worst tenth of a second.
+    /// The largest 100 ms burst under a byte limit.
     Bursts,
-    /// Limits in bytes, at their rates.
+    /// Sustained rates under a byte limit.
     Rates,
     /// Limits at every scope, on two shards.
     Scopes,
-    /// Long pauses, and clocks that jump.
+    /// Long idle periods and wall clock jumps.
     Idle,
-    /// What comes while a limit holds the backlog up.
+    /// Reaction to permits, nacks and unblocked keys while throttled.
     Wake,
-    /// A backlog by a limit, and one by slow consumers.
+    /// Backlog caused by throttling versus slow consumers.
     Backlog,
 }
 
-/// What the time of a scene is.
+/// The time source of a scene.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SceneClock {
-    /// The scene turns it: instants are exact, and the same at every run.
+    /// A manual clock, which makes results deterministic.
     Set,
-    /// The machine's.
+    /// The system clock.
     Real,
 }
 
-/// What is to be shown, and how.
+/// Options for [`flow`].
 #[derive(Clone, Debug, Default)]
 pub struct FlowOptions {
     /// One scene; all of them if `None`.
     pub scene: Option<Scene>,
-    /// Existing directory in which the run makes one of its own; the current one if `None`.
+    /// The existing parent of the working directory. Defaults to the current directory.
     pub dir: Option<PathBuf>,
 }
 
-/// What one scene came to.
+/// The result of one scene.
 #[derive(Clone, Debug, serde::Serialize)]
-pub struct Shown {
-    /// Which one.
+pub struct SceneResult {
+    /// The scene.
     pub scene: Scene,
-    /// What its time was.
+    /// Its time source.
     pub clock: SceneClock,
-    /// What was measured.
+    /// Its measurements.
     pub figures: Vec<Figure>,
 }
 
-/// What [`flow`] found.
+/// The result of [`flow`].
 #[derive(Clone, Debug)]
 pub struct FlowReport {
-    /// In the order of [`Scene::ALL`].
-    pub scenes: Vec<Shown>,
-    /// Stopped before the last scene.
+    /// Results in the order of [`Scene::ALL`].
+    pub scenes: Vec<SceneResult>,
+    /// Whether the run was stopped early.
     pub interrupted: bool,
 }
 
 impl Scene {
-    /// In the order in which they are run.
+    /// All scenes, in execution order.
     pub const ALL: [Scene; 10] = [
         Scene::Permits,
         Scene::Debt,
@@ -109,7 +107,7 @@ impl Scene {
         Scene::Backlog,
     ];
 
-    /// As it is called on the command line.
+    /// Returns the command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -126,20 +124,20 @@ impl Scene {
         }
     }
 
-    /// What it shows, in a line.
+    /// Returns a one-line description.
     #[must_use]
     pub fn help(self) -> &'static str {
         match self {
             Scene::Permits => "1,000 permits for entries of 1,000 messages",
-            Scene::Debt => "A fresh subscription with 20 permits and entries of 100 messages",
+            Scene::Debt => "A new subscription with 20 permits and entries of 100 messages",
             Scene::Mixed => "Batches of 1, 7, 100 and 1,000 messages at random, for 60 s",
             Scene::Instants => "Entries of 1,000 messages at 100 messages/s",
-            Scene::Bursts => "The same limits as in rates, in any 100 ms",
+            Scene::Bursts => "Largest 100 ms burst under the byte limits of the rates scene",
             Scene::Rates => "1 MB/s over 10 partitions, and 100 KB/s on one topic (12 s)",
             Scene::Scopes => "Limits at all scopes, 20 subscriptions, 2 shards (12 s)",
-            Scene::Idle => "Idle for 8.6 s to 400 days at 1 GiB/s; clocks that jump",
-            Scene::Wake => "New permits, a nack and a freed key while throttled",
-            Scene::Backlog => "A backlog by a limit beside one by slow consumers",
+            Scene::Idle => "Idle for 8.6 s to 400 days at 1 GiB/s; wall clock jumps",
+            Scene::Wake => "New permits, a nack and an unblocked key while throttled",
+            Scene::Backlog => "Backlog caused by throttling versus slow consumers",
         }
     }
 
@@ -168,18 +166,18 @@ impl Scene {
 }
 
 impl FlowReport {
-    /// Whether every scene was shown and every figure is what it must be.
+    /// Returns whether the run finished and met every expectation.
     #[must_use]
     pub fn holds(&self) -> bool {
-        let mut figures = self.scenes.iter().flat_map(|shown| &shown.figures);
+        let mut figures = self.scenes.iter().flat_map(|result| &result.figures);
         !self.interrupted && figures.all(Figure::holds)
     }
 }
 
-/// Runs the scenes and compares.
+/// Runs the selected scenes.
 ///
 /// # Errors
-/// [`LoadError`]: a scene could not be run. What does not hold is in the report instead.
+/// If a scene cannot be run. Unmet expectations are part of the report instead.
 pub fn flow(options: &FlowOptions, watch: &Watch<'_>) -> Result<FlowReport, LoadError> {
     let work = WorkDir::new(options.dir.as_deref())?;
     let mut scenes = Vec::new();
@@ -192,7 +190,7 @@ pub fn flow(options: &FlowOptions, watch: &Watch<'_>) -> Result<FlowReport, Load
         if interrupted {
             break;
         }
-        scenes.push(Shown {
+        scenes.push(SceneResult {
             scene,
             clock: scene.clock(),
             figures,

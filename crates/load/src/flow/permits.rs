@@ -1,64 +1,64 @@
-//! Permits are messages, reads take entries: what is read and sent for so many permits. The backlog is
-//! on disk, so what is read is what the engine asked its disk for.
+//! Measures how much is read and delivered per permit. The backlog is on disk, so the read counts
+//! are those of real disk reads.
 
 use std::path::PathBuf;
 
-use super::figure::{Figure, Must};
-use super::harness::{Stage, take};
+use super::figure::{Expected, Figure};
+use super::harness::{Harness, take};
 use super::legacy::{self, Entry, Reader};
 use crate::error::LoadError;
 
 /// The largest batch of the mix.
 const BATCH_MAX: u64 = 1_000;
-/// Permits that the consumer of the mix begins with.
+/// Initial permits in the mixed scene.
 const WINDOW: u32 = 1_000;
 
-/// The mix lasts a minute, with a grant at each tick.
+/// The mixed scene grants permits once per tick for a minute.
 const TICK_NS: u64 = 20_000_000;
 const TICKS: u64 = 60_000_000_000 / TICK_NS;
 
-fn of(messages: u64) -> Entry {
+fn entry(messages: u64) -> Entry {
     let bytes = 8 * messages;
     Entry { messages, bytes }
 }
 
-/// 1,000 permits for entries of 1,000 messages.
+/// Grants 1,000 permits against entries of 1,000 messages.
 pub(super) fn large_entries(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
-    let backlog = vec![of(1_000); 600];
-    let (mut stage, mut consumer) = Stage::with_backlog_on_disk(dir, &backlog, 1_000)?;
+    let backlog = vec![entry(1_000); 600];
+    let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 1_000)?;
     consumer.grant(1_000).map_err(LoadError::engine)?;
-    stage.settle()?;
-    let got = take(&mut consumer, |_| ())?;
+    harness.settle()?;
+    let received = take(&mut consumer, |_| ())?;
     let mut old = Reader::new(&backlog, 500);
     old.grant(1_000);
     Ok(vec![
         Figure::new(
             "entries read for 1,000 permits",
-            Must::be(1_u64),
-            stage.reads.entries,
+            Expected::be(1_u64),
+            harness.reads.entries,
             old.read_entries,
         ),
         Figure::new(
             "messages delivered",
-            Must::be(1_000_u64),
-            got.messages,
+            Expected::be(1_000_u64),
+            received.messages,
             old.delivered_messages,
         ),
     ])
 }
 
-/// A fresh subscription, whose batch sizes nobody knows by experience; then what it owes.
+/// Measures the permit debt of a new subscription, which has no history of batch sizes.
 pub(super) fn debt(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
-    let backlog = vec![of(100); 50];
-    let (mut stage, mut consumer) = Stage::with_backlog_on_disk(dir, &backlog, 1_000)?;
+    let backlog = vec![entry(100); 50];
+    let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 1_000)?;
     let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
     let (mut sent, mut left) = (Vec::new(), Vec::new());
     let (mut old_sent, mut old_left) = (Vec::new(), Vec::new());
     for permits in [20, 80, 1] {
         consumer.grant(permits).map_err(LoadError::engine)?;
-        stage.settle()?;
+        harness.settle()?;
         sent.push(take(&mut consumer, |_| ())?.messages as f64);
-        let stats = stage.subscription(&consumer)?;
+        let stats = harness.subscription(&consumer)?;
         left.push(stats.consumers[0].available_permits as f64);
         let before = old.delivered_messages;
         old.grant(permits);
@@ -68,77 +68,77 @@ pub(super) fn debt(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     Ok(vec![
         Figure::new(
             "messages delivered for 20, then 80, then 1 permit",
-            Must::be([100, 0, 100]),
+            Expected::be([100, 0, 100]),
             sent,
             old_sent,
         ),
         Figure::new(
             "permits left after each",
-            Must::be([-80, 0, -99]),
+            Expected::be([-80, 0, -99]),
             left,
             old_left,
         ),
         Figure::new(
             "entries read in all",
-            Must::be(2_u64),
-            stage.reads.entries,
+            Expected::be(2_u64),
+            harness.reads.entries,
             old.read_entries,
         ),
     ])
 }
 
-/// Batches of 1, 7, 100 and 1,000 at random, for a consumer that grants what it has worked off.
+/// Grants random permits against random batches of 1, 7, 100 and 1,000 messages.
 pub(super) fn mixed(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
-    let mut chance = Chance(6719);
+    let mut rng = Rng(6719);
     let mut grants = vec![WINDOW];
-    grants.extend((0..TICKS).map(|_| 1 + chance.below(200) as u32));
-    // More than those permits pay for, so that there is a backlog to the end.
+    grants.extend((0..TICKS).map(|_| 1 + rng.below(200) as u32));
+    // Publish more than is granted, so that the backlog never runs out.
     let granted: u64 = grants.iter().map(|&grant| u64::from(grant)).sum();
     let mut backlog = Vec::new();
     let mut messages = 0;
     while messages < granted + 2 * BATCH_MAX {
-        let batch = [1, 7, 100, BATCH_MAX][chance.below(4) as usize];
-        backlog.push(of(batch));
+        let batch = [1, 7, 100, BATCH_MAX][rng.below(4) as usize];
+        backlog.push(entry(batch));
         messages += batch;
     }
-    let (mut stage, mut consumer) = Stage::with_backlog_on_disk(dir, &backlog, 2 * WINDOW)?;
+    let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 2 * WINDOW)?;
     let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
     let mut estimating = Reader::new(&backlog, legacy::BATCH_MAX).estimating();
     let (mut permits, mut delivered) = (0_i64, 0);
     let (mut overrun, mut old_overrun) = (i64::MIN, i64::MIN);
     for grant in grants {
         consumer.grant(grant).map_err(LoadError::engine)?;
-        stage.settle()?;
-        let got = take(&mut consumer, |_| ())?.messages;
-        delivered += got;
-        permits += i64::from(grant) - got.cast_signed();
+        harness.settle()?;
+        let received = take(&mut consumer, |_| ())?.messages;
+        delivered += received;
+        permits += i64::from(grant) - received.cast_signed();
         overrun = overrun.max(-permits);
         old.grant(grant);
         old_overrun = old_overrun.max(-old.permits);
         estimating.grant(grant);
-        stage.set(stage.now_ns + TICK_NS);
+        harness.set(harness.now_ns + TICK_NS);
     }
     let ratio = |read: u64, delivered: u64| read as f64 / delivered as f64;
     Ok(vec![
         Figure::new(
             "messages beyond the permits, at most",
-            Must::AtMost((BATCH_MAX - 1) as f64),
+            Expected::AtMost((BATCH_MAX - 1) as f64),
             overrun,
             old_overrun,
         ),
         Figure::new(
             "messages read for each delivered (old rule: with its estimate)",
-            Must::Between(1.0, 1.001),
-            ratio(stage.reads.messages, delivered),
+            Expected::Between(1.0, 1.001),
+            ratio(harness.reads.messages, delivered),
             ratio(estimating.read_messages, estimating.delivered_messages),
         ),
     ])
 }
 
-/// SplitMix64: the same numbers at every run.
-struct Chance(u64);
+/// A SplitMix64 generator.
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;

@@ -1,25 +1,24 @@
-//! Limits at rates that a machine must really hold: engines on threads of their own, in real time, judged
-//! by the instants at which their shards hand over.
+//! Measures sustained rate limits on threaded engines in real time.
 
 use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
 
-use super::collector::{Desk, publish};
-use super::dispatches::{Handed, beyond, merged, per_second};
-use super::figure::{Figure, Must};
+use super::collector::{Collector, publish};
+use super::dispatches::{Dispatch, excess, merged, per_second};
+use super::figure::{Expected, Figure};
 use super::legacy::{Entry, Reader};
-use super::legacy_limit::{Counts, Limit, play};
+use super::legacy_limit::{Limit, Unit, simulate};
 use crate::bench::Watch;
 use crate::error::LoadError;
 
 const SECOND: u64 = 1_000_000_000;
-/// What counts of a run by the old rule: the same as of one on the engine.
+/// The legacy model's measurement interval, matching the engine's.
 const FROM_NS: u64 = SECOND;
 const TO_NS: u64 = 11 * SECOND;
 
-/// Of everything that subscriptions were handed, from one instant up to the other.
-type Measure = fn(&[Vec<Handed>], u64, u64) -> f64;
+/// Computes a statistic from per-subscription dispatches and a time interval.
+type Measure = fn(&[Vec<Dispatch>], u64, u64) -> f64;
 
-/// Opens topics of these names, with the limits of the policy.
+/// Opens an in-memory topic with `policy`.
 fn open(engine: &Engine, name: &str, policy: &Policy) -> Result<Topic, LoadError> {
     let topic = engine.topic(name).durability(Durability::Memory);
     let topic = topic.open().map_err(LoadError::engine)?;
@@ -27,17 +26,17 @@ fn open(engine: &Engine, name: &str, policy: &Policy) -> Result<Topic, LoadError
     Ok(topic)
 }
 
-/// One limit of the engine over 10 partitions, and beside it one of a topic on another engine.
+/// Measures an engine limit over 10 partitions and, on a second engine, a topic limit.
 pub(super) fn bytes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadError> {
     const PARTITIONS: usize = 10;
-    const OF_ALL: u64 = 1_000_000;
-    const OF_ONE: u64 = 100_000;
+    const ENGINE_LIMIT: u64 = 1_000_000;
+    const TOPIC_LIMIT: u64 = 100_000;
     let entry = Entry {
         messages: 1,
         bytes: 5_000,
     };
     let rate = |per_s: u64| DispatchRate::bytes_per_second(per_s.cast_signed());
-    let engines = [rate(OF_ALL), DispatchRate::default()]
+    let engines = [rate(ENGINE_LIMIT), DispatchRate::default()]
         .map(|rate| Engine::in_memory().dispatch_rate(rate).open());
     let [limited, free] = engines.map(|engine| engine.map_err(LoadError::engine));
     let (limited, free) = (limited?, free?);
@@ -47,57 +46,57 @@ pub(super) fn bytes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadEr
         topics.push(open(&limited, &name, &Policy::default())?);
     }
     let policy = Policy {
-        dispatch_rate: rate(OF_ONE),
+        dispatch_rate: rate(TOPIC_LIMIT),
         ..Policy::default()
     };
     topics.push(open(&free, "t", &policy)?);
-    let mut desk = Desk::new();
-    // Of each topic a tenth of the one limit or all of the other: the burst, and more than is measured.
-    let count = 15 * OF_ONE / entry.bytes;
+    let mut collector = Collector::new();
+    // Each topic gets 100 KB/s, so 15 s of data covers the burst and the measurement.
+    let count = 15 * TOPIC_LIMIT / entry.bytes;
     for topic in &topics {
-        desk.hear(topic, "all")?;
+        collector.subscribe(topic, "all")?;
         publish(topic, entry, count)?;
     }
     let stats = free.stats().map_err(LoadError::engine)?;
     let topic = stats.topic("t").cloned().unwrap_or_default();
     let entry_bytes = topic.bytes / topic.entries.max(1);
-    let mut heard = desk.listen(watch, what)?;
-    for handed in heard.by_subscription.iter_mut().flatten() {
-        handed.amount *= entry_bytes;
+    let mut collected = collector.collect(watch, what)?;
+    for dispatched in collected.by_subscription.iter_mut().flatten() {
+        dispatched.amount *= entry_bytes;
     }
     let backlog = vec![entry; count as usize];
-    let figure = |limit: &str, per_s: u64, handed: &[Vec<Handed>]| {
-        let mut readers = vec![Reader::ample(&backlog); handed.len()];
-        let mut old = Limit::new(Counts::Bytes, per_s);
-        let old = merged(&play(&mut readers, &mut old, TO_NS));
+    let figure = |limit: &str, per_s: u64, dispatched: &[Vec<Dispatch>]| {
+        let mut readers = vec![Reader::unlimited(&backlog); dispatched.len()];
+        let mut old = Limit::new(Unit::Bytes, per_s);
+        let old = merged(&simulate(&mut readers, &mut old, TO_NS));
         Figure::new(
             format!("bytes/s over 10 s: {limit}"),
-            Must::within(1.0, per_s as f64),
-            per_second(&merged(handed), heard.from_ns, heard.to_ns).round(),
+            Expected::within(1.0, per_s as f64),
+            per_second(&merged(dispatched), collected.from_ns, collected.to_ns).round(),
             per_second(&old, FROM_NS, TO_NS),
         )
     };
-    let (ten, one) = heard.by_subscription.split_at(PARTITIONS);
+    let (ten, one) = collected.by_subscription.split_at(PARTITIONS);
     Ok(vec![
-        figure("1 MB/s over 10 partitions", OF_ALL, ten),
-        figure("100 KB/s on one topic", OF_ONE, one),
+        figure("1 MB/s over 10 partitions", ENGINE_LIMIT, ten),
+        figure("100 KB/s on one topic", TOPIC_LIMIT, one),
     ])
 }
 
-/// Limits at every scope, of which one is the lowest; what each of 20 subscriptions gets is the same.
+/// Messages per second at each scope. The binding limit always gives a subscription the same share.
 struct Scopes {
     engine: u64,
     topic: u64,
     subscription: u64,
 }
 
-/// The limits of all scopes at once, on two shards.
+/// Measures simultaneous limits at all scopes on two shards.
 pub(super) fn scopes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadError> {
     const SHARDS: usize = 2;
-    const OF_TOPIC: usize = 10;
+    const PER_TOPIC: usize = 10;
     const PER_S: u64 = 5_000;
-    const SHARE: u64 = PER_S / (SHARDS * OF_TOPIC) as u64;
-    /// What the engine leases to a shard at once, at most: 20 ms.
+    const SHARE: u64 = PER_S / (SHARDS * PER_TOPIC) as u64;
+    /// The largest token lease to a shard: 20 ms at the limit.
     const LEASE: u64 = PER_S / 50;
     let entry = Entry {
         messages: 10,
@@ -122,7 +121,7 @@ pub(super) fn scopes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadE
     ];
     let rate = |per_s: u64| DispatchRate::messages_per_second(per_s.cast_signed());
     let count = 15 * SHARE / entry.messages + 4 * SHARE;
-    let mut desk = Desk::new();
+    let mut collector = Collector::new();
     let mut engines = Vec::new();
     for limits in &lowest {
         let engine = Engine::in_memory()
@@ -135,44 +134,48 @@ pub(super) fn scopes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadE
             ..Policy::default()
         };
         for topic in one_per_shard(&engine, &policy)? {
-            for number in 0..OF_TOPIC {
-                desk.hear(&topic, &format!("s{number}"))?;
+            for number in 0..PER_TOPIC {
+                collector.subscribe(&topic, &format!("s{number}"))?;
             }
             publish(&topic, entry, count)?;
         }
         engines.push(engine);
     }
-    let heard = desk.listen(watch, what)?;
+    let collected = collector.collect(watch, what)?;
     let backlog = vec![entry; count as usize];
-    // How many subscriptions share the lowest limit: all, those of a topic, none.
-    let together = [SHARDS * OF_TOPIC, OF_TOPIC, 1];
-    let old = together.into_iter().flat_map(|together| {
+    // The number of subscriptions that share the binding limit in each case.
+    let sharing = [SHARDS * PER_TOPIC, PER_TOPIC, 1];
+    let old = sharing.into_iter().flat_map(|sharing| {
         let backlog = &backlog;
-        (0..SHARDS * OF_TOPIC / together).flat_map(move |_| {
-            let mut readers = vec![Reader::ample(backlog); together];
-            let mut limit = Limit::new(Counts::Messages, SHARE * together as u64);
-            play(&mut readers, &mut limit, TO_NS)
+        (0..SHARDS * PER_TOPIC / sharing).flat_map(move |_| {
+            let mut readers = vec![Reader::unlimited(backlog); sharing];
+            let mut limit = Limit::new(Unit::Messages, SHARE * sharing as u64);
+            simulate(&mut readers, &mut limit, TO_NS)
         })
     });
-    let old: Vec<Vec<Handed>> = old.collect();
-    let figure = |what: &str, must: Must, measure: Measure| {
-        let of = |all: &[Vec<Handed>], from_ns, to_ns| -> Vec<f64> {
-            let cases = all.chunks(SHARDS * OF_TOPIC);
+    let old: Vec<Vec<Dispatch>> = old.collect();
+    let figure = |what: &str, expected: Expected, measure: Measure| {
+        let of = |all: &[Vec<Dispatch>], from_ns, to_ns| -> Vec<f64> {
+            let cases = all.chunks(SHARDS * PER_TOPIC);
             cases.map(|case| measure(case, from_ns, to_ns)).collect()
         };
-        let pelton = of(&heard.by_subscription, heard.from_ns, heard.to_ns);
-        Figure::new(what, must, pelton, of(&old, FROM_NS, TO_NS))
+        let pelton = of(
+            &collected.by_subscription,
+            collected.from_ns,
+            collected.to_ns,
+        );
+        Figure::new(what, expected, pelton, of(&old, FROM_NS, TO_NS))
     };
     let most = PER_S + SHARDS as u64 * (LEASE + entry.messages);
     Ok(vec![
         figure(
             "messages/s of 20 subscriptions, lowest limit: engine / topics / subscriptions",
-            Must::within(1.0, PER_S as f64),
+            Expected::within(1.0, PER_S as f64),
             |case, from_ns, to_ns| per_second(&merged(case), from_ns, to_ns),
         ),
         figure(
             "largest share beside the smallest",
-            Must::Between(1.0, 1.05),
+            Expected::Between(1.0, 1.05),
             |case, from_ns, to_ns| {
                 let shares = case.iter().map(|one| per_second(one, from_ns, to_ns));
                 let (least, most) = shares.fold((f64::MAX, 0.0_f64), |(least, most), share| {
@@ -183,13 +186,13 @@ pub(super) fn scopes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadE
         ),
         figure(
             "messages beyond rate x window, in the worst one (burst + leases + entries)",
-            Must::AtMost(most as f64),
-            |case, _, _| beyond(&merged(case), PER_S).round(),
+            Expected::AtMost(most as f64),
+            |case, _, _| excess(&merged(case), PER_S).round(),
         ),
     ])
 }
 
-/// A topic on each shard.
+/// Opens one topic on each shard.
 fn one_per_shard(engine: &Engine, policy: &Policy) -> Result<Vec<Topic>, LoadError> {
     let mut topics: Vec<Topic> = Vec::new();
     for number in 0.. {

@@ -1,4 +1,4 @@
-//! The report as a table that reads well on a terminal and is Markdown as well, and as JSON.
+//! Renders the flow report as an aligned Markdown table or as JSON.
 
 use std::fmt::Write as _;
 
@@ -14,14 +14,13 @@ const RED: &str = "\x1b[1;31m";
 const GREEN: &str = "\x1b[32m";
 const PLAIN: &str = "\x1b[0m";
 
-/// One line; what does not hold is marked.
 struct Row {
     cells: [String; 6],
     holds: bool,
 }
 
 impl FlowReport {
-    /// One row per figure and, behind the table, how many hold. With ANSI colours.
+    /// Renders one row per figure and a summary line, with ANSI colours.
     #[must_use]
     pub fn table(&self) -> String {
         let rows = self.rows();
@@ -42,23 +41,23 @@ impl FlowReport {
         let colour = if hold == all { GREEN } else { RED };
         let _ = writeln!(out, "\n{colour}{hold} of {all} figures hold{PLAIN}");
         if self.interrupted {
-            let _ = writeln!(out, "{RED}interrupted: scenes are missing{PLAIN}");
+            let _ = writeln!(out, "{RED}interrupted: some scenes were not run{PLAIN}");
         }
         out
     }
 
-    /// The same as one JSON object.
+    /// Renders the report as a JSON object.
     #[must_use]
     pub fn json(&self) -> String {
-        let scenes = self.scenes.iter().map(|shown| {
-            let figures = shown.figures.iter().map(|figure| {
+        let scenes = self.scenes.iter().map(|result| {
+            let figures = result.figures.iter().map(|figure| {
                 json!({
-                    "what": figure.what, "must": figure.must, "pelton": figure.pelton,
+                    "what": figure.what, "must": figure.expected, "pelton": figure.pelton,
                     "oldRule": figure.old, "holds": figure.holds(),
                 })
             });
             json!({
-                "scene": shown.scene, "clock": shown.clock,
+                "scene": result.scene, "clock": result.clock,
                 "figures": figures.collect::<Vec<_>>(),
             })
         });
@@ -71,14 +70,14 @@ impl FlowReport {
 
     fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
-        for shown in &self.scenes {
-            for (index, figure) in shown.figures.iter().enumerate() {
-                let clock = match shown.clock {
+        for result in &self.scenes {
+            for (index, figure) in result.figures.iter().enumerate() {
+                let clock = match result.clock {
                     SceneClock::Set => "set",
                     SceneClock::Real => "real",
                 };
                 let [scene, clock] = match index {
-                    0 => [shown.scene.name(), clock].map(str::to_owned),
+                    0 => [result.scene.name(), clock].map(str::to_owned),
                     _ => Default::default(),
                 };
                 let holds = figure.holds();
@@ -92,7 +91,7 @@ impl FlowReport {
                         scene,
                         clock,
                         figure.what.clone(),
-                        figure.must.to_string(),
+                        figure.expected.to_string(),
                         format!("{}{broken}", figure.pelton),
                         old,
                     ],
@@ -118,24 +117,24 @@ fn line(out: &mut String, cells: &[String; 6], widths: &[usize; 6], colour: &str
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Figure, Must, Scene, Shown};
+    use super::super::{Expected, Figure, Scene, SceneResult};
     use super::*;
 
     fn report(pelton: u64) -> FlowReport {
-        let figure = Figure::new("entries read", Must::be(1_u64), pelton, 500_u64);
-        let shown = Shown {
+        let figure = Figure::new("entries read", Expected::be(1_u64), pelton, 500_u64);
+        let result = SceneResult {
             scene: Scene::Permits,
             clock: SceneClock::Set,
             figures: vec![figure],
         };
         FlowReport {
-            scenes: vec![shown],
+            scenes: vec![result],
             interrupted: false,
         }
     }
 
     #[test]
-    fn the_table_is_markdown_and_marks_what_does_not_hold() {
+    fn table_is_markdown_and_marks_failures() {
         let table = report(1).table();
         let rows: Vec<&str> = table.lines().collect();
         assert_eq!(
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_what_was_measured_as_numbers() {
+    fn json_values_are_numeric() {
         let json: serde_json::Value = serde_json::from_str(&report(2).json()).unwrap();
         let figure = &json["scenes"][0]["figures"][0];
         assert_eq!(

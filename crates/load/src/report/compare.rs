@@ -1,8 +1,8 @@
-//! A figure of the engine beside what the machine itself can do, measured in turns in one run.
+//! Compares engine results with baselines measured in alternating rounds.
 
 use crate::units;
 
-/// What a compared figure counts.
+/// The unit of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Figure {
     /// A latency in nanoseconds: a lower ratio is better.
@@ -14,7 +14,7 @@ pub enum Figure {
 }
 
 impl Figure {
-    /// The value for people, with its unit.
+    /// Formats `value` with its unit.
     #[must_use]
     pub fn show(self, value: f64) -> String {
         match self {
@@ -32,55 +32,55 @@ impl Figure {
     }
 }
 
-/// One round: the figure of the engine and the raw figure measured next to it.
+/// The results of one round.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Round {
-    /// The engine.
-    pub product: f64,
-    /// The machine.
-    pub raw: f64,
+    /// The engine's result.
+    pub measured: f64,
+    /// The baseline's result.
+    pub baseline: f64,
     /// Share of all CPUs that other processes used meanwhile, 0 to 1.
     pub others: f64,
 }
 
-/// A round whose raw figure is further from the median than this was disturbed (`runtime.md` 11.5).
+/// A round is noisy if its baseline deviates from the median by more than this fraction.
 const SPREAD_MAX: f64 = 0.25;
 
-/// A round in which other processes used more of the CPUs than this was disturbed (the same).
+/// A round is noisy if other processes used more than this share of the CPUs.
 const OTHERS_MAX: f64 = 0.10;
 
-/// The engine against one limit of the machine, by the median over rounds.
+/// An engine result relative to a baseline, as the median over rounds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
     /// Key in the JSON object `ratio`.
     pub name: &'static str,
-    /// What is compared, as "p50" or "rate".
+    /// The compared metric, such as "p50" or "rate".
     pub what: &'static str,
-    /// The limit, in words.
+    /// A description of the baseline.
     pub against: &'static str,
-    /// Unit of both.
+    /// The unit of both values.
     pub figure: Figure,
-    /// Median of the engine's rounds that count.
-    pub product: f64,
-    /// Median of the raw rounds that count.
-    pub raw: f64,
-    /// Median of the ratios of the rounds that count.
+    /// Median engine result of the accepted rounds.
+    pub measured: f64,
+    /// Median baseline of the accepted rounds.
+    pub baseline: f64,
+    /// Median ratio of the accepted rounds.
     pub ratio: f64,
     /// Rounds measured.
     pub rounds: usize,
-    /// Rounds that do not count: the raw figure was more than 25 % off its median, or other processes
-    /// used more than 10 % of the CPUs. If none is left, all count.
-    pub void: usize,
+    /// Rounds whose baseline was over 25% off its median, or in which other processes used over 10%
+    /// of the CPUs. They are excluded unless all rounds are noisy.
+    pub noisy: usize,
     /// Mean share of all CPUs that other processes used, 0 to 1.
     pub others: f64,
-    /// Largest less smallest ratio of the rounds that count, relative to their median.
+    /// Range of the accepted ratios, relative to their median.
     pub spread: f64,
 }
 
 impl Comparison {
-    /// Judges rounds; `None` if there is none with two positive figures.
+    /// Summarizes `rounds`. Returns `None` if no round has two positive values.
     #[must_use]
-    pub fn of_rounds(
+    pub fn from_rounds(
         name: &'static str,
         what: &'static str,
         against: &'static str,
@@ -90,16 +90,16 @@ impl Comparison {
         let usable: Vec<Round> = rounds
             .iter()
             .copied()
-            .filter(|round| round.product > 0.0 && round.raw > 0.0)
+            .filter(|round| round.measured > 0.0 && round.baseline > 0.0)
             .collect();
-        let raw = median(usable.iter().map(|round| round.raw))?;
+        let baseline = median(usable.iter().map(|round| round.baseline))?;
         let is_quiet = |round: &&Round| {
-            (round.raw - raw).abs() <= SPREAD_MAX * raw && round.others <= OTHERS_MAX
+            (round.baseline - baseline).abs() <= SPREAD_MAX * baseline && round.others <= OTHERS_MAX
         };
         let quiet: Vec<Round> = usable.iter().filter(is_quiet).copied().collect();
-        // With an even number of rounds the median lies between two that may both be far off.
+        // With an even count, even the two rounds next to the median can be outliers.
         let counted = if quiet.is_empty() { &usable } else { &quiet };
-        let ratios = || counted.iter().map(|round| round.product / round.raw);
+        let ratios = || counted.iter().map(|round| round.measured / round.baseline);
         let ratio = median(ratios())?;
         let high = ratios().fold(f64::MIN, f64::max);
         let low = ratios().fold(f64::MAX, f64::min);
@@ -108,58 +108,58 @@ impl Comparison {
             what,
             against,
             figure,
-            product: median(counted.iter().map(|round| round.product))?,
-            raw: median(counted.iter().map(|round| round.raw))?,
+            measured: median(counted.iter().map(|round| round.measured))?,
+            baseline: median(counted.iter().map(|round| round.baseline))?,
             ratio,
             rounds: usable.len(),
-            void: usable.len() - quiet.len(),
+            noisy: usable.len() - quiet.len(),
             others: usable.iter().map(|round| round.others).sum::<f64>() / usable.len() as f64,
             spread: (high - low) / ratio,
         })
     }
 
-    /// The line of the report.
+    /// Formats the comparison for the report.
     #[must_use]
-    pub fn sentence(&self) -> String {
-        // The quotient of the two medians shown is another number.
-        let rounds = match self.rounds - self.void {
+    pub fn summary(&self) -> String {
+        // Name the method, because the ratio differs from the quotient of the printed medians.
+        let rounds = match self.rounds - self.noisy {
             1 => "one round".to_owned(),
-            0 => format!("median of the ratios of {} disturbed rounds", self.rounds),
+            0 => format!("median of the ratios of {} noisy rounds", self.rounds),
             n => format!("median of the ratios of {n} rounds"),
         };
         format!(
             "{} {} = {} {} ({}; {rounds}, {})",
             self.what,
-            self.figure.show(self.product),
+            self.figure.show(self.measured),
             units::ratio(self.ratio),
             self.against,
-            self.figure.show(self.raw),
+            self.figure.show(self.baseline),
             self.figure.better(),
         )
     }
 
-    /// What to think of it if the machine was not quiet.
+    /// Returns a warning if the measurement was noisy.
     #[must_use]
     pub fn noise(&self) -> Option<String> {
-        if self.void * 2 > self.rounds {
+        if self.noisy * 2 > self.rounds {
             return Some(format!(
-                "too noisy to judge: {} of {} rounds were disturbed, other processes used {:.0} % of \
-                 the CPUs; stop what else runs here and repeat",
-                self.void,
+                "too noisy to judge: {} of {} rounds were noisy, other processes used {:.0} % of \
+                 the CPUs; stop them and run again",
+                self.noisy,
                 self.rounds,
                 self.others * 100.0
             ));
         }
         (self.spread > SPREAD_MAX).then(|| {
             format!(
-                "the ratio varied by {:.0} % between rounds: a noisy machine, repeat before judging",
+                "the ratio varied by {:.0} % between rounds; the host is noisy, so run again to confirm",
                 self.spread * 100.0
             )
         })
     }
 }
 
-/// The middle value, or the mean of the two middle ones.
+/// Returns the median, averaging the two middle values of an even count.
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
@@ -178,13 +178,13 @@ mod tests {
     fn compare(rounds: &[(f64, f64)]) -> Comparison {
         let rounds: Vec<Round> = rounds
             .iter()
-            .map(|&(product, raw)| Round {
-                product,
-                raw,
+            .map(|&(measured, baseline)| Round {
+                measured,
+                baseline,
                 others: 0.0,
             })
             .collect();
-        Comparison::of_rounds(
+        Comparison::from_rounds(
             "throughput_vs_crossbeam",
             "rate",
             "the crossbeam pipeline",
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_the_median_of_the_rounds_and_not_the_ratio_of_the_medians() {
+    fn ratio_is_the_median_of_per_round_ratios() {
         let quiet = compare(&[
             (10.0, 10.0),
             (12.0, 10.0),
@@ -204,23 +204,23 @@ mod tests {
             (11.0, 11.0),
         ]);
         assert!((quiet.ratio - 1.0).abs() < 1e-9);
-        assert!(quiet.sentence().contains("= 1.00 x the crossbeam pipeline"));
-        assert_eq!(quiet.void, 0);
+        assert!(quiet.summary().contains("= 1.00 x the crossbeam pipeline"));
+        assert_eq!(quiet.noisy, 0);
     }
 
     #[test]
-    fn a_round_in_which_the_raw_figure_was_disturbed_does_not_count() {
+    fn baseline_outlier_is_excluded() {
         let disturbed = compare(&[(10.0, 10.0), (10.0, 2.0), (10.0, 10.0), (10.0, 10.0)]);
-        assert_eq!((disturbed.void, disturbed.rounds), (1, 4));
+        assert_eq!((disturbed.noisy, disturbed.rounds), (1, 4));
         assert!((disturbed.ratio - 1.0).abs() < 1e-9);
         assert_eq!(disturbed.noise(), None);
     }
 
     #[test]
-    fn the_figures_beside_a_ratio_are_of_the_rounds_that_made_it() {
+    fn printed_medians_use_only_accepted_rounds() {
         let shown = compare(&[(50.0, 10.0), (50.0, 10.0), (9_000.0, 90.0)]);
-        assert_eq!((shown.void, shown.rounds), (1, 3));
-        let line = shown.sentence();
+        assert_eq!((shown.noisy, shown.rounds), (1, 3));
+        let line = shown.summary();
         assert!(line.starts_with("rate 50.0 msg/s = 5.00 x "), "{line}");
         assert!(
             line.contains("(10.0 msg/s; median of the ratios of 2 rounds"),
@@ -229,29 +229,29 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_said_and_more_than_half_void_is_no_judgement() {
+    fn warns_about_spread_and_noisy_majority() {
         let varied = compare(&[(10.0, 10.0), (14.0, 10.0), (10.0, 10.0)]);
         assert!(varied.noise().unwrap().contains("varied by 40 %"));
-        let void = compare(&[(1.0, 1.0), (1.0, 5.0), (1.0, 10.0), (1.0, 100.0)]);
-        assert!(void.noise().unwrap().contains("too noisy to judge"));
+        let noisy = compare(&[(1.0, 1.0), (1.0, 5.0), (1.0, 10.0), (1.0, 100.0)]);
+        assert!(noisy.noise().unwrap().contains("too noisy to judge"));
     }
 
     #[test]
-    fn a_round_beside_busy_neighbours_does_not_count() {
-        let rounds = [(10.0, 0.0), (10.0, 0.05), (5.0, 0.5)].map(|(product, others)| Round {
-            product,
-            raw: 10.0,
+    fn round_with_background_load_is_excluded() {
+        let rounds = [(10.0, 0.0), (10.0, 0.05), (5.0, 0.5)].map(|(measured, others)| Round {
+            measured,
+            baseline: 10.0,
             others,
         });
         let figure = Figure::MessagesPerSecond;
-        let judged = Comparison::of_rounds("a", "rate", "b", figure, &rounds).unwrap();
-        assert_eq!((judged.void, judged.noise()), (1, None));
+        let judged = Comparison::from_rounds("a", "rate", "b", figure, &rounds).unwrap();
+        assert_eq!((judged.noisy, judged.noise()), (1, None));
         assert!((judged.ratio - 1.0).abs() < 1e-9);
         let busy = rounds.map(|round| Round {
             others: 0.4,
             ..round
         });
-        let judged = Comparison::of_rounds("a", "rate", "b", figure, &busy).unwrap();
+        let judged = Comparison::from_rounds("a", "rate", "b", figure, &busy).unwrap();
         assert!(
             judged
                 .noise()
@@ -263,14 +263,14 @@ mod tests {
     #[test]
     fn no_usable_round_gives_no_comparison() {
         let figure = Figure::LatencyNs;
-        assert_eq!(Comparison::of_rounds("a", "b", "c", figure, &[]), None);
+        assert_eq!(Comparison::from_rounds("a", "b", "c", figure, &[]), None);
         let nothing = Round {
-            product: 0.0,
-            raw: 1.0,
+            measured: 0.0,
+            baseline: 1.0,
             others: 0.0,
         };
         assert_eq!(
-            Comparison::of_rounds("a", "b", "c", figure, &[nothing]),
+            Comparison::from_rounds("a", "b", "c", figure, &[nothing]),
             None
         );
     }

@@ -10,15 +10,15 @@ const TICKS_PER_HALF: f64 = 5.0;
 /// One row of the distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Point {
-    /// In nanoseconds.
+    /// The latency.
     pub(crate) value_ns: u64,
-    /// Share of the samples that are not above it, 0 to 1.
+    /// Fraction of samples at or below this value.
     pub(crate) share: f64,
-    /// How many those are.
+    /// Number of samples at or below this value.
     pub(crate) samples: u64,
 }
 
-/// The distribution at ever closer steps towards 100 %, last row the maximum; empty without samples.
+/// Returns points at shrinking percentile steps, ending at the maximum. Empty without samples.
 pub(crate) fn points(histogram: &Histogram) -> Vec<Point> {
     let total = histogram.count();
     let max_ns = histogram.summary().max;
@@ -48,7 +48,7 @@ fn next_tick(share: f64) -> f64 {
     share + 1.0 / (TICKS_PER_HALF * 2.0_f64.powf(halvings))
 }
 
-/// The file's content; values in microseconds.
+/// Renders `histogram` in the `.hgrm` format, in microseconds.
 #[must_use]
 pub fn hgrm(histogram: &Histogram) -> String {
     let mut out = format!(
@@ -85,7 +85,7 @@ mod tests {
     use crate::DIGITS;
 
     #[test]
-    fn the_distribution_rises_to_all_samples_and_ends_at_the_maximum() {
+    fn distribution_is_monotonic_and_ends_at_maximum() {
         let mut histogram = Histogram::new(DIGITS);
         (1..=100_000).for_each(|ns| histogram.record(ns));
         let points = points(&histogram);
@@ -105,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn without_samples_there_are_no_points() {
+    fn empty_histogram_has_no_points() {
         assert_eq!(points(&Histogram::new(DIGITS)), []);
     }
 
     #[test]
-    fn one_value_only_is_one_point() {
+    fn single_value_gives_one_point() {
         let mut histogram = Histogram::new(DIGITS);
         histogram.record_n(5_000, 1_000_000);
         let points = points(&histogram);

@@ -1,4 +1,4 @@
-//! The report as one page that needs nothing else: no script, no style sheet, no picture file.
+//! Renders a report as a self-contained HTML page.
 
 use std::fmt::Write as _;
 
@@ -23,7 +23,7 @@ th{color:var(--soft);font-weight:500}th:first-child,td:first-child{text-align:le
 .wide{overflow-x:auto}svg{width:100%;height:auto;margin:1rem 0}svg text{fill:var(--soft);font-size:13px}";
 
 impl Report {
-    /// One HTML page with a percentile plot, all figures and the verdict.
+    /// Renders a page with a percentile plot, all results and the verdict.
     #[must_use]
     pub fn html(&self) -> String {
         let mut body = String::new();
@@ -38,7 +38,7 @@ impl Report {
         let _ = write!(body, "<p class=soft>{}</p>", escape(&facts));
         let violations = self.violations();
         if violations.is_empty() {
-            body.push_str("<p>Nothing lost, doubled or out of order; no permit overrun.</p>");
+            body.push_str("<p>Nothing lost, duplicated or out of order; no permit overrun.</p>");
         }
         for violation in violations {
             let _ = write!(body, "<p class=bad>BROKEN: {}</p>", escape(&violation));
@@ -81,7 +81,7 @@ fn part_html(body: &mut String, part: &Part) {
         "<h2>{}</h2><p>{}</p><p class=soft>{}</p>",
         escape(part.name),
         escape(&part.title),
-        escape(part.meaning)
+        escape(part.description)
     );
     if part.latencies().next().is_some() {
         body.push_str("<div class=wide><table><tr><th>latency");
@@ -93,26 +93,26 @@ fn part_html(body: &mut String, part: &Part) {
         }
         body.push_str("</table></div>");
     }
-    let mut say = |label: &str, text: &str| {
+    let mut paragraph = |label: &str, text: &str| {
         let _ = write!(body, "<p><b>{}</b> {}</p>", escape(label), escape(text));
     };
-    say("rate", &table::rate_text(part));
+    paragraph("rate", &table::rate_text(part));
     part.figures
         .iter()
-        .for_each(|(label, value)| say(label, value));
+        .for_each(|(label, value)| paragraph(label, value));
     for comparison in &part.comparisons {
-        say("ratio", &comparison.sentence());
+        paragraph("ratio", &comparison.summary());
         comparison
             .noise()
             .iter()
-            .for_each(|noise| say("note", noise));
+            .for_each(|noise| paragraph("note", noise));
     }
     part.lag
-        .sentence()
+        .summary()
         .iter()
-        .for_each(|sentence| say("schedule", sentence));
-    part.notes.iter().for_each(|note| say("note", note));
-    say("checked", &table::checked_text(&part.verdict));
+        .for_each(|summary| paragraph("schedule", summary));
+    part.notes.iter().for_each(|note| paragraph("note", note));
+    paragraph("checked", &table::checked_text(&part.verdict));
 }
 
 fn latency_row(body: &mut String, label: &str, histogram: &Histogram) {
@@ -138,7 +138,7 @@ fn latency_row(body: &mut String, label: &str, histogram: &Histogram) {
     let _ = write!(body, "<td>{}", units::count(summary.count));
 }
 
-/// The picture's size and the margins around the plot, in its own units.
+/// Plot size and margins in SVG units.
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 380.0;
 const LEFT: f64 = 70.0;
@@ -146,7 +146,7 @@ const RIGHT: f64 = 20.0;
 const TOP: f64 = 30.0;
 const BOTTOM: f64 = 45.0;
 
-/// Latency over percentile, both logarithmic: the tail gets as much room as the bulk.
+/// Plots latency by percentile, with logarithmic axes to show the tail.
 fn plot(series: &[(String, &Histogram)]) -> String {
     let curves: Vec<(&str, Vec<hgrm::Point>)> = series
         .iter()
@@ -157,7 +157,7 @@ fn plot(series: &[(String, &Histogram)]) -> String {
         return String::new();
     }
     let all = || curves.iter().flat_map(|(_, points)| points);
-    // Whole decades, at least one of them.
+    // Round the axis to whole decades, at least one.
     let low = all()
         .map(|p| (p.value_ns.max(1) as f64).log10())
         .fold(f64::MAX, f64::min)
@@ -220,7 +220,7 @@ fn curve(
     y: &dyn Fn(f64) -> f64,
 ) {
     let colour = format!("var(--c{})", i % 6);
-    // Past six curves a second pattern tells equal colours apart.
+    // Colours repeat after six curves, so later ones are dashed.
     let dash = if i < 6 {
         ""
     } else {
@@ -244,7 +244,7 @@ fn curve(
     );
 }
 
-/// 0 at 0 %, 1 at 90 %, 2 at 99 %. The maximum stands where one sample of all would.
+/// Maps 0% to 0, 90% to 1 and 99% to 2. The maximum is placed half a sample below 100%.
 fn nines(point: &hgrm::Point) -> f64 {
     let beyond = (1.0 - point.share).max(0.5 / point.samples.max(1) as f64);
     -beyond.log10()
@@ -259,7 +259,7 @@ fn percentile_label(nines: f64) -> String {
     }
 }
 
-/// As text between tags or within quotes of HTML and SVG.
+/// Escapes text for HTML or SVG content and double-quoted attributes.
 #[must_use]
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn text_from_outside_cannot_become_markup() {
+    fn untrusted_text_is_escaped() {
         let mut report = example(1);
         report.parts[0].notes.push("<img onerror=x> & \"y\"".into());
         report.host.insert("<b>".into(), "</table>".into());

@@ -1,8 +1,8 @@
-//! What a run found: for people by [`crate::report::table`], for programs as one JSON object.
+//! Benchmark results and their JSON form. Submodules render the other formats.
 //!
-//! Schema 1. Durations are integers in nanoseconds, rates are per second, ratios say which figure of
-//! the engine stands over which limit of the machine. A quantile with fewer than 10 samples above it
-//! is `null`, and so is whatever a scenario has no figure for.
+//! In JSON schema 1, durations are integer nanoseconds, rates are per second, and ratios divide an
+//! engine result by a baseline. Unmeasured values and quantiles with fewer than 10 samples above
+//! them are `null`.
 
 pub(crate) mod compare;
 pub(crate) mod hgrm;
@@ -24,17 +24,17 @@ use crate::workload::schedule::Lag;
 pub struct Part {
     /// Name in reports.
     pub name: &'static str,
-    /// The shape of the load in one line.
+    /// A one-line description of the workload.
     pub title: String,
-    /// What the figures mean, for a newcomer.
-    pub meaning: &'static str,
+    /// An explanation of what is measured.
+    pub description: &'static str,
     /// Durability of its topics.
     pub durability: &'static str,
-    /// Length of the measured time, raw rounds not counted.
+    /// The measured duration, excluding baselines.
     pub seconds: f64,
-    /// Lost, doubled, out of order, overrun.
+    /// The verification result.
     pub verdict: Verdict,
-    /// Messages per second the schedule asked for; `None` for as fast as possible.
+    /// The scheduled message rate; `None` in a closed loop.
     pub offered_per_s: Option<f64>,
     /// Messages delivered per second, over all subscriptions.
     pub achieved_per_s: f64,
@@ -44,41 +44,41 @@ pub struct Part {
     pub end_to_end: Histogram,
     /// Intended send time to the producer's receipt.
     pub publish_receipt: Histogram,
-    /// A control request to its answer.
+    /// Latency of control requests.
     pub control: Histogram,
-    /// How long topics stood still that were moved.
+    /// Pause times of moved topics.
     pub pause: Histogram,
-    /// What became of them, in scenarios that move topics.
+    /// Move totals, if the scenario moves topics.
     pub moves: Option<Moves>,
-    /// The same under other names, for scenarios that compare two ways.
+    /// Additional latencies by label. The labels are JSON keys.
     pub others: Vec<(&'static str, Histogram)>,
-    /// Where the shards saw the time go, from arrival to ack, of a sample of entries.
+    /// Sampled per-stage latencies inside the shards, from arrival to ack.
     pub stages: Stages,
-    /// The engine beside the machine.
+    /// Comparisons with baselines.
     pub comparisons: Vec<Comparison>,
-    /// How late the generator was.
+    /// The generator's schedule lag.
     pub lag: Lag,
-    /// What else is to be said.
+    /// Remarks for the reader.
     pub notes: Vec<String>,
-    /// Other figures with a unit, already for people.
+    /// Additional results, formatted for display.
     pub figures: Vec<(&'static str, String)>,
-    /// The same for programs, the unit last in the name.
+    /// Additional results for JSON, named with a unit suffix.
     pub numbers: Vec<(String, f64)>,
-    /// What else was to hold and did not, a sentence each.
+    /// Descriptions of failed scenario-specific checks.
     pub broken: Vec<String>,
-    /// What it cost.
+    /// CPU usage.
     pub cpu: Cpu,
 }
 
 impl Part {
-    /// An empty part.
+    /// Creates an empty part.
     #[must_use]
     pub fn new(name: &'static str, durability: &'static str) -> Part {
         let empty = || Histogram::new(DIGITS);
         Part {
             name,
             title: String::new(),
-            meaning: "",
+            description: "",
             durability,
             seconds: 0.0,
             verdict: Verdict::default(),
@@ -102,7 +102,7 @@ impl Part {
         }
     }
 
-    /// The stages in which any time was spent, by name.
+    /// Iterates over the stages with nonzero time.
     pub fn stages_with_time(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
         let named = self
             .stages
@@ -111,7 +111,7 @@ impl Part {
         named.filter(|(_, histogram)| histogram.sum_ns() > 0)
     }
 
-    /// Every latency that has samples, in nanoseconds, with its label.
+    /// Iterates over the non-empty latency histograms and their labels.
     pub fn latencies(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
         [
             ("end to end", &self.end_to_end),
@@ -129,77 +129,76 @@ impl Part {
     }
 }
 
-/// Topics that were moved to another shard while they were in use.
+/// Totals for topics moved between shards under load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Moves {
-    /// Moves.
+    /// Completed moves.
     pub count: u64,
-    /// Acks and requests that reached an old owner and were passed on.
+    /// Acks and requests forwarded by the previous owner.
     pub passed_on: u64,
-    /// Messages that came again because of a move.
+    /// Messages redelivered because of a move.
     pub redelivered_messages: u64,
 }
 
-/// What the run cost the machine.
+/// CPU usage of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cpu {
-    /// Time of turns that did something, per message published, in nanoseconds.
+    /// Shard busy time per published message.
     pub shard_busy_ns_per_message: Option<f64>,
-    /// Times the shard threads gave up their CPU of their own accord.
+    /// Voluntary context switches of the shard threads.
     pub voluntary_switches: Option<u64>,
-    /// Sleeps of the shards that a notification ended.
+    /// Shard wake-ups caused by a notification.
     pub wakeups: Option<u64>,
-    /// CPU time that a server's process took for each message delivered, in nanoseconds.
+    /// CPU time of the server process per delivered message.
     pub server_ns_per_message: Option<f64>,
 }
 
-/// What the machine itself can do, measured in the same run; `None` where a scenario has no use for it.
+/// Host baselines measured during the run. Those that the scenario does not use are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Limits {
-    /// A message over one SPSC ring and back over another, two spinning threads: median.
+    /// Median round trip between two spinning threads over two SPSC rings.
     pub ring_rtt_ns_p50: Option<u64>,
-    /// True if those threads did not have a CPU each, so that it is the scheduler's figure.
+    /// Whether those threads shared a CPU, so that the result reflects the scheduler.
     pub ring_rtt_noisy: bool,
-    /// As many bytes as a message takes there and back over loopback: median.
+    /// Median loopback round trip of a message-sized payload.
     pub loopback_rtt_ns_p50: Option<u64>,
-    /// Messages per second from a thread over one SPSC ring to a second thread and back over another.
+    /// Messages per second to a second thread and back over two SPSC rings.
     pub ring_per_s: Option<f64>,
-    /// Messages per second from a thread over a bounded crossbeam channel to a second thread and back
-    /// over another: the hops of a published and delivered message.
+    /// Messages per second to a second thread and back over two bounded crossbeam channels.
     pub crossbeam_pipeline_per_s: Option<f64>,
-    /// One 4 KiB write and fdatasync over blocks written before: median.
+    /// Median 4 KiB overwrite and fdatasync.
     pub fdatasync_ns_p50: Option<u64>,
-    /// Sequential write with a sync each 4 MiB.
+    /// Sequential write with a sync every 4 MiB.
     pub write_bytes_per_s: Option<f64>,
     /// O_DIRECT reads, 4 of 256 KiB in flight.
     pub read_bytes_per_s: Option<f64>,
 }
 
-/// A whole run.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Scenario by its name on the command line.
+    /// The scenario's command-line name.
     pub scenario: &'static str,
-    /// What was driven.
+    /// `embedded` or the server's URL.
     pub target: String,
     /// Shards of the engine.
     pub shards: usize,
     /// The file that was replayed.
     pub input: Option<String>,
-    /// True if it was ended early; parts that had not measured anything are left out.
+    /// Whether the run was stopped early. Parts without measurements are omitted.
     pub interrupted: bool,
-    /// In the order they ran; never empty.
+    /// The parts in execution order; never empty.
     pub parts: Vec<Part>,
-    /// Index of the part whose rate stands for the run.
+    /// Index of the part that provides the run's overall rate.
     pub headline: usize,
-    /// The machine's own limits.
+    /// The host baselines.
     pub limits: Limits,
-    /// The host, by fact.
+    /// The host report's values by name.
     pub host: BTreeMap<String, String>,
 }
 
 impl Report {
-    /// Everything all parts promised and broke; empty if the run is fine.
+    /// Describes every failed check. Empty if the run passed.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
         let mut found = self.verdict().violations();
@@ -207,7 +206,7 @@ impl Report {
         found
     }
 
-    /// All parts together.
+    /// Returns the combined verdict of all parts.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let mut all = Verdict::default();
@@ -215,7 +214,7 @@ impl Report {
         all
     }
 
-    /// The latency that a percentile plot of the run shows first.
+    /// Returns the run's primary latency histogram and its label.
     #[must_use]
     pub fn main_latency(&self) -> Option<(&'static str, &Histogram)> {
         let headline = &self.parts[self.headline];
@@ -229,10 +228,10 @@ impl Report {
         }
     }
 
-    /// One JSON object, schema 1, with a line end.
+    /// Renders the report as a newline-terminated JSON object.
     ///
-    /// A run of several parts sums their messages and gives the latencies of the first part that has
-    /// them and the rate of its headline part; `parts` then holds one object of the same shape each.
+    /// With several parts, the top level has the summed message counts, the first available
+    /// latencies and the headline part's rate. `parts` holds an object of the same shape for each.
     #[must_use]
     pub fn json(&self) -> String {
         let headline = &self.parts[self.headline];
@@ -341,8 +340,8 @@ struct Object<'a> {
     parts: Vec<Object<'a>>,
 }
 
-/// With several subscriptions `delivered` and `acked` are per subscription, as `published` is: what
-/// the run had in all, divided by what each had to be given, times what was published.
+/// Message counts. `delivered` and `acked` are normalized to one subscription, so they equal
+/// `published` in a correct run.
 #[derive(Serialize)]
 struct Messages {
     published: u64,
@@ -356,8 +355,7 @@ struct Messages {
 
 impl Messages {
     fn of(verdict: &Verdict) -> Messages {
-        // Equal counts must stay equal and one message short must show: whole subscriptions are
-        // taken off, the rest is what is missing.
+        // Subtract the shortfall instead of dividing, so that one missing message is visible.
         let per_subscription = |count: u64| {
             let missing = verdict.expected.saturating_sub(count);
             verdict.published.saturating_sub(missing)
@@ -387,10 +385,10 @@ struct LatencyNs {
     publish_receipt: Option<Quantiles>,
     control: Option<Quantiles>,
     stages: BTreeMap<&'static str, Quantiles>,
-    /// Of topics that were moved.
+    /// Pause times of moved topics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pause: Option<Quantiles>,
-    /// By the name that the table gives them.
+    /// Keyed by table label.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     others: BTreeMap<&'static str, Quantiles>,
 }
@@ -441,7 +439,7 @@ pub(crate) mod tests {
         let part = |i: usize| {
             let mut part = Part::new(if i == 0 { "first" } else { "second" }, "memory");
             part.title = "single-message entries of 64 B".into();
-            part.meaning = "how fast it goes";
+            part.description = "how fast it goes";
             part.seconds = 1.5;
             part.achieved_per_s = 1e6 * (i + 1) as f64;
             part.bytes_per_s = 64e6;
@@ -455,14 +453,14 @@ pub(crate) mod tests {
                 acked: 200,
                 ..Verdict::default()
             };
-            part.comparisons.extend(Comparison::of_rounds(
+            part.comparisons.extend(Comparison::from_rounds(
                 ["first_vs_ring", "second_vs_ring"][i],
                 "p50",
                 "the ring round trip",
                 Figure::LatencyNs,
                 &[Round {
-                    product: 800.0,
-                    raw: 400.0,
+                    measured: 800.0,
+                    baseline: 400.0,
                     others: 0.0,
                 }],
             ));
@@ -485,7 +483,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_json_object_has_the_agreed_keys_in_the_agreed_order() {
+    fn json_keys_and_order_are_stable() {
         let text = example(1).json();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         let mut at = 0;
@@ -550,7 +548,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_interruption_shows() {
+    fn json_reports_interruption() {
         let mut report = example(1);
         report.interrupted = true;
         let value: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
@@ -563,7 +561,7 @@ pub(crate) mod tests {
         assert_eq!(value["messages"]["published"], 200);
         assert_eq!(value["messages"]["delivered"], 200);
         assert_eq!(value["rate"]["achieved_per_s"], 2e6);
-        // Latencies of the first part that has them: parts are not thrown into one histogram.
+        // Latencies come from the first part that has them; histograms are not merged.
         assert_eq!(value["latency_ns"]["end_to_end"]["max"], 100_000);
         assert_eq!(value["parts"][1]["scenario"], "second");
         assert_eq!(
@@ -574,7 +572,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn one_message_missing_in_one_of_ten_subscriptions_shows() {
+    fn one_missing_message_is_visible_with_ten_subscriptions() {
         let verdict = Verdict {
             published: 50,
             expected: 500,

@@ -1,5 +1,4 @@
-//! The report as text for a terminal. Colours are ANSI sequences; whoever prints it to something else
-//! strips them.
+//! Renders a report for a terminal. The caller strips the ANSI colours for other outputs.
 
 use std::fmt::Write as _;
 
@@ -18,11 +17,11 @@ const PLAIN: &str = "\x1b[0m";
 
 /// Width of the first column.
 const LABEL: usize = 20;
-/// Width of the others: "12.3 us" and a gap.
+/// Width of a value column.
 const CELL: usize = 10;
 
 impl Report {
-    /// The whole report, with ANSI colours and a line end.
+    /// Renders the report as newline-terminated text with ANSI colours.
     #[must_use]
     pub fn table(&self) -> String {
         let mut out = String::new();
@@ -32,7 +31,7 @@ impl Report {
         }
         self.limits_line(&mut out);
         if self.interrupted {
-            let text = "ended early: these are the figures until then";
+            let text = "stopped early; results are partial";
             line(&mut out, "interrupted", &format!("{YELLOW}{text}{PLAIN}"));
         }
         self.verdict_line(&mut out);
@@ -41,34 +40,34 @@ impl Report {
 
     fn limits_line(&self, out: &mut String) {
         let limits = &self.limits;
-        let mut known = Vec::new();
+        let mut items = Vec::new();
         if let Some(ns) = limits.ring_rtt_ns_p50 {
             let noisy = match limits.ring_rtt_noisy {
                 true => " (noisy: its two threads had to share a CPU)",
                 false => "",
             };
-            known.push(format!("ring round trip {}{noisy}", units::duration(ns)));
+            items.push(format!("ring round trip {}{noisy}", units::duration(ns)));
         }
         if let Some(rate) = limits.ring_per_s {
-            known.push(format!("rings, two hops {}", units::rate(rate, "msg")));
+            items.push(format!("rings, two hops {}", units::rate(rate, "msg")));
         }
         if let Some(rate) = limits.crossbeam_pipeline_per_s {
-            known.push(format!("crossbeam, two hops {}", units::rate(rate, "msg")));
+            items.push(format!("crossbeam, two hops {}", units::rate(rate, "msg")));
         }
         if let Some(ns) = limits.loopback_rtt_ns_p50 {
-            known.push(format!("loopback round trip {}", units::duration(ns)));
+            items.push(format!("loopback round trip {}", units::duration(ns)));
         }
         if let Some(ns) = limits.fdatasync_ns_p50 {
-            known.push(format!("write + fdatasync {}", units::duration(ns)));
+            items.push(format!("write + fdatasync {}", units::duration(ns)));
         }
         if let Some(rate) = limits.write_bytes_per_s {
-            known.push(format!("sequential write {}/s", units::bytes(rate)));
+            items.push(format!("sequential write {}/s", units::bytes(rate)));
         }
         if let Some(rate) = limits.read_bytes_per_s {
-            known.push(format!("O_DIRECT read {}/s", units::bytes(rate)));
+            items.push(format!("O_DIRECT read {}/s", units::bytes(rate)));
         }
-        if !known.is_empty() {
-            line(out, "this machine", &known.join(", "));
+        if !items.is_empty() {
+            line(out, "this machine", &items.join(", "));
         }
     }
 
@@ -91,8 +90,8 @@ impl Report {
 
 fn part_table(out: &mut String, part: &Part) {
     let _ = writeln!(out, "{BOLD}{}{PLAIN}  {}", part.name, part.title);
-    if !part.meaning.is_empty() {
-        let _ = writeln!(out, "{DIM}{}{PLAIN}", part.meaning);
+    if !part.description.is_empty() {
+        let _ = writeln!(out, "{DIM}{}{PLAIN}", part.description);
     }
     if part.latencies().next().is_some() {
         let _ = write!(out, "{DIM}{:LABEL$}", "");
@@ -115,15 +114,15 @@ fn part_table(out: &mut String, part: &Part) {
         line(
             out,
             "ratio",
-            &format!("{BOLD}{}{PLAIN}", comparison.sentence()),
+            &format!("{BOLD}{}{PLAIN}", comparison.summary()),
         );
         if let Some(noise) = comparison.noise() {
             line(out, "", &format!("{YELLOW}{noise}{PLAIN}"));
         }
     }
-    if let Some(sentence) = part.lag.sentence() {
+    if let Some(summary) = part.lag.summary() {
         let colour = if part.lag.fell_behind() { YELLOW } else { "" };
-        line(out, "schedule", &format!("{colour}{sentence}{PLAIN}"));
+        line(out, "schedule", &format!("{colour}{summary}{PLAIN}"));
     }
     cpu_line(out, part);
     for note in &part.notes {
@@ -170,27 +169,27 @@ pub(crate) fn rate_text(part: &Part) -> String {
 }
 
 fn cpu_line(out: &mut String, part: &Part) {
-    let mut known = Vec::new();
+    let mut items = Vec::new();
     if let Some(ns) = part.cpu.shard_busy_ns_per_message {
-        known.push(format!(
+        items.push(format!(
             "shard busy {} per message",
             units::duration(ns as u64)
         ));
     }
     if let Some(ns) = part.cpu.server_ns_per_message {
-        known.push(format!(
+        items.push(format!(
             "server {} of CPU per message",
             units::duration(ns as u64)
         ));
     }
     if let Some(wakeups) = part.cpu.wakeups {
-        known.push(format!("{} wake-ups", units::count(wakeups)));
+        items.push(format!("{} wake-ups", units::count(wakeups)));
     }
     if let Some(switches) = part.cpu.voluntary_switches {
-        known.push(format!("{} voluntary switches", units::count(switches)));
+        items.push(format!("{} voluntary switches", units::count(switches)));
     }
-    if !known.is_empty() {
-        line(out, "cost", &known.join(", "));
+    if !items.is_empty() {
+        line(out, "cost", &items.join(", "));
     }
 }
 
@@ -199,8 +198,8 @@ pub(crate) fn checked_text(verdict: &Verdict) -> String {
         Some(n) if n > 1 => format!(" for each of {n} subscriptions"),
         _ => String::new(),
     };
-    let fine = verdict.violations().is_empty();
-    let same = if fine && verdict.expected == verdict.acked {
+    let passed = verdict.violations().is_empty();
+    let counts = if passed && verdict.expected == verdict.acked {
         format!(
             "published {} = delivered = acked{subscriptions}",
             units::count(verdict.published)
@@ -214,7 +213,7 @@ pub(crate) fn checked_text(verdict: &Verdict) -> String {
         )
     };
     format!(
-        "{same}; {} lost, {} doubled, {} out of order, permit overrun at most {} (allowed {})",
+        "{counts}; {} lost, {} duplicated, {} out of order, permit overrun at most {} (allowed {})",
         units::count(verdict.lost),
         units::count(verdict.duplicated),
         units::count(verdict.out_of_order),
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_the_last_thing_said() {
+    fn violation_is_printed_last() {
         let mut report = example(1);
         report.parts[0].verdict.lost = 3;
         let table = report.table();

@@ -1,4 +1,4 @@
-//! A backlog that is not in memory any more, drained from disk.
+//! The `backlog` scenario: drains an uncached backlog from disk.
 
 use std::{fs, path::Path};
 
@@ -13,40 +13,40 @@ use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
 
-/// Several times the tail memory of a shard (32 MiB), so that next to nothing is left in it.
+/// Several times a shard's 32 MiB tail cache, so that nearly all reads go to disk.
 const BYTES_MIN: u64 = 256 << 20;
 
-/// Written per second of the wanted duration, about what a drain and its yardstick take.
+/// Backlog size per second of requested duration, allowing for the drain and its baseline.
 const BYTES_PER_SECOND: f64 = (64 << 20) as f64;
 
-/// Read per raw round.
+/// Bytes per baseline round.
 const RAW_READ_BYTES: u64 = 128 << 20;
 
-/// Messages a consumer asks for ahead.
+/// The prefetch window, in messages.
 const WINDOW: u32 = 8_192;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let shape = Shape {
         sample: NO_SAMPLE,
         window: WINDOW,
-        under_way: Some(u64::MAX),
+        in_flight: Some(u64::MAX),
         ..Shape::one_to_one(bench.options)
     };
     let wanted = BYTES_MIN.max((seconds * BYTES_PER_SECOND) as u64);
     let mut client = bench.client(engine, "backlog", &shape)?;
-    bench.say(&format!("backlog: writing {}", units::bytes(wanted as f64)));
+    bench.progress(&format!("backlog: writing {}", units::bytes(wanted as f64)));
     let write_start_ns = client.now_ns();
     let wanted_entries = wanted / shape.message_bytes as u64;
     let mut schedule = Schedule::new(Pace::Saturated, 0).at_most(wanted_entries);
     client.run(&mut schedule, u64::MAX)?;
-    // Fewer if it was stopped meanwhile.
+    // Fewer than requested if the run was stopped.
     let entries = schedule.sent();
     let written = entries * shape.message_bytes as u64;
     client.flush()?;
     let write_s = (client.now_ns() - write_start_ns) as f64 / 1e9;
     let dropped = drop_segments(bench.work()?.path());
 
-    client.restart();
+    client.reset();
     let mut rounds = Vec::new();
     let mut busy_s = 0.0;
     let meter = Meter::start(engine)?;
@@ -54,50 +54,50 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("backlog: draining, round {n} of {ROUNDS}"));
+        bench.progress(&format!("backlog: draining, round {n} of {ROUNDS}"));
         let neighbours = Neighbours::now();
-        let raw = bench.read_bytes_per_s(RAW_READ_BYTES)?;
-        // The last round takes what rounding left.
+        let baseline = bench.read_bytes_per_s(RAW_READ_BYTES)?;
+        // The last round includes the remainder.
         let share = if n == ROUNDS {
             entries - entries / ROUNDS * (ROUNDS - 1)
         } else {
             entries / ROUNDS
         };
-        let (before, start_ns) = (client.seen.bytes, client.now_ns());
-        client.take_exactly(share)?;
+        let (before, start_ns) = (client.recorder.bytes, client.now_ns());
+        client.receive_exactly(share)?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         busy_s += round_s;
-        let product = (client.seen.bytes - before) as f64 / round_s;
+        let measured = (client.recorder.bytes - before) as f64 / round_s;
         let others = neighbours.share();
-        rounds.extend(raw.map(|raw| Round {
-            product,
-            raw,
+        rounds.extend(baseline.map(|baseline| Round {
+            measured,
+            baseline,
             others,
         }));
     }
-    // Nothing is left unless something went wrong, or the run is to end early: then it still comes.
+    // Drain anything left after an early stop or a failure.
     let drain_start_ns = client.now_ns();
     client.open_windows()?;
     client.drain()?;
     busy_s += (client.now_ns() - drain_start_ns) as f64 / 1e9;
     let mut part = part_of("backlog", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
-    // They lay there on purpose: their age says nothing about the engine.
+    // The messages were held back deliberately, so their latency is meaningless.
     part.end_to_end.clear();
-    part.verdict = client.seen.verifier.verdict();
+    part.verdict = client.recorder.verifier.verdict();
     part.title = format!(
         "{} of {} messages of {} B written, then dropped from the page cache ({dropped} segments) and drained",
         units::bytes(written as f64),
         durability_name(shape.durability),
         shape.message_bytes
     );
-    part.meaning = "how fast consumers catch up with what is on disk only";
+    part.description = "catch-up throughput for a backlog that is only on disk";
     let write_rate = units::bytes(written as f64 / write_s);
     part.figures.push((
-        "written at",
+        "write rate",
         format!("{write_rate}/s of payload, with no consumer"),
     ));
-    part.comparisons.extend(Comparison::of_rounds(
+    part.comparisons.extend(Comparison::from_rounds(
         "backlog_vs_read_bandwidth",
         "drain",
         "O_DIRECT reads of 256 KiB, 4 in flight",
@@ -111,7 +111,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     Ok(part)
 }
 
-/// Drops every segment file below `dir` from the page cache; how many.
+/// Evicts all segment files under `dir` from the page cache and returns their number.
 fn drop_segments(dir: &Path) -> usize {
     let Ok(entries) = fs::read_dir(dir) else {
         return 0;

@@ -1,4 +1,4 @@
-//! Topics of uneven load that all live on one shard, until the balancer moves some of them.
+//! The `balance` scenario: overloads one shard and lets the balancer move topics off it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,16 +18,16 @@ use crate::verify::Verifier;
 use crate::workload::payload::Header;
 use crate::workload::schedule::{Lag, Pace, Schedule};
 
-/// Of them the last one has as many messages as the first twenty times over.
+/// The n-th topic gets n times the rate of the first.
 const TOPICS: usize = 20;
 
-/// What a handler does with a message takes so long.
+/// Simulated processing time per message.
 const WORK_NS: u64 = 20_000;
 
-/// What all handlers are given to do, in percent of the time of one shard.
+/// Total handler load as a percentage of one shard's capacity.
 const LOAD_PERCENT: u64 = 130;
 
-/// Between two looks at what is due.
+/// Polling interval of the send loop.
 const TICK: Duration = Duration::from_micros(500);
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -35,44 +35,44 @@ const SECOND_NS: u64 = 1_000_000_000;
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let durability = bench.options.durability();
     let topics = topics_on_first_shard(engine, durability)?;
-    let mut crowd = Crowd::attach(&bench.clock, &topics, bench.options.message_bytes())?;
+    let mut workload = Workload::attach(&bench.clock, &topics, bench.options.message_bytes())?;
     let meter = Meter::start(engine)?;
-    // A sixth of the time on one shard, so that there is something to compare with.
+    // Run unbalanced for a sixth of the time, as a reference.
     let before = (seconds / 6.0).ceil() as usize;
-    bench.say(&format!("balance: {TOPICS} topics on one shard"));
+    bench.progress(&format!("balance: {TOPICS} topics on one shard"));
     let mut measured = Vec::new();
     while measured.len() < before && !bench.stopped() {
-        measured.push(crowd.second()?);
+        measured.push(workload.second()?);
     }
-    bench.say("balance: the balancer acts");
+    bench.progress("balance: balancer enabled");
     let acting_ns = bench.clock.now_ns();
     engine.balance().act().map_err(LoadError::engine)?;
     while (measured.len() as f64) < seconds && !bench.stopped() {
-        measured.push(crowd.second()?);
+        measured.push(workload.second()?);
     }
     engine.balance().pause().map_err(LoadError::engine)?;
     let moved = engine.balance().history().map_err(LoadError::engine)?;
-    crowd.drain();
+    workload.drain();
 
     let mut part = Part::new("balance", durability_name(durability));
     let stats = meter.read(&mut part)?;
     for topic in &topics {
         if let Some(found) = stats.subscription(topic.name(), SUBSCRIPTION) {
-            crowd
+            workload
                 .verifier
                 .engine_acked(topic.name(), found.acked_messages);
         }
     }
-    part.verdict = crowd.verifier.verdict();
+    part.verdict = workload.verifier.verdict();
     part.title = format!(
-        "{TOPICS} topics of uneven load, together {LOAD_PERCENT} % of what one of {} shards can do, all on the first one; {} us of work a message; 1 client thread",
+        "{TOPICS} unevenly loaded topics totalling {LOAD_PERCENT} % of one shard's capacity, all on the first of {} shards; {} us of work per message; 1 client thread",
         engine.shards(),
         WORK_NS / 1_000
     );
-    part.meaning = "how soon a busy shard is relieved, and what that costs those who are moved";
-    part.offered_per_s = Some(crowd.offered_per_s as f64);
-    part.lag = crowd.lag;
-    tell(&mut part, measured, before, (acting_ns, &moved));
+    part.description = "time to rebalance an overloaded shard, and the effect on moved topics";
+    part.offered_per_s = Some(workload.offered_per_s as f64);
+    part.lag = workload.lag;
+    report(&mut part, measured, before, (acting_ns, &moved));
     part.bytes_per_s = part.achieved_per_s * bench.options.message_bytes() as f64;
     Ok(part)
 }
@@ -96,29 +96,33 @@ fn topics_on_first_shard(engine: &Engine, durability: Durability) -> Result<Vec<
     Ok(found)
 }
 
-/// A message that a handler was given: its topic, what it carried, and when it came.
-type Arrived = (usize, Option<Header>, u64);
+/// The topic index, header and arrival time of a delivery.
+type Arrival = (usize, Option<Header>, u64);
 
 /// The producers and handlers of all topics.
-struct Crowd {
+struct Workload {
     clock: Clock,
     senders: Vec<(Sender, Schedule)>,
     verifier: Verifier,
-    arrived: Receiver<Arrived>,
+    arrived: Receiver<Arrival>,
     offered_per_s: u64,
     lag: Lag,
     next_second_ns: u64,
     _guards: Vec<HandlerGuard>,
 }
 
-/// What arrived in one second.
+/// The deliveries of one second.
 struct Second {
     latency: Histogram,
     end_ns: u64,
 }
 
-impl Crowd {
-    fn attach(clock: &Clock, topics: &[Topic], message_bytes: usize) -> Result<Crowd, LoadError> {
+impl Workload {
+    fn attach(
+        clock: &Clock,
+        topics: &[Topic],
+        message_bytes: usize,
+    ) -> Result<Workload, LoadError> {
         let (arrivals, arrived) = unbounded();
         let (mut senders, mut guards) = (Vec::new(), Vec::new());
         let mut verifier = Verifier::new(topics.len(), topics.len());
@@ -128,7 +132,11 @@ impl Crowd {
         for (index, topic) in topics.iter().enumerate() {
             let subscription = verifier.add_subscription(topic.name(), index..index + 1);
             verifier.add_consumer(subscription);
-            guards.push(work(topic, clock.clone(), (index, arrivals.clone()))?);
+            guards.push(attach_handler(
+                topic,
+                clock.clone(),
+                (index, arrivals.clone()),
+            )?);
             let sender = Sender::open(topic, index, (message_bytes, 1), NO_SAMPLE)?;
             let pace = Pace::Rate {
                 messages_per_s: offered_per_s * (index as u64 + 1) / shares,
@@ -136,7 +144,7 @@ impl Crowd {
             };
             senders.push((sender, Schedule::new(pace, start_ns)));
         }
-        Ok(Crowd {
+        Ok(Workload {
             clock: clock.clone(),
             senders,
             verifier,
@@ -148,7 +156,7 @@ impl Crowd {
         })
     }
 
-    /// Sends what is due for a second. What finds a full queue is not sent at all.
+    /// Runs the schedule for one second. Messages that find a full queue are skipped.
     fn second(&mut self) -> Result<Second, LoadError> {
         let mut latency = Histogram::new(DIGITS);
         loop {
@@ -160,7 +168,7 @@ impl Crowd {
                     schedule.advance();
                 }
             }
-            self.take(&mut latency);
+            self.collect(&mut latency);
             if now_ns >= self.next_second_ns {
                 self.next_second_ns += SECOND_NS;
                 let end_ns = now_ns;
@@ -170,12 +178,12 @@ impl Crowd {
         }
     }
 
-    /// Checks and times what has arrived; how much it was.
-    fn take(&mut self, latency: &mut Histogram) -> usize {
+    /// Verifies and times pending deliveries. Returns their number.
+    fn collect(&mut self, latency: &mut Histogram) -> usize {
         let mut count = 0;
         for (index, header, arrived_ns) in self.arrived.try_iter() {
             count += 1;
-            // Handlers are given what they can take: there is no permit to overrun.
+            // Handlers do not use permits, so grant one per delivery.
             self.verifier.granted(index, 1);
             self.verifier.delivered_entry(index, 1);
             self.verifier.delivered(index, header);
@@ -187,13 +195,13 @@ impl Crowd {
         count
     }
 
-    /// Until all that was sent has arrived, or nothing has for long: the verdict says so then.
+    /// Waits for all deliveries, giving up after [`STALL_NS`] without progress.
     fn drain(&mut self) {
         let mut rest = Histogram::new(DIGITS);
         let mut progress_ns = self.clock.now_ns();
         while self.verifier.outstanding() > 0 {
             let now_ns = self.clock.now_ns();
-            if self.take(&mut rest) > 0 {
+            if self.collect(&mut rest) > 0 {
                 progress_ns = now_ns;
             } else if now_ns - progress_ns > STALL_NS {
                 break;
@@ -203,18 +211,18 @@ impl Crowd {
     }
 }
 
-/// Takes every message of a topic, and its time for it.
-fn work(
+/// Attaches a handler that reports each message and spins for [`WORK_NS`].
+fn attach_handler(
     topic: &Topic,
     clock: Clock,
-    (index, arrivals): (usize, Arrivals<Arrived>),
+    (index, arrivals): (usize, Arrivals<Arrival>),
 ) -> Result<HandlerGuard, LoadError> {
     let subscribe = topic.subscribe(SUBSCRIPTION);
     let handler = subscribe
         .initial(InitialPosition::Earliest)
         .handler(move |delivery| {
             let start_ns = clock.now_ns();
-            // Nobody waits for it if the run was ended early.
+            // The receiver is gone if the run was stopped early.
             let _ = arrivals.send((index, Header::read(delivery.payload()), start_ns));
             while clock.now_ns() < start_ns + WORK_NS {
                 std::hint::spin_loop();
@@ -224,8 +232,8 @@ fn work(
     handler.map_err(LoadError::engine)
 }
 
-/// Before the balancer acted, until its last move was over, and after that.
-fn tell(part: &mut Part, measured: Vec<Second>, before: usize, acting: (u64, &[TopicMoved])) {
+/// Reports the phases before, during and after balancing.
+fn report(part: &mut Part, measured: Vec<Second>, before: usize, acting: (u64, &[TopicMoved])) {
     let (acting_ns, moved) = acting;
     let done: Vec<_> = moved
         .iter()
@@ -241,7 +249,7 @@ fn tell(part: &mut Part, measured: Vec<Second>, before: usize, acting: (u64, &[T
     for (i, second) in measured.into_iter().enumerate() {
         let phase = match () {
             () if i < before => 0,
-            // The second in which the last one moved is of that time.
+            // The second that contains the last move counts as balancing.
             () if second.end_ns < balanced_ns + SECOND_NS => 1,
             () => 2,
         };
@@ -268,7 +276,7 @@ fn tell(part: &mut Part, measured: Vec<Second>, before: usize, acting: (u64, &[T
     part.figures.push((
         "balancer",
         format!(
-            "{} topics moved in {balanced_s:.1} s, {} could not; longest pause {}",
+            "{} topics moved in {balanced_s:.1} s, {} failed; longest pause {}",
             done.len(),
             moved.len() - done.len(),
             units::duration(pause_max_ns)

@@ -1,5 +1,4 @@
-//! Consumers that come and go on a KeyShared subscription under load: whatever they do, each key stays in
-//! order.
+//! The `key-churn` scenario: checks per-key order while KeyShared consumers join and leave.
 
 use pelton::{Engine, SubscriptionKind, Topic};
 use pelton_metrics::Counter;
@@ -17,20 +16,20 @@ use crate::workload::schedule::{Pace, Schedule};
 
 const KEYS: u32 = 10_000;
 const CONSUMERS: usize = 16;
-/// Messages a consumer asks for ahead.
+/// The prefetch window, in messages.
 const WINDOW: u32 = 512;
-/// As often somebody comes or goes.
+/// Interval between membership changes.
 const CHANGE_NS: u64 = 20_000_000;
-/// Every so many changes the engine is asked how it is.
-const ASK_EVERY: u64 = 5;
-/// Messages under way: more than the tail holds in memory, so that what waits is read from disk.
-const UNDER_WAY: u64 = 40_000;
+/// Membership changes between samples of the engine's statistics.
+const SAMPLE_EVERY: u64 = 5;
+/// More messages than fit in the tail cache, so that deferred entries are read from disk.
+const IN_FLIGHT: u64 = 40_000;
 const TAIL_BYTES: u64 = 1 << 20;
 const SUBSCRIPTION: &str = "owners";
 
-/// What the run saw of the engine while it went on.
+/// Engine statistics accumulated during the run.
 #[derive(Debug, Default)]
-struct Watched {
+struct ChurnStats {
     changes: u64,
     draining_max: u64,
     waiting_max: u64,
@@ -47,18 +46,20 @@ pub(crate) fn run(bench: &mut Bench<'_>, seconds: f64) -> Result<Part, LoadError
     let topic = topic.map_err(LoadError::engine)?;
     let mut verifier = Verifier::new(1, KEYS as usize);
     let all = verifier.add_subscription(format!("keys/{SUBSCRIPTION}"), 0..1);
-    // They are checked as one: a key is in order whoever has it.
+    // Verify all consumers as one, since order must hold across changes of owner.
     let one = verifier.add_consumer(all);
     let mut client = bench.bare_client(&engine, verifier, shape.message_bytes);
-    client.bound(UNDER_WAY);
+    client.limit_in_flight(IN_FLIGHT);
     client.add_sender(&topic, (shape.message_bytes, 1), 64)?;
     for _ in 0..CONSUMERS {
         join(&mut client, &topic, one)?;
     }
-    bench.say(&format!("key-churn: {CONSUMERS} consumers come and go"));
+    bench.progress(&format!(
+        "key-churn: {CONSUMERS} consumers joining and leaving"
+    ));
     let start_ns = client.now_ns();
     let end_ns = start_ns + (seconds * 1e9) as u64;
-    let watched = churn(bench, &engine, &topic, &mut client, end_ns)?;
+    let totals = churn(bench, &engine, &topic, &mut client, end_ns)?;
     client.drain()?;
     let measured_s = (client.now_ns() - start_ns) as f64 / 1e9;
     let mut part = part_of("key-churn", &shape, &mut client, measured_s);
@@ -66,49 +67,49 @@ pub(crate) fn run(bench: &mut Bench<'_>, seconds: f64) -> Result<Part, LoadError
     let stats = engine.stats().map_err(LoadError::engine)?;
     if let Some(found) = stats.subscription("keys", SUBSCRIPTION) {
         let label = format!("keys/{SUBSCRIPTION}");
-        let verifier = &mut client.seen.verifier;
+        let verifier = &mut client.recorder.verifier;
         verifier.engine_acked(&label, found.acked_messages);
     }
-    part.verdict = client.seen.verifier.verdict();
-    tell(&mut part, &watched, bench.options.message_bytes());
+    part.verdict = client.recorder.verifier.verdict();
+    report(&mut part, &totals, bench.options.message_bytes());
     drop(client);
     close(bench, engine)?;
     Ok(part)
 }
 
-/// Sends and receives until `end_ns`, and has somebody come or go now and then. At least one stays.
+/// Runs the load until `end_ns` while adding and removing consumers. At least one remains.
 fn churn(
     bench: &Bench<'_>,
     engine: &Engine,
     topic: &Topic,
     client: &mut Client,
     end_ns: u64,
-) -> Result<Watched, LoadError> {
+) -> Result<ChurnStats, LoadError> {
     let mut schedule = Schedule::new(Pace::Saturated, 0);
     let content = vec![FILL; bench.options.message_bytes() - HEADER_BYTES];
-    let mut watched = Watched::default();
+    let mut totals = ChurnStats::default();
     while client.now_ns() < end_ns && !bench.stopped() && !client.stalled {
         let until_ns = end_ns.min(client.now_ns() + CHANGE_NS);
         client.run_with(&mut schedule, until_ns, |client, n, due_ns| {
-            // Neighbours in time are of different keys; each key comes once in KEYS messages.
+            // A coprime stride visits each key once per KEYS messages.
             let key = (n.wrapping_mul(7_919) % u64::from(KEYS)) as u32;
             client.try_send_content(0, (key, Some(&key.to_le_bytes())), &content, due_ns)
         })?;
-        // Any order will do, as long as it is no pattern: the golden ratio, in 64 bits.
-        let chance = (watched.changes + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        let takers = client.takers();
-        if takers == CONSUMERS || takers > 1 && chance % 2 == 0 {
-            client.detach(chance as usize % takers)?;
+        // Fibonacci hashing gives an irregular but repeatable sequence.
+        let random = (totals.changes + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        let consumers = client.consumers();
+        if consumers == CONSUMERS || consumers > 1 && random % 2 == 0 {
+            client.detach(random as usize % consumers)?;
         } else {
             join(client, topic, 0)?;
         }
-        watched.changes += 1;
-        if watched.changes % ASK_EVERY == 0 {
-            watched.ask(engine)?;
+        totals.changes += 1;
+        if totals.changes % SAMPLE_EVERY == 0 {
+            totals.sample(engine)?;
         }
     }
-    watched.ask(engine)?;
-    Ok(watched)
+    totals.sample(engine)?;
+    Ok(totals)
 }
 
 fn join(client: &mut Client, topic: &Topic, index: usize) -> Result<(), LoadError> {
@@ -118,8 +119,8 @@ fn join(client: &mut Client, topic: &Topic, index: usize) -> Result<(), LoadErro
     client.open_windows()
 }
 
-impl Watched {
-    fn ask(&mut self, engine: &Engine) -> Result<(), LoadError> {
+impl ChurnStats {
+    fn sample(&mut self, engine: &Engine) -> Result<(), LoadError> {
         let stats = engine.stats().map_err(LoadError::engine)?;
         let measured = stats.merged();
         self.read_bytes += measured.counters.get(Counter::BytesRead);
@@ -132,22 +133,22 @@ impl Watched {
     }
 }
 
-fn tell(part: &mut Part, watched: &Watched, message_bytes: usize) {
-    let amplification = watched.read_bytes as f64 / (watched.written_bytes as f64).max(1.0);
+fn report(part: &mut Part, totals: &ChurnStats, message_bytes: usize) {
+    let amplification = totals.read_bytes as f64 / (totals.written_bytes as f64).max(1.0);
     part.title = format!(
-        "{CONSUMERS} KeyShared consumers, one comes or goes every {} ms, {} keys, messages of {message_bytes} B",
+        "{CONSUMERS} KeyShared consumers, one joins or leaves every {} ms, {} keys, messages of {message_bytes} B",
         CHANGE_NS / 1_000_000,
         units::count(u64::from(KEYS)),
     );
-    part.meaning = "whether a key stays in order while its owners change, and what that costs";
+    part.description = "per-key ordering and its cost while keys move between consumers";
     part.figures = vec![
-        ("came or went", units::count(watched.changes)),
+        ("joins and leaves", units::count(totals.changes)),
         (
             "blocked hashes",
             format!(
-                "at most {} that moved while a former owner held some of them; at most {} entries put aside",
-                units::count(watched.draining_max),
-                units::count(watched.waiting_max)
+                "at most {} waiting for acks from a previous owner; at most {} entries deferred",
+                units::count(totals.draining_max),
+                units::count(totals.waiting_max)
             ),
         ),
         (
@@ -156,9 +157,9 @@ fn tell(part: &mut Part, watched: &Watched, message_bytes: usize) {
         ),
     ];
     part.numbers = [
-        ("consumer_changes", watched.changes as f64),
-        ("blocked_hashes_max", watched.draining_max as f64),
-        ("entries_put_aside_max", watched.waiting_max as f64),
+        ("consumer_changes", totals.changes as f64),
+        ("blocked_hashes_max", totals.draining_max as f64),
+        ("entries_put_aside_max", totals.waiting_max as f64),
         ("read_amplification", amplification),
     ]
     .map(|(name, number)| (name.to_owned(), number))

@@ -1,5 +1,5 @@
-//! From ten to ten thousand consumers on one subscription: what a message costs the shard must not depend
-//! on how many there are (rule D77).
+//! The `consumers` scenario: checks that the cost per message is independent of the number of
+//! consumers, from 10 to 10,000.
 
 use std::sync::{
     Arc,
@@ -19,85 +19,85 @@ use crate::units;
 use crate::verify;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
-pub(crate) const CROWDS: [usize; 4] = [10, 100, 1_000, 10_000];
-/// Messages of a round; the cheapest round counts, since others can only add to it.
+pub(crate) const CONSUMER_COUNTS: [usize; 4] = [10, 100, 1_000, 10_000];
+/// Messages per round. The fastest round is reported, since noise only adds time.
 const MESSAGES: u64 = 100_000;
 const ROUNDS: u64 = 5;
-/// The largest crowd may cost so much more than the smallest: its consumers do not fit into the caches.
-const FLAT: f64 = 2.0;
+/// Allowed cost ratio between the most and the fewest consumers, leaving room for cache misses.
+const COST_RATIO_MAX: f64 = 2.0;
 
-/// How often each message was handled, by its sequence.
+/// Delivery counts by sequence number.
 struct Handled {
     times: Vec<AtomicU8>,
     all: AtomicU64,
 }
 
-pub(crate) fn run(bench: &mut Bench<'_>, crowds: &[usize]) -> Result<Vec<Part>, LoadError> {
+pub(crate) fn run(bench: &mut Bench<'_>, counts: &[usize]) -> Result<Vec<Part>, LoadError> {
     let kinds = [
         ("Shared", SubscriptionKind::Shared),
         ("KeyShared", SubscriptionKind::KeyShared),
     ];
     let mut parts = Vec::new();
     for (name, kind) in kinds {
-        parts.push(of_kind(bench, name, kind, crowds)?);
+        parts.push(run_kind(bench, name, kind, counts)?);
     }
     Ok(parts)
 }
 
-fn of_kind(
+fn run_kind(
     bench: &mut Bench<'_>,
     name: &'static str,
     kind: SubscriptionKind,
-    crowds: &[usize],
+    counts: &[usize],
 ) -> Result<Part, LoadError> {
     let mut part = Part::new(name, "memory");
     part.title = format!(
         "{} messages to {} consumers on one {name} subscription, handlers on the shard",
         units::count(MESSAGES),
-        crowds
+        counts
             .iter()
             .map(usize::to_string)
             .collect::<Vec<_>>()
             .join(", ")
     );
-    part.meaning = "whether a message costs more because others are attached";
+    part.description = "dispatch cost per message as the number of consumers grows";
     let start_ns = bench.clock.now_ns();
     let mut costs = Vec::new();
-    for &crowd in crowds {
+    for &consumers in counts {
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("consumers: {name}, {crowd}"));
+        bench.progress(&format!("consumers: {name}, {consumers}"));
         let engine = bench.engine(Durability::Memory, "consumers")?;
-        let cost = of_crowd(&engine, kind, crowd, &mut part.verdict)?;
+        let cost = message_cost_ns(&engine, kind, consumers, &mut part.verdict)?;
         close(bench, engine)?;
         part.figures.push((
-            "a message costs",
-            format!("{cost:.0} ns of the shard's CPU time with {crowd} consumers"),
+            "cost per message",
+            format!("{cost:.0} ns of the shard's CPU time with {consumers} consumers"),
         ));
         part.numbers
-            .push((format!("message_ns_with_{crowd}_consumers"), cost));
+            .push((format!("message_ns_with_{consumers}_consumers"), cost));
         costs.push(cost);
     }
     part.seconds = (bench.clock.now_ns() - start_ns) as f64 / 1e9;
     part.achieved_per_s = part.verdict.delivered as f64 / part.seconds;
     part.bytes_per_s = part.achieved_per_s * HEADER_BYTES as f64;
     if let (Some(first), Some(last)) = (costs.first(), costs.last())
-        && last / first > FLAT
+        && last / first > COST_RATIO_MAX
     {
         part.broken.push(format!(
-            "{name}: a message costs {:.1} times as much with the most consumers; at most {FLAT} is called flat",
+            "{name}: a message costs {:.1} times as much with the most consumers; the limit is {COST_RATIO_MAX}",
             last / first
         ));
     }
     Ok(part)
 }
 
-/// Nanoseconds of CPU time that the shard takes for a message.
-fn of_crowd(
+/// Returns the shard's CPU time per message.
+fn message_cost_ns(
     engine: &Engine,
     kind: SubscriptionKind,
-    crowd: usize,
+    consumers: usize,
     verdict: &mut verify::Verdict,
 ) -> Result<f64, LoadError> {
     let topic = engine.topic("crowd").durability(Durability::Memory);
@@ -107,7 +107,7 @@ fn of_crowd(
         times: (0..published).map(|_| AtomicU8::new(0)).collect(),
         all: AtomicU64::new(0),
     });
-    let guards = attach(&topic, kind, crowd, &handled)?;
+    let guards = attach(&topic, kind, consumers, &handled)?;
     let mut producer = topic.producer().open().map_err(LoadError::engine)?;
     let mut best = f64::INFINITY;
     let clock = engine.clock();
@@ -155,7 +155,7 @@ fn of_crowd(
 fn attach(
     topic: &Topic,
     kind: SubscriptionKind,
-    crowd: usize,
+    consumers: usize,
     handled: &Arc<Handled>,
 ) -> Result<Vec<HandlerGuard>, LoadError> {
     let attach = |number: usize| {
@@ -167,14 +167,14 @@ fn attach(
             .name(format!("c{number}"));
         subscribe.handler(move |entry| {
             let header = Header::read(entry.payload());
-            let place = header.and_then(|header| handled.times.get(header.sequence as usize));
-            if let Some(times) = place {
+            let counter = header.and_then(|header| handled.times.get(header.sequence as usize));
+            if let Some(times) = counter {
                 times.fetch_add(1, Ordering::Relaxed);
             }
             handled.all.fetch_add(1, Ordering::Relaxed);
             Verdict::Ack
         })
     };
-    let guards = (0..crowd).map(attach).collect::<Result<Vec<_>, _>>();
+    let guards = (0..consumers).map(attach).collect::<Result<Vec<_>, _>>();
     guards.map_err(LoadError::engine)
 }

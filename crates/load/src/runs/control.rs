@@ -1,8 +1,7 @@
-//! Control requests beside data: none, half of what the engine can do, all of it, and more than that.
+//! The `control` scenario: control request latency at no, half, full and excess data load.
 //!
-//! The same requests are also sent as if there were one queue for both: each waits until as many
-//! deliveries were made as were owed when it was due. That is what a FIFO in front of the same engine
-//! would make of them, and it is measured in turns with the real thing.
+//! For comparison, the requests are also run through an emulated shared FIFO: each is held until
+//! all deliveries that were outstanding at its scheduled time have completed.
 
 use std::collections::VecDeque;
 
@@ -22,42 +21,40 @@ use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Lag, Pace, Schedule};
 
-/// Producers, so that their queues together hold more work than the shard gets through in the time
-/// of a request: 32 queues of 1,024 entries are some milliseconds.
+/// 32 queues of 1,024 entries hold several milliseconds of work, more than a request takes.
 const PRODUCERS: usize = 32;
 
-/// Requests that are due in a second, evenly spaced, whatever became of the last one.
+/// The open-loop request rate.
 const REQUESTS_PER_S: u64 = 2_000;
 
-/// The same where it is looked at what they take from the data.
+/// The request rate used to measure the effect on data throughput.
 const FEW_REQUESTS_PER_S: u64 = 100;
 
 /// Time in which queues fill up before the first request.
 const FILL_NS: u64 = 5_000_000;
 
-/// Every so many requests one asks for statistics.
+/// One request in this many fetches statistics.
 const STATS_EVERY: u64 = 50;
 
-/// What is sent beside the requests.
+/// The data load that competes with the requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Data {
+enum DataLoad {
     Nothing,
-    /// So much of what the engine got through when its queues were full.
+    /// A fraction of the saturated throughput.
     Share(f64),
-    /// As much as the queues take.
+    /// Keep all queues full.
     Full,
 }
 
-/// Each with the name of its latencies, and of those through one FIFO.
-const LOADS: [(Data, &str, Option<&str>); 4] = [
-    (Data::Nothing, "no data", None),
-    (Data::Share(0.5), "50 % data", Some("50 %, one FIFO")),
-    (Data::Share(1.0), "100 % data", Some("100 %, one FIFO")),
-    (Data::Full, "control", Some("full, one FIFO")),
+/// Each load with its latency labels without and with the FIFO.
+const LOADS: [(DataLoad, &str, Option<&str>); 4] = [
+    (DataLoad::Nothing, "no data", None),
+    (DataLoad::Share(0.5), "50 % data", Some("50 %, one FIFO")),
+    (DataLoad::Share(1.0), "100 % data", Some("100 %, one FIFO")),
+    (DataLoad::Full, "control", Some("full, one FIFO")),
 ];
 
-/// Times of the same length that a round has: a load each, with and without a FIFO, and full queues
-/// without and with few requests.
+/// Equal time slices per round: seven for [`LOADS`] and two for the throughput comparison.
 const SLICES: u64 = 9;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
@@ -67,42 +64,42 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     };
     let topics = topics_on_all_shards(engine, "control-other", shape.durability)?;
     let flooded_topics = topics_on_all_shards(engine, "control", shape.durability)?;
-    let mut measured = Measured {
+    let mut target = Target {
         flood: Flood::attach(&bench.clock, flooded_topics, &shape)?,
         engine,
         topics: &topics,
         full_per_s: 0.0,
     };
-    bench.say("control: warming up");
+    bench.progress("control: warming up");
     let warm_up_ns = warm_up_ns(200_000_000, seconds);
-    measured.slice(bench, (Data::Full, false), REQUESTS_PER_S, warm_up_ns)?;
+    target.slice(bench, (DataLoad::Full, false), REQUESTS_PER_S, warm_up_ns)?;
 
     let slice_ns = (seconds * 1e9) as u64 / ROUNDS / SLICES;
-    let mut found = Found::new();
+    let mut results = Results::new();
     let meter = Meter::start(engine)?;
     let end_ns = bench.clock.now_ns() + (seconds * 1e9) as u64;
     for n in 1..=ROUNDS {
-        // On a slow machine emptying the queues takes longer than filling them was to take.
+        // On a slow host, draining the queues can use up the time budget.
         if bench.stopped() || (n > 1 && bench.clock.now_ns() > end_ns) {
             break;
         }
-        bench.say(&format!("control: round {n} of {ROUNDS}"));
-        found.round(bench, &mut measured, slice_ns)?;
+        bench.progress(&format!("control: round {n} of {ROUNDS}"));
+        results.round(bench, &mut target, slice_ns)?;
     }
     bench.ring_rtt_ns(50_000_000)?;
     let mut part = Part::new("control", durability_name(shape.durability));
     let stats_read = meter.read(&mut part)?;
-    part.verdict = measured.flood.verdict(&stats_read);
+    part.verdict = target.flood.verdict(&stats_read);
     part.title = format!(
         "topic and producer requests while {PRODUCERS} producers keep their queues full of {} B {} messages for four handlers; 1 client thread",
         shape.message_bytes,
         durability_name(shape.durability)
     );
-    part.meaning = "whether the engine still answers when it is flooded: control goes before data";
-    found.tell(&mut part, shape.message_bytes);
+    part.description = "control request latency under overload; control has priority over data";
+    results.report(&mut part, shape.message_bytes);
     let cost = pelton::limits::lane_cost((seconds * 1e9) as u64 / 50);
     part.figures.push((
-        "second lane",
+        "priority lane",
         format!(
             "{:.1} ns per data item through the inbox with it, {:.1} without: {:+.1} ns",
             cost.two_lanes_ns,
@@ -117,51 +114,51 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     Ok(part)
 }
 
-/// The engine under test with its data.
-struct Measured<'e> {
+/// The engine under test and its data load.
+struct Target<'e> {
     flood: Flood,
     engine: &'e Engine,
     topics: &'e [Topic],
-    /// Messages a second that went through when the queues were last kept full.
+    /// The most recent saturated throughput, in messages per second.
     full_per_s: f64,
 }
 
-impl<'e> Measured<'e> {
-    /// Asks for `for_ns` beside that data, by way of one FIFO or not, and waits until all is done.
+impl<'e> Target<'e> {
+    /// Sends requests under the given load for `for_ns`, then drains.
     fn slice(
         &mut self,
         bench: &Bench<'_>,
-        (data, fifo): (Data, bool),
+        (data, fifo): (DataLoad, bool),
         requests_per_s: u64,
         for_ns: u64,
-    ) -> Result<Asking<'e>, LoadError> {
-        let mut asking = Asking::new(self.engine, self.topics, (requests_per_s, fifo));
+    ) -> Result<RequestLoad<'e>, LoadError> {
+        let mut load_run = RequestLoad::new(self.engine, self.topics, (requests_per_s, fifo));
         let data_per_s = match data {
-            Data::Nothing => 0.0,
-            Data::Share(share) => share * self.full_per_s,
-            Data::Full => f64::INFINITY,
+            DataLoad::Nothing => 0.0,
+            DataLoad::Share(share) => share * self.full_per_s,
+            DataLoad::Full => f64::INFINITY,
         };
         let (before, start_ns) = (self.flood.arrived(), bench.clock.now_ns());
-        asking.run(bench, &mut self.flood, data_per_s, for_ns)?;
+        load_run.run(bench, &mut self.flood, data_per_s, for_ns)?;
         self.flood.drain()?;
-        asking.seconds = (bench.clock.now_ns() - start_ns) as f64 / 1e9;
-        asking.arrived = self.flood.arrived() - before;
-        if data == Data::Full && !fifo {
+        load_run.seconds = (bench.clock.now_ns() - start_ns) as f64 / 1e9;
+        load_run.arrived = self.flood.arrived() - before;
+        if data == DataLoad::Full && !fifo {
             let per_message = self.flood.expected() as f64 / self.flood.sent() as f64;
-            self.full_per_s = asking.arrived as f64 / per_message / asking.seconds;
+            self.full_per_s = load_run.arrived as f64 / per_message / load_run.seconds;
         }
-        Ok(asking)
+        Ok(load_run)
     }
 }
 
-/// What the rounds came to.
-struct Found {
-    /// By load: both lanes, one FIFO.
+/// Results accumulated over all rounds.
+struct Results {
+    /// Per load: with the priority lane and with the FIFO.
     latencies: Vec<[Histogram; 2]>,
     stats: Histogram,
     lag: Lag,
     full_percent: Histogram,
-    /// With full queues.
+    /// Time spent with full queues.
     seconds: f64,
     arrived: u64,
     against_idle: Vec<Round>,
@@ -169,10 +166,10 @@ struct Found {
     against_no_control: Vec<Round>,
 }
 
-impl Found {
-    fn new() -> Found {
+impl Results {
+    fn new() -> Results {
         let empty = || Histogram::new(DIGITS);
-        Found {
+        Results {
             latencies: LOADS.map(|_| [empty(), empty()]).into(),
             stats: empty(),
             lag: Lag::new(),
@@ -185,11 +182,11 @@ impl Found {
         }
     }
 
-    /// Every load, one after the other.
+    /// Runs every load once.
     fn round(
         &mut self,
         bench: &Bench<'_>,
-        measured: &mut Measured<'_>,
+        target: &mut Target<'_>,
         slice_ns: u64,
     ) -> Result<(), LoadError> {
         let neighbours = Neighbours::now();
@@ -199,40 +196,41 @@ impl Found {
                 if by_fifo && fifo.is_none() {
                     continue;
                 }
-                let asking = measured.slice(bench, (data, by_fifo), REQUESTS_PER_S, slice_ns)?;
-                let way = usize::from(by_fifo);
-                self.latencies[load][way].merge(&asking.control);
-                p99[load][way] = asking.control.quantile(9_900).map(|ns| ns as f64);
-                if data == Data::Full && !by_fifo {
-                    self.stats.merge(&asking.stats);
-                    self.lag.merge(&asking.lag);
-                    self.full_percent.merge(&asking.full_percent);
-                    self.seconds += asking.seconds;
-                    self.arrived += asking.arrived;
+                let load_run = target.slice(bench, (data, by_fifo), REQUESTS_PER_S, slice_ns)?;
+                let mode = usize::from(by_fifo);
+                self.latencies[load][mode].merge(&load_run.control);
+                p99[load][mode] = load_run.control.quantile(9_900).map(|ns| ns as f64);
+                if data == DataLoad::Full && !by_fifo {
+                    self.stats.merge(&load_run.stats);
+                    self.lag.merge(&load_run.lag);
+                    self.full_percent.merge(&load_run.full_percent);
+                    self.seconds += load_run.seconds;
+                    self.arrived += load_run.arrived;
                 }
             }
         }
         let mut data_per_s = |requests_per_s| {
-            let asking = measured.slice(bench, (Data::Full, false), requests_per_s, slice_ns)?;
-            Ok::<f64, LoadError>(asking.arrived as f64 / asking.seconds)
+            let load_run =
+                target.slice(bench, (DataLoad::Full, false), requests_per_s, slice_ns)?;
+            Ok::<f64, LoadError>(load_run.arrived as f64 / load_run.seconds)
         };
-        let (alone_per_s, beside_per_s) = (data_per_s(0)?, data_per_s(FEW_REQUESTS_PER_S)?);
+        let (alone_per_s, with_requests_per_s) = (data_per_s(0)?, data_per_s(FEW_REQUESTS_PER_S)?);
         let others = neighbours.share();
-        let round = |product, raw| Round {
-            product,
-            raw,
+        let round = |measured, baseline| Round {
+            measured,
+            baseline,
             others,
         };
         let [[idle, _], .., [full, fifo]] = p99;
-        let of_full = |raw: Option<f64>| Some(round(full?, raw?));
+        let of_full = |baseline: Option<f64>| Some(round(full?, baseline?));
         self.against_idle.extend(of_full(idle));
         self.against_fifo.extend(of_full(fifo));
         self.against_no_control
-            .push(round(beside_per_s, alone_per_s));
+            .push(round(with_requests_per_s, alone_per_s));
         Ok(())
     }
 
-    fn tell(self, part: &mut Part, message_bytes: usize) {
+    fn report(self, part: &mut Part, message_bytes: usize) {
         part.seconds = self.seconds;
         if self.seconds > 0.0 {
             part.achieved_per_s = self.arrived as f64 / self.seconds;
@@ -240,7 +238,7 @@ impl Found {
         part.bytes_per_s = part.achieved_per_s * message_bytes as f64;
         for ((data, name, fifo_name), [lanes, fifo]) in LOADS.into_iter().zip(self.latencies) {
             match data {
-                Data::Full => part.control = lanes,
+                DataLoad::Full => part.control = lanes,
                 _ => part.others.push((name, lanes)),
             }
             part.others.extend(fifo_name.map(|name| (name, fifo)));
@@ -249,40 +247,39 @@ impl Found {
         part.figures.push((
             "requests",
             format!(
-                "{} at fixed times, {REQUESTS_PER_S} a second; {} % of the queues full at the median request",
+                "{} at {REQUESTS_PER_S} per second; {} % of the queues full at the median request",
                 units::count(requests),
                 self.full_percent.quantile(5_000).unwrap_or(0)
             ),
         ));
         part.notes.push(
-            "open loop: latency counts from the time a request was due to the answer in hand"
-                .into(),
+            "open loop: latency is measured from a request's scheduled time to its response".into(),
         );
         part.notes.push(
-            "one FIFO: the request is sent when as much was delivered as was owed when it was due"
+            "one FIFO: each request waits for the deliveries outstanding at its scheduled time"
                 .into(),
         );
         part.others.push(("statistics", self.stats));
         part.lag = self.lag;
         let compared = [
-            Comparison::of_rounds(
+            Comparison::from_rounds(
                 "control_p99_vs_idle_p99",
                 "p99",
-                "the same requests with nothing else to do",
+                "the same requests on an idle engine",
                 Figure::LatencyNs,
                 &self.against_idle,
             ),
-            Comparison::of_rounds(
+            Comparison::from_rounds(
                 "control_p99_vs_one_fifo_p99",
                 "p99",
                 "the same requests behind the data, in one FIFO",
                 Figure::LatencyNs,
                 &self.against_fifo,
             ),
-            Comparison::of_rounds(
+            Comparison::from_rounds(
                 "data_rate_vs_no_control",
                 "data with 100 requests/s",
-                "the same data with none",
+                "the same data without requests",
                 Figure::MessagesPerSecond,
                 &self.against_no_control,
             ),
@@ -290,63 +287,62 @@ impl Found {
         part.comparisons.extend(compared.into_iter().flatten());
         if self.against_idle.is_empty() {
             part.notes.push(
-                "no ratio of latencies: too few requests for a p99 in a round; give a --duration of 30 or more"
+                "no latency ratio: too few requests for a p99 in a round; use --duration 30 or more"
                     .into(),
             );
         }
     }
 }
 
-/// Requests at fixed times, and what became of them.
-struct Asking<'e> {
+/// An open-loop request stream and its measurements.
+struct RequestLoad<'e> {
     engine: &'e Engine,
     topics: &'e [Topic],
     requests_per_s: u64,
-    /// They go behind the data that was there when they were due.
+    /// Whether to emulate a FIFO shared with data.
     fifo: bool,
-    /// Their numbers and due times, and the deliveries that are before them.
+    /// Index, scheduled time and required delivery count of each unsent request.
     queued: VecDeque<(u64, u64, u64)>,
-    /// Due times and answers to come.
-    under_way: Vec<(u64, Asked)>,
-    /// Due time to answer, in nanoseconds.
+    /// Scheduled times and pending responses.
+    in_flight: Vec<(u64, Request)>,
+    /// Latency from the scheduled time to the response.
     control: Histogram,
     stats: Histogram,
     lag: Lag,
-    /// How many of the queues were full when a request was due.
+    /// Percentage of full queues at each request.
     full_percent: Histogram,
-    /// How long it took until everything was done, and the deliveries until then.
+    /// Elapsed time and deliveries, including the drain.
     seconds: f64,
     arrived: u64,
 }
 
-/// A request whose answer has not been seen.
-enum Asked {
+/// A pending request.
+enum Request {
     Topic(Pending<Result<Topic, TopicError>>),
     Producer(Box<Pending<Result<Producer, ProducerError>>>),
     Stats(Pending<Result<EngineStats, StatsError>>),
 }
 
-/// What an answer brings; dropped outside the measured time. That a producer goes is a request of its
-/// own that nobody waits for.
-enum Answered {
+/// A response, kept alive until it is timed because dropping a producer sends another request.
+enum Response {
     Topic(#[expect(dead_code, reason = "kept until it was timed")] Topic),
     Producer(#[expect(dead_code, reason = "kept until it was timed")] Box<Producer>),
     Stats,
 }
 
-impl<'e> Asking<'e> {
+impl<'e> RequestLoad<'e> {
     fn new(
         engine: &'e Engine,
         topics: &'e [Topic],
         (requests_per_s, fifo): (u64, bool),
-    ) -> Asking<'e> {
-        Asking {
+    ) -> RequestLoad<'e> {
+        RequestLoad {
             engine,
             topics,
             requests_per_s,
             fifo,
             queued: VecDeque::new(),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
             control: Histogram::new(DIGITS),
             stats: Histogram::new(DIGITS),
             lag: Lag::new(),
@@ -356,7 +352,7 @@ impl<'e> Asking<'e> {
         }
     }
 
-    /// Asks for `for_ns` beside so much data, and waits for the last answers.
+    /// Sends requests and data for `for_ns`, then waits for the remaining responses.
     fn run(
         &mut self,
         bench: &Bench<'_>,
@@ -376,7 +372,7 @@ impl<'e> Asking<'e> {
         loop {
             let now_ns = clock.now_ns();
             let over = now_ns >= start_ns + for_ns || bench.stopped();
-            if over && self.queued.is_empty() && self.under_way.is_empty() {
+            if over && self.queued.is_empty() && self.in_flight.is_empty() {
                 return Ok(());
             }
             let due_ns = schedule.next_ns(now_ns).filter(|&due_ns| due_ns <= now_ns);
@@ -391,9 +387,9 @@ impl<'e> Asking<'e> {
                 && before <= flood.arrived()
             {
                 self.queued.pop_front();
-                self.ask(n, due_ns);
+                self.send(n, due_ns);
             }
-            self.settle(clock)?;
+            self.poll_responses(clock)?;
             let due = data_per_s * (now_ns - data_start_ns) as f64 / 1e9;
             if (sent as f64) < due {
                 sent += flood.step()?;
@@ -401,53 +397,53 @@ impl<'e> Asking<'e> {
         }
     }
 
-    /// Opening a topic that is open, a producer, or now and then statistics.
-    fn ask(&mut self, n: u64, due_ns: u64) {
+    /// Sends request `n`, which reopens a topic, creates a producer or fetches statistics.
+    fn send(&mut self, n: u64, due_ns: u64) {
         let topic = &self.topics[n as usize % self.topics.len()];
-        let asked = match () {
-            () if n % STATS_EVERY == STATS_EVERY - 1 => Asked::Stats(self.engine.begin_stats()),
+        let request = match () {
+            () if n % STATS_EVERY == STATS_EVERY - 1 => Request::Stats(self.engine.begin_stats()),
             () if n.is_multiple_of(2) => {
                 let again = self.engine.topic(topic.name());
-                Asked::Topic(again.durability(topic.durability()).begin())
+                Request::Topic(again.durability(topic.durability()).begin())
             }
-            () => Asked::Producer(Box::new(topic.producer().queue(2).begin())),
+            () => Request::Producer(Box::new(topic.producer().queue(2).begin())),
         };
-        self.under_way.push((due_ns, asked));
+        self.in_flight.push((due_ns, request));
     }
 
-    /// Times the answers that have come.
-    fn settle(&mut self, clock: &Clock) -> Result<(), LoadError> {
+    /// Records the latency of completed requests.
+    fn poll_responses(&mut self, clock: &Clock) -> Result<(), LoadError> {
         let mut i = 0;
-        while let Some((due_ns, asked)) = self.under_way.get_mut(i) {
-            let Some(answer) = asked.try_take() else {
+        while let Some((due_ns, request)) = self.in_flight.get_mut(i) {
+            let Some(response) = request.try_take() else {
                 i += 1;
                 continue;
             };
             let took_ns = clock.now_ns() - *due_ns;
-            match answer? {
-                Answered::Stats => self.stats.record(took_ns),
-                Answered::Topic(_) | Answered::Producer(_) => self.control.record(took_ns),
+            match response? {
+                Response::Stats => self.stats.record(took_ns),
+                Response::Topic(_) | Response::Producer(_) => self.control.record(took_ns),
             }
-            self.under_way.swap_remove(i);
+            self.in_flight.swap_remove(i);
         }
         Ok(())
     }
 }
 
-impl Asked {
-    fn try_take(&mut self) -> Option<Result<Answered, LoadError>> {
+impl Request {
+    fn try_take(&mut self) -> Option<Result<Response, LoadError>> {
         Some(match self {
-            Asked::Topic(pending) => pending
+            Request::Topic(pending) => pending
                 .try_take()?
-                .map(Answered::Topic)
+                .map(Response::Topic)
                 .map_err(LoadError::engine),
-            Asked::Producer(pending) => pending
+            Request::Producer(pending) => pending
                 .try_take()?
-                .map(|producer| Answered::Producer(Box::new(producer)))
+                .map(|producer| Response::Producer(Box::new(producer)))
                 .map_err(LoadError::engine),
-            Asked::Stats(pending) => pending
+            Request::Stats(pending) => pending
                 .try_take()?
-                .map(|_| Answered::Stats)
+                .map(|_| Response::Stats)
                 .map_err(LoadError::engine),
         })
     }

@@ -1,6 +1,7 @@
-//! More data than a shard gets through: producers whose queues are kept full, and handlers on the
-//! shard's own thread that take everything. A consumer on the client's thread would cost that thread
-//! more than it costs the shard, and the queues would run empty.
+//! Saturates a shard by keeping producer queues full.
+//!
+//! Messages are consumed by handlers on the shard thread. Consuming on the client thread would make
+//! the client the bottleneck and let the queues drain.
 
 use std::sync::{
     Arc,
@@ -16,35 +17,34 @@ use crate::error::LoadError;
 use crate::verify::{Verdict, Verifier};
 use crate::workload::payload::Header;
 
-/// Entries sent in a step: some microseconds.
+/// Entries per step, a few microseconds of work.
 const STEP: usize = 16;
 
-/// Subscriptions of a topic, one handler each: with four of them a message is several times the work
-/// for the shard that it is for the client.
+/// Four handlers per topic make a message several times costlier for the shard than for the client.
 const SUBSCRIPTIONS: [&str; 4] = ["flood-0", "flood-1", "flood-2", "flood-3"];
 
-/// The producers and what became of their messages.
+/// The producers and their delivery counters.
 pub(crate) struct Flood {
     clock: Clock,
     senders: Vec<Sender>,
-    /// Numbers what is sent; it is checked where it arrives.
+    /// Only assigns sequence numbers; the handlers check them.
     sent: Verifier,
-    arrived: Vec<Arc<Arrived>>,
+    arrived: Vec<Arc<DeliveryCounts>>,
     topics: Vec<Topic>,
     _guards: Vec<HandlerGuard>,
-    /// Whose turn it is.
-    turn: usize,
+    /// Index of the producer being filled.
+    current: usize,
 }
 
 /// Written by a shard's thread, read by the client's.
 #[derive(Default)]
-struct Arrived {
+struct DeliveryCounts {
     count: AtomicU64,
     out_of_order: AtomicU64,
 }
 
 impl Flood {
-    /// `shape.producers` producers on each topic, with nothing sent yet.
+    /// Attaches the handlers and `shape.producers` producers to each topic.
     pub(crate) fn attach(
         clock: &Clock,
         topics: Vec<Topic>,
@@ -54,9 +54,9 @@ impl Flood {
         let (mut senders, mut arrived, mut guards) = (Vec::new(), Vec::new(), Vec::new());
         for topic in &topics {
             for subscription in SUBSCRIPTIONS {
-                let inside = Arc::<Arrived>::default();
-                arrived.push(Arc::clone(&inside));
-                guards.push(handle(topic, subscription, inside, producers)?);
+                let counts = Arc::<DeliveryCounts>::default();
+                arrived.push(Arc::clone(&counts));
+                guards.push(handle(topic, subscription, counts, producers)?);
             }
             for _ in 0..shape.producers {
                 let size = (shape.message_bytes, 1);
@@ -70,29 +70,28 @@ impl Flood {
             arrived,
             topics,
             _guards: guards,
-            turn: 0,
+            current: 0,
         })
     }
 
-    /// Adds to one queue what it has room for, and goes on to the next when it is full. How many
-    /// messages it was.
+    /// Sends a burst, moving to the next producer once the queue is full. Returns the number sent.
     pub(crate) fn step(&mut self) -> Result<u64, LoadError> {
         let now_ns = self.clock.now_ns();
-        let sent = self.senders[self.turn].send_burst(&mut self.sent, STEP, now_ns)?;
+        let sent = self.senders[self.current].send_burst(&mut self.sent, STEP, now_ns)?;
         if sent < STEP {
-            self.turn = (self.turn + 1) % self.senders.len();
+            self.current = (self.current + 1) % self.senders.len();
         }
         Ok(sent as u64)
     }
 
-    /// Queues that are full now, in percent of all.
+    /// Returns the percentage of queues that are full.
     pub(crate) fn full_percent(&mut self) -> u64 {
         let senders = self.senders.iter_mut();
         let full = senders.filter_map(|s| s.is_full().then_some(())).count();
         (full * 100 / self.senders.len()) as u64
     }
 
-    /// Waits until all that was sent has arrived, or nothing has for 10 s: the verdict says so then.
+    /// Waits for all deliveries, giving up after [`STALL_NS`] without progress.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
         self.senders.iter_mut().try_for_each(Sender::flush)?;
         let mut progress = (self.arrived(), self.clock.now_ns());
@@ -108,24 +107,24 @@ impl Flood {
         Ok(())
     }
 
-    /// Deliveries that have been made.
+    /// Returns the number of deliveries so far.
     pub(crate) fn arrived(&self) -> u64 {
         let each = self.arrived.iter();
         each.map(|arrived| arrived.count.load(Acquire)).sum()
     }
 
-    /// Deliveries that there are once all that was sent has arrived.
+    /// Returns the number of deliveries expected for the messages sent.
     pub(crate) fn expected(&self) -> u64 {
         self.sent() * SUBSCRIPTIONS.len() as u64
     }
 
-    /// Messages sent.
+    /// Returns the number of messages sent.
     pub(crate) fn sent(&self) -> u64 {
         let producers = 0..self.senders.len();
         producers.map(|i| self.sent.next_sequence(i)).sum()
     }
 
-    /// After the drain; what was acked is the engine's word.
+    /// Returns the verdict, with ack counts from `stats`. Call after [`Flood::drain`].
     pub(crate) fn verdict(&self, stats: &EngineStats) -> Verdict {
         let each = self.topics.iter().flat_map(|topic| {
             let found = |name| stats.subscription(topic.name(), name);
@@ -146,14 +145,14 @@ impl Flood {
     }
 }
 
-/// Takes and acks everything, and checks that the messages of each producer come in order.
+/// Attaches a handler that acks every message and checks per-producer order.
 fn handle(
     topic: &Topic,
     subscription: &str,
-    arrived: Arc<Arrived>,
+    arrived: Arc<DeliveryCounts>,
     producers: usize,
 ) -> Result<HandlerGuard, LoadError> {
-    // By producer: the sequence that is to come.
+    // The next expected sequence of each producer.
     let mut next = vec![0; producers];
     let subscribe = topic.subscribe(subscription);
     let handler = subscribe

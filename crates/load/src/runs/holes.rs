@@ -1,5 +1,4 @@
-//! A million holes in what one subscription has acked: what the last ack costs beside the first, what the
-//! holes take in memory, and how long they take to be found again after a crash.
+//! The `ack-holes` scenario: ack cost, memory use and crash recovery time with a million ack holes.
 
 use pelton::{
     Consumer, Engine, InitialPosition, Message, OnDrop, Policy, Position, SubscriptionKind, Topic,
@@ -16,10 +15,10 @@ use crate::verify::Verdict;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
 pub(crate) const HOLES: u64 = 1_000_000;
-/// The ack cost is taken over a tenth of them at a time.
+/// Ack cost is measured separately for each step.
 const STEPS: u64 = 10;
-/// The last ack may cost so much more than the first: what is measured has its noise.
-const FLAT: f64 = 2.0;
+/// Allowed cost ratio between the last and the first step, leaving room for noise.
+const COST_RATIO_MAX: f64 = 2.0;
 const WINDOW: u32 = 8_192;
 const TOPIC: &str = "holes";
 
@@ -30,17 +29,17 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     let (topic, mut consumer) = open(&engine, &shape)?;
     let clock = engine.clock();
     let start_ns = clock.now_ns();
-    bench.say(&format!(
+    bench.progress(&format!(
         "ack-holes: publishing {} messages",
         units::count(2 * holes)
     ));
     publish(bench, &topic, 2 * holes)?;
     let mut first = None;
-    let received = take(&mut consumer, 2 * holes, |position, _| {
+    let received = receive(&mut consumer, 2 * holes, |position, _| {
         first.get_or_insert(position);
     })?;
     let Some(first) = first else {
-        return Err(LoadError::engine("nothing that was published has arrived"));
+        return Err(LoadError::engine("no published message was delivered"));
     };
     let before_bytes = pelton::limits::process_rss_bytes();
     let mut steps_ns = Vec::new();
@@ -48,7 +47,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("ack-holes: step {} of {STEPS}", step + 1));
+        bench.progress(&format!("ack-holes: step {} of {STEPS}", step + 1));
         let cpu_ns = shard_cpu_ns();
         let each = holes / STEPS;
         for hole in step * each..(step + 1) * each {
@@ -59,35 +58,35 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     }
     let after_bytes = pelton::limits::process_rss_bytes();
     let acked = steps_ns.len() as u64 * (holes / STEPS);
-    // As a crash: nothing is put in order for the next engine.
+    // Simulate a crash.
     engine.abort();
     drop((consumer, topic, engine));
-    bench.say("ack-holes: recovering");
+    bench.progress("ack-holes: recovering");
     let recovery_ns = clock.now_ns();
     let engine = bench.builder(shape.durability, "holes")?.open();
     let engine = engine.map_err(LoadError::engine)?;
     let recovery_ns = clock.now_ns() - recovery_ns;
     let (_topic, mut consumer) = open(&engine, &shape)?;
-    let (mut again, mut wrong) = (0, 0);
-    take(&mut consumer, 2 * holes - acked, |_, sequence| {
-        again += 1;
-        wrong += u64::from(sequence % 2 == 1 && sequence < 2 * acked);
+    let (mut redelivered, mut duplicates) = (0, 0);
+    receive(&mut consumer, 2 * holes - acked, |_, sequence| {
+        redelivered += 1;
+        duplicates += u64::from(sequence % 2 == 1 && sequence < 2 * acked);
     })?;
     part.seconds = (clock.now_ns() - start_ns) as f64 / 1e9;
-    part.achieved_per_s = (received + again) as f64 / part.seconds;
+    part.achieved_per_s = (received + redelivered) as f64 / part.seconds;
     part.bytes_per_s = part.achieved_per_s * HEADER_BYTES as f64;
-    // What was acked must not come again, and everything else must.
+    // Exactly the unacked messages must be redelivered.
     part.verdict = Verdict {
         published: 2 * holes,
         expected: 2 * holes,
         delivered: received,
-        acked: acked + again - wrong,
-        lost: (2 * holes - received) + (2 * holes - acked).saturating_sub(again - wrong),
-        duplicated: wrong,
+        acked: acked + redelivered - duplicates,
+        lost: (2 * holes - received) + (2 * holes - acked).saturating_sub(redelivered - duplicates),
+        duplicated: duplicates,
         ..Verdict::default()
     };
-    tell(&mut part, &steps_ns, acked);
-    tell_memory(&mut part, (before_bytes, after_bytes), acked);
+    report(&mut part, &steps_ns, acked);
+    report_memory(&mut part, (before_bytes, after_bytes), acked);
     part.figures
         .push(("recovered in", units::duration(recovery_ns)));
     part.numbers
@@ -135,21 +134,22 @@ fn publish(bench: &Bench<'_>, topic: &Topic, messages: u64) -> Result<(), LoadEr
     producer.flush().map_err(LoadError::engine)
 }
 
-/// Receives so many messages, or until none has come for 10 s, and leaves them unacked; how many.
-fn take(
+/// Receives up to `messages` messages without acking, giving up after [`STALL_NS`] without one.
+/// Returns the number received.
+fn receive(
     consumer: &mut Consumer,
     messages: u64,
-    mut see: impl FnMut(Position, u64),
+    mut on_message: impl FnMut(Position, u64),
 ) -> Result<u64, LoadError> {
     let mut received = 0;
-    let patience = std::time::Duration::from_nanos(STALL_NS);
+    let timeout = std::time::Duration::from_nanos(STALL_NS);
     while received < messages {
-        let delivery = consumer.recv_timeout(patience);
+        let delivery = consumer.recv_timeout(timeout);
         let Some(delivery) = delivery.map_err(LoadError::engine)? else {
             break;
         };
         let header = Header::read(delivery.payload());
-        see(
+        on_message(
             delivery.position(),
             header.map_or(u64::MAX, |header| header.sequence),
         );
@@ -158,15 +158,15 @@ fn take(
     Ok(received)
 }
 
-fn tell(part: &mut Part, steps_ns: &[f64], acked: u64) {
+fn report(part: &mut Part, steps_ns: &[f64], acked: u64) {
     let (Some(first), Some(last)) = (steps_ns.first(), steps_ns.last()) else {
         return;
     };
     part.title = format!(
-        "{} single acks with an unacked entry between each two, one subscription",
+        "{} individual acks of every second entry, one subscription",
         units::count(acked)
     );
-    part.meaning = "whether a subscription that acks here and there gets slower, and what it keeps";
+    part.description = "ack cost and memory use as ack holes accumulate";
     let cost = format!(
         "{first:.0} ns of the shard's CPU time each for the first tenth, {last:.0} ns for the last ({:.2} x)",
         last / first
@@ -174,18 +174,18 @@ fn tell(part: &mut Part, steps_ns: &[f64], acked: u64) {
     part.figures.push(("ack", cost));
     part.numbers.push(("ack_first_ns".to_owned(), *first));
     part.numbers.push(("ack_last_ns".to_owned(), *last));
-    if last / first > FLAT {
+    if last / first > COST_RATIO_MAX {
         part.broken.push(format!(
-            "the last acks cost {:.1} times what the first did; at most {FLAT} is called flat",
+            "the last acks cost {:.1} times as much as the first; the limit is {COST_RATIO_MAX}",
             last / first
         ));
     }
 }
 
-fn tell_memory(part: &mut Part, (before_bytes, after_bytes): (u64, u64), acked: u64) {
+fn report_memory(part: &mut Part, (before_bytes, after_bytes): (u64, u64), acked: u64) {
     let each = after_bytes.saturating_sub(before_bytes) as f64 / acked.max(1) as f64;
     let memory = format!(
-        "{} resident before the acks, {} after: {each:.1} B a hole",
+        "{} resident before the acks, {} after: {each:.1} B per hole",
         units::bytes(before_bytes as f64),
         units::bytes(after_bytes as f64)
     );

@@ -1,4 +1,4 @@
-//! Many topics with nothing to do: what each costs to have and to open.
+//! The `idle-topics` scenario: memory use and open latency of many idle topics.
 
 use pelton::{Durability, Engine, InitialPosition};
 use pelton_metrics::Histogram;
@@ -14,11 +14,11 @@ use crate::workload::payload::{HEADER_BYTES, Header};
 /// Topics opened.
 const TOPICS: usize = 100_000;
 
-/// Every so many topics one message goes through, so that what is counted is topics that work.
+/// One topic in this many gets a message, to check that the topics are usable.
 const USED_EVERY: usize = 100;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadError> {
-    bench.say(&format!(
+    bench.progress(&format!(
         "idle-topics: opening {} topics",
         units::count(TOPICS as u64)
     ));
@@ -79,7 +79,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
         "{} memory topics with one subscription each, consumer detached",
         units::count(opened_count as u64)
     );
-    part.meaning = "what a topic costs when nothing happens on it";
+    part.description = "memory use and open latency of an idle topic";
     part.seconds = seconds;
     part.achieved_per_s = verifier.delivered_total() as f64 / seconds;
     part.bytes_per_s = part.achieved_per_s * HEADER_BYTES as f64;
@@ -96,7 +96,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
         ),
     ));
     part.figures.push((
-        "opened at",
+        "open rate",
         format!(
             "{}, all in {seconds:.1} s",
             units::rate(opened_count as f64 / seconds, "topic")

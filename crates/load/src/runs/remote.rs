@@ -1,4 +1,4 @@
-//! A server over the wire: how long a message takes beside a bare round trip, then how many it takes.
+//! Latency and throughput scenarios against a server.
 
 use pelton::Durability;
 use pelton_metrics::Histogram;
@@ -15,19 +15,17 @@ use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
 
-/// Messages per second while latency is measured: far from what a server takes, so that none waits for
-/// another.
+/// A rate low enough to avoid queueing while latency is measured.
 const LATENCY_PER_S: u64 = 5_000;
 
 const NS_PER_S: u64 = 1_000_000_000;
 
-/// Time to warm up.
 const WARM_UP_NS: u64 = 200_000_000;
 
-/// What a SEND has beside its message, about: command, checksum and metadata.
+/// Approximate overhead of a SEND frame: command, checksum and metadata.
 const FRAMING_BYTES: usize = 80;
 
-/// The parts of a scenario, and which of them stands for its rate.
+/// Returns the scenario's parts and the index of the headline part.
 pub(crate) fn run(bench: &mut Bench<'_>, server: &str) -> Result<(Vec<Part>, usize), LoadError> {
     let scenarios: &[Scenario] = match &bench.options.scenario {
         Scenario::Mix => &[Scenario::Rtt, Scenario::Throughput, Scenario::Batch],
@@ -52,16 +50,16 @@ pub(crate) fn run(bench: &mut Bench<'_>, server: &str) -> Result<(Vec<Part>, usi
     Ok((parts, headline))
 }
 
-/// A server under load, and what it costs.
-struct Driven {
+/// A client and the server's CPU counter.
+struct Target {
     remote: Remote,
     cpu: Option<ServerCpu>,
-    /// What it had used when the measured time began.
+    /// The server's CPU time at the start of the measurement.
     cpu_ns: Option<u64>,
 }
 
-impl Driven {
-    fn open(bench: &Bench<'_>, server: &str, options: &Options) -> Result<Driven, LoadError> {
+impl Target {
+    fn open(bench: &Bench<'_>, server: &str, options: &Options) -> Result<Target, LoadError> {
         let topic = format!(
             "persistent://public/default/bench-{}",
             bench.clock.wall_ms()
@@ -70,16 +68,16 @@ impl Driven {
         let remote = Remote::open(server, &topic, shape, bench.stop())?;
         let cpu = remote.peer().and_then(ServerCpu::of);
         let cpu_ns = None;
-        Ok(Driven {
+        Ok(Target {
             remote,
             cpu,
             cpu_ns,
         })
     }
 
-    /// Begins a measured time.
-    fn restart(&mut self) {
-        self.remote.restart();
+    /// Starts a new measurement.
+    fn reset(&mut self) {
+        self.remote.reset();
         self.cpu_ns = self.used_ns();
     }
 
@@ -87,12 +85,12 @@ impl Driven {
         self.cpu.as_ref()?.ns()
     }
 
-    /// What it has used since [`Driven::used_ns`] said so much.
+    /// Returns the server's CPU time since an earlier [`Target::used_ns`].
     fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
         Some(self.used_ns()?.saturating_sub(before_ns?))
     }
 
-    /// What was measured, with the CPU time that the server took for it; its acks are applied then.
+    /// Finishes the run and builds its part, including the server's CPU time.
     fn part(
         mut self,
         name: &'static str,
@@ -102,8 +100,8 @@ impl Driven {
         let used_ns = self.used_since_ns(self.cpu_ns);
         self.remote.finish()?;
         let remote = &mut self.remote;
-        let messages = remote.seen.messages;
-        let figures = (&mut remote.seen, &remote.publish_receipt, &remote.lag);
+        let messages = remote.recorder.messages;
+        let figures = (&mut remote.recorder, &remote.publish_receipt, &remote.lag);
         let durability = durability_name(options.durability());
         let mut part = part_from(name, durability, figures, seconds);
         if let Some(cpu_ns) = used_ns
@@ -111,13 +109,13 @@ impl Driven {
         {
             part.cpu.server_ns_per_message = Some(cpu_ns as f64 / messages as f64);
         }
-        part.verdict = self.remote.seen.verifier.verdict();
+        part.verdict = self.remote.recorder.verifier.verdict();
         Ok(part)
     }
 }
 
-/// One message after the other, beside what the machine takes for the like: open loop at a low rate
-/// against a round trip over loopback, or one in flight against a sync.
+/// Compares latency at a low rate with a loopback round trip or, for synced topics, latency with
+/// one message in flight with fdatasync.
 fn latency(
     bench: &mut Bench<'_>,
     server: &str,
@@ -126,20 +124,20 @@ fn latency(
 ) -> Result<Part, LoadError> {
     let synced = options.durability() == Durability::Synced;
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut driven = Driven::open(bench, server, options)?;
-    bench.say("latency: warming up");
-    go(&mut driven.remote, synced, warm_up_ns(WARM_UP_NS, seconds))?;
-    driven.restart();
+    let mut target = Target::open(bench, server, options)?;
+    bench.progress("latency: warming up");
+    run_for(&mut target.remote, synced, warm_up_ns(WARM_UP_NS, seconds))?;
+    target.reset();
     let (mut all, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
     let (mut rounds, mut busy_ns) = (Vec::new(), 0);
     for n in 1..=ROUNDS {
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("latency: round {n} of {ROUNDS}"));
-        let (neighbours, used_ns) = (Neighbours::now(), driven.used_ns());
+        bench.progress(&format!("latency: round {n} of {ROUNDS}"));
+        let (neighbours, used_ns) = (Neighbours::now(), target.used_ns());
         let since_ns = bench.clock.now_ns();
-        let raw = match synced {
+        let baseline = match synced {
             true => bench.fdatasync_ns(round_ns / 4)?,
             false => {
                 let bytes = options.message_bytes() + FRAMING_BYTES;
@@ -147,40 +145,40 @@ fn latency(
             }
         };
         let start_ns = bench.clock.now_ns();
-        go(&mut driven.remote, synced, round_ns * 3 / 4)?;
+        run_for(&mut target.remote, synced, round_ns * 3 / 4)?;
         let end_ns = bench.clock.now_ns();
         busy_ns += end_ns - start_ns;
-        let remote = &mut driven.remote;
-        let arrived = std::mem::replace(&mut remote.seen.end_to_end, Histogram::new(DIGITS));
+        let remote = &mut target.remote;
+        let arrived = std::mem::replace(&mut remote.recorder.end_to_end, Histogram::new(DIGITS));
         let receipted = std::mem::replace(&mut remote.publish_receipt, Histogram::new(DIGITS));
-        let judged = if synced { &receipted } else { &arrived };
-        if let Some(product) = judged.quantile(5_000) {
-            // The server is another process, but no stranger.
+        let compared = if synced { &receipted } else { &arrived };
+        if let Some(measured) = compared.quantile(5_000) {
+            // The server's CPU usage is not background load.
             let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-            let used_ns = driven.used_since_ns(used_ns).unwrap_or(0);
+            let used_ns = target.used_since_ns(used_ns).unwrap_or(0);
             let server = used_ns as f64 / (end_ns - since_ns) as f64 / cpus;
             rounds.push(Round {
-                product: product as f64,
-                raw,
+                measured: measured as f64,
+                baseline,
                 others: (neighbours.share() - server).max(0.0),
             });
         }
         all.merge(&arrived);
         receipts.merge(&receipted);
     }
-    driven.remote.seen.end_to_end = all;
-    driven.remote.publish_receipt = receipts;
-    let mut part = driven.part("latency", options, busy_ns as f64 / 1e9)?;
+    target.remote.recorder.end_to_end = all;
+    target.remote.publish_receipt = receipts;
+    let mut part = target.part("latency", options, busy_ns as f64 / 1e9)?;
     part.offered_per_s = (!synced).then_some(LATENCY_PER_S as f64);
     part.title = match synced {
         true => format!("one message of {} B in flight", options.message_bytes()),
         false => format!(
-            "messages of {} B, {} at fixed times",
+            "messages of {} B, {} on a fixed schedule",
             options.message_bytes(),
             units::rate(LATENCY_PER_S as f64, "msg")
         ),
     };
-    part.meaning = "how long a message takes from its producer over the server to its consumer";
+    part.description = "producer-to-consumer latency through the server";
     let (name, what, against) = match synced {
         true => (
             "receipt_p50_vs_fdatasync",
@@ -190,16 +188,17 @@ fn latency(
         false => ("p50_vs_loopback", "p50", "a bare round trip over loopback"),
     };
     let figure = Figure::LatencyNs;
-    part.comparisons
-        .extend(Comparison::of_rounds(name, what, against, figure, &rounds));
+    part.comparisons.extend(Comparison::from_rounds(
+        name, what, against, figure, &rounds,
+    ));
     Ok(part)
 }
 
-fn go(remote: &mut Remote, one_in_flight: bool, for_ns: u64) -> Result<(), LoadError> {
+fn run_for(remote: &mut Remote, one_in_flight: bool, for_ns: u64) -> Result<(), LoadError> {
     let start_ns = remote.now_ns();
     if one_in_flight {
         while remote.now_ns() - start_ns < for_ns && !remote.stopped() {
-            remote.there_and_back()?;
+            remote.round_trip()?;
         }
         return Ok(());
     }
@@ -211,7 +210,7 @@ fn go(remote: &mut Remote, one_in_flight: bool, for_ns: u64) -> Result<(), LoadE
     remote.drain()
 }
 
-/// As many messages as go through, or as many as are asked for.
+/// Measures throughput, saturated or at the requested rate.
 fn stream(
     bench: &mut Bench<'_>,
     server: &str,
@@ -219,7 +218,7 @@ fn stream(
     seconds: f64,
 ) -> Result<Part, LoadError> {
     let name = options.scenario.name();
-    let mut driven = Driven::open(bench, server, options)?;
+    let mut target = Target::open(bench, server, options)?;
     let pace = |rate: Option<u64>| match rate {
         None => Pace::Saturated,
         Some(messages_per_s) => Pace::Rate {
@@ -231,21 +230,21 @@ fn stream(
         ("warming up", warm_up_ns(WARM_UP_NS, seconds)),
         ("measuring", (seconds * 1e9) as u64),
     ] {
-        bench.say(&format!("{name}: {what}"));
-        driven.restart();
-        let start_ns = driven.remote.now_ns();
+        bench.progress(&format!("{name}: {what}"));
+        target.reset();
+        let start_ns = target.remote.now_ns();
         let mut schedule = Schedule::new(pace(options.rate), start_ns);
-        driven.remote.run(&mut schedule, start_ns + for_ns)?;
-        driven.remote.drain()?;
+        target.remote.run(&mut schedule, start_ns + for_ns)?;
+        target.remote.drain()?;
     }
-    let seconds = driven.remote.measured_s();
-    let mut part = driven.part(name, options, seconds)?;
+    let seconds = target.remote.measured_s();
+    let mut part = target.part(name, options, seconds)?;
     part.offered_per_s = options.rate.map(|rate| rate as f64);
     part.title = match options.batch() {
         1 => format!("single messages of {} B", options.message_bytes()),
         n => format!("batches of {n} messages of {} B", options.message_bytes()),
     };
-    part.meaning =
+    part.description =
         "messages per second over one connection, published, delivered, checked and acked";
     Ok(part)
 }

@@ -1,4 +1,4 @@
-//! A file of real events, at its own pace or another.
+//! The `replay` scenario: publishes the events of a file.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::units;
 use crate::workload::events::Events;
 use crate::workload::schedule::{Pace, Schedule};
 
-/// The file of the options, read.
+/// Reads the input file.
 pub(crate) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {
     let path = options
         .input
@@ -36,8 +36,8 @@ pub(crate) fn run(
         ..Shape::one_to_one(bench.options)
     };
     let shards = engine.shards();
-    // A key lives on one topic, so that its order is an order.
-    let place: Vec<usize> = (0..events.key_count())
+    // Route each key to one topic to preserve its order.
+    let topic_by_key: Vec<usize> = (0..events.key_count())
         .map(|key| {
             let name = events.key_name(u32::try_from(key).expect("an id of the file's keys"));
             match events.key_field {
@@ -47,17 +47,17 @@ pub(crate) fn run(
         })
         .collect();
     let mut client = bench.client(engine, "replay", &shape)?;
-    client.seen.content = Content::Lines {
+    client.recorder.content = Content::Lines {
         events: Arc::clone(events),
-        sent: lines_by_producer(events, &place, shards),
+        sent: lines_by_producer(events, &topic_by_key, shards),
     };
     client.open_windows()?;
-    let (pace, told) = pace(bench.options, events);
-    let raw_before = bench.latency_limit(shape.durability)?;
+    let (pace, pace_text) = pace(bench.options, events);
+    let baseline_before = bench.latency_limit(shape.durability)?;
     let neighbours = Neighbours::now();
     let meter = Meter::start(engine)?;
-    bench.say(&format!(
-        "replay: {} lines, {told}",
+    bench.progress(&format!(
+        "replay: {} lines, {pace_text}",
         units::count(events.len() as u64)
     ));
     let start_ns = client.now_ns();
@@ -70,7 +70,7 @@ pub(crate) fn run(
             .as_ref()
             .map(|_| events.key_name(key).as_bytes());
         client.try_send_content(
-            place[key as usize],
+            topic_by_key[key as usize],
             (key, key_name),
             events.line(line),
             due_ns,
@@ -80,8 +80,8 @@ pub(crate) fn run(
     let seconds = (client.now_ns() - start_ns) as f64 / 1e9;
     let mut part = part_of("replay", &shape, &mut client, seconds);
     meter.stop(&mut client, &mut part)?;
-    let raw_after = bench.latency_limit(shape.durability)?;
-    part.verdict = client.seen.verifier.verdict();
+    let baseline_after = bench.latency_limit(shape.durability)?;
+    part.verdict = client.recorder.verifier.verdict();
     part.offered_per_s = match &pace {
         Pace::Saturated => None,
         Pace::Rate { messages_per_s, .. } => Some(*messages_per_s as f64),
@@ -90,42 +90,44 @@ pub(crate) fn run(
             .filter(|&&last_ns| last_ns > 0)
             .map(|&last_ns| events.len() as f64 * 1e9 / last_ns as f64),
     };
-    part.title = title(events, &shape, shards, &told);
-    part.meaning = "real events: every line must arrive once, unchanged, and in order per key";
-    part.notes.extend(left_out(events));
+    part.title = title(events, &shape, shards, &pace_text);
+    part.description =
+        "recorded events: every line must arrive once, unchanged, and in order per key";
+    part.notes.extend(input_notes(events));
     if pace != Pace::Saturated {
         part.comparisons.extend(p50_over_limit(
             &part,
             shape.durability,
-            ([raw_before, raw_after], neighbours.share()),
+            ([baseline_before, baseline_after], neighbours.share()),
         ));
     }
     Ok(part)
 }
 
-/// What was not done with the file as it stands.
-fn left_out(events: &Events) -> impl Iterator<Item = String> {
-    let blank = (events.blank > 0).then(|| format!("blank lines left out: {}", events.blank));
-    let back = (events.back > 0 && events.timed).then(|| {
+/// Describes the lines that were skipped or retimed.
+fn input_notes(events: &Events) -> impl Iterator<Item = String> {
+    let blank = (events.blank > 0).then(|| format!("blank lines skipped: {}", events.blank));
+    let out_of_order = (events.out_of_order > 0 && events.timed).then(|| {
         format!(
-            "lines with a time_ms before that of an earlier line, sent right after that: {}",
-            events.back
+            "lines whose time_ms goes backwards, sent with the preceding line: {}",
+            events.out_of_order
         )
     });
-    blank.into_iter().chain(back)
+    blank.into_iter().chain(out_of_order)
 }
 
-/// Which lines each producer sends, in order.
-fn lines_by_producer(events: &Events, place: &[usize], producers: usize) -> Vec<Vec<u32>> {
+/// Returns the lines that each producer sends, in order.
+fn lines_by_producer(events: &Events, topic_by_key: &[usize], producers: usize) -> Vec<Vec<u32>> {
     let mut lines: Vec<Vec<u32>> = vec![Vec::new(); producers];
     for line in 0..events.len() {
-        let producer = place[events.key(line) as usize];
+        let producer = topic_by_key[events.key(line) as usize];
         lines[producer].push(u32::try_from(line).expect("a file in memory has fewer lines"));
     }
     lines
 }
 
-/// A rate if one is given, else the file's own times, else as fast as possible.
+/// Returns the pace and its description: the given rate, else the file's timestamps, else
+/// saturated.
 fn pace(options: &Options, events: &Events) -> (Pace, String) {
     if let Some(rate) = options.rate {
         return (
@@ -137,29 +139,29 @@ fn pace(options: &Options, events: &Events) -> (Pace, String) {
         );
     }
     if !events.timed || events.span_ns() == 0 {
-        let told = match options.speed {
-            Some(_) => "as fast as possible (no time_ms passes, so --speed changes nothing)",
+        let pace_text = match options.speed {
+            Some(_) => "as fast as possible (time_ms does not advance, so --speed has no effect)",
             None => "as fast as possible",
         };
-        return (Pace::Saturated, told.into());
+        return (Pace::Saturated, pace_text.into());
     }
     let span_s = events.span_ns() as f64 / 1e9;
     let speed = options.speed.unwrap_or(span_s / options.seconds());
-    let told = format!(
+    let pace_text = format!(
         "{} of events at {} times their speed",
         units::duration(events.span_ns()),
         units::factor(speed)
     );
-    (Pace::Times(events.offsets_ns(speed)), told)
+    (Pace::Times(events.offsets_ns(speed)), pace_text)
 }
 
-fn title(events: &Events, shape: &Shape, shards: usize, told: &str) -> String {
+fn title(events: &Events, shape: &Shape, shards: usize, pace_text: &str) -> String {
     let keys = match &events.key_field {
         Some(field) => format!("{} keys by {field:?}", events.key_count()),
         None => "no key".into(),
     };
     format!(
-        "{} lines, {keys}, {told}; {}, {shards} shard{}",
+        "{} lines, {keys}, {pace_text}; {}, {shards} shard{}",
         units::count(events.len() as u64),
         durability_name(shape.durability),
         if shards == 1 { "" } else { "s" },

@@ -1,4 +1,4 @@
-//! One message in flight: what a publish and its delivery take when nobody waits for anything else.
+//! The `rtt` scenario: publish-to-delivery latency with one message in flight.
 
 use std::sync::{
     Arc,
@@ -20,9 +20,9 @@ use crate::units;
 use crate::verify::Verdict;
 use crate::workload::payload::Header;
 
-/// Before measuring, in messages: the shard's spin budget learns the pace.
+/// Warm-up messages, which let the shard's adaptive spin budget settle.
 const WARM_UP: u64 = 20_000;
-/// They end after this: where the two threads share a CPU, each takes a time slice.
+/// Warm-up time limit. If both threads share a CPU, each message takes a time slice.
 const WARM_UP_NS: u64 = 500_000_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
@@ -30,18 +30,18 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let mut client = bench.client(engine, "rtt", &shape)?;
     client.open_windows()?;
     let topics = topics_on_all_shards(engine, "rtt-handler", shape.durability)?;
-    let mut handled = Handled::attach(&topics[0], shape.message_bytes)?;
-    bench.say("rtt: warming up");
+    let mut probe = HandlerProbe::attach(&topics[0], shape.message_bytes)?;
+    bench.progress("rtt: warming up");
     let warm_ns = client.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
     for n in 0..WARM_UP {
         if bench.stopped() || (n > 0 && client.now_ns() >= warm_ns) {
             break;
         }
-        there_and_back(&mut client)?;
-        handled.once(&bench.clock)?;
+        round_trip(&mut client)?;
+        probe.once(&bench.clock)?;
     }
-    client.restart();
-    handled.latency.clear();
+    client.reset();
+    probe.latency.clear();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let (mut rings, mut handlers) = (Vec::new(), Vec::new());
     let (mut all, mut busy_s) = (Histogram::new(DIGITS), 0.0);
@@ -52,52 +52,51 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("rtt: round {n} of {ROUNDS}"));
+        bench.progress(&format!("rtt: round {n} of {ROUNDS}"));
         let neighbours = Neighbours::now();
-        let raw = bench.ring_rtt_ns(round_ns / 5)?;
+        let baseline = bench.ring_rtt_ns(round_ns / 5)?;
         let start_ns = client.now_ns();
         while client.now_ns() - start_ns < round_ns * 3 / 5 && !bench.stopped() {
-            there_and_back(&mut client)?;
+            round_trip(&mut client)?;
         }
         busy_s += (client.now_ns() - start_ns) as f64 / 1e9;
-        client.seen.flush();
-        let by_ring = std::mem::replace(&mut client.seen.end_to_end, Histogram::new(DIGITS));
+        client.recorder.flush();
+        let by_ring = std::mem::replace(&mut client.recorder.end_to_end, Histogram::new(DIGITS));
         all.merge(&by_ring);
         receipts.merge(&client.publish_receipt);
-        messages += client.seen.messages;
-        bytes += client.seen.bytes;
-        client.restart();
-        let by_handler = handled.round(bench, round_ns / 5)?;
-        // Of both together: alone they are too short to say.
+        messages += client.recorder.messages;
+        bytes += client.recorder.bytes;
+        client.reset();
+        let by_handler = probe.round(bench, round_ns / 5)?;
+        // One sample covers both measurements, since either alone is too short.
         let others = neighbours.share();
-        rings.extend(round(&by_ring, raw, others));
-        handlers.extend(round(&by_handler, raw, others));
+        rings.extend(round(&by_ring, baseline, others));
+        handlers.extend(round(&by_handler, baseline, others));
     }
-    (client.seen.messages, client.seen.bytes) = (messages, bytes);
+    (client.recorder.messages, client.recorder.bytes) = (messages, bytes);
     let mut part = part_of("rtt", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
     part.end_to_end = all;
     part.publish_receipt = receipts;
-    part.verdict = client.seen.verifier.verdict();
-    part.verdict.merge(&handled.verdict());
-    part.others.push(("handler", handled.latency.clone()));
+    part.verdict = client.recorder.verifier.verdict();
+    part.verdict.merge(&probe.verdict());
+    part.others.push(("handler", probe.latency.clone()));
     part.title = format!(
         "one message of {} B in flight, {}; 1 shard thread, 1 client thread, both spinning",
         shape.message_bytes,
         durability_name(shape.durability)
     );
-    part.meaning =
-        "how long a message takes from publish to its consumer when nothing else is going on";
+    part.description = "publish-to-delivery latency on an otherwise idle engine";
     let against = "the round trip over two rings";
     let figure = Figure::LatencyNs;
-    part.comparisons.extend(Comparison::of_rounds(
+    part.comparisons.extend(Comparison::from_rounds(
         "rtt_p50_vs_ring_rtt",
         "p50",
         against,
         figure,
         &rings,
     ));
-    part.comparisons.extend(Comparison::of_rounds(
+    part.comparisons.extend(Comparison::from_rounds(
         "handler_p50_vs_ring_rtt",
         "handler p50",
         against,
@@ -107,41 +106,41 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     Ok(part)
 }
 
-fn round(histogram: &Histogram, raw: f64, others: f64) -> Option<Round> {
-    let product = histogram.quantile(5_000)? as f64;
+fn round(histogram: &Histogram, baseline: f64, others: f64) -> Option<Round> {
+    let measured = histogram.quantile(5_000)? as f64;
     Some(Round {
-        product,
-        raw,
+        measured,
+        baseline,
         others,
     })
 }
 
-/// Publishes one message and spins until it is back.
-fn there_and_back(client: &mut Client) -> Result<(), LoadError> {
+/// Publishes one message and spins until it is delivered.
+fn round_trip(client: &mut Client) -> Result<(), LoadError> {
     let intended_ns = client.now_ns();
     if !client.try_send_entry(0, intended_ns)? {
         return Err(LoadError::engine(
-            "a queue with nothing in it was full; report it",
+            "an empty queue rejected a send; please report this bug",
         ));
     }
-    let mut looks = 0_u64;
+    let mut polls = 0_u64;
     while client.receive_burst()? == 0 {
         std::hint::spin_loop();
-        looks += 1;
-        if looks.is_multiple_of(1 << 20) && client.now_ns() - intended_ns > 10_000_000_000 {
+        polls += 1;
+        if polls.is_multiple_of(1 << 20) && client.now_ns() - intended_ns > 10_000_000_000 {
             return Err(LoadError::engine(
-                "a message did not come back within 10 s; report it",
+                "a message was not delivered within 10 s; please report this bug",
             ));
         }
     }
-    client.settle_receipts()?;
+    client.poll_receipts()?;
     Ok(())
 }
 
-/// The other way to receive: a handler on the shard's own thread.
-struct Handled {
+/// Measures delivery to a handler on the shard thread.
+struct HandlerProbe {
     producer: pelton::Producer,
-    seen: Arc<HandlerSeen>,
+    state: Arc<HandlerState>,
     _guard: pelton::HandlerGuard,
     payload: Vec<u8>,
     sent: u64,
@@ -150,35 +149,35 @@ struct Handled {
 
 /// Written by the shard's thread, read by the client's.
 #[derive(Default)]
-struct HandlerSeen {
+struct HandlerState {
     at_ns: AtomicU64,
     count: AtomicU64,
-    wrong: AtomicU64,
+    out_of_order: AtomicU64,
 }
 
-impl Handled {
-    fn attach(topic: &Topic, message_bytes: usize) -> Result<Handled, LoadError> {
-        let seen = Arc::new(HandlerSeen::default());
-        let inside = Arc::clone(&seen);
+impl HandlerProbe {
+    fn attach(topic: &Topic, message_bytes: usize) -> Result<HandlerProbe, LoadError> {
+        let state = Arc::new(HandlerState::default());
+        let shared = Arc::clone(&state);
         let clock = Clock::new();
         let guard = topic
             .subscribe("handler")
             .initial(InitialPosition::Earliest)
             .handler(move |delivery| {
                 let now_ns = clock.now_ns();
-                let count = inside.count.load(Relaxed);
+                let count = shared.count.load(Relaxed);
                 let expected = Header::read(delivery.payload()).map(|header| header.sequence);
                 if expected != Some(count) {
-                    inside.wrong.fetch_add(1, Relaxed);
+                    shared.out_of_order.fetch_add(1, Relaxed);
                 }
-                inside.count.store(count + 1, Relaxed);
-                inside.at_ns.store(now_ns, Release);
+                shared.count.store(count + 1, Relaxed);
+                shared.at_ns.store(now_ns, Release);
                 HandlerVerdict::Ack
             })
             .map_err(LoadError::engine)?;
-        Ok(Handled {
+        Ok(HandlerProbe {
             producer: topic.producer().open().map_err(LoadError::engine)?,
-            seen,
+            state,
             _guard: guard,
             payload: vec![crate::client::recorder::FILL; message_bytes],
             sent: 0,
@@ -187,7 +186,7 @@ impl Handled {
     }
 
     fn once(&mut self, clock: &Clock) -> Result<(), LoadError> {
-        self.seen.at_ns.store(0, Relaxed);
+        self.state.at_ns.store(0, Relaxed);
         let intended_ns = clock.now_ns();
         let header = Header {
             producer: 0,
@@ -201,25 +200,25 @@ impl Handled {
             .send_message(message)
             .map_err(LoadError::engine)?;
         self.sent += 1;
-        let mut looks = 0_u64;
+        let mut polls = 0_u64;
         loop {
-            let at_ns = self.seen.at_ns.load(Acquire);
+            let at_ns = self.state.at_ns.load(Acquire);
             if at_ns != 0 {
                 self.latency.record(at_ns.saturating_sub(intended_ns));
                 return Ok(());
             }
             std::hint::spin_loop();
-            looks += 1;
-            if looks.is_multiple_of(1 << 20) && clock.now_ns() - intended_ns > 10_000_000_000 {
+            polls += 1;
+            if polls.is_multiple_of(1 << 20) && clock.now_ns() - intended_ns > 10_000_000_000 {
                 return Err(LoadError::engine(format!(
-                    "a handler was not called within {} of a publish; this is a fault of the engine, report it",
+                    "a handler was not called within {} of a publish; please report this bug",
                     units::duration(10_000_000_000)
                 )));
             }
         }
     }
 
-    /// Latencies of one round, which are also kept.
+    /// Runs one round and returns its latencies, also adding them to the total.
     fn round(&mut self, bench: &Bench<'_>, for_ns: u64) -> Result<Histogram, LoadError> {
         let clock = &bench.clock;
         let kept = std::mem::replace(&mut self.latency, Histogram::new(DIGITS));
@@ -233,7 +232,7 @@ impl Handled {
     }
 
     fn verdict(&self) -> Verdict {
-        let delivered = self.seen.count.load(Relaxed);
+        let delivered = self.state.count.load(Relaxed);
         Verdict {
             published: self.sent,
             expected: self.sent,
@@ -241,7 +240,7 @@ impl Handled {
             acked: delivered.min(self.sent),
             lost: self.sent.saturating_sub(delivered),
             duplicated: delivered.saturating_sub(self.sent),
-            out_of_order: self.seen.wrong.load(Relaxed),
+            out_of_order: self.state.out_of_order.load(Relaxed),
             ..Verdict::default()
         }
     }

@@ -1,4 +1,4 @@
-//! Runs one scenario from start to end: engine, parts, shutdown, report.
+//! Runs a scenario and assembles its report.
 
 use pelton::{Durability, Engine};
 
@@ -8,20 +8,19 @@ use crate::report::{Part, Report};
 use crate::runs;
 use crate::scenario::{Options, Scenario};
 
-/// Does what `options` say, under the eyes of `watch`.
+/// Runs the scenario selected by `options` and removes its working directory afterwards.
 ///
-/// A fault of the engine (lost, doubled, out of order, overrun) is no error but in the report:
-/// [`Report::violations`]. The directory of the run is removed in either case.
+/// Verification failures are returned in [`Report::violations`], not as errors.
 ///
 /// # Errors
-/// [`LoadError`] if the run could not be made, or was stopped before it had measured anything.
+/// If the run cannot be carried out or is stopped before it measures anything.
 pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
     options.check()?;
     let mut bench = Bench::new(options, watch);
     let (mut parts, headline) = parts(&mut bench)?;
     let interrupted = bench.stopped();
     if interrupted {
-        // Of a part that came to nothing only what it found wrong is of interest.
+        // Keep a part without measurements only if it found a violation.
         parts.retain(|part| {
             let broken = !part.broken.is_empty() || !part.verdict.violations().is_empty();
             part.achieved_per_s > 0.0 || broken
@@ -45,24 +44,27 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
     Ok(report)
 }
 
-/// The parts of the scenario, and which of them stands for its rate.
+/// Returns the scenario's parts and the index of the headline part.
 fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
     let options = bench.options;
     if let Some(server) = &options.server {
         return runs::remote::run(bench, server);
     }
     let seconds = options.seconds();
-    // Those that open engines of their own.
+    // These scenarios open their own engines.
     match options.scenario {
         Scenario::Mix => return mix(bench, seconds),
         Scenario::KeyChurn => return Ok((vec![runs::churn::run(bench, seconds)?], 0)),
         Scenario::AckHoles => return Ok((vec![runs::holes::run(bench, runs::holes::HOLES)?], 0)),
         Scenario::Consumers => {
-            return Ok((runs::consumers::run(bench, &runs::consumers::CROWDS)?, 0));
+            return Ok((
+                runs::consumers::run(bench, &runs::consumers::CONSUMER_COUNTS)?,
+                0,
+            ));
         }
         _ => {}
     }
-    // Before the engine is opened: a bad file is no reason to make a directory.
+    // Validate the input before creating a directory.
     let events = match options.scenario {
         Scenario::Replay => Some(runs::replay::read(options)?),
         _ => None,
@@ -111,12 +113,11 @@ fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Pa
     Ok(parts)
 }
 
-/// Share of a part of the tour that is its measured time. Warming up, the limits measured in between
-/// and opening and closing take the rest.
+/// The measured fraction of each part of `mix`. The rest is warm-up, baselines, startup and
+/// shutdown.
 const MEASURED_SHARE: f64 = 0.6;
 
-/// Short parts that a newcomer can read: how long, how many, how many in batches, how safe. `seconds`
-/// are all of it, so what one part takes too much the others have less.
+/// Runs five short parts in `seconds` overall. A part that overruns shortens the later ones.
 fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
     let options = bench.options;
     let end_ns = bench.clock.now_ns() + (seconds * 1e9) as u64;
@@ -125,7 +126,7 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
         let left_s = (left_ns as f64 / 1e9).max(seconds / 10.0);
         left_s / f64::from(parts_left) * MEASURED_SHARE
     };
-    // Needed last, but a directory that cannot be had is to be told now.
+    // Fail early if the directory cannot be created.
     bench.work()?;
     let memory = bench.engine(Durability::Memory, "memory")?;
     let mut parts = Vec::new();
@@ -169,14 +170,14 @@ mod tests {
         }
     }
 
-    fn temporary(name: &str) -> std::path::PathBuf {
+    fn temp_dir(name: &str) -> std::path::PathBuf {
         let name = format!("pelton-{name}-{}", std::process::id());
         let path = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
 
-    fn fine(options: &Options) -> Report {
+    fn run_verified(options: &Options) -> Report {
         let report = run(options, &Watch::new(&|_| ())).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(report.violations(), Vec::<String>::new());
         let verdict = report.verdict();
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn scenarios_in_memory_run_and_every_message_is_accounted_for() {
+    fn in_memory_scenarios_account_for_every_message() {
         for (scenario, subscriptions) in [
             (Scenario::Rtt, 1),
             (Scenario::Throughput, 1),
@@ -200,7 +201,7 @@ mod tests {
             (Scenario::Move, 1),
             (Scenario::Balance, 1),
         ] {
-            let verdict = fine(&short(scenario)).verdict();
+            let verdict = run_verified(&short(scenario)).verdict();
             let name = scenario.name();
             assert_eq!(
                 verdict.expected,
@@ -211,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn the_tour_compares_each_of_its_five_parts() {
-        let parent = temporary("tour-time");
+    fn mix_compares_all_five_parts() {
+        let parent = temp_dir("tour-time");
         let options = Options {
             seconds: Some(3.0),
             dir: Some(parent.clone()),
             ..Options::new(Scenario::Mix)
         };
-        let report = fine(&options);
+        let report = run_verified(&options);
         assert_eq!(report.parts.len(), 5);
         for part in &report.parts {
             assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
@@ -227,8 +228,8 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_run_ends_in_order_with_what_it_has() {
-        let parent = temporary("tour-stop");
+    fn stopped_run_reports_partial_results() {
+        let parent = temp_dir("tour-stop");
         for scenario in [Scenario::Throughput, Scenario::Synced, Scenario::Control] {
             let options = Options {
                 seconds: Some(2.0),
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_stopped_at_once_has_nothing_to_report() {
+    fn run_stopped_before_measuring_is_an_error() {
         let watch = Watch::new(&|_| ());
         watch.stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let error = run(&short(Scenario::Rtt), &watch).unwrap_err();
@@ -272,9 +273,9 @@ mod tests {
             seconds: Some(2.0),
             ..Options::new(Scenario::Throughput)
         };
-        let report = fine(&options);
+        let report = run_verified(&options);
         let part = &report.parts[0];
-        // 400 messages in 100 entries; a slow machine may lose the last ones to the end of the time.
+        // 400 messages in 100 entries. A slow host may run out of time before sending them all.
         assert!((1..=400).contains(&part.end_to_end.count()), "{part:?}");
         let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         let stages = &json["latency_ns"]["stages"];
@@ -286,8 +287,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replayed_line_by_line_on_disk_and_leaves_no_directory() {
-        let parent = temporary("tour");
+    fn replay_publishes_every_line_and_cleans_up() {
+        let parent = temp_dir("tour");
         let input = parent.join("lines.ndjson");
         let line = |i: u64| format!("{{\"time_ms\":{},\"k\":\"{}\"}}\n", i * 10, i % 7);
         std::fs::write(&input, (0..500).map(line).collect::<String>()).unwrap();
@@ -299,7 +300,7 @@ mod tests {
             seconds: Some(0.1),
             ..Options::new(Scenario::Replay)
         };
-        let report = fine(&options);
+        let report = run_verified(&options);
         assert_eq!(report.verdict().published, 500);
         assert!(report.json().contains("\"durability\": \"synced\""));
         let left: Vec<_> = std::fs::read_dir(&parent).unwrap().collect();

@@ -1,4 +1,4 @@
-//! Loads that are a stream of entries through topics: `throughput`, `batch`, `shared`, `fanout`.
+//! The `throughput`, `batch`, `shared` and `fanout` scenarios.
 
 use pelton::Engine;
 
@@ -12,13 +12,13 @@ use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
 
-/// Time to warm up: memory touched, buffers grown, averages settled.
+/// Time to fault in memory, grow buffers and let moving averages settle.
 const WARM_UP_NS: u64 = 200_000_000;
 
-/// A stream and how it is told.
+/// A streaming workload and its report labels.
 pub(crate) struct Stream {
     pub(crate) name: &'static str,
-    pub(crate) meaning: &'static str,
+    pub(crate) description: &'static str,
     pub(crate) shape: Shape,
     /// Messages per second; `None` for as fast as possible.
     pub(crate) rate: Option<u64>,
@@ -27,13 +27,13 @@ pub(crate) struct Stream {
     pub(crate) ratio: &'static str,
 }
 
-/// The stream of a scenario, as the options want it.
+/// Returns the workload for `options`.
 pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
-    let (name, ratio, meaning) = match options.scenario {
+    let (name, ratio, description) = match options.scenario {
         Scenario::Batch => (
             "batch",
             "batch_vs_crossbeam",
-            "messages per second when a producer sends many at once: what batching is worth",
+            "messages per second with producer batching",
         ),
         Scenario::Shared => (
             "shared",
@@ -48,7 +48,7 @@ pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
         _ => (
             "throughput",
             "throughput_vs_crossbeam",
-            "messages per second, each published, dispatched by permits, checked and acked by itself",
+            "messages per second, each published, dispatched by permits, checked and acked individually",
         ),
     };
     let batch = options.batch();
@@ -59,13 +59,13 @@ pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
     };
     Stream {
         name,
-        meaning,
+        description,
         ratio,
         shape: Shape {
             subscriptions,
             consumers,
             batch,
-            // At a rate every receipt is timed; at full speed that would be what is measured.
+            // When saturated, timing every receipt would dominate the measurement.
             sample: if options.rate.is_some() { 1 } else { 64 },
             window: window(batch, consumers),
             ..Shape::one_to_one(options)
@@ -75,7 +75,7 @@ pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
     }
 }
 
-/// Permits that keep a consumer's ring busy: some hundred entries, fewer if many consumers share them.
+/// Returns a window large enough to keep a consumer busy, smaller if consumers share the load.
 fn window(batch: usize, consumers: usize) -> u32 {
     let entries = if consumers > 1 { 64 } else { 512 };
     u32::try_from((entries * batch).clamp(64, 1 << 17)).expect("clamped")
@@ -88,22 +88,22 @@ pub(crate) fn run(
 ) -> Result<Part, LoadError> {
     let mut client = bench.client(engine, stream.name, &stream.shape)?;
     client.open_windows()?;
-    bench.say(&format!("{}: warming up", stream.name));
+    bench.progress(&format!("{}: warming up", stream.name));
     let warm = client.now_ns() + warm_up_ns(WARM_UP_NS, stream.seconds);
     client.run(&mut Schedule::new(Pace::Saturated, 0), warm)?;
     client.drain()?;
-    client.restart();
+    client.reset();
     let mut part = match stream.rate {
         None => saturated(bench, engine, stream, &mut client)?,
         Some(rate) => at_rate(bench, engine, stream, &mut client, rate)?,
     };
-    part.meaning = stream.meaning;
+    part.description = stream.description;
     part.title = title(stream, bench.options.shards);
-    part.verdict = client.seen.verifier.verdict();
+    part.verdict = client.recorder.verifier.verdict();
     Ok(part)
 }
 
-/// As fast as it goes, in rounds with the yardstick between them.
+/// Runs closed-loop rounds, alternating with the baseline.
 fn saturated(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -118,25 +118,25 @@ fn saturated(
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("{}: round {n} of {ROUNDS}", stream.name));
+        bench.progress(&format!("{}: round {n} of {ROUNDS}", stream.name));
         let neighbours = Neighbours::now();
-        let raw = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
-        let (before, start_ns) = (client.seen.messages, client.now_ns());
+        let baseline = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
+        let (before, start_ns) = (client.recorder.messages, client.now_ns());
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
         client.drain()?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         seconds += round_s;
-        let product = (client.seen.messages - before) as f64 / round_s;
+        let measured = (client.recorder.messages - before) as f64 / round_s;
         rounds.push(Round {
-            product,
-            raw,
+            measured,
+            baseline,
             others: neighbours.share(),
         });
     }
     bench.ring_per_s(round_ns / 4)?;
     let mut part = part_of(stream.name, &stream.shape, client, seconds);
     meter.stop(client, &mut part)?;
-    part.comparisons.extend(Comparison::of_rounds(
+    part.comparisons.extend(Comparison::from_rounds(
         stream.ratio,
         "rate",
         "the crossbeam pipeline over the same two hops",
@@ -144,13 +144,13 @@ fn saturated(
         &rounds,
     ));
     part.notes.push(
-        "closed loop: latencies are those of full queues; give --rate for latencies at a rate"
+        "closed loop: latencies include time in full queues; use --rate to measure at a fixed rate"
             .into(),
     );
     Ok(part)
 }
 
-/// Open loop: latency from the intended send times.
+/// Runs an open loop at `rate`, measuring latency from the intended send times.
 fn at_rate(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -158,10 +158,10 @@ fn at_rate(
     client: &mut Client,
     rate: u64,
 ) -> Result<Part, LoadError> {
-    let raw_before = bench.latency_limit(stream.shape.durability)?;
+    let baseline_before = bench.latency_limit(stream.shape.durability)?;
     let neighbours = Neighbours::now();
     let meter = Meter::start(engine)?;
-    bench.say(&format!(
+    bench.progress(&format!(
         "{}: {} for {} s",
         stream.name,
         units::rate(rate as f64, "msg"),
@@ -179,11 +179,11 @@ fn at_rate(
     let mut part = part_of(stream.name, &stream.shape, client, seconds);
     meter.stop(client, &mut part)?;
     part.offered_per_s = Some(rate as f64);
-    let raw_after = bench.latency_limit(stream.shape.durability)?;
+    let baseline_after = bench.latency_limit(stream.shape.durability)?;
     part.comparisons.extend(p50_over_limit(
         &part,
         stream.shape.durability,
-        ([raw_before, raw_after], neighbours.share()),
+        ([baseline_before, baseline_after], neighbours.share()),
     ));
     Ok(part)
 }

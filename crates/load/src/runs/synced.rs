@@ -1,4 +1,4 @@
-//! Durable receipts: what one costs alone, and what a full pipe of them brings.
+//! The `synced` scenario: latency and throughput of durable publishes.
 
 use pelton::{Durability, Engine};
 
@@ -10,10 +10,10 @@ use crate::report::compare::{Comparison, Figure, Round};
 use crate::scenario::durability_name;
 use crate::workload::schedule::{Pace, Schedule};
 
-/// Payload that is kept under way: the two commit buffers of a log.
-const UNDER_WAY_BYTES: u64 = 8 << 20;
+/// Payload in flight, matching the log's two commit buffers.
+const IN_FLIGHT_BYTES: u64 = 8 << 20;
 
-/// Until segments have been consumed and come back written through.
+/// Long enough for the log to start reusing fully written segments.
 const WARM_UP_NS: u64 = 700_000_000;
 
 fn shape(bench: &Bench<'_>, message_bytes: usize) -> Shape {
@@ -25,13 +25,13 @@ fn shape(bench: &Bench<'_>, message_bytes: usize) -> Shape {
         },
         sample: 16,
         window: 16_384,
-        // What the log gathers at most; more only waits in front of it.
-        under_way: Some((UNDER_WAY_BYTES / message_bytes as u64).clamp(512, 16_384)),
+        // More than the log can batch would only add queueing.
+        in_flight: Some((IN_FLIGHT_BYTES / message_bytes as u64).clamp(512, 16_384)),
         ..Shape::one_to_one(bench.options)
     }
 }
 
-/// One publish at a time, each waited for until its receipt is there.
+/// Measures receipt latency with one publish in flight.
 pub(crate) fn depth_1(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -40,13 +40,13 @@ pub(crate) fn depth_1(
     let shape = shape(bench, bench.options.message_bytes.unwrap_or(256));
     let mut client = bench.client(engine, "synced-1", &shape)?;
     client.open_windows()?;
-    bench.say("synced, one in flight: warming up");
+    bench.progress("synced, one in flight: warming up");
     let warm = client.now_ns() + warm_up_ns(WARM_UP_NS / 4, seconds);
     while client.now_ns() < warm && !bench.stopped() {
         client.publish_and_wait(0)?;
     }
     client.drain()?;
-    client.restart();
+    client.reset();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut rounds = Vec::new();
     let mut all = pelton_metrics::Histogram::new(crate::DIGITS);
@@ -56,9 +56,9 @@ pub(crate) fn depth_1(
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("synced, one in flight: round {n} of {ROUNDS}"));
+        bench.progress(&format!("synced, one in flight: round {n} of {ROUNDS}"));
         let neighbours = Neighbours::now();
-        let raw = bench.fdatasync_ns(round_ns / 4)?;
+        let baseline = bench.fdatasync_ns(round_ns / 4)?;
         let (start_ns, mut commits) = (client.now_ns(), 0);
         let short = |now_ns, commits| now_ns - start_ns < round_ns || commits < SYNCS_MIN;
         while short(client.now_ns(), commits) && !bench.stopped() {
@@ -69,8 +69,8 @@ pub(crate) fn depth_1(
         client.drain()?;
         if let Some(p50) = client.publish_receipt.quantile(5_000) {
             rounds.push(Round {
-                product: p50 as f64,
-                raw,
+                measured: p50 as f64,
+                baseline,
                 others: neighbours.share(),
             });
         }
@@ -80,15 +80,14 @@ pub(crate) fn depth_1(
     let mut part = part_of("synced, one in flight", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
     part.publish_receipt = all;
-    part.verdict = client.seen.verifier.verdict();
+    part.verdict = client.recorder.verifier.verdict();
     part.title = format!(
-        "one {} message of {} B at a time, each waited for until its receipt",
+        "one {} message of {} B at a time, waiting for each receipt",
         durability_name(shape.durability),
         shape.message_bytes
     );
-    part.meaning =
-        "how long it takes until a message is safe on disk: the disk's own sync is most of it";
-    part.comparisons.extend(Comparison::of_rounds(
+    part.description = "time until a message is durable, dominated by the disk's sync latency";
+    part.comparisons.extend(Comparison::from_rounds(
         "synced_p50_vs_fdatasync",
         "receipt p50",
         "one raw write + fdatasync",
@@ -98,7 +97,7 @@ pub(crate) fn depth_1(
     Ok(part)
 }
 
-/// As many as go through, against the sequential write bandwidth of the same directory.
+/// Compares saturated throughput with the directory's sequential write bandwidth.
 pub(crate) fn saturated(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -108,11 +107,11 @@ pub(crate) fn saturated(
     let shape = shape(bench, message_bytes);
     let mut client = bench.client(engine, &format!("synced-{message_bytes}"), &shape)?;
     client.open_windows()?;
-    bench.say(&format!("{name}: warming up"));
+    bench.progress(&format!("{name}: warming up"));
     let warm = client.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
     client.run(&mut Schedule::new(Pace::Saturated, 0), warm)?;
     client.drain()?;
-    client.restart();
+    client.reset();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut rounds = Vec::new();
     let mut busy_s = 0.0;
@@ -121,33 +120,33 @@ pub(crate) fn saturated(
         if bench.stopped() {
             break;
         }
-        bench.say(&format!("{name}: round {n} of {ROUNDS}"));
+        bench.progress(&format!("{name}: round {n} of {ROUNDS}"));
         let neighbours = Neighbours::now();
-        let raw = bench.write_bytes_per_s(round_ns / 4)?;
-        let (before, start_ns) = (client.seen.bytes, client.now_ns());
+        let baseline = bench.write_bytes_per_s(round_ns / 4)?;
+        let (before, start_ns) = (client.recorder.bytes, client.now_ns());
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
         client.drain()?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         busy_s += round_s;
-        let product = (client.seen.bytes - before) as f64 / round_s;
+        let measured = (client.recorder.bytes - before) as f64 / round_s;
         rounds.push(Round {
-            product,
-            raw,
+            measured,
+            baseline,
             others: neighbours.share(),
         });
     }
     let mut part = part_of(name, &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
-    part.verdict = client.seen.verifier.verdict();
+    part.verdict = client.recorder.verifier.verdict();
     part.title = format!(
-        "{} single-message entries of {message_bytes} B, as many as go through; 1 client thread",
+        "{} single-message entries of {message_bytes} B, at maximum rate; 1 client thread",
         durability_name(shape.durability)
     );
-    part.meaning = "how many messages per second become safe on disk, and what share of the disk's write speed that is";
-    part.comparisons.extend(Comparison::of_rounds(
+    part.description = "durable messages per second, compared with the disk's write bandwidth";
+    part.comparisons.extend(Comparison::from_rounds(
         ratio,
         "payload",
-        "sequential writes with a sync each 4 MiB",
+        "sequential writes with a sync every 4 MiB",
         Figure::BytesPerSecond,
         &rounds,
     ));

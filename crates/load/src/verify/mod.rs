@@ -1,24 +1,23 @@
-//! Notices what was lost, doubled, reordered or sent without permits.
+//! Detects lost, duplicated and reordered messages, and permit overruns.
 //!
-//! Every message carries its producer and sequence ([`Header`]). Per subscription and producer a low
-//! mark says that everything below it arrived; a message in order costs a compare and an add, and an
-//! entry in order no more than one message.
+//! Each message carries its producer and sequence in a [`Header`]. A watermark per subscription and
+//! producer lets an in-order entry be checked in constant time.
 
 mod sequences;
 
 use crate::verify::sequences::Sequences;
 use crate::workload::payload::Header;
 
-/// Why a delivery was not the next one expected.
+/// The classification of a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum Outcome {
     /// New and in order.
     InOrder,
-    /// New, but one with a higher sequence of the same producer and key came before it.
+    /// New, but preceded by a higher sequence of the same producer and key.
     OutOfOrder,
-    /// It had arrived already.
-    Doubled,
-    /// Nobody published it: unknown producer or a sequence not yet sent, or not a payload of the load.
+    /// Already delivered.
+    Duplicate,
+    /// Never published: the header is missing or names an unknown producer, key or sequence.
     Foreign,
 }
 
@@ -27,7 +26,7 @@ struct Subscription {
     name: String,
     producers: Vec<Sequences>,
     acked: u64,
-    doubled: u64,
+    duplicate: u64,
     foreign: u64,
     out_of_order: u64,
     damaged: u64,
@@ -36,16 +35,16 @@ struct Subscription {
 #[derive(Debug)]
 struct Consumer {
     subscription: usize,
-    /// By key: the next sequence that would be in order.
+    /// The lowest in-order sequence for each key.
     next: Vec<u64>,
     granted: u64,
     delivered: u64,
     overrun_max: u64,
 }
 
-/// Checks one run: producers, subscriptions and their consumers, all known by index.
+/// Verifies one run. Producers, subscriptions and consumers are identified by index.
 ///
-/// After construction a message allocates nothing unless more than a million are out of order.
+/// Does not allocate per message unless more than a million are out of order.
 #[derive(Debug, Default)]
 pub(crate) struct Verifier {
     /// Messages published, by producer.
@@ -55,12 +54,12 @@ pub(crate) struct Verifier {
     consumers: Vec<Consumer>,
     /// Messages in the largest entry published.
     largest_entry: u64,
-    /// Which producers a subscription is to be given, by subscription.
+    /// The producers whose messages each subscription must receive.
     expected_from: Vec<std::ops::Range<usize>>,
 }
 
 impl Verifier {
-    /// A run of `producers` producers whose messages carry keys below `keys`.
+    /// Creates a verifier for `producers` producers and key ids below `keys`.
     #[must_use]
     pub(crate) fn new(producers: usize, keys: usize) -> Verifier {
         Verifier {
@@ -70,7 +69,7 @@ impl Verifier {
         }
     }
 
-    /// Adds a subscription that is to be given all messages of `producers`; its index.
+    /// Adds a subscription that must receive all messages of `producers`. Returns its index.
     pub(crate) fn add_subscription(
         &mut self,
         name: impl Into<String>,
@@ -81,10 +80,10 @@ impl Verifier {
             producers: self
                 .published
                 .iter()
-                .map(|_| Sequences::with_room())
+                .map(|_| Sequences::preallocated())
                 .collect(),
             acked: 0,
-            doubled: 0,
+            duplicate: 0,
             foreign: 0,
             out_of_order: 0,
             damaged: 0,
@@ -93,7 +92,7 @@ impl Verifier {
         self.subscriptions.len() - 1
     }
 
-    /// Adds a consumer of a subscription; its index.
+    /// Adds a consumer and returns its index.
     pub(crate) fn add_consumer(&mut self, subscription: usize) -> usize {
         self.consumers.push(Consumer {
             subscription,
@@ -105,34 +104,34 @@ impl Verifier {
         self.consumers.len() - 1
     }
 
-    /// The sequence the next message of `producer` carries.
+    /// Returns the sequence for the next message of `producer`.
     #[inline]
     #[must_use]
     pub(crate) fn next_sequence(&self, producer: usize) -> u64 {
         self.published[producer]
     }
 
-    /// One entry of `messages` messages of `producer` was taken by the engine.
+    /// Records a published entry of `messages` messages.
     #[inline]
     pub(crate) fn published(&mut self, producer: usize, messages: u64) {
         self.published[producer] += messages;
         self.largest_entry = self.largest_entry.max(messages);
     }
 
-    /// So many entries of one message each.
+    /// Records `entries` published single-message entries.
     #[inline]
     pub(crate) fn published_each(&mut self, producer: usize, entries: u64) {
         self.published[producer] += entries;
         self.largest_entry = self.largest_entry.max(1);
     }
 
-    /// `consumer` granted `messages` permits.
+    /// Records a grant of `messages` permits.
     #[inline]
     pub(crate) fn granted(&mut self, consumer: usize, messages: u64) {
         self.consumers[consumer].granted += messages;
     }
 
-    /// An entry of `messages` messages reached `consumer`. Call it once an entry, then
+    /// Charges a delivered entry against the consumer's permits. Follow with
     /// [`Verifier::delivered`] for each of its messages.
     #[inline]
     pub(crate) fn delivered_entry(&mut self, consumer: usize, messages: u64) {
@@ -142,8 +141,8 @@ impl Verifier {
         consumer.overrun_max = consumer.overrun_max.max(overrun);
     }
 
-    /// Messages of the entry just counted: `count` with consecutive sequences from `first` on, all of
-    /// its producer and key. In order they cost a message nothing.
+    /// Records `count` consecutive messages with the producer and key of `first`. Takes constant
+    /// time if they are in order.
     #[inline]
     pub(crate) fn delivered_run(&mut self, consumer: usize, first: Header, count: u64) {
         if !self.take_run(consumer, &first, count) {
@@ -154,7 +153,7 @@ impl Verifier {
         }
     }
 
-    /// True if all of them were the next ones expected and are counted.
+    /// Records the run if it is exactly the next one expected. Returns whether it was.
     fn take_run(&mut self, consumer: usize, first: &Header, count: u64) -> bool {
         let consumer = &mut self.consumers[consumer];
         let subscription = &mut self.subscriptions[consumer.subscription];
@@ -177,47 +176,47 @@ impl Verifier {
         taken
     }
 
-    /// One message of the entry just counted; `None` is a payload without a header.
+    /// Records one delivered message. `None` is a payload without a header.
     #[inline]
-    pub(crate) fn delivered(&mut self, consumer: usize, header: Option<Header>) -> Seen {
+    pub(crate) fn delivered(&mut self, consumer: usize, header: Option<Header>) -> Outcome {
         let consumer = &mut self.consumers[consumer];
         let subscription = &mut self.subscriptions[consumer.subscription];
         let Some(header) = header else {
             subscription.foreign += 1;
-            return Seen::Foreign;
+            return Outcome::Foreign;
         };
         let producer = header.producer as usize;
         let known = self.expected_from[consumer.subscription].contains(&producer)
             && header.sequence < self.published[producer];
         let Some(next) = consumer.next.get_mut(header.key as usize).filter(|_| known) else {
             subscription.foreign += 1;
-            return Seen::Foreign;
+            return Outcome::Foreign;
         };
         if !subscription.producers[producer].observe(header.sequence) {
-            subscription.doubled += 1;
-            return Seen::Doubled;
+            subscription.duplicate += 1;
+            return Outcome::Duplicate;
         }
         if header.sequence < *next {
             subscription.out_of_order += 1;
-            return Seen::OutOfOrder;
+            return Outcome::OutOfOrder;
         }
         *next = header.sequence + 1;
-        Seen::InOrder
+        Outcome::InOrder
     }
 
-    /// A delivered message whose content is not what was published. It counts as lost.
+    /// Records a corrupt message, which counts as lost.
     pub(crate) fn damaged(&mut self, consumer: usize) {
         self.subscriptions[self.consumers[consumer].subscription].damaged += 1;
     }
 
-    /// The subscription of `consumer` acked an entry of `messages`.
+    /// Records an ack of `messages` messages.
     #[inline]
     pub(crate) fn acked(&mut self, consumer: usize, messages: u64) {
         self.subscriptions[self.consumers[consumer].subscription].acked += messages;
     }
 
-    /// What the engine itself counts as acked for the subscription of this name, in messages. Call it
-    /// when every ack has arrived; fewer than were sent is a broken promise.
+    /// Caps a subscription's ack count at the engine's, so that dropped acks are detected. Call
+    /// after flushing all acks.
     pub(crate) fn engine_acked(&mut self, name: &str, messages: u64) {
         let found = self
             .subscriptions
@@ -228,7 +227,7 @@ impl Verifier {
         }
     }
 
-    /// Messages that some subscription still has to be given or to ack.
+    /// Returns the number of undelivered or unacked messages across all subscriptions.
     #[must_use]
     pub(crate) fn outstanding(&self) -> u64 {
         self.subscriptions
@@ -236,19 +235,19 @@ impl Verifier {
             .zip(&self.expected_from)
             .map(|(subscription, producers)| {
                 let expected: u64 = self.published[producers.clone()].iter().sum();
-                let once = subscription.acked.saturating_sub(subscription.doubled);
+                let once = subscription.acked.saturating_sub(subscription.duplicate);
                 expected.saturating_sub(once)
             })
             .sum()
     }
 
-    /// Messages published by all producers.
+    /// Returns the number of messages published.
     #[must_use]
     pub(crate) fn published_total(&self) -> u64 {
         self.published.iter().sum()
     }
 
-    /// Messages delivered to all consumers, doubled ones included.
+    /// Returns the number of messages delivered, including duplicates.
     #[must_use]
     pub(crate) fn delivered_total(&self) -> u64 {
         self.consumers
@@ -257,7 +256,7 @@ impl Verifier {
             .sum()
     }
 
-    /// Compares what was published with what arrived. Call it when nothing is under way any more.
+    /// Compares published and delivered messages. Call when none are in flight.
     #[must_use]
     pub(crate) fn verdict(&self) -> Verdict {
         let mut verdict = Verdict {
@@ -277,15 +276,15 @@ impl Verifier {
             let distinct: u64 = subscription.producers.iter().map(Sequences::distinct).sum();
             let intact = distinct.saturating_sub(subscription.damaged);
             let lost = expected.saturating_sub(intact);
-            let doubled = subscription.doubled + subscription.foreign;
+            let duplicate = subscription.duplicate + subscription.foreign;
             verdict.delivered += intact;
             verdict.expected += expected;
             verdict.acked += subscription.acked.min(distinct);
             verdict.lost += lost;
-            verdict.duplicated += doubled;
+            verdict.duplicated += duplicate;
             verdict.out_of_order += subscription.out_of_order;
             let unacked = expected.saturating_sub(subscription.acked);
-            if lost + doubled + subscription.out_of_order + unacked > 0
+            if lost + duplicate + subscription.out_of_order + unacked > 0
                 && worst.is_none_or(|(missing, _)| lost + unacked > missing)
             {
                 worst = Some((lost + unacked, &subscription.name));
@@ -296,28 +295,28 @@ impl Verifier {
     }
 }
 
-/// What came of a run, in messages; over all subscriptions where there are several.
+/// The verification result, in messages summed over all subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Published by the producers.
     pub published: u64,
-    /// What the subscriptions had to be given: `published`, once per subscription.
+    /// Expected deliveries: one per message and subscription.
     pub expected: u64,
-    /// Different messages that arrived intact.
+    /// Distinct messages delivered intact.
     pub delivered: u64,
-    /// Acked.
+    /// Acknowledged.
     pub acked: u64,
-    /// Published and never delivered, or delivered with other content.
+    /// Never delivered, or delivered corrupt.
     pub lost: u64,
     /// Delivered a second time, or never published.
     pub duplicated: u64,
     /// Delivered after a later message of the same producer and key.
     pub out_of_order: u64,
-    /// Most that any consumer was ever given beyond what it had granted.
+    /// The largest permit overrun of any consumer.
     pub permit_overrun_max: u64,
-    /// Entries are indivisible, so the largest entry less one is within the rule (DESIGN 3).
+    /// The size of the largest entry minus one, since entries are indivisible.
     pub permit_overrun_allowed: u64,
-    /// The subscription that is furthest off, if one is.
+    /// The failing subscription with the most missing messages, if any.
     pub worst_subscription: Option<String>,
 }
 
@@ -331,7 +330,7 @@ impl Verdict {
         self.lost += other.lost;
         self.duplicated += other.duplicated;
         self.out_of_order += other.out_of_order;
-        // The part with the largest excess decides; equal parts keep the larger figure.
+        // Keep the overrun that exceeds its allowance most; break ties by size.
         let excess = |v: &Verdict| {
             v.permit_overrun_max
                 .saturating_sub(v.permit_overrun_allowed)
@@ -346,7 +345,7 @@ impl Verdict {
         }
     }
 
-    /// One sentence per broken promise; empty if the run is fine.
+    /// Describes every failed check. Empty if the run passed.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
         let at = self
@@ -354,18 +353,18 @@ impl Verdict {
             .as_ref()
             .map_or(String::new(), |name| format!(" (worst: {name})"));
         let mut found = Vec::new();
-        let mut say = |count: u64, what: &str| {
+        let mut report = |count: u64, what: &str| {
             if count > 0 {
                 found.push(format!("{count} messages {what}{at}"));
             }
         };
-        say(self.lost, "lost");
-        say(self.duplicated, "delivered twice or never published");
-        say(self.out_of_order, "out of order");
-        say(self.expected.saturating_sub(self.acked), "not acked");
+        report(self.lost, "lost");
+        report(self.duplicated, "delivered twice or never published");
+        report(self.out_of_order, "out of order");
+        report(self.expected.saturating_sub(self.acked), "not acked");
         if self.permit_overrun_max > self.permit_overrun_allowed {
             found.push(format!(
-                "a consumer was given {} messages beyond its permits; at most {} are within the rule",
+                "a consumer received {} messages beyond its permits; at most {} are allowed",
                 self.permit_overrun_max, self.permit_overrun_allowed
             ));
         }
@@ -377,7 +376,7 @@ impl Verdict {
 mod tests {
     use super::*;
 
-    /// One producer, one subscription, one consumer with permits for everything.
+    /// Verifies `delivered` for one producer and one consumer with enough permits.
     fn run(published: u64, delivered: &[u64]) -> Verdict {
         let mut verifier = Verifier::new(1, 1);
         let subscription = verifier.add_subscription("s", 0..1);
@@ -392,9 +391,15 @@ mod tests {
         verifier.verdict()
     }
 
-    fn deliver(v: &mut Verifier, consumer: usize, producer: u32, key: u32, sequence: u64) -> Seen {
+    fn deliver(
+        v: &mut Verifier,
+        consumer: usize,
+        producer: u32,
+        key: u32,
+        sequence: u64,
+    ) -> Outcome {
         v.delivered_entry(consumer, 1);
-        let seen = v.delivered(
+        let outcome = v.delivered(
             consumer,
             Some(Header {
                 producer,
@@ -404,7 +409,7 @@ mod tests {
             }),
         );
         v.acked(consumer, 1);
-        seen
+        outcome
     }
 
     /// (lost, duplicated, out of order)
@@ -413,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_in_which_all_is_well_has_no_violation() {
+    fn correct_run_has_no_violations() {
         let verdict = run(1_000, &(0..1_000).collect::<Vec<_>>());
         assert_eq!(verdict.violations(), Vec::<String>::new());
         assert_eq!(
@@ -423,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_message_is_noticed_at_the_start_in_the_middle_and_at_the_end() {
+    fn detects_loss_at_any_position() {
         for lost in [0, 1, 63, 64, 65, 127, 128, 129, 998, 999] {
             let delivered: Vec<u64> = (0..1_000).filter(|&s| s != lost).collect();
             let verdict = run(1_000, &delivered);
@@ -434,30 +439,34 @@ mod tests {
     }
 
     #[test]
-    fn a_doubled_message_is_noticed_whether_it_comes_at_once_or_much_later() {
-        for doubled in [0, 1, 63, 64, 65, 500, 999] {
+    fn detects_immediate_and_late_duplicates() {
+        for duplicate in [0, 1, 63, 64, 65, 500, 999] {
             let mut delivered: Vec<u64> = (0..1_000).collect();
-            delivered.push(doubled);
-            assert_eq!(faults(&run(1_000, &delivered)), (0, 1, 0), "late {doubled}");
-            let mut delivered: Vec<u64> = (0..1_000).collect();
-            delivered.insert(doubled as usize, doubled);
+            delivered.push(duplicate);
             assert_eq!(
                 faults(&run(1_000, &delivered)),
                 (0, 1, 0),
-                "at once {doubled}"
+                "late {duplicate}"
+            );
+            let mut delivered: Vec<u64> = (0..1_000).collect();
+            delivered.insert(duplicate as usize, duplicate);
+            assert_eq!(
+                faults(&run(1_000, &delivered)),
+                (0, 1, 0),
+                "at once {duplicate}"
             );
         }
     }
 
     #[test]
-    fn doubled_above_a_gap_is_noticed_as_well_as_the_gap() {
+    fn detects_duplicates_above_a_gap() {
         let mut delivered: Vec<u64> = (0..300).filter(|&s| s != 10).collect();
         delivered.extend([200, 11, 299, 9]);
         assert_eq!(faults(&run(300, &delivered)), (1, 4, 0));
     }
 
     #[test]
-    fn two_messages_that_changed_places_are_out_of_order_and_not_lost() {
+    fn swapped_messages_are_reordered_not_lost() {
         for first in [0_usize, 62, 63, 64, 500, 998] {
             let mut delivered: Vec<u64> = (0..1_000).collect();
             delivered.swap(first, first + 1);
@@ -468,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_published_is_noticed() {
+    fn detects_unpublished_messages() {
         let mut verifier = Verifier::new(2, 2);
         let subscription = verifier.add_subscription("s", 0..1);
         let consumer = verifier.add_consumer(subscription);
@@ -478,16 +487,16 @@ mod tests {
         for (producer, key, sequence) in
             [(0, 0, 1), (0, 0, u64::MAX), (1, 1, 0), (9, 0, 0), (0, 9, 0)]
         {
-            let seen = deliver(&mut verifier, consumer, producer, key, sequence);
-            assert_eq!(seen, Seen::Foreign, "{producer} {key} {sequence}");
+            let outcome = deliver(&mut verifier, consumer, producer, key, sequence);
+            assert_eq!(outcome, Outcome::Foreign, "{producer} {key} {sequence}");
         }
         verifier.delivered_entry(consumer, 1);
-        assert_eq!(verifier.delivered(consumer, None), Seen::Foreign);
+        assert_eq!(verifier.delivered(consumer, None), Outcome::Foreign);
         assert_eq!(faults(&verifier.verdict()), (1, 6, 0));
     }
 
     #[test]
-    fn an_overrun_within_an_entry_is_allowed_and_one_message_more_is_not() {
+    fn overrun_must_be_smaller_than_an_entry() {
         for (granted, violation) in [(1, false), (0, true)] {
             let mut verifier = Verifier::new(1, 1);
             let subscription = verifier.add_subscription("s", 0..1);
@@ -495,20 +504,20 @@ mod tests {
             verifier.published(0, 10);
             verifier.granted(consumer, granted);
             verifier.delivered_entry(consumer, 10);
-            // Granting later does not undo it.
+            // A later grant does not undo the overrun.
             verifier.granted(consumer, 1_000);
             let verdict = verifier.verdict();
             assert_eq!(verdict.permit_overrun_max, 10 - granted);
-            let noticed = verdict
+            let detected = verdict
                 .violations()
                 .iter()
                 .any(|v| v.contains("beyond its permits"));
-            assert_eq!(noticed, violation);
+            assert_eq!(detected, violation);
         }
     }
 
     #[test]
-    fn what_was_delivered_and_not_acked_is_noticed() {
+    fn detects_unacked_messages() {
         let mut verifier = Verifier::new(1, 1);
         let subscription = verifier.add_subscription("s", 0..1);
         let consumer = verifier.add_consumer(subscription);
@@ -524,7 +533,7 @@ mod tests {
             sequence: 1,
             intended_ns: 0,
         };
-        assert_eq!(verifier.delivered(consumer, Some(header)), Seen::InOrder);
+        assert_eq!(verifier.delivered(consumer, Some(header)), Outcome::InOrder);
         let violations = verifier.verdict().violations();
         assert!(
             violations
@@ -535,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ack_that_the_engine_did_not_take_is_noticed() {
+    fn detects_acks_dropped_by_the_engine() {
         let mut verifier = Verifier::new(1, 1);
         let subscription = verifier.add_subscription("s", 0..1);
         let consumer = verifier.add_consumer(subscription);
@@ -566,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn every_subscription_must_be_given_every_message() {
+    fn every_subscription_must_receive_every_message() {
         let mut verifier = Verifier::new(1, 1);
         let consumers: Vec<usize> = ["a", "b"]
             .into_iter()
@@ -587,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn consumers_of_a_shared_subscription_may_interleave_but_each_sees_rising_sequences() {
+    fn shared_subscription_is_ordered_per_consumer() {
         let mut verifier = Verifier::new(1, 1);
         let subscription = verifier.add_subscription("s", 0..1);
         let (a, b) = (
@@ -600,28 +609,31 @@ mod tests {
         for (consumer, sequence) in [(a, 3), (b, 0), (b, 1), (a, 4), (b, 5)] {
             assert_eq!(
                 deliver(&mut verifier, consumer, 0, 0, sequence),
-                Seen::InOrder
+                Outcome::InOrder
             );
         }
-        assert_eq!(deliver(&mut verifier, a, 0, 0, 2), Seen::OutOfOrder);
+        assert_eq!(deliver(&mut verifier, a, 0, 0, 2), Outcome::OutOfOrder);
         assert_eq!(faults(&verifier.verdict()), (0, 0, 1));
     }
 
     #[test]
-    fn keys_are_ordered_each_for_itself() {
+    fn order_is_checked_per_key() {
         let mut verifier = Verifier::new(1, 2);
         let subscription = verifier.add_subscription("s", 0..1);
         let consumer = verifier.add_consumer(subscription);
         (0..4).for_each(|_| verifier.published(0, 1));
         verifier.granted(consumer, 10);
-        assert_eq!(deliver(&mut verifier, consumer, 0, 0, 2), Seen::InOrder);
-        assert_eq!(deliver(&mut verifier, consumer, 0, 1, 1), Seen::InOrder);
-        assert_eq!(deliver(&mut verifier, consumer, 0, 0, 0), Seen::OutOfOrder);
-        assert_eq!(deliver(&mut verifier, consumer, 0, 1, 3), Seen::InOrder);
+        assert_eq!(deliver(&mut verifier, consumer, 0, 0, 2), Outcome::InOrder);
+        assert_eq!(deliver(&mut verifier, consumer, 0, 1, 1), Outcome::InOrder);
+        assert_eq!(
+            deliver(&mut verifier, consumer, 0, 0, 0),
+            Outcome::OutOfOrder
+        );
+        assert_eq!(deliver(&mut verifier, consumer, 0, 1, 3), Outcome::InOrder);
     }
 
     #[test]
-    fn runs_are_counted_as_their_messages_one_by_one_would_be() {
+    fn runs_match_individual_deliveries() {
         for seed in 1..300_u64 {
             let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let mut random = |below: u64| {
@@ -631,7 +643,7 @@ mod tests {
                 state % below
             };
             let published = 1 + random(200);
-            let make = || {
+            let new_verifier = || {
                 let mut verifier = Verifier::new(1, 1);
                 let subscription = verifier.add_subscription("s", 0..1);
                 let consumer = verifier.add_consumer(subscription);
@@ -639,10 +651,11 @@ mod tests {
                 verifier.granted(consumer, 1 << 40);
                 verifier
             };
-            let (mut by_run, mut one_by_one) = (make(), make());
+            let (mut by_run, mut one_by_one) = (new_verifier(), new_verifier());
             let mut next = 0;
             for _ in 0..random(40) {
-                // Mostly where the last one ended; else anywhere, also beyond what was published.
+                // Usually continue in order; otherwise jump, possibly past the last published
+                // message.
                 let first = if random(4) > 0 {
                     next
                 } else {
@@ -668,8 +681,8 @@ mod tests {
     }
 
     #[test]
-    fn merging_parts_keeps_the_overrun_that_breaks_the_rule() {
-        let fine = Verdict {
+    fn merge_keeps_the_violating_overrun() {
+        let valid = Verdict {
             permit_overrun_max: 99,
             permit_overrun_allowed: 99,
             ..Verdict::default()
@@ -679,7 +692,7 @@ mod tests {
             permit_overrun_allowed: 0,
             ..Verdict::default()
         };
-        for (mut first, second) in [(fine.clone(), broken.clone()), (broken, fine)] {
+        for (mut first, second) in [(valid.clone(), broken.clone()), (broken, valid)] {
             first.merge(&second);
             assert_eq!(first.violations().len(), 1);
         }

@@ -1,31 +1,31 @@
-//! Which sequences arrived, without a place for each.
+//! A compact set of received sequence numbers.
 //!
-//! Everything below a low mark arrived; a bitmap holds what arrived above it. In order the bitmap
-//! stays empty; it grows only while something is missing, one bit per message.
+//! It consists of a low watermark and a bitmap of the sequences above it. The bitmap stays empty
+//! while messages arrive in order.
 
 use std::collections::VecDeque;
 
-/// The sequences of one producer that one subscription was given.
+/// The sequences that one subscription received from one producer.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
-    /// Everything below arrived.
+    /// All lower sequences have been received.
     low: u64,
     /// Sequence of bit 0 of the first word; a multiple of 64.
     base: u64,
-    /// Bit set: arrived. Empty while nothing above `low` arrived.
+    /// One bit per sequence from `base`. Empty if nothing above `low` has been received.
     above: VecDeque<u64>,
 }
 
 impl Sequences {
-    pub(crate) fn with_room() -> Sequences {
+    pub(crate) fn preallocated() -> Sequences {
         Sequences {
-            // Room for a million messages out of order before anything is allocated.
+            // Holds a million out-of-order messages without reallocating.
             above: VecDeque::with_capacity(1 << 14),
             ..Sequences::default()
         }
     }
 
-    /// True if these are the next ones and nothing arrived above them; else nothing is changed.
+    /// Adds a run if it starts at the watermark and there are no gaps. Returns whether it did.
     pub(crate) fn take_run(&mut self, first: u64, count: u64) -> bool {
         let next = first == self.low && self.above.is_empty();
         if next {
@@ -34,7 +34,7 @@ impl Sequences {
         next
     }
 
-    /// True if `sequence` is new.
+    /// Adds `sequence` and returns whether it was new.
     #[inline]
     pub(crate) fn observe(&mut self, sequence: u64) -> bool {
         if sequence == self.low && self.above.is_empty() {
@@ -75,13 +75,13 @@ impl Sequences {
         let front = self.above.front().copied().unwrap_or(0);
         let ones = front.trailing_ones();
         self.low = self.base + u64::from(ones);
-        // Nothing above the mark: back to the fast path.
+        // No gaps remain, so return to the fast path.
         if self.above.len() == 1 && front == (1 << ones) - 1 {
             self.above.clear();
         }
     }
 
-    /// How many different sequences arrived.
+    /// Returns the number of distinct sequences.
     pub(crate) fn distinct(&self) -> u64 {
         let known = if self.above.is_empty() {
             return self.low;
@@ -98,8 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_order_of_any_subset_is_counted_like_a_set_would() {
-        // A small generator of our own: the sequence of a failure is its seed.
+    fn matches_a_set_model() {
         for seed in 1..200_u64 {
             let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let mut random = |below: u64| {

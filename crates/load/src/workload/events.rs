@@ -1,4 +1,4 @@
-//! A file of real events: one JSON object a line, sent as it stands.
+//! Parses the JSON Lines input of the replay scenario.
 
 use std::{collections::BTreeMap, ops::Range, path::Path};
 
@@ -15,20 +15,20 @@ pub struct Events {
     keys: Vec<String>,
     /// The field the keys came from.
     pub key_field: Option<String>,
-    /// True if every line has a `time_ms`, false if none has.
+    /// Whether the lines have a `time_ms`. Either all or none do.
     pub timed: bool,
-    /// Blank lines, which are left out.
+    /// Number of blank lines skipped.
     pub blank: usize,
-    /// Lines whose time is before that of an earlier line, with which they are sent.
-    pub back: usize,
+    /// Number of lines whose timestamp goes backwards. They are sent with the preceding line.
+    pub out_of_order: usize,
 }
 
-/// What is wrong with a file, and what to do.
-type Refusal = (String, &'static str);
+/// A cause and a remedy.
+type InputError = (String, &'static str);
 
-const CORRECT: &str = "correct or remove that line";
+const FIX_LINE: &str = "correct or remove that line";
 
-/// What an entry takes of a line beside the generator's own header; an engine takes 5 MiB.
+/// The maximum line length, derived from the engine's 5 MiB entry limit.
 const LINE_BYTES_MAX: usize = 5 << 20;
 
 /// One line.
@@ -36,35 +36,37 @@ const LINE_BYTES_MAX: usize = 5 << 20;
 struct Event {
     bytes: Range<usize>,
     key: u32,
-    /// Nanoseconds after the first line's, never falling.
+    /// Non-decreasing offset from the first line.
     offset_ns: u64,
 }
 
 impl Events {
-    /// Reads a file. Each line must be a JSON object, blank ones are left out and counted; lines may end
-    /// in any way that [`text::read`] accepts. `key` names a field whose value (text or number) is
-    /// the line's key. `time_ms`, on every line or on none, is the arrival time in milliseconds.
+    /// Reads a file with one JSON object per line, in any encoding that [`text::read`] accepts.
+    /// Blank lines are skipped.
+    ///
+    /// `key` names the field used as the message key. The optional field `time_ms` is the arrival
+    /// time and must be on all lines or none.
     ///
     /// # Errors
-    /// If the file cannot be read, is not UTF-8, has no lines, or has a line that is no JSON object,
-    /// lacks `key` or `time_ms`, or is longer than an entry may be. Each names file and line.
+    /// If the file is unreadable or empty, or a line is too long, is not a JSON object or lacks a
+    /// required field. The message names the file and line.
     pub fn read(path: &Path, key: Option<&str>) -> Result<Events, LoadError> {
-        let refuse = |(why, remedy)| LoadError::Input {
+        let input_error = |(why, remedy)| LoadError::Input {
             path: path.to_owned(),
             why,
             remedy,
         };
         let text = text::read(path).map_err(|error| {
             let remedy = match error {
-                TextError::Io(_) => "give --input a readable file with one JSON object a line",
+                TextError::Io(_) => "set --input to a readable file with one JSON object per line",
                 TextError::Encoding { .. } => "save the file as UTF-8",
             };
-            refuse((error.to_string(), remedy))
+            input_error((error.to_string(), remedy))
         })?;
-        Events::parse(text, key).map_err(refuse)
+        Events::parse(text, key).map_err(input_error)
     }
 
-    fn parse(text: String, key: Option<&str>) -> Result<Events, Refusal> {
+    fn parse(text: String, key: Option<&str>) -> Result<Events, InputError> {
         let mut lines = Vec::new();
         let mut ids: BTreeMap<String, u32> = BTreeMap::new();
         let mut keys = Vec::new();
@@ -84,7 +86,7 @@ impl Events {
                 let value = object.get(field);
                 value.map(name_of).ok_or_else(|| {
                     let why = format!("line {number} has no field {field:?}");
-                    (why, "name a field of all lines with --key, or leave it out")
+                    (why, "set --key to a field that every line has, or omit it")
                 })
             })?;
             let id = *ids.entry(name.clone()).or_insert_with(|| {
@@ -100,11 +102,11 @@ impl Events {
         if lines.is_empty() {
             return Err((
                 "it has no lines".into(),
-                "give --input a file with one JSON object a line",
+                "set --input to a file with one JSON object per line",
             ));
         }
-        let timed = times.of_every_line()?;
-        let back = timed.map_or(0, |times| set_offsets(&mut lines, times));
+        let timed = times.complete()?;
+        let out_of_order = timed.map_or(0, |times| set_offsets(&mut lines, times));
         let timed = timed.is_some();
         Ok(Events {
             text,
@@ -113,42 +115,42 @@ impl Events {
             key_field: key.map(str::to_owned),
             timed,
             blank,
-            back,
+            out_of_order,
         })
     }
 
-    /// Lines, 1 or more.
+    /// Returns the number of events, at least 1.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
         self.lines.len()
     }
 
-    /// Different keys, 1 or more.
+    /// Returns the number of distinct keys, at least 1.
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// Text of a key.
+    /// Returns the text of a key.
     #[must_use]
     pub fn key_name(&self, key: u32) -> &str {
         &self.keys[key as usize]
     }
 
-    /// Key of a line, by index.
+    /// Returns the key id of a line.
     #[must_use]
     pub fn key(&self, line: usize) -> u32 {
         self.lines[line].key
     }
 
-    /// Bytes of a line, without its line end.
+    /// Returns a line without its line ending.
     #[must_use]
     pub fn line(&self, line: usize) -> &[u8] {
         self.text[self.lines[line].bytes.clone()].as_bytes()
     }
 
-    /// The longest line, in bytes.
+    /// Returns the length of the longest line in bytes.
     #[must_use]
     pub fn longest(&self) -> usize {
         self.lines
@@ -158,13 +160,13 @@ impl Events {
             .unwrap_or(0)
     }
 
-    /// Time from the first to the last line, in nanoseconds; 0 without times.
+    /// Returns the time from the first to the last line, or 0 without timestamps.
     #[must_use]
     pub fn span_ns(&self) -> u64 {
         self.lines.last().map_or(0, |line| line.offset_ns)
     }
 
-    /// Offset of every line from the start when the time runs `speed` times as fast, in nanoseconds.
+    /// Returns each line's offset from the start at `speed` times the recorded pace.
     #[must_use]
     pub fn offsets_ns(&self, speed: f64) -> Vec<u64> {
         self.lines
@@ -174,21 +176,21 @@ impl Events {
     }
 }
 
-fn object(number: usize, line: &str) -> Result<Map<String, Value>, Refusal> {
+fn object(number: usize, line: &str) -> Result<Map<String, Value>, InputError> {
     if line.len() > LINE_BYTES_MAX {
         let why = format!(
-            "line {number} has {} bytes, an entry takes {LINE_BYTES_MAX}",
+            "line {number} has {} bytes, the maximum is {LINE_BYTES_MAX}",
             line.len()
         );
-        return Err((why, CORRECT));
+        return Err((why, FIX_LINE));
     }
     serde_json::from_str(line).map_err(|error| {
-        // The parser counts lines of its own: it was given one.
+        // Drop the parser's line number, which is always 1.
         let text = error.to_string();
         let what = text.split(" at line ").next().unwrap_or(&text);
         let column = error.column();
         let why = format!("line {number} is not a JSON object: {what} at column {column}");
-        (why, CORRECT)
+        (why, FIX_LINE)
     })
 }
 
@@ -202,48 +204,48 @@ fn name_of(value: &Value) -> String {
 /// The `time_ms` of the lines so far.
 #[derive(Default)]
 struct Times {
-    of_lines_ms: Vec<u64>,
+    times_ms: Vec<u64>,
     /// The first line without one.
     missing: Option<usize>,
 }
 
 impl Times {
-    fn line(&mut self, number: usize, object: &Map<String, Value>) -> Result<(), Refusal> {
+    fn line(&mut self, number: usize, object: &Map<String, Value>) -> Result<(), InputError> {
         match object.get("time_ms").map(Value::as_u64) {
-            Some(Some(time_ms)) => self.of_lines_ms.push(time_ms),
+            Some(Some(time_ms)) => self.times_ms.push(time_ms),
             Some(None) => {
-                let why = format!("time_ms of line {number} is no whole number of milliseconds");
-                return Err((why, CORRECT));
+                let why = format!("time_ms of line {number} is not a whole number of milliseconds");
+                return Err((why, FIX_LINE));
             }
             None => self.missing = self.missing.or(Some(number)),
         }
         Ok(())
     }
 
-    /// All of them, or `None` if no line has one.
-    fn of_every_line(&self) -> Result<Option<&[u64]>, Refusal> {
-        match (&self.of_lines_ms[..], self.missing) {
+    /// Returns the timestamps of all lines, or `None` if no line has one.
+    fn complete(&self) -> Result<Option<&[u64]>, InputError> {
+        match (&self.times_ms[..], self.missing) {
             ([], _) => Ok(None),
             (times, None) => Ok(Some(times)),
             (_, Some(number)) => Err((
-                format!("line {number} has no time_ms, and others have one"),
+                format!("line {number} has no time_ms, but other lines do"),
                 "give every line a time_ms, or none",
             )),
         }
     }
 }
 
-/// Arrival times that step back are held at the latest before them: the file's order is the order.
-/// How many were.
+/// Sets the offsets, clamping timestamps that go backwards to preserve file order. Returns the
+/// number clamped.
 fn set_offsets(lines: &mut [Event], times_ms: &[u64]) -> usize {
     let first = times_ms[0];
-    let (mut latest, mut back) = (first, 0);
+    let (mut latest, mut out_of_order) = (first, 0);
     for (line, &time_ms) in lines.iter_mut().zip(times_ms) {
-        back += usize::from(time_ms < latest);
+        out_of_order += usize::from(time_ms < latest);
         latest = latest.max(time_ms);
         line.offset_ns = (latest - first).saturating_mul(1_000_000);
     }
-    back
+    out_of_order
 }
 
 #[cfg(test)]
@@ -268,14 +270,17 @@ mod tests {
         assert_eq!(
             events.line(2),
             b"{\"time_ms\":2000,\"k\":\"\"} ",
-            "as it stands"
+            "whitespace is preserved"
         );
         let names: Vec<_> = (0..3).map(|i| events.key_name(events.key(i))).collect();
         assert_eq!(names, ["a", "2", ""]);
-        // The third line's time steps back: it is held at the second's.
+        // The third timestamp goes backwards and is clamped to the second.
         assert_eq!(events.offsets_ns(1.0), [0, 2_000_000_000, 2_000_000_000]);
         assert_eq!(events.offsets_ns(20_000.0), [0, 100_000, 100_000]);
-        assert_eq!((events.longest(), events.blank, events.back), (24, 1, 1));
+        assert_eq!(
+            (events.longest(), events.blank, events.out_of_order),
+            (24, 1, 1)
+        );
     }
 
     #[test]
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replayed_is_refused_with_the_line() {
+    fn invalid_input_is_reported_with_its_line() {
         assert!(parse("", None).unwrap_err().contains("no lines"));
         let error = parse("{}\nnot json\n", None).unwrap_err();
         assert!(error.starts_with("line 2 is not a JSON object"), "{error}");
@@ -303,7 +308,7 @@ mod tests {
         assert!(error.starts_with("line 2 has no time_ms"), "{error}");
         for bad in ["-1", "1.5", "\"1\"", "null"] {
             let error = refused(&format!("{{\"time_ms\":{bad}}}"), None);
-            assert!(error.starts_with("time_ms of line 1 is no"), "{error}");
+            assert!(error.starts_with("time_ms of line 1 is not"), "{error}");
         }
         let error = refused("{}\n{\"cut\":", None);
         assert!(

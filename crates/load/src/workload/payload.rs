@@ -1,6 +1,6 @@
-//! What a message of the load carries: who sent it, as which one, under which key and when it was due.
+//! The header that identifies and timestamps each benchmark message.
 
-/// Bytes of a [`Header`] in front of every payload; no message of the load is smaller.
+/// The size of a [`Header`], and therefore the minimum message size.
 pub(crate) const HEADER_BYTES: usize = 24;
 
 /// The first [`HEADER_BYTES`] of a payload, little-endian in the order of the fields.
@@ -10,17 +10,17 @@ pub(crate) struct Header {
     pub(crate) producer: u32,
     /// Index of the key in the run; order is checked per key. A producer without keys has one.
     pub(crate) key: u32,
-    /// The producer's number for this message: 0, 1, 2 and so on.
+    /// The per-producer sequence number, starting at 0.
     pub(crate) sequence: u64,
-    /// When the schedule wanted it sent, monotonic nanoseconds of the engine's clock.
+    /// The scheduled send time on the engine's monotonic clock.
     pub(crate) intended_ns: u64,
 }
 
 impl Header {
-    /// Writes it over the first [`HEADER_BYTES`] of `payload`.
+    /// Writes the header to the start of `payload`.
     ///
     /// # Panics
-    /// If `payload` is shorter.
+    /// If `payload` is shorter than [`HEADER_BYTES`].
     #[inline]
     pub(crate) fn write(&self, payload: &mut [u8]) {
         let header: &mut [u8; HEADER_BYTES] = (&mut payload[..HEADER_BYTES])
@@ -32,7 +32,7 @@ impl Header {
         header[16..24].copy_from_slice(&self.intended_ns.to_le_bytes());
     }
 
-    /// Reads it back; `None` if `payload` is too short to be one of ours.
+    /// Parses a header. Returns `None` if `payload` is too short.
     #[inline]
     #[must_use]
     pub(crate) fn read(payload: &[u8]) -> Option<Header> {
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_read_back_as_it_was_written_and_leaves_the_rest_alone() {
+    fn round_trip_preserves_the_body() {
         let header = Header {
             producer: 7,
             key: u32::MAX,
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_too_short_is_not_ours() {
+    fn short_payload_has_no_header() {
         assert_eq!(Header::read(&[0; HEADER_BYTES - 1]), None);
         assert_eq!(Header::read(&[]), None);
     }

@@ -1,8 +1,7 @@
-//! When each entry is due, and how far the generator itself was behind.
+//! Send schedules and generator lag.
 //!
-//! An open-loop load has its send times before it starts. Latency counts from those times, not from
-//! the moment the generator got round to sending: otherwise a stall of the system under test would
-//! stop the clock of all the messages it held up (coordinated omission).
+//! An open-loop load fixes its send times in advance and measures latency from them. Measuring from
+//! the actual send would hide stalls of the system under test (coordinated omission).
 
 use pelton_metrics::Histogram;
 
@@ -10,19 +9,19 @@ use crate::DIGITS;
 
 const NS_PER_S: u128 = 1_000_000_000;
 
-/// What gives the send times.
+/// The source of send times.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Pace {
-    /// Closed loop: whenever there is room. The intended time is the time of sending.
+    /// Closed loop: send whenever the queue has space. The intended time is the actual time.
     Saturated,
-    /// Evenly spaced entries of `batch` messages, so many messages per second; both 1 or more.
+    /// Evenly spaced entries. Both fields must be positive.
     Rate {
         /// Messages per second.
         messages_per_s: u64,
         /// Messages in an entry.
         batch: u64,
     },
-    /// These offsets from the start in nanoseconds, rising.
+    /// Ascending offsets from the start, in nanoseconds.
     Times(Vec<u64>),
 }
 
@@ -49,7 +48,7 @@ impl Schedule {
         {
             assert!(
                 messages_per_s > 0 && batch > 0,
-                "a rate of 0 never sends: {pace:?}"
+                "rate and batch must be positive: {pace:?}"
             );
         }
         Schedule {
@@ -60,21 +59,20 @@ impl Schedule {
         }
     }
 
-    /// The same, over after `entries`.
+    /// Limits the schedule to `entries` entries.
     #[must_use]
     pub(crate) fn at_most(mut self, entries: u64) -> Schedule {
         self.limit = entries;
         self
     }
 
-    /// True if times are given in advance.
+    /// Returns whether send times are fixed in advance.
     #[must_use]
     pub(crate) fn is_open_loop(&self) -> bool {
         self.pace != Pace::Saturated
     }
 
-    /// When the next entry is due; `None` when all are sent. A saturated schedule has the next one
-    /// due `now_ns`.
+    /// Returns the next send time (`now_ns` if saturated), or `None` at the end.
     #[inline]
     #[must_use]
     pub(crate) fn next_ns(&self, now_ns: u64) -> Option<u64> {
@@ -87,10 +85,10 @@ impl Schedule {
                 messages_per_s,
                 batch,
             } => {
-                // From the start each time, so that rounding does not add up.
+                // Compute from the start so that rounding errors do not accumulate.
                 let messages = u128::from(self.sent) * u128::from(*batch);
                 let offset = messages * NS_PER_S / u128::from(*messages_per_s);
-                Some(self.start_ns + u64::try_from(offset).expect("584 years"))
+                Some(self.start_ns + u64::try_from(offset).expect("the offset fits in 64 bits"))
             }
             Pace::Times(offsets) => {
                 let index = usize::try_from(self.sent).expect("an index");
@@ -99,61 +97,61 @@ impl Schedule {
         }
     }
 
-    /// The next entry was sent.
+    /// Marks the next entry as sent.
     #[inline]
     pub(crate) fn advance(&mut self) {
         self.sent += 1;
     }
 
-    /// Entries that may still be sent.
+    /// Returns the number of entries until the limit.
     #[must_use]
     pub(crate) fn left(&self) -> u64 {
         self.limit - self.sent
     }
 
-    /// Entries sent so far.
+    /// Returns the number of entries sent.
     #[must_use]
     pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
 }
 
-/// How late entries left, and whose fault it was.
+/// How far sends fell behind their schedule, and whether backpressure was the cause.
 #[derive(Clone, Debug)]
 pub struct Lag {
-    /// Time of sending less intended time, in nanoseconds.
+    /// Actual minus intended send time, in nanoseconds.
     late: Histogram,
     /// Entries that found the producer's ring full when they were due.
-    held_by_engine: u64,
+    backpressured: u64,
 }
 
-/// Later than this is worth a line in the report: beyond a scheduler's wake-up, below its tick.
+/// The threshold for a late send: longer than a wake-up, shorter than a scheduler tick.
 const LATE_NS: u64 = 1_000_000;
 
 impl Lag {
-    /// Nothing sent yet.
+    /// Creates an empty record.
     #[must_use]
     pub fn new() -> Lag {
         Lag {
             late: Histogram::new(DIGITS),
-            held_by_engine: 0,
+            backpressured: 0,
         }
     }
 
-    /// An entry due at `intended_ns` left at `sent_ns`; `held` if the engine had no room before.
+    /// Records a send. `blocked` means that it was delayed by a full queue.
     #[inline]
-    pub fn sent(&mut self, intended_ns: u64, sent_ns: u64, held: bool) {
+    pub fn sent(&mut self, intended_ns: u64, sent_ns: u64, blocked: bool) {
         self.late.record(sent_ns.saturating_sub(intended_ns));
-        self.held_by_engine += u64::from(held);
+        self.backpressured += u64::from(blocked);
     }
 
-    /// Adds another thread's.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Lag) {
         self.late.merge(&other.late);
-        self.held_by_engine += other.held_by_engine;
+        self.backpressured += other.backpressured;
     }
 
-    /// Entries sent later than 1 ms.
+    /// Returns the number of sends more than 1 ms late.
     #[must_use]
     pub fn late(&self) -> u64 {
         self.late
@@ -163,15 +161,15 @@ impl Lag {
             .sum()
     }
 
-    /// True if one send in a thousand or more was later than 1 ms.
+    /// Returns whether at least 0.1% of sends were more than 1 ms late.
     #[must_use]
     pub fn fell_behind(&self) -> bool {
         self.late() * 1_000 >= self.late.count().max(1)
     }
 
-    /// One sentence for the report, or `None` if nothing was sent on a schedule.
+    /// Returns a summary for the report, or `None` if no send was scheduled.
     #[must_use]
-    pub fn sentence(&self) -> Option<String> {
+    pub fn summary(&self) -> Option<String> {
         let sent = self.late.count();
         if sent == 0 {
             return None;
@@ -179,29 +177,26 @@ impl Lag {
         let worst = crate::units::duration(self.late.summary().max);
         let late = self.late();
         if late == 0 {
-            return Some(format!(
-                "the generator kept its schedule (latest send {worst} after its time)"
-            ));
+            return Some(format!("the generator kept its schedule (max lag {worst})"));
         }
         if !self.fell_behind() {
             return Some(format!(
-                "the generator kept its schedule but for {late} of {sent} sends, the latest {worst} \
-                 after its time; latencies contain it"
+                "the generator kept its schedule except for {late} of {sent} sends, max lag {worst}; latencies include the lag"
             ));
         }
         let share = crate::units::percent(late, sent);
-        let why = match self.held_by_engine {
+        let why = match self.backpressured {
             0 => {
-                "the generator itself was late: its CPU was taken, so judge the engine by a quieter run"
+                "the generator itself was late: it lacked CPU time, so run again on a quieter host"
             }
-            held if held >= late => {
-                "the engine had no room, so the offered rate is above what it takes"
+            blocked if blocked >= late => {
+                "the engine applied backpressure, so the offered rate exceeds its capacity"
             }
-            _ => "partly the engine had no room, partly the generator itself was late",
+            _ => "caused by both backpressure and a late generator",
         };
         Some(format!(
-            "FELL BEHIND: {share} of the sends left more than 1 ms after their time, the latest {worst}; \
-             latencies count from the intended times and contain it ({why})"
+            "FELL BEHIND: {share} of sends were more than 1 ms late, max lag {worst}; \
+             latencies include the lag ({why})"
         ))
     }
 }
@@ -225,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_many_messages_are_due_at_the_rate_of_their_messages() {
+    fn batch_interval_follows_message_rate() {
         let mut schedule = rate(10, 100);
         schedule.advance();
         assert_eq!(schedule.next_ns(0), Some(10_000_001_000));
     }
 
     #[test]
-    fn a_rate_is_kept_exactly_over_a_day_although_its_interval_is_no_whole_number() {
+    fn fractional_interval_does_not_drift() {
         let mut schedule = rate(3, 1);
         let mut times = Vec::new();
         for _ in 0..4 {
@@ -248,12 +243,12 @@ mod tests {
     fn intended_times_do_not_move_when_sends_are_late() {
         let mut schedule = rate(1_000, 1);
         schedule.advance();
-        // A second late: the second entry was due after 1 ms all the same.
+        // The second entry is still due at 1 ms when polled a second late.
         assert_eq!(schedule.next_ns(1_000_000_000), Some(1_001_000));
     }
 
     #[test]
-    fn given_times_are_used_in_order_and_then_there_are_none() {
+    fn explicit_times_are_used_in_order() {
         let mut schedule = Schedule::new(Pace::Times(vec![0, 5, 5]), 100);
         let mut times = Vec::new();
         while let Some(time) = schedule.next_ns(0) {
@@ -275,38 +270,42 @@ mod tests {
     }
 
     #[test]
-    fn the_report_says_when_the_generator_fell_behind_and_by_how_much() {
+    fn summary_reports_lag() {
         let mut lag = Lag::new();
-        assert_eq!(lag.sentence(), None);
+        assert_eq!(lag.summary(), None);
         lag.sent(1_000, 3_000, false);
         assert!(
-            lag.sentence()
+            lag.summary()
                 .unwrap()
-                .contains("kept its schedule (latest send 2.00 us")
+                .contains("kept its schedule (max lag 2.00 us")
         );
         lag.sent(0, 50_000_000, false);
-        let sentence = lag.sentence().unwrap();
-        assert!(sentence.starts_with("FELL BEHIND: 50 %"), "{sentence}");
-        assert!(sentence.contains("50.0 ms") && sentence.contains("generator itself was late"));
+        let summary = lag.summary().unwrap();
+        assert!(summary.starts_with("FELL BEHIND: 50 %"), "{summary}");
+        assert!(summary.contains("50.0 ms") && summary.contains("generator itself was late"));
     }
 
     #[test]
-    fn one_late_send_in_thousands_is_said_without_alarm() {
+    fn rare_late_send_is_not_falling_behind() {
         let mut lag = Lag::new();
         (0..5_000).for_each(|_| lag.sent(0, 100, false));
         lag.sent(0, 2_000_000, false);
-        let sentence = lag.sentence().unwrap();
+        let summary = lag.summary().unwrap();
         assert!(
-            sentence.contains("but for 1 of 5001 sends, the latest 2.00 ms"),
-            "{sentence}"
+            summary.contains("except for 1 of 5001 sends, max lag 2.00 ms"),
+            "{summary}"
         );
         assert!(!lag.fell_behind());
     }
 
     #[test]
-    fn a_full_engine_is_not_called_a_late_generator() {
+    fn lag_is_attributed_to_backpressure() {
         let mut lag = Lag::new();
         lag.sent(0, 50_000_000, true);
-        assert!(lag.sentence().unwrap().contains("the engine had no room"));
+        assert!(
+            lag.summary()
+                .unwrap()
+                .contains("the engine applied backpressure")
+        );
     }
 }

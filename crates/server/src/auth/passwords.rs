@@ -18,7 +18,11 @@ impl Passwords {
     pub(super) fn load(path: &Path) -> Result<Passwords, ConfigError> {
         let passwords = files::load(path, Passwords::parse)?;
         if passwords.0.is_empty() {
-            tracing::warn!(?path, "the password file contains no users");
+            pelton_shard::log!(
+                WARN,
+                "no_users",
+                "the password file contains no users: {path:?}"
+            );
         }
         Ok(passwords)
     }

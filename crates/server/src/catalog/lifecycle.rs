@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{InitialPosition, SkipTo, check_name};
+use pelton_shard::log;
 use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
 use serde_json::Value;
@@ -200,11 +201,21 @@ impl Worker {
     pub(super) fn retry(&mut self) {
         for topic in self.intents.topics() {
             if let Err(refusal) = self.complete(&topic) {
-                tracing::warn!(?topic, error = ?refusal.text, "admin operation is unfinished");
+                log!(
+                    WARN,
+                    "operation_unfinished",
+                    "operation on {topic:?}: {}",
+                    refusal.text
+                );
             }
         }
         if let Err(refusal) = self.policies.apply_pending() {
-            tracing::warn!(error = ?refusal.text, "policy is not yet applied to every topic");
+            log!(
+                WARN,
+                "operation_unfinished",
+                "a policy is not yet applied to every topic: {}",
+                refusal.text
+            );
         }
     }
 
@@ -215,7 +226,12 @@ impl Worker {
             if self.intents.get(topic).is_none()
                 && let Err(refusal) = self.repair(topic)
             {
-                tracing::warn!(?topic, error = ?refusal.text, "failed to create missing partitions");
+                log!(
+                    WARN,
+                    "operation_unfinished",
+                    "cannot create the missing partitions of {topic:?}: {}",
+                    refusal.text
+                );
             }
         }
     }

@@ -60,7 +60,7 @@ impl Store {
         let Some(kv) = &self.0 else { return Ok(()) };
         kv.apply(writes).map_err(|error| {
             let text = format!(
-                "cannot store the {table} record: {error}; make the data directory writable"
+                "cannot store the {table} record: {error}; free disk space, or make the data directory writable"
             );
             Refusal::new(ServerError::Metadata, text)
         })

@@ -511,6 +511,11 @@ fn requests_to_a_partitioned_topic_cover_or_name_its_partitions() {
         let reason = ask(status, method, row, "").to_string();
         assert!(reason.contains("orders-partition-2"), "{reason}");
     }
+    assert!(
+        ask(404, "DELETE", "", "")
+            .to_string()
+            .contains("/partitions")
+    );
     server.stop();
 }
 

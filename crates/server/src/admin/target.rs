@@ -86,7 +86,7 @@ impl<'a> Topic<'a> {
         self.cx.find(&self.path.name).await
     }
 
-    async fn exists(&self) -> Result<bool> {
+    pub(super) async fn exists(&self) -> Result<bool> {
         Ok(self.partition_count().await? > 0 || self.find().await.is_ok())
     }
 

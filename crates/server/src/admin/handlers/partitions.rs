@@ -20,6 +20,13 @@ pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
 
 pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     let count = parse_count(topic.cx.request().body())?;
+    let (registry, name) = (&topic.cx.shared().registry, &topic.path.name);
+    // A producer that is attaching would create a plain topic of this name, which no subscriber of the
+    // partitions reads. It registers before it checks for a fence, so one side always sees the other.
+    let _fence = (!topic.exists().await?).then(|| registry.fence(name, None));
+    if !registry.producers().of_topic(name).is_empty() {
+        return Err(HttpError::conflict(format!("topic {name:?} exists")));
+    }
     topic.operate(Operation::CreatePartitioned(count)).await
 }
 

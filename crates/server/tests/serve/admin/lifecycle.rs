@@ -77,6 +77,29 @@ fn partitions_declared_by_an_older_version_are_created_at_start() {
 }
 
 #[test]
+fn a_producer_and_partitioning_never_both_create_a_topic() {
+    let server = crate::server::Server::start(&["--shards=2"]);
+    let mut client = crate::client::Client::connected(&server);
+    let address = server.address_of("http");
+    for round in 0..40 {
+        let topic = format!("t{round}");
+        let mut admin = TcpStream::connect(address).unwrap();
+        let request = format!(
+            "PUT /admin/v2/persistent/public/default/{topic}/partitions HTTP/1.1\r\ncontent-length: 1\r\n\r\n2"
+        );
+        admin.write_all(request.as_bytes()).unwrap();
+        // Varies which side is ahead.
+        (0..round % 10).for_each(|_| client.ping());
+        let attached = client.produce(&topic, round, "p").is_ok();
+        let response = std::io::read_to_string(admin).unwrap();
+        assert!(
+            !attached || response.starts_with("HTTP/1.1 409"),
+            "{response}"
+        );
+    }
+}
+
+#[test]
 fn a_refused_deletion_changes_nothing() {
     let it = partitioned(3);
     it.publish("t-partition-0", 5);

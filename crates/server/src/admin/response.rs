@@ -83,6 +83,10 @@ impl HttpError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, reason)
     }
 
+    pub(super) fn is_internal(&self) -> bool {
+        self.status == StatusCode::INTERNAL_SERVER_ERROR
+    }
+
     pub(super) fn is_unavailable(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }

@@ -25,33 +25,39 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
     let topics = target.path.or_partitions(partitions);
     // Earlier work first, so that a 503 below can only mean that this deletion is committed.
     target.operate(Operation::Resume).await?;
-    let clients = |topic: &str| {
-        let mut clients = registry.consumers().of_topic(topic);
-        if !force {
-            clients.extend(registry.producers().of_topic(topic));
-        }
-        clients
-    };
-    let fences = exclude_clients(cx, &topics, None, force, clients).await?;
-    // Producers are not awaited yet: one that waits for backlog space closes only once the deletion
-    // has removed the subscriptions.
-    let producers = topics
-        .iter()
-        .filter(|_| force)
-        .flat_map(|it| registry.producers().of_topic(&it.name));
-    let closing: Vec<_> = producers
-        .map(|client| registry.request(client, OwnerRequest::Close))
-        .collect();
-    match target
-        .operate(Operation::Delete {
+    let consumers = |topic: &str| registry.consumers().of_topic(topic);
+    let clients = |topic: &str| [consumers(topic), registry.producers().of_topic(topic)].concat();
+    let delete = |force, fences| {
+        target.operate(Operation::Delete {
             partitions,
             keep_schema,
             force,
             fences,
         })
-        .await
-    {
-        Err(failure) if failure.is_unavailable() => {
+    };
+    if !force {
+        return delete(
+            false,
+            exclude_clients(cx, &topics, None, false, clients).await?,
+        )
+        .await;
+    }
+    let fences = exclude_clients(cx, &topics, None, true, consumers).await?;
+    // Producers are not awaited yet: one that waits for backlog space closes only once the deletion
+    // has removed the subscriptions.
+    let producers = topics
+        .iter()
+        .flat_map(|it| registry.producers().of_topic(&it.name));
+    let closing: Vec<_> = producers
+        .map(|client| registry.request(client, OwnerRequest::Close))
+        .collect();
+    match delete(true, fences).await {
+        // The intent could not be stored, as on a full disk. An unused topic may not need one.
+        Err(error) if error.is_internal() && partitions == 0 => {
+            let fences = exclude_clients(cx, &topics, None, true, clients).await?;
+            delete(false, fences).await
+        }
+        Err(error) if error.is_unavailable() => {
             for closed in closing {
                 receive(closed).await?;
             }

@@ -9,6 +9,7 @@
 mod connection;
 mod consumer;
 mod disk;
+mod full_disk;
 mod message;
 mod oracle;
 mod producer;

@@ -23,7 +23,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use pelton_server::{Limits, SecurityOptions, Server, Serving};
+use pelton_server::{Limits, SecurityOptions, Server, ServerOptions};
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{EngineOptions, Runtime};
 use pelton_wire::commands::{
@@ -72,7 +72,7 @@ struct Fixture {
 impl Fixture {
     fn start() -> Fixture {
         let runtime = pelton_shard::open(EngineOptions::default()).expect("an engine in memory");
-        let serving = Serving {
+        let serving = ServerOptions {
             addresses: vec!["127.0.0.1:0".parse().expect("an address")],
             tls_addresses: Vec::new(),
             security: SecurityOptions::default(),

@@ -33,6 +33,6 @@ pub use crate::auth::{ConfigError, FileError, SecurityOptions};
 pub use crate::catalog::PARTITIONS_MAX;
 pub use crate::cli::run;
 pub use crate::server::{
-    BoundServer, SegmentTooSmall, Server, Serving, StartError, engine_options,
+    BoundServer, SegmentTooSmall, Server, ServerOptions, StartError, engine_options,
 };
 pub use crate::state::Limits;

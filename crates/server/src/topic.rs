@@ -5,7 +5,7 @@ use std::ops::Range;
 use pelton_shard::broker::{
     InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId,
 };
-use pelton_shard::{Ports, UnattachedConsumer};
+use pelton_shard::{Ports, UnattachedConsumer, partition};
 use pelton_wire::{Domain, TopicName};
 
 use crate::error::Refusal;
@@ -38,7 +38,7 @@ impl TopicPath {
     /// Returns the partitions with these numbers. Their names are not validated.
     pub(crate) fn partitions(&self, numbers: Range<u32>) -> Vec<TopicPath> {
         let partition = |number: u32| TopicPath {
-            name: format!("{}-partition-{number}", self.name),
+            name: partition::name(&self.name, number),
             parent: self.name.clone(),
             partition: Some(number.cast_signed()),
             persistent: self.persistent,

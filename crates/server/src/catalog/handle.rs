@@ -16,7 +16,7 @@ use super::lifecycle::{Operation, Outcome};
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::quotas::{QuotaType, Quotas};
 use super::rights::Rights;
-use super::schemas::{Found, StoredSchema};
+use super::schemas::{StoredSchema, VersionedSchema};
 use super::{Job, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
@@ -97,7 +97,11 @@ impl Catalog {
     }
 
     /// Returns one version of a topic's schema, or with `None` the current one.
-    pub(crate) fn schema(&self, topic: TopicPath, version: Option<u64>) -> Pending<Option<Found>> {
+    pub(crate) fn schema(
+        &self,
+        topic: TopicPath,
+        version: Option<u64>,
+    ) -> Pending<Option<VersionedSchema>> {
         self.call(move |worker| Ok(worker.schemas.find(&topic.parent, version)))
     }
 

@@ -31,7 +31,7 @@ pub(crate) use lifecycle::{Operation, Outcome};
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
-pub(crate) use schemas::{Found, StoredSchema};
+pub(crate) use schemas::{StoredSchema, VersionedSchema};
 
 use crate::error::Refusal;
 use intents::Intents;

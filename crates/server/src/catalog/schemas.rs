@@ -17,7 +17,7 @@ const TABLE: &str = "schema";
 
 /// A schema and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct VersionedSchema {
     pub(crate) version: u64,
     pub(crate) schema: StoredSchema,
 }
@@ -125,13 +125,13 @@ impl Schemas {
     }
 
     /// The current schema of a topic, or one version.
-    pub(super) fn find(&self, topic: &str, version: Option<u64>) -> Option<Found> {
+    pub(super) fn find(&self, topic: &str, version: Option<u64>) -> Option<VersionedSchema> {
         let known = self.versions(topic);
         let index = match version {
             Some(version) => usize::try_from(version).ok()?,
             None => known.len().checked_sub(1)?,
         };
-        Some(Found {
+        Some(VersionedSchema {
             version: index as u64,
             schema: known.get(index)?.clone()?,
         })

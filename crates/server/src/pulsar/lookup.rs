@@ -17,7 +17,7 @@ use super::session::Session;
 use super::tasks::{Pass, Tasks, call, recv};
 use super::topic;
 use crate::auth::Right;
-use crate::catalog::{Found, StoredSchema};
+use crate::catalog::{StoredSchema, VersionedSchema};
 use crate::error::Refusal;
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
@@ -34,7 +34,7 @@ enum Event {
     Partitions(Result<u32, Refusal>),
     /// `Ok(false)` if a topic moved during the scan.
     Scanned(Listing, Result<bool, Refusal>),
-    Schema(Result<Option<Found>, Refusal>),
+    Schema(Result<Option<VersionedSchema>, Refusal>),
     Registered(Result<u64, Refusal>),
 }
 
@@ -223,8 +223,8 @@ fn send_partitions(request_id: u64, result: Result<u32, Refusal>, session: &mut 
     });
 }
 
-fn send_schema(request_id: u64, found: Option<Found>, session: &mut Session) {
-    let Some(Found { version, schema }) = found else {
+fn send_schema(request_id: u64, found: Option<VersionedSchema>, session: &mut Session) {
+    let Some(VersionedSchema { version, schema }) = found else {
         let refusal = Refusal::new(ServerError::TopicNotFound, "the topic has no such schema");
         return refuse_schema(request_id, &refusal, session);
     };

@@ -14,7 +14,7 @@ use pelton_shard::{Clock, Runtime, ShardHandle, ShutdownReport, nanos};
 
 pub use engine::engine_options;
 pub use error::{SegmentTooSmall, StartError};
-pub use options::Serving;
+pub use options::ServerOptions;
 
 use crate::admin::{self, AdminHandle};
 use crate::auth::{ConfigError, Security};
@@ -41,7 +41,7 @@ pub struct Server {
 /// is going to fail should fail first.
 #[derive(Debug)]
 pub struct BoundServer {
-    options: Serving,
+    options: ServerOptions,
     security: Security,
     plain: Vec<(String, TcpListener)>,
     tls: Vec<(String, TcpListener)>,
@@ -53,7 +53,7 @@ impl BoundServer {
     ///
     /// # Errors
     /// A file is unusable or an address cannot be bound.
-    pub fn bind(options: Serving, clock: Clock) -> Result<BoundServer, StartError> {
+    pub fn bind(options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
         let security = Security::start(options.security.clone(), clock)?;
         let listen = |scheme, addresses: &[SocketAddr]| -> Result<Vec<_>, StartError> {
             let bind = |&address| {
@@ -130,7 +130,7 @@ impl Server {
     ///
     /// # Errors
     /// See [`BoundServer::bind`] and [`BoundServer::start`].
-    pub fn start(runtime: &Runtime, options: &Serving) -> Result<Server, StartError> {
+    pub fn start(runtime: &Runtime, options: &ServerOptions) -> Result<Server, StartError> {
         BoundServer::bind(options.clone(), runtime.clock())?.start(runtime)
     }
 
@@ -159,7 +159,7 @@ impl Server {
 
     /// Returns the number of open client connections.
     #[must_use]
-    pub fn open(&self) -> u64 {
+    pub fn open_connections(&self) -> u64 {
         self.shared.counters.open.load(Ordering::Relaxed)
     }
 
@@ -182,7 +182,7 @@ impl Server {
         self.drain();
         let clock = runtime.clock();
         let deadline_ns = clock.now_ns().saturating_add(nanos(timeout));
-        while self.open() > 0 && clock.now_ns() < deadline_ns {
+        while self.open_connections() > 0 && clock.now_ns() < deadline_ns {
             std::thread::park_timeout(DRAIN_POLL);
         }
         runtime.shutdown(timeout, false)

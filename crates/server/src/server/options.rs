@@ -9,7 +9,7 @@ use crate::state::Limits;
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
-pub struct Serving {
+pub struct ServerOptions {
     /// The listen address of each shard. Port 0 selects a free port.
     pub addresses: Vec<SocketAddr>,
     /// The TLS listen address of each shard. Ignored without a certificate.
@@ -26,7 +26,7 @@ pub struct Serving {
     pub default_partitions: u32,
 }
 
-impl Serving {
+impl ServerOptions {
     /// Clients cannot connect to a wildcard address, so the host name replaces it.
     pub(super) fn advertised_url(&self, scheme: &str, address: SocketAddr) -> String {
         let port = address.port();

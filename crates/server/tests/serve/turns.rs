@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use pelton_server::{Limits, SecurityOptions, Server, Serving};
+use pelton_server::{Limits, SecurityOptions, Server, ServerOptions};
 use pelton_shard::broker::{Request, storage::Durability};
 use pelton_shard::{Clock, Driver, EngineOptions, Ports, Work, open_driven};
 use pelton_wire::commands::{Command, Connect, Ping};
@@ -11,8 +11,8 @@ use crate::client::Client;
 use crate::server::PATIENCE;
 
 /// Options for an in-process server with in-memory topics.
-pub(crate) fn serving() -> Serving {
-    Serving {
+pub(crate) fn serving() -> ServerOptions {
+    ServerOptions {
         addresses: vec!["127.0.0.1:0".parse().expect("an address")],
         tls_addresses: Vec::new(),
         security: SecurityOptions::default(),

@@ -14,7 +14,7 @@ use crate::cli::config;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::outcome::{CliError, print};
 use crate::cli::signals::{Signal, Signals};
-use crate::server::{BoundServer, Server, Serving, StartError, engine_options};
+use crate::server::{BoundServer, Server, ServerOptions, StartError, engine_options};
 use crate::state::Limits;
 
 /// The time for connections to drain, and then for the engine to stop.
@@ -178,8 +178,8 @@ fn warn_of_insecure_ports(serve: &Serve, server: &Server) {
     }
 }
 
-fn server_options(serve: &Serve) -> Serving {
-    Serving {
+fn server_options(serve: &Serve) -> ServerOptions {
+    ServerOptions {
         addresses: addresses(serve, serve.listen, 0),
         tls_addresses: addresses(serve, serve.listen_tls, TLS_PORT_OFFSET),
         security: SecurityOptions {

@@ -10,7 +10,7 @@ use pelton_shard::broker::storage::Durability;
 use pelton_wire::commands::{Command, Connect, Ping, Producer, Success};
 use pelton_wire::{Split, encode, split};
 
-use crate::server::{Server, Serving};
+use crate::server::{Server, ServerOptions};
 use crate::state::Limits;
 
 /// Returns the response frame, or `None` if the server closed the connection.
@@ -26,7 +26,7 @@ fn call<'a>(mut stream: &TcpStream, command: impl Into<Command<'a>>) -> Option<V
 #[test]
 fn a_panic_closes_only_its_connection() {
     let runtime = pelton_shard::open(EngineOptions::default()).unwrap();
-    let serving = Serving {
+    let serving = ServerOptions {
         addresses: vec!["127.0.0.1:0".parse().unwrap()],
         tls_addresses: Vec::new(),
         security: crate::auth::SecurityOptions::default(),
@@ -64,6 +64,6 @@ fn a_panic_closes_only_its_connection() {
             server.shared().counters.panics.load(Ordering::Relaxed),
             panics
         );
-        assert_eq!(server.open(), 1);
+        assert_eq!(server.open_connections(), 1);
     }
 }

@@ -289,6 +289,7 @@ fn the_server_reports_entries_of_the_library() {
             _ => None,
         });
         assert!(error.contains("another format"), "{error}");
+        server.says(&["foreign_entry", "another format"]);
         let refused = client.subscribe("t", "s", SubType::Shared, 7);
         assert_eq!(refused, Err(format!("NotAllowed: {error}")));
         assert_eq!(server.stat("msgBacklog"), backlog);

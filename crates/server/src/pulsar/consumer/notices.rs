@@ -1,8 +1,8 @@
 //! Notifies a client of changes in its consumer's state.
 
-use pelton_shard::ConsumerHandle;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{RequestError, SubscriptionKind};
+use pelton_shard::{ConsumerHandle, log};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{ActiveConsumerChange, ReachedEndOfTopic};
 
@@ -105,6 +105,7 @@ impl Notices {
 fn report_foreign_entry(position: Position, subscription: &Subscription, session: &mut Session) {
     let topic = subscription.topic.name().to_owned();
     let message = RequestError::ForeignEntry { topic, position }.to_string();
-    tracing::error!(subscription = ?subscription.name, "{message}");
+    let name = &subscription.name;
+    log!(ERROR, "foreign_entry", "subscription {name:?}: {message}");
     session.refuse(NO_ID, &Refusal::not_allowed(message));
 }

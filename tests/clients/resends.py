@@ -27,13 +27,14 @@ CHUNKS = 4
 
 
 class Server:
-    def __init__(self, directory):
-        self.directory = directory
+    def __init__(self, directory, message_bytes=CHUNK_BYTES):
+        self.directory, self.message_bytes = directory, message_bytes
         self.running = threading.Event()
         self.start()
 
     def start(self):
-        flags = f"--listen 127.0.0.1:0 --admin 127.0.0.1:0 --shard-port-base 0 --max-message-bytes {CHUNK_BYTES}"
+        flags = "--listen 127.0.0.1:0 --admin 127.0.0.1:0 --shard-port-base 0"
+        flags += f" --max-message-bytes {self.message_bytes}"
         command = [sys.argv[1], "serve", "--data", self.directory, "--shards", "2", "--balance=false", *flags.split()]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         _, *self.urls, self.admin = self.process.stdout.readline().split()
@@ -186,12 +187,34 @@ def permanent_refusal(server):
             nothing_more(consumer)
 
 
+def full_log(_):
+    """A send times out while the log cannot grow, and the producer recovers afterwards."""
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as cleanup:
+        server, results = Server(directory, 5 << 20), queue.Queue()
+        cleanup.callback(server.kill)
+        client = cleanup.enter_context(connect(server.urls[0]))
+        producer = client.create_producer(server.topic(True), send_timeout_millis=3000)
+        producer.send(b"first")
+
+        def send():
+            producer.send_async(bytes(3 << 20), lambda result, _: results.put(result))
+            return results.get(timeout=30)
+
+        paths = [(f"{directory}/shard-{shard}", f"{directory}/.away-{shard}") for shard in range(2)]
+        for segments, away in paths:
+            os.rename(segments, away)
+        assert any(send() == pulsar.Result.Timeout for _ in range(100))
+        for segments, away in paths:
+            os.rename(away, segments)
+        assert any(send() == pulsar.Result.Ok for _ in range(30))
+
+
 def main():
     failed = False
     with tempfile.TemporaryDirectory() as directory:
         server = Server(directory)
         try:
-            for scenario in [reconnect, kill, move_and_kill, reused_sequence, permanent_refusal]:
+            for scenario in [reconnect, kill, move_and_kill, reused_sequence, permanent_refusal, full_log]:
                 if sys.argv[2:] and scenario.__name__ not in sys.argv[2:]:
                     continue
                 try:

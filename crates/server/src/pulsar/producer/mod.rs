@@ -365,6 +365,7 @@ impl Producers {
         };
         session.on_attached(key.into(), opened.id.slot, &opening.claim, &mut topic, cx);
         let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
+        let log_check = opening.check_log(handle.signal().state());
         let producer = Producer {
             publisher: Publisher::new(handle, opening.client, opened.recent_chunks),
             overflow: Overflow::default(),
@@ -379,6 +380,10 @@ impl Producers {
                 last_sequence: opened.last_sequence,
             },
         };
+        if let Err(refusal) = log_check {
+            session.refuse(request_id, &refusal);
+            return self.tasks.push(producer.detach(key, session));
+        }
         session.deferred().release(key);
         producer
             .response

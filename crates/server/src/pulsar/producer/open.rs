@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use pelton_shard::ProducerState;
 use pelton_shard::broker::{OpenProducer, ProducerAccess, Request, TopicId};
+use pelton_wire::ServerError;
 use pelton_wire::commands::{self, AccessMode, ProducerSuccess};
 
 use super::send_error::ClientKind;
@@ -19,6 +21,7 @@ pub(super) struct Opening {
     pub(super) access: ProducerAccess,
     pub(super) client: ClientKind,
     pub(super) initial_subscription: Option<String>,
+    is_reconnect: bool,
     /// The epoch of the exclusive access that the client resumes.
     topic_epoch: Option<u64>,
 }
@@ -52,6 +55,7 @@ impl Opening {
             },
             client: ClientKind::from_version(session.client().version()),
             initial_subscription: command.initial_subscription().map(str::to_owned),
+            is_reconnect: command.epoch.is_some_and(|epoch| epoch > 0),
             topic_epoch: command.topic_epoch,
         };
         Ok((opening, conflict))
@@ -64,6 +68,19 @@ impl Opening {
             stop_on: self.client.stop_on(),
             ..OpenProducer::shared(topic, self.claim.name().to_owned())
         })
+    }
+
+    /// Refuses a reconnect of the C++ client while the log refuses writes. That client restarts its
+    /// send timeout whenever a reconnect succeeds, so its sends would never return.
+    pub(super) fn check_log(&self, state: ProducerState) -> Result<(), Refusal> {
+        let text = match state {
+            _ if self.client != ClientKind::Cpp || !self.is_reconnect => return Ok(()),
+            ProducerState::DiskFull => "the disk is full",
+            ProducerState::NoSegment => "the log cannot create a segment",
+            ProducerState::Poisoned => "a write or sync failed: restart the server",
+            _ => return Ok(()),
+        };
+        Err(Refusal::new(ServerError::Persistence, text))
     }
 }
 

@@ -25,40 +25,72 @@
 
 mod turn;
 
+#[path = "endpoint/consumers.rs"]
 mod consumers;
+#[path = "migration/copy.rs"]
 mod copying;
+#[path = "backend/local.rs"]
 mod disk;
+#[path = "turn/effects.rs"]
 mod effects;
+#[path = "turn/control.rs"]
 mod explain;
+#[path = "migration/mod.rs"]
 mod follow;
+#[path = "event_loop/inbox.rs"]
 mod inbox;
+#[path = "mesh/mod.rs"]
 mod mesh;
+#[path = "migration/outgoing.rs"]
 mod moves;
+#[path = "migration/transfer.rs"]
 mod parcel;
+#[path = "migration/locations.rs"]
 mod places;
+#[path = "endpoint/producer_port.rs"]
 mod producer_port;
+#[path = "endpoint/producers.rs"]
 mod producers;
+#[path = "event_loop/requests.rs"]
 mod requests;
+#[path = "port/frontend.rs"]
 mod resident;
+#[path = "placement/routes.rs"]
 mod routes;
+#[path = "endpoint/slots.rs"]
 mod slots;
+#[path = "endpoint/polled.rs"]
 mod watched;
 
+#[path = "port/health.rs"]
 mod health;
+#[path = "event_loop/idle.rs"]
 mod idle;
+#[path = "observe/stalls.rs"]
 mod levels;
+#[path = "placement/load.rs"]
 mod load;
+#[path = "observe/turn_stats.rs"]
 mod watch;
 
+#[path = "placement/balancer.rs"]
 mod balancer;
+#[path = "lifecycle/driver.rs"]
 mod driver;
 mod error;
+#[path = "lifecycle/plan.rs"]
 mod plan;
+#[path = "backend/high_water.rs"]
 mod reached;
+#[path = "lifecycle/runtime.rs"]
 mod runtime;
+#[path = "backend/simulated.rs"]
 mod simulated;
+#[path = "lifecycle/spawn.rs"]
 mod spawn;
+#[path = "lifecycle/start.rs"]
 mod start;
+#[path = "event_loop/shutdown.rs"]
 mod stop;
 
 pub mod inspect;

@@ -1,4 +1,4 @@
-//! Why an engine could not be opened.
+//! Errors from opening an engine.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,46 +7,44 @@ use pelton_broker::RestoreError;
 use pelton_broker::storage::RecoverError;
 use pelton_sys::{DiskPlanError, LockError};
 
-/// Why an engine could not be opened. Each says what was tried, on what, why it failed and what to
-/// do. What was repaired until then stays repaired; a second open goes on from there.
+/// An error from opening an engine. Repairs already made persist, and opening can be retried.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The options contradict each other or the machine.
+    /// The options are invalid.
     #[error("bad options: {0}")]
     Options(String),
-    /// The directory cannot be made or read.
+    /// The directory cannot be created or read.
     #[error("open directory {}: {source}: check the path and its permissions", path.display())]
     Directory {
         /// The directory or the file in it.
         path: PathBuf,
-        /// The kernel's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another process (or another engine of this one) holds the directory, or the lock cannot be
-    /// taken.
+    /// The directory is locked by another engine, or locking failed.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Something in the directory is not the engine's.
+    /// The directory contains a file that does not belong to the engine.
     #[error(
-        "{} is not a file of this engine: is this the right directory? An engine needs one of its own",
+        "{} is not a file of this engine: is this the right directory? The engine needs a dedicated one",
         path.display()
     )]
     Foreign {
-        /// What was found.
+        /// The foreign file.
         path: PathBuf,
     },
-    /// The directory was made with more shards.
+    /// The directory was created with more shards.
     #[error(
         "the directory holds {found} shards: open it with shards({found}) or more, not {asked}"
     )]
     TooFewShards {
         /// Shards in the directory.
         found: usize,
-        /// Shards asked for.
+        /// Shards requested.
         asked: usize,
     },
-    /// The disk driver that was asked for cannot be had.
+    /// The requested disk driver is unavailable.
     #[error(transparent)]
     Driver(#[from] DiskPlanError),
     /// The metadata cannot be opened or read; the text names the file.
@@ -54,22 +52,22 @@ pub enum OpenError {
         "{0}; make sure that the disk is healthy and has space, and that the directory is writable"
     )]
     Metadata(io::Error),
-    /// The metadata is gone, the entries are there.
+    /// Segments exist but the metadata is missing.
     #[error(
-        "{} is missing or empty, but there are segments of topics that it should name: put it back \
-         from a copy, or give the engine another directory",
+        "{} is missing or empty, but the directory contains segments: restore it \
+         from a backup, or use another directory",
         path.display()
     )]
     NoMetadata {
-        /// Where it should be.
+        /// The expected path of the metadata.
         path: PathBuf,
     },
-    /// The metadata file is damaged, or not a store of this engine; it was left as it is.
+    /// The metadata file is corrupt or in a foreign format. It was not modified.
     #[error(
-        "{0}: put it back from a copy of the whole directory, segments and metadata belong together"
+        "{0}: restore the whole directory from a backup, because segments and metadata must match"
     )]
     MetadataDamaged(io::Error),
-    /// A metadata record makes no sense.
+    /// A metadata record is invalid.
     #[error(transparent)]
     Record(#[from] RestoreError),
     /// The log of a shard cannot be recovered.
@@ -77,32 +75,32 @@ pub enum OpenError {
     Recover {
         /// The shard's folder.
         dir: PathBuf,
-        /// What was found.
+        /// The underlying error.
         source: RecoverError,
     },
-    /// Recovery could not bring a file into the state it needs.
+    /// Recovery failed to repair a file.
     #[error("repair: {source}; make sure that the disk is healthy, has space and is writable")]
     Repair {
         /// The file.
         path: PathBuf,
-        /// What was tried on it, and the kernel's answer.
+        /// The underlying error, including the failed operation.
         source: io::Error,
     },
-    /// The threads of the I/O pool cannot be had.
-    #[error("start the I/O pool: {0}; `pelton check` says what this machine lacks")]
+    /// The I/O pool's threads cannot be spawned.
+    #[error("start the I/O pool: {0}; `pelton check` lists missing requirements")]
     Pool(io::Error),
-    /// A shard could not get a thread, a ring or a descriptor.
-    #[error("start shard {shard}: {source}; `pelton check` says what this machine lacks")]
+    /// A shard failed to create its thread, io_uring or poller.
+    #[error("start shard {shard}: {source}; `pelton check` lists missing requirements")]
     Start {
         /// The shard.
         shard: u32,
-        /// The kernel's answer.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// What [`pelton_sys::Kv::open`] says.
+    /// Classifies an error from [`pelton_sys::Kv::open`].
     pub(crate) fn metadata(error: io::Error) -> OpenError {
         match error.kind() {
             io::ErrorKind::InvalidData => OpenError::MetadataDamaged(error),
@@ -117,9 +115,8 @@ mod tests {
 
     use super::*;
 
-    /// Each says what was tried, on what, why it failed and what to do, each of it once.
     #[test]
-    fn errors_of_an_open_read_in_full() {
+    fn messages_name_the_operation_cause_and_remedy() {
         let why = || io::Error::new(io::ErrorKind::PermissionDenied, "no");
         let recover = |source| OpenError::Recover {
             dir: PathBuf::from("/d/shard-0"),
@@ -142,14 +139,14 @@ mod tests {
             ),
             (
                 OpenError::Pool(why()),
-                "start the I/O pool: no; `pelton check` says what this machine lacks",
+                "start the I/O pool: no; `pelton check` lists missing requirements",
             ),
             (
                 OpenError::Start {
                     shard: 1,
                     source: why(),
                 },
-                "start shard 1: no; `pelton check` says what this machine lacks",
+                "start shard 1: no; `pelton check` lists missing requirements",
             ),
             (
                 OpenError::Lock(LockError::Io {

@@ -1,43 +1,42 @@
-//! A directory, read only: what `pelton log verify` and `pelton log dump` stand on.
+//! Read-only inspection of a data directory, used by `pelton log verify` and `pelton log dump`.
 //!
-//! Every log is recovered as an open would, but its repairs are only counted and nothing is written;
-//! then every live entry is read and its checksum checked. Names of topics come from a copy of the
-//! metadata. Stop the engine first: of a running one, a commit that is just being written looks torn.
+//! Each log is recovered as at startup, but repairs are only reported. Every live entry is then
+//! read and its checksum verified. Stop the engine first: a commit in progress looks like a torn
+//! write.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
+use std::io::Write as _;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_broker::storage::{
-    Block, CursorState, DiskDone, DiskError, DiskOpKind, Durability, EntryMeta, Fetch, Log,
-    Options, Place, Position, RecoverError, RecoverReport, Recovered, Repair, SegmentId, TopicKey,
-    TopicSlot,
+    Block, CursorState, DiskDone, DiskOpKind, Durability, EntryMeta, Fetch, Log, Options, Place,
+    Position, RecoverError, RecoverReport, Recovered, Repair, TopicKey, TopicSlot,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
-use pelton_sys::{Kv, SegmentFile, private_file};
+use pelton_sys::{Kv, private_file};
 
-use crate::disk::{error_of, shard_dir};
+use crate::SHARDS_MAX;
+use crate::backend::high_water;
+use crate::backend::layout::{META_FILE, count_shards, lacks_metadata, list_segments, shard_dir};
+use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
-use crate::plan::{META_FILE, look_at_dir};
-use crate::reached;
-use crate::spawn::SHARDS_MAX;
-use crate::start::{list_segments, open_cached};
 
-/// Entries asked for with one read, and bytes read ahead.
+/// Entries requested per read.
 const READ_ENTRIES: u32 = 4_096;
 const READ_AHEAD_BYTES: u64 = 4 << 20;
-/// Entries after which the memory of what was looked at is given back.
+/// Entries between two releases of cached blocks.
 const TRIM_EVERY: u64 = 1_024;
 
-/// What a directory holds, shard by shard.
+/// The contents of a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirReport {
     /// One per shard.
     pub shards: Vec<ShardLog>,
-    /// There are segments, and no metadata that names their topics.
+    /// Segments exist but the metadata is missing.
     pub metadata_missing: bool,
 }
 
@@ -50,13 +49,13 @@ pub struct ShardLog {
     pub dir: PathBuf,
     /// Segment files in it.
     pub files: u64,
-    /// Their length together, in bytes.
+    /// Their total size, in bytes.
     pub bytes: u64,
-    /// Why it cannot be opened: damage to something that was promised, among others.
+    /// The error that prevents opening the log, such as damage to receipted entries.
     pub error: Option<RecoverError>,
-    /// What recovery found.
+    /// The recovery report.
     pub found: RecoverReport,
-    /// What an open would change first: the torn end of a commit that was never receipted, say.
+    /// Repairs that opening would make, such as cutting a torn commit that was never receipted.
     pub repairs: Vec<Repair>,
     /// Topics with entries or cursors, by key.
     pub topics: Vec<TopicLog>,
@@ -67,7 +66,7 @@ pub struct ShardLog {
 pub struct TopicLog {
     /// Its durable id.
     pub key: u64,
-    /// Its name; `None` if the metadata does not know it (it was deleted).
+    /// Its name; `None` if it was deleted from the metadata.
     pub name: Option<String>,
     /// Live entries.
     pub entries: u64,
@@ -77,7 +76,7 @@ pub struct TopicLog {
     pub bytes: u64,
     /// Entries with a deliver-at time or a deadline.
     pub timed: u64,
-    /// Consecutive entries, in order: a ledger that is named twice has a gap between.
+    /// Runs of consecutive entries, in order. Two runs of one ledger indicate a gap.
     pub runs: Vec<EntryRun>,
     /// Entries that cannot be read or whose checksum is wrong; not in the counts above.
     pub bad: Vec<Position>,
@@ -88,9 +87,9 @@ pub struct TopicLog {
 /// Consecutive entries of one ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRun {
-    /// The first one.
+    /// Position of the first entry.
     pub first: Position,
-    /// How many.
+    /// Number of entries.
     pub entries: u64,
 }
 
@@ -99,33 +98,33 @@ pub struct EntryRun {
 pub struct CursorLog {
     /// Its durable id.
     pub key: u64,
-    /// Its name, if the metadata knows it.
+    /// Its name, if it is in the metadata.
     pub name: Option<String>,
     /// Everything up to here is acked; `None`: nothing is.
     pub mark_delete: Option<Position>,
     /// Entries acked beyond that.
     pub acked_beyond: u64,
-    /// Entries of which some messages are acked.
+    /// Batches in which only some messages are acked.
     pub partly_acked: u64,
 }
 
-/// One entry, as [`dump`] gives it.
+/// An entry yielded by [`dump`].
 #[derive(Clone, Copy, Debug)]
 pub struct DumpedEntry<'a> {
     /// Index of the shard.
     pub shard: u32,
-    /// Name of the topic, or empty if the metadata does not know it.
+    /// Name of the topic; empty if it is not in the metadata.
     pub topic: &'a str,
-    /// Counts, times and numbers.
+    /// The entry's metadata.
     pub meta: &'a EntryMeta,
-    /// Properties of the entry as a whole, as they were handed in; mostly empty.
+    /// Entry-level properties as published; usually empty.
     pub properties: &'a [u8],
     /// The framed messages.
     pub body: &'a [u8],
 }
 
 impl DirReport {
-    /// Whether everything that was promised is there and readable.
+    /// Returns true if all durable data is present and readable.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let is_sound = |shard: &ShardLog| {
@@ -141,14 +140,13 @@ impl DirReport {
 /// Reads every live entry of a directory and checks it.
 ///
 /// # Errors
-/// If `dir` is no directory of an engine, or a file of it cannot be opened. Damage is not an error
-/// here: it is in the report.
+/// If `dir` is not a data directory or a file cannot be opened. Damage is returned in the report.
 pub fn verify(dir: &Path) -> Result<DirReport, OpenError> {
     dump(dir, &mut |_| ControlFlow::Continue(()))
 }
 
-/// As [`verify`], and gives every entry to `each`: shard by shard, topic by topic, in order. `Break`
-/// ends the dump; the report then covers what was looked at.
+/// Like [`verify`], and passes every entry to `each`, ordered by shard, topic and position. `Break`
+/// stops early, and the report then covers only what was read.
 ///
 /// # Errors
 /// As [`verify`].
@@ -160,23 +158,23 @@ pub fn dump(
         path: dir.to_owned(),
         source,
     };
-    let shards = look_at_dir(dir)?;
-    let names = Names::load(dir)?;
-    let shards = shards.max(names.reached.len());
+    let shards = count_shards(dir)?;
+    let metadata = Metadata::load(dir)?;
+    let shards = shards.max(metadata.reached.len());
     if shards == 0 {
-        let text = "there is no engine's data in it";
+        let text = "it contains no engine data";
         return Err(failed(io::Error::new(io::ErrorKind::NotFound, text)));
     }
     let mut report = DirReport {
-        metadata_missing: reached::lacks_metadata(dir, shards),
+        metadata_missing: lacks_metadata(dir, shards),
         ..DirReport::default()
     };
     for shard in 0..shards as u32 {
         let folder = shard_dir(dir, shard);
-        if !folder.exists() && names.reached(shard) == 0 {
+        if !folder.exists() && metadata.reached(shard) == 0 {
             continue;
         }
-        let (log, flow) = look_at_shard(shard, folder, &names, each)?;
+        let (log, flow) = inspect_shard(shard, folder, &metadata, each)?;
         report.shards.push(log);
         if flow.is_break() {
             break;
@@ -185,32 +183,32 @@ pub fn dump(
     Ok(report)
 }
 
-/// Names by shard-wide durable ids.
+/// Topic records by shard and durable id, and the logs' high-water marks.
 #[derive(Default)]
-struct Names {
+struct Metadata {
     topics: BTreeMap<(u32, u64), TopicRecord>,
-    /// How far the log of each shard is known to have come; shorter if nothing is known of the rest.
+    /// High-water marks by shard, without trailing zeros.
     reached: Vec<u64>,
 }
 
-impl Names {
+impl Metadata {
     fn reached(&self, shard: u32) -> u64 {
         self.reached.get(shard as usize).copied().unwrap_or(0)
     }
 
     /// Opening the store writes to it, so a copy is opened.
-    fn load(dir: &Path) -> Result<Names, OpenError> {
+    fn load(dir: &Path) -> Result<Metadata, OpenError> {
         static COPIES: AtomicU64 = AtomicU64::new(0);
         let from = dir.join(META_FILE);
         if from.metadata().map_or(0, |file| file.len()) == 0 {
-            return Ok(Names::default());
+            return Ok(Metadata::default());
         }
         let number = COPIES.fetch_add(1, Ordering::Relaxed);
         let name = format!("pelton-inspect-{}-{number}.redb", std::process::id());
         let copy = std::env::temp_dir().join(name);
         let _ = fs::remove_file(&copy); // left by a killed process with the same ID
-        // Bytes alone: a copy of a file that is read only would be so too.
-        let pairs = fs::read(&from)
+        // `fs::copy` would also copy read-only permissions.
+        let records = fs::read(&from)
             .and_then(|bytes| {
                 let mut file = private_file().write(true).create_new(true).open(&copy)?;
                 file.write_all(&bytes)
@@ -222,26 +220,26 @@ impl Names {
                 OpenError::Metadata(io::Error::new(error.kind(), text))
             });
         let _ = fs::remove_file(&copy);
-        let pairs = pairs?;
-        let mut names = Names {
-            reached: reached::load(&pairs, SHARDS_MAX),
-            ..Names::default()
+        let records = records?;
+        let mut metadata = Metadata {
+            reached: high_water::load(&records, SHARDS_MAX),
+            ..Metadata::default()
         };
-        while names.reached.pop_if(|reached| *reached == 0).is_some() {}
-        for (key, value) in pairs {
+        while metadata.reached.pop_if(|reached| *reached == 0).is_some() {}
+        for (key, value) in records {
             if key.starts_with(TOPIC_PREFIX) {
                 let record = TopicRecord::decode(&key, &value)?;
-                names.topics.insert((record.shard, record.key), record);
+                metadata.topics.insert((record.shard, record.key), record);
             }
         }
-        Ok(names)
+        Ok(metadata)
     }
 }
 
-fn look_at_shard(
+fn inspect_shard(
     shard: u32,
     dir: PathBuf,
-    names: &Names,
+    metadata: &Metadata,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
 ) -> Result<(ShardLog, ControlFlow<()>), OpenError> {
     let segments = match dir.exists() {
@@ -250,17 +248,15 @@ fn look_at_shard(
     };
     let mut report = ShardLog {
         shard,
+        dir: dir.clone(),
         files: segments.len() as u64,
         bytes: segments.iter().map(|segment| segment.bytes).sum(),
         ..ShardLog::default()
     };
-    let mut files = Segments {
-        dir,
-        open: BTreeMap::new(),
-    };
+    let mut files = SegmentReader::new(&dir);
     let options = Options {
         log_id: 1,
-        reached: names.reached(shard),
+        reached: metadata.reached(shard),
         accept_loss: true,
         ..Options::default()
     };
@@ -277,14 +273,13 @@ fn look_at_shard(
         Ok(recovered) => recovered,
         Err(error) => {
             report.error = Some(error);
-            report.dir = files.dir;
             return Ok((report, ControlFlow::Continue(())));
         }
     };
     (report.found, report.repairs) = (found, repairs);
     let mut flow = ControlFlow::Continue(());
     for key in topics {
-        let record = names.topics.get(&(shard, key.0));
+        let record = metadata.topics.get(&(shard, key.0));
         let slot = log.open_topic(key, Durability::Synced);
         let mut topic = topic_log(key, record, &cursors);
         let name = record.map_or("", |record| record.name.as_str());
@@ -302,7 +297,6 @@ fn look_at_shard(
             break;
         }
     }
-    report.dir = files.dir;
     Ok((report, flow))
 }
 
@@ -334,14 +328,14 @@ fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState
 fn read_topic(
     log: &mut Log,
     slot: TopicSlot,
-    files: &mut Segments,
+    files: &mut SegmentReader<'_>,
     topic: &mut TopicLog,
     each: &mut dyn FnMut(&Block, u32) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let (first, end) = (log.first(slot), log.end(slot));
     for ordinal in first..end {
         if (ordinal - first).is_multiple_of(TRIM_EVERY) {
-            // In memory only: what a trim would do to the files is never carried out.
+            // Frees memory only: the resulting disk operations are never executed.
             log.trim(slot, ordinal);
         }
         loop {
@@ -369,8 +363,8 @@ fn read_topic(
     ControlFlow::Continue(())
 }
 
-/// Reads what the log wants for an entry. False if it got nowhere.
-fn fetch(log: &mut Log, slot: TopicSlot, ordinal: u64, files: &mut Segments) -> bool {
+/// Executes the reads that the log requests for an entry. Returns false if there were none.
+fn fetch(log: &mut Log, slot: TopicSlot, ordinal: u64, files: &mut SegmentReader<'_>) -> bool {
     if matches!(
         log.fetch(slot, ordinal, READ_ENTRIES, READ_AHEAD_BYTES),
         Fetch::NoBuffer
@@ -382,7 +376,7 @@ fn fetch(log: &mut Log, slot: TopicSlot, ordinal: u64, files: &mut Segments) -> 
     }
     let mut reads = 0;
     while let Some(op) = log.poll_op() {
-        // Anything else (new spares, say) stays undone.
+        // Other operations, such as creating spare segments, are ignored.
         if let DiskOpKind::Read {
             segment,
             offset,
@@ -418,24 +412,5 @@ impl TopicLog {
                 entries: 1,
             }),
         }
-    }
-}
-
-/// The files of a shard's folder, opened to read when first asked for.
-struct Segments {
-    dir: PathBuf,
-    open: BTreeMap<SegmentId, SegmentFile>,
-}
-
-impl Segments {
-    fn read(
-        &mut self,
-        segment: SegmentId,
-        offset: u64,
-        into: &mut [u8],
-    ) -> Result<usize, DiskError> {
-        let read = open_cached(&mut self.open, &self.dir, segment)
-            .and_then(|file| file.read_at(offset, into));
-        read.map_err(|error| error_of(&error, format!("read {segment} at {offset}: {error}")))
     }
 }

@@ -1,7 +1,7 @@
-//! What this machine can do at best, measured beside the product in the same run (runtime 11.5).
+//! Baselines for this machine, to compare benchmark results against.
 //!
-//! The rings here are the product's own, with nothing around them: two spinning threads, no topics,
-//! no turns. Limits of the disk are `pelton-sys`'s, re-exported.
+//! The ring baselines use the engine's own rings between two spinning threads, without topics or an
+//! event loop. Disk baselines are re-exported from `pelton-sys`.
 
 use std::hint::{black_box, spin_loop};
 use std::io;
@@ -15,75 +15,81 @@ pub use pelton_sys::{
     raw_read_bytes_per_s, raw_write_bytes_per_s, thread_cpu_ns, thread_switches,
 };
 
-/// Places in the measured rings: as many as a producer's queue has by default.
+/// Capacity of the measured rings; the default size of a producer's queue.
 const RING_SLOTS: usize = 1_024;
-/// Messages pushed or popped before the other is looked at.
+/// Messages pushed or popped at a time.
 const CHUNK: usize = 64;
-/// Looks at a ring before a thread gives up its CPU. In a round trip some 10 us, so only where the
-/// other thread has lost its own; in a pipeline, that has a ring to fall back on, sooner.
-const LOOKS_ROUND_TRIP: u32 = 1 << 12;
-const LOOKS_PIPELINE: u32 = 1 << 7;
-/// Round trips kept: more would only cost memory.
+/// Spins before yielding. For round trips about 10 us, so only if the other thread was preempted.
+/// A pipeline has its ring as a buffer and yields sooner.
+const SPINS_ROUND_TRIP: u32 = 1 << 12;
+const SPINS_PIPELINE: u32 = 1 << 7;
+/// Limit on samples, to bound memory.
 const ROUNDS_MAX: usize = 1 << 20;
-/// What travels: as much as a run or a slot's header.
+/// The size of a run or of a slot's header.
 type Payload = [u64; 4];
-/// Ends the thread at the other side.
-const LAST: Payload = [u64::MAX; 4];
+/// Tells the other thread to exit.
+const STOP: Payload = [u64::MAX; 4];
 
 /// Round trips between two threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoundTrips {
     /// The median, in nanoseconds.
     pub p50_ns: u64,
-    /// How many there were after a tenth for warming up.
+    /// Round trips measured, excluding the first tenth as warm-up.
     pub count: usize,
-    /// In how many the caller's thread waited so long that it gave up its CPU.
+    /// Round trips in which the calling thread yielded its CPU.
     pub gave_up: usize,
 }
 
 impl RoundTrips {
-    /// True if the two threads did not have a CPU each: the median is then the scheduler's.
+    /// Returns true if the threads did not each have a CPU, so the median measures the scheduler.
     #[must_use]
     pub fn are_noisy(&self) -> bool {
         self.count < 100 || self.gave_up * 100 > self.count
     }
 }
 
-/// Round trips over two SPSC rings between the caller's thread and another, both spinning, for
-/// `for_ns`; at least one. One message is under way at a time.
+/// Measures round trips over two SPSC rings between two spinning threads for `for_ns`, and at least
+/// once. One message is in flight at a time.
 ///
 /// # Errors
-/// When the kernel gives no thread.
+/// If the thread cannot be spawned.
 pub fn ring_round_trips(for_ns: u64) -> io::Result<RoundTrips> {
-    let (mut there, mut arrives) = spsc::<Payload>(RING_SLOTS);
-    let (mut back, mut returns) = spsc::<Payload>(RING_SLOTS);
+    let (mut ping_tx, mut ping_rx) = spsc::<Payload>(RING_SLOTS);
+    let (mut pong_tx, mut pong_rx) = spsc::<Payload>(RING_SLOTS);
     let echo = spawn_named("pelton-limit", move || {
         loop {
-            let (message, _) = pop_spinning(&mut arrives);
-            if message == LAST {
+            let (message, _) = pop_spinning(&mut ping_rx);
+            if message == STOP {
                 return;
             }
-            assert!(back.push(message).is_ok(), "one message is under way");
+            assert!(
+                pong_tx.push(message).is_ok(),
+                "only one message is in flight"
+            );
         }
     })?;
     let clock = Clock::new();
     let end_ns = clock.now_ns() + for_ns;
-    let mut took = Vec::new();
+    let mut samples = Vec::new();
     loop {
-        let (round, start_ns) = (took.len() as u64, clock.now_ns());
-        assert!(there.push([round; 4]).is_ok(), "one message is under way");
-        let ([answer, ..], gave_up) = pop_spinning(&mut returns);
-        assert_eq!(answer, round, "the echo gives back what it got");
+        let (round, start_ns) = (samples.len() as u64, clock.now_ns());
+        assert!(
+            ping_tx.push([round; 4]).is_ok(),
+            "only one message is in flight"
+        );
+        let ([echoed, ..], gave_up) = pop_spinning(&mut pong_rx);
+        assert_eq!(echoed, round, "the echo must match");
         let now_ns = clock.now_ns();
-        took.push((now_ns - start_ns, gave_up));
-        if now_ns >= end_ns || took.len() == ROUNDS_MAX {
+        samples.push((now_ns - start_ns, gave_up));
+        if now_ns >= end_ns || samples.len() == ROUNDS_MAX {
             break;
         }
     }
-    assert!(there.push(LAST).is_ok(), "none is under way");
-    end(echo)?;
-    let warm_up = took.len() / 10;
-    let measured = &mut took[warm_up..];
+    assert!(ping_tx.push(STOP).is_ok(), "the ring is empty");
+    join(echo)?;
+    let warm_up = samples.len() / 10;
+    let measured = &mut samples[warm_up..];
     measured.sort_unstable();
     Ok(RoundTrips {
         p50_ns: measured[measured.len() / 2].0,
@@ -92,91 +98,94 @@ pub fn ring_round_trips(for_ns: u64) -> io::Result<RoundTrips> {
     })
 }
 
-/// Messages per second from the caller's thread over one SPSC ring to another thread and back over a
-/// second ring, for `for_ns`: the hops of a published and delivered message. In chunks of 64.
+/// Measures messages per second to another thread and back over two SPSC rings, the hops of a
+/// publish and a delivery. Runs for `for_ns`, in chunks of 64.
 ///
 /// # Errors
-/// When the kernel gives no thread.
+/// If the thread cannot be spawned.
 pub fn ring_pipeline_per_s(for_ns: u64) -> io::Result<u64> {
-    let (mut there, mut arrives) = spsc::<Payload>(RING_SLOTS);
-    let (mut back, mut returns) = spsc::<Payload>(RING_SLOTS);
+    let (mut ping_tx, mut ping_rx) = spsc::<Payload>(RING_SLOTS);
+    let (mut pong_tx, mut pong_rx) = spsc::<Payload>(RING_SLOTS);
     let middle = spawn_named("pelton-limit", move || {
-        let (mut wait, mut over) = (Wait::new(LOOKS_PIPELINE), false);
-        while !over {
-            let room = back.free().min(CHUNK);
-            let popped = std::iter::from_fn(|| arrives.pop());
+        let (mut backoff, mut done) = (Backoff::new(SPINS_PIPELINE), false);
+        while !done {
+            let room = pong_tx.free().min(CHUNK);
+            let popped = std::iter::from_fn(|| ping_rx.pop());
             let mut chunk = popped
                 .take(room)
-                .inspect(|message| over |= *message == LAST);
-            if back.push_chunk(&mut chunk) == 0 {
-                wait.look_again();
+                .inspect(|message| done |= *message == STOP);
+            if pong_tx.push_chunk(&mut chunk) == 0 {
+                backoff.snooze();
             } else {
-                wait.reset();
+                backoff.reset();
             }
         }
     })?;
     let clock = Clock::new();
     let start_ns = clock.now_ns();
     let (mut pushed, mut popped, mut in_order) = (0, 0, true);
-    let mut wait = Wait::new(LOOKS_PIPELINE);
+    let mut backoff = Backoff::new(SPINS_PIPELINE);
     loop {
         let before = pushed + popped;
-        let over = pushed > 0 && clock.now_ns() - start_ns >= for_ns;
-        if !over {
+        let done = pushed > 0 && clock.now_ns() - start_ns >= for_ns;
+        if !done {
             let mut numbers = (pushed..).map(|number| [number; 4]).take(CHUNK);
-            pushed += there.push_chunk(&mut numbers) as u64;
+            pushed += ping_tx.push_chunk(&mut numbers) as u64;
         } else if popped == pushed {
             break;
         }
-        returns.pop_chunk(CHUNK, |[number, ..]| {
+        pong_rx.pop_chunk(CHUNK, |[number, ..]| {
             in_order &= number == popped;
             popped += 1;
         });
         if pushed + popped - before == 0 {
-            wait.look_again();
+            backoff.snooze();
         } else {
-            wait.reset();
+            backoff.reset();
         }
     }
     let took_ns = clock.now_ns() - start_ns;
-    assert!(there.push(LAST).is_ok(), "none is under way");
-    end(middle)?;
+    assert!(ping_tx.push(STOP).is_ok(), "the ring is empty");
+    join(middle)?;
     assert!(in_order, "rings keep order");
     Ok(per_second(popped, took_ns))
 }
 
-/// What a data item costs on its way through an inbox, in nanoseconds.
+/// The cost of passing a data item through an inbox, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LaneCost {
-    /// Taken by the rule of two lanes: a look at control before each item, and the credit.
+    /// With two-lane scheduling: a control check and a credit update per item.
     pub two_lanes_ns: f64,
-    /// Taken from the same ring as if there were no other.
+    /// From the data ring alone.
     pub one_ring_ns: f64,
 }
 
-/// Pushes and pops data on the caller's thread, in turns with and without regard to the control lane, for
-/// about `for_ns`; the median of each.
+/// Measures the median cost of a push and pop on the calling thread for about `for_ns`, alternating
+/// between both modes.
 #[must_use]
 pub fn lane_cost(for_ns: u64) -> LaneCost {
-    type Taker = PriorityReceiver<u64, u64>;
+    type LaneReceiver = PriorityReceiver<u64, u64>;
     const BURSTS: u64 = 512;
-    let (ring, mut taker) = priority_ring::<u64, u64>(RING_SLOTS, RING_SLOTS);
+    let (ring, mut receiver) = priority_ring::<u64, u64>(RING_SLOTS, RING_SLOTS);
     let clock = Clock::new();
-    let mut round = |take: fn(&mut Taker) -> bool| {
+    let mut round = |take: fn(&mut LaneReceiver) -> bool| {
         let start_ns = clock.now_ns();
         for _ in 0..BURSTS {
             for item in 0..CHUNK as u64 {
-                assert!(ring.push_data(black_box(item)).is_ok(), "it was emptied");
+                assert!(
+                    ring.push_data(black_box(item)).is_ok(),
+                    "the ring was drained"
+                );
             }
-            while take(&mut taker) {}
+            while take(&mut receiver) {}
         }
         (clock.now_ns() - start_ns) as f64 / (BURSTS * CHUNK as u64) as f64
     };
     let end_ns = clock.now_ns() + for_ns;
     let (mut two_lanes, mut one_ring) = (Vec::new(), Vec::new());
     while one_ring.is_empty() || clock.now_ns() < end_ns {
-        two_lanes.push(round(|taker| black_box(taker.pop()).is_some()));
-        one_ring.push(round(|taker| black_box(taker.pop_data()).is_some()));
+        two_lanes.push(round(|receiver| black_box(receiver.pop()).is_some()));
+        one_ring.push(round(|receiver| black_box(receiver.pop_data()).is_some()));
     }
     let median = |mut ns: Vec<f64>| {
         ns.sort_by(f64::total_cmp);
@@ -188,34 +197,34 @@ pub fn lane_cost(for_ns: u64) -> LaneCost {
     }
 }
 
-/// The next message, and whether the CPU was given up meanwhile.
+/// Returns the next message and whether the thread yielded while waiting.
 fn pop_spinning(ring: &mut Receiver<Payload>) -> (Payload, bool) {
-    let (mut wait, mut gave_up) = (Wait::new(LOOKS_ROUND_TRIP), false);
+    let (mut backoff, mut gave_up) = (Backoff::new(SPINS_ROUND_TRIP), false);
     loop {
         if let Some(message) = ring.pop() {
             return (message, gave_up);
         }
-        gave_up |= wait.look_again();
+        gave_up |= backoff.snooze();
     }
 }
 
-/// Spins; after `looks` in vain it lets another thread run.
-struct Wait {
-    looks: u32,
+/// Spins, and yields after every `spins` attempts.
+struct Backoff {
+    spins: u32,
     left: u32,
 }
 
-impl Wait {
-    fn new(looks: u32) -> Wait {
-        Wait { looks, left: looks }
+impl Backoff {
+    fn new(spins: u32) -> Backoff {
+        Backoff { spins, left: spins }
     }
 
     fn reset(&mut self) {
-        self.left = self.looks;
+        self.left = self.spins;
     }
 
-    /// True if the CPU was given up.
-    fn look_again(&mut self) -> bool {
+    /// Returns true if it yielded.
+    fn snooze(&mut self) -> bool {
         self.left -= 1;
         if self.left > 0 {
             spin_loop();
@@ -227,7 +236,7 @@ impl Wait {
     }
 }
 
-fn end(thread: JoinHandle<()>) -> io::Result<()> {
+fn join(thread: JoinHandle<()>) -> io::Result<()> {
     thread
         .join()
         .map_err(|_| io::Error::other("a measuring thread panicked"))
@@ -243,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ring_limits_are_measured_on_messages_that_arrive_in_order() {
+    fn ring_baselines_are_measured() {
         let trips = ring_round_trips(2_000_000).unwrap();
         assert!(trips.p50_ns > 0 && trips.count > 0, "{trips:?}");
         assert!(ring_pipeline_per_s(2_000_000).unwrap() > 0);
@@ -256,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_share_a_cpu_still_end_and_are_called_noisy() {
+    fn threads_sharing_a_cpu_finish_and_are_reported_as_noisy() {
         let cpu = pelton_sys::cpus_allowed().iter().next().expect("a CPU");
         let shared = spawn_named("pelton-limit-test", move || {
             pelton_sys::pin(cpu).unwrap();

@@ -21,15 +21,11 @@ use pelton_rings::{
 };
 use pelton_sys::{Clock, Notifier};
 
-use crate::health::Monitor;
-use crate::inbox::LaneLevels;
-use crate::load::ShardLoad;
-use crate::resident::MakeResident;
-use crate::stop::StopFlag;
-use crate::watch::LongTurn;
-
 mod consumer_handle;
+mod forward;
+mod frontend;
 mod handler;
+mod health;
 mod moving;
 mod overflow;
 pub mod partition;
@@ -38,21 +34,31 @@ mod receipt;
 mod reply;
 mod route;
 mod signal;
+mod stats;
+mod stop;
 mod user_code;
 
 use overflow::{Overflow, overflow};
 
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
+#[cfg(test)]
+pub(crate) use forward::ForwardToken;
+pub(crate) use forward::{ForwardReply, Forwarded, Forwards};
+pub use frontend::{Frontend, FrontendFactory};
 pub use handler::{ForwardError, ForwardTo, Handler, HandlerDelivery, Verdict};
-pub use moving::{Mark, MoveError, MoveRecord, MoveTopic};
-pub(crate) use overflow::{Lanes, Overflowed};
+pub(crate) use health::Monitor;
+pub use health::{FailureKind, ShardHealth, Unhealthy};
+pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
+pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use receipt::{Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use reply::{NoReply, ReplyFrom, ReplyTo, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
-pub(crate) use user_code::contained;
+pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
+pub(crate) use stop::{StopFlag, StopRequest};
+pub(crate) use user_code::catch_panic;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 16 KiB per
 /// shard.
@@ -83,7 +89,7 @@ pub enum Control {
     /// Installs a frontend on the shard's thread, replacing any previous one.
     Settle {
         /// Creates the frontend on that thread.
-        make: MakeResident,
+        make: FrontendFactory,
         /// Receives the result of `make`.
         reply: ReplyTo<io::Result<()>>,
     },
@@ -104,7 +110,7 @@ pub enum Control {
     /// Migrates a topic to another shard.
     Move(MoveTopic),
     /// A migration barrier, sent only by shards.
-    Mark(Mark),
+    Barrier(Barrier),
     /// Requests statistics, and swaps the shard's metrics with `spare`.
     Stats {
         /// Empty metrics.
@@ -412,8 +418,8 @@ impl ShardHandle {
         self.control(control).map(|()| receiver)
     }
 
-    /// Sends a request, through the overflow queue if the lane is full. If the shard has stopped, the
-    /// receiver reports [`NoReply`].
+    /// Sends a request, through the overflow queue if the lane is full. If the shard has stopped,
+    /// the receiver reports [`NoReply`].
     pub fn send_request(&self, request: Request, ports: Ports) -> ReplyFrom<Answer> {
         let (control, receiver) = Control::request(request, ports);
         if let Err(PushError::Full(control)) = self.control(control) {
@@ -422,7 +428,8 @@ impl ShardHandle {
         receiver
     }
 
-    /// Sends an item, through the overflow queue if the lane is full. Returns `true` if it overflowed.
+    /// Sends an item, through the overflow queue if the lane is full. Returns `true` if it
+    /// overflowed.
     #[inline]
     pub fn send_data(&self, data: Data) -> bool {
         let Err(PushError::Full(data)) = self.data(data) else {
@@ -632,7 +639,7 @@ impl Shared {
 
     /// Asks the shard to stop, and wakes it.
     pub(crate) fn stop(&self, deadline_ns: u64, abort: bool) {
-        self.stop.ask(deadline_ns, abort);
+        self.stop.request(deadline_ns, abort);
         self.ring();
     }
 
@@ -651,7 +658,7 @@ impl Shared {
     }
 
     /// Queues an item from the shard itself, after everything already in its control lane.
-    pub(crate) fn push_own(&self, item: Stamped) {
+    pub(crate) fn push_to_self(&self, item: Stamped) {
         let pushed = match self.overflow.control.is_empty() {
             true => self.inbox.push_control(item),
             false => Err(Full(item)),

@@ -1,8 +1,8 @@
-//! The world of a simulated engine: a clock that moves when there is nothing to do, a disk and metadata
-//! that fail by chance (`pelton-fakes`), all from one seed.
+//! The environment of a simulated engine: a virtual clock, and disks and metadata with random
+//! faults (`pelton-fakes`), all derived from one seed.
 //!
-//! Turn loop, lanes, core and log are the real ones, driven by the caller ([`crate::Driver`]). The world
-//! outlives the engine, as a machine does a process: after a crash the next one opens what is left.
+//! The event loop, broker and log are the real ones, run by a [`crate::Driver`]. The world outlives
+//! the engine, so after a crash the next engine recovers what is left.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
@@ -16,133 +16,139 @@ use pelton_fakes::{Chance, Disk, Fault, Meta};
 use pelton_sys::{Clock, ManualClock};
 
 use crate::SHARDS_MAX;
-use crate::disk::Answer;
+use crate::backend::BackendDone;
+use crate::backend::layout::Records;
 use crate::error::OpenError;
-use crate::plan::Records;
 
-/// When a world begins: in November 2023.
+/// The initial time, in November 2023.
 const START: Now = Now {
     mono_ns: 1_000_000_000,
     wall_ms: 1_700_000_000_000,
 };
-/// What a turn takes by the clock.
+/// Simulated duration of a turn.
 const TURN_NS: u64 = 1_000;
-/// What an operation of the disk or the metadata takes at least, and how much longer it may take.
+/// Minimum latency and maximum jitter of a disk or metadata operation.
 const OPERATION_NS: (u64, u64) = (10_000, 1_000_000);
-/// One of so many reads goes wrong, in a way that the engine gets over by itself.
+/// One in this many reads has a transient fault.
 const READ_FAULTS_ONE_IN: u64 = 8;
-/// Of several shards, one loses its CPU after one of so many turns, for up to so long.
+/// With several shards: one in how many turns is followed by a preemption, and its maximum length.
 const STALLS: (u64, u64) = (6, 400_000);
 
-/// Everything around an engine that is made from a seed. Clones are the same world.
+/// A deterministic environment for an engine. Clones share it.
 #[derive(Clone)]
 pub struct World {
     inner: Rc<RefCell<Inner>>,
-    /// Number of the engine's life that uses this clone; what an earlier one asks for is not heard.
-    life: u64,
-    /// The shard that uses it.
+    /// Crashes before this clone's engine was opened. Operations from earlier epochs are ignored.
+    epoch: u64,
     shard: usize,
 }
 
 struct Inner {
     clock: Clock,
-    hands: ManualClock,
+    manual_clock: ManualClock,
     now: Now,
-    chance: Chance,
-    /// By shard.
-    sides: Vec<Side>,
+    rng: Chance,
+    /// Indexed by shard.
+    devices: Vec<ShardDevice>,
     meta: Meta,
-    life: u64,
+    epoch: u64,
 }
 
-/// What one shard has of the world.
 #[derive(Default)]
-struct Side {
+struct ShardDevice {
     disk: Disk,
-    /// When each operation in flight of the disk ends, in its order.
-    ends_ns: Vec<u64>,
-    meta_ends_ns: u64,
-    /// It takes no turn before this.
+    /// Completion times of the disk's operations in flight, in the disk's order.
+    due_ns: Vec<u64>,
+    meta_due_ns: u64,
+    /// The shard runs no turn before this time.
     stalled_until_ns: u64,
 }
 
 impl World {
-    /// Nothing is on its disk, and everything that happens follows from `seed` and what the caller does.
+    /// Creates a world with empty disks. Its behaviour depends only on `seed` and the caller.
     #[must_use]
     pub fn new(seed: u64) -> World {
-        let (clock, hands) = Clock::manual();
+        let (clock, manual_clock) = Clock::manual();
         let mut inner = Inner {
             clock,
-            hands,
+            manual_clock,
             now: START,
-            chance: Chance(seed),
-            sides: vec![Side::default()],
+            rng: Chance(seed),
+            devices: vec![ShardDevice::default()],
             meta: Meta::new(SHARDS_MAX),
-            life: 0,
+            epoch: 0,
         };
-        inner.pass(0);
+        inner.advance(0);
         World {
             inner: Rc::new(RefCell::new(inner)),
             shard: 0,
-            life: 0,
+            epoch: 0,
         }
     }
 
-    /// A number below `n`, which is not 0, for choices of the caller's own.
+    /// Returns a random number below `n`, which must not be 0.
     #[must_use]
     pub fn below(&self, n: u64) -> u64 {
-        self.inner.borrow_mut().chance.below(n)
+        self.inner.borrow_mut().rng.below(n)
     }
 
-    /// Something goes wrong on the disk of a shard, at the next chance for it.
+    /// Injects a fault into the next matching operation on a shard's disk.
     pub fn fault(&self, shard: usize, fault: Fault) {
         let mut inner = self.inner.borrow_mut();
-        let chance = inner.chance.draw();
-        inner.sides[shard].disk.fault(fault, chance);
+        let random = inner.rng.draw();
+        inner.devices[shard].disk.fault(fault, random);
     }
 
-    /// The next write of metadata by a shard fails.
+    /// Fails the next metadata write of a shard.
     pub fn metadata_fault(&self, shard: usize) {
         self.inner.borrow_mut().meta.fail_next(shard);
     }
 
-    /// One of several shards takes no turn for so many nanoseconds from now.
+    /// Suspends one of several shards for `ns` nanoseconds.
     pub fn stall(&self, shard: usize, ns: u64) {
         let mut inner = self.inner.borrow_mut();
-        inner.sides[shard].stalled_until_ns = inner.now.mono_ns.saturating_add(ns);
+        inner.devices[shard].stalled_until_ns = inner.now.mono_ns.saturating_add(ns);
     }
 
-    /// The engine's process is gone, and with `power` the machine's memory too. What was in flight is
-    /// there in part, as a whole, or not at all.
+    /// Simulates a process crash, or with `power` a power loss. Each operation in flight takes
+    /// effect fully, partly or not at all.
     pub fn crash(&self, power: bool) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.life += 1;
-        for side in &mut inner.sides {
-            side.ends_ns.clear();
-            side.disk.crash(power, &mut inner.chance);
+        inner.epoch += 1;
+        for device in &mut inner.devices {
+            device.due_ns.clear();
+            device.disk.crash(power, &mut inner.rng);
         }
-        inner.meta.crash(&mut inner.chance);
+        inner.meta.crash(&mut inner.rng);
     }
 
-    /// The same world for a shard of an engine that is being opened.
-    pub(crate) fn enter(&self, shard: usize) -> World {
-        let mut known = self.inner.borrow_mut();
-        if known.sides.len() <= shard {
-            known.sides.resize_with(shard + 1, Side::default);
+    /// Returns a handle for one shard of an engine that is being opened.
+    pub(crate) fn for_shard(&self, shard: usize) -> World {
+        let mut state = self.inner.borrow_mut();
+        if state.devices.len() <= shard {
+            state.devices.resize_with(shard + 1, ShardDevice::default);
         }
-        let (inner, life) = (Rc::clone(&self.inner), known.life);
-        World { inner, life, shard }
+        let (inner, epoch) = (Rc::clone(&self.inner), state.epoch);
+        World {
+            inner,
+            epoch,
+            shard,
+        }
     }
 
-    /// When the shard gets its next turn, if it wants one at `wanted_ns` or when an operation ends.
+    /// Returns when the shard runs next: at `wanted_ns` or the next completion, after any stall.
     pub(crate) fn turn_ns(&self, wanted_ns: Option<u64>) -> Option<u64> {
         let inner = self.inner.borrow();
-        let due_ns = wanted_ns.into_iter().chain(inner.next_end_ns(self.shard));
-        Some(due_ns.min()?.max(inner.sides[self.shard].stalled_until_ns))
+        let due_ns = wanted_ns.into_iter().chain(inner.next_due_ns(self.shard));
+        Some(
+            due_ns
+                .min()?
+                .max(inner.devices[self.shard].stalled_until_ns),
+        )
     }
 
-    /// One of several shards has taken a turn: others may get ahead of it now.
-    pub(crate) fn stall_by_chance(&self) {
+    /// Occasionally stalls this shard so that others overtake it.
+    pub(crate) fn stall_randomly(&self) {
         let (one_in, max_ns) = STALLS;
         if self.below(one_in) == 0 {
             self.stall(self.shard, self.below(max_ns));
@@ -153,15 +159,14 @@ impl World {
         self.inner.borrow().now.mono_ns
     }
 
-    /// Turns the clock on.
-    pub(crate) fn pass(&self, ns: u64) {
-        self.inner.borrow_mut().pass(ns);
+    pub(crate) fn advance(&self, ns: u64) {
+        self.inner.borrow_mut().advance(ns);
     }
 
-    /// An identity for a new log.
+    /// Returns a random id for a new log.
     pub(crate) fn log_id(&self) -> u128 {
-        let chance = &mut self.inner.borrow_mut().chance;
-        u128::from(chance.draw()) << 64 | u128::from(chance.draw()) | 1
+        let rng = &mut self.inner.borrow_mut().rng;
+        u128::from(rng.draw()) << 64 | u128::from(rng.draw()) | 1
     }
 
     pub(crate) fn clock(&self) -> Clock {
@@ -172,10 +177,10 @@ impl World {
         self.inner.borrow().meta.records()
     }
 
-    /// Recovers the log from what is on the disk, and carries out its repairs.
+    /// Recovers the shard's log and applies its repairs.
     pub(crate) fn recover(&self, options: LogOptions) -> Result<Recovered, OpenError> {
         let inner = &mut *self.inner.borrow_mut();
-        let disk = &inner.sides[self.shard].disk;
+        let disk = &inner.devices[self.shard].disk;
         let mut read = |id, offset, into: &mut [u8]| disk.read(id, offset, into);
         let recovered = Log::recover(options, &disk.infos(), &mut read);
         let recovered = recovered.map_err(|source| OpenError::Recover {
@@ -183,129 +188,127 @@ impl World {
             source,
         })?;
         for repair in &recovered.repairs {
-            inner.sides[self.shard].disk.repair(repair);
+            inner.devices[self.shard].disk.repair(repair);
         }
         Ok(recovered)
     }
 
-    /// Starts an operation, or does it.
+    /// Starts an operation. Returns its completion if it ran inline.
     pub(crate) fn submit(&self, op: DiskOp) -> Option<DiskDone> {
-        let mut inner = self.of_this_life()?;
+        let mut inner = self.current()?;
         let is_read = matches!(op.kind, DiskOpKind::Read { .. });
-        if is_read && inner.chance.one_in(READ_FAULTS_ONE_IN) {
+        if is_read && inner.rng.one_in(READ_FAULTS_ONE_IN) {
             let faults = [Fault::Read, Fault::ShortRead, Fault::Interrupt];
-            let (which, chance) = (inner.chance.below(3), inner.chance.draw());
-            inner.sides[self.shard]
+            let (which, random) = (inner.rng.below(3), inner.rng.draw());
+            inner.devices[self.shard]
                 .disk
-                .fault(faults[which as usize], chance);
+                .fault(faults[which as usize], random);
         }
-        let done = inner.sides[self.shard].disk.submit(op);
+        let done = inner.devices[self.shard].disk.submit(op);
         if done.is_none() {
-            let ends_ns = inner.end_ns();
-            inner.sides[self.shard].ends_ns.push(ends_ns);
+            let due_ns = inner.random_due_ns();
+            inner.devices[self.shard].due_ns.push(due_ns);
         }
         done
     }
 
     pub(crate) fn begin_meta(&self, op: MetaOp) {
-        let Some(mut inner) = self.of_this_life() else {
+        let Some(mut inner) = self.current() else {
             return;
         };
         if !inner.meta.in_flight(self.shard) {
-            inner.sides[self.shard].meta_ends_ns = inner.end_ns();
+            inner.devices[self.shard].meta_due_ns = inner.random_due_ns();
         }
         inner.meta.begin(self.shard, op);
     }
 
-    /// What has ended by now, in the order of its end; a turn's time passes.
-    pub(crate) fn reap(&self, done: &mut VecDeque<Answer>) {
-        let Some(mut inner) = self.of_this_life() else {
+    /// Advances the clock by one turn and appends the due completions to `done`, in order.
+    pub(crate) fn reap(&self, done: &mut VecDeque<BackendDone>) {
+        let Some(mut inner) = self.current() else {
             return;
         };
-        inner.pass(TURN_NS);
-        while let Some(ends_ns) = inner.next_end_ns(self.shard)
-            && ends_ns <= inner.now.mono_ns
+        inner.advance(TURN_NS);
+        while let Some(due_ns) = inner.next_due_ns(self.shard)
+            && due_ns <= inner.now.mono_ns
         {
-            inner.end_one(self.shard, ends_ns, done);
+            inner.complete_one(self.shard, due_ns, done);
         }
     }
 
-    /// Whether something has ended that nobody has been told of.
+    /// Returns true if a completion is due.
     pub(crate) fn is_due(&self) -> bool {
-        self.of_this_life().is_some_and(|inner| {
-            let next_ns = inner.next_end_ns(self.shard);
-            next_ns.is_some_and(|ends_ns| ends_ns <= inner.now.mono_ns)
+        self.current().is_some_and(|inner| {
+            let next_ns = inner.next_due_ns(self.shard);
+            next_ns.is_some_and(|due_ns| due_ns <= inner.now.mono_ns)
         })
     }
 
-    /// Everything in flight ends now; how much that was.
-    pub(crate) fn finish(&self, done: &mut VecDeque<Answer>) -> usize {
-        let Some(mut inner) = self.of_this_life() else {
-            return 0;
+    /// Completes every operation in flight immediately.
+    pub(crate) fn finish(&self, done: &mut VecDeque<BackendDone>) {
+        let Some(mut inner) = self.current() else {
+            return;
         };
-        let before = done.len();
-        while let Some(ends_ns) = inner.next_end_ns(self.shard) {
-            inner.end_one(self.shard, ends_ns, done);
+        while let Some(due_ns) = inner.next_due_ns(self.shard) {
+            inner.complete_one(self.shard, due_ns, done);
         }
-        done.len() - before
     }
 
-    /// Turns the clock on by `ns`, or to the next end of an operation if that comes first. False, and it
-    /// stands still, if nothing would ever end the sleep.
+    /// Advances the clock by `ns` or to the next completion, whichever is sooner. Returns false if
+    /// there is neither.
     pub(crate) fn sleep(&self, ns: Option<u64>) -> bool {
         let mut inner = self.inner.borrow_mut();
         let end_ns = inner
-            .next_end_ns(self.shard)
-            .filter(|_| inner.life == self.life);
-        let end_ns = end_ns.map(|ends_ns| ends_ns.saturating_sub(inner.now.mono_ns));
+            .next_due_ns(self.shard)
+            .filter(|_| inner.epoch == self.epoch);
+        let end_ns = end_ns.map(|due_ns| due_ns.saturating_sub(inner.now.mono_ns));
         let until = [ns.filter(|&ns| ns < u64::MAX), end_ns];
         let Some(ns) = until.into_iter().flatten().min() else {
             return false;
         };
-        inner.pass(ns);
+        inner.advance(ns);
         true
     }
 
-    fn of_this_life(&self) -> Option<RefMut<'_, Inner>> {
+    fn current(&self) -> Option<RefMut<'_, Inner>> {
         let inner = self.inner.borrow_mut();
-        (inner.life == self.life).then_some(inner)
+        (inner.epoch == self.epoch).then_some(inner)
     }
 }
 
 impl Inner {
-    fn pass(&mut self, ns: u64) {
+    fn advance(&mut self, ns: u64) {
         let mono_ns = self.now.mono_ns + ns;
         self.now = Now {
             mono_ns,
             wall_ms: START.wall_ms + (mono_ns - START.mono_ns) / 1_000_000,
         };
-        self.hands.set_ns(self.now.mono_ns);
-        self.hands.set_wall_ms(self.now.wall_ms);
+        self.manual_clock.set_ns(self.now.mono_ns);
+        self.manual_clock.set_wall_ms(self.now.wall_ms);
     }
 
-    /// When something ends that begins now.
-    fn end_ns(&mut self) -> u64 {
-        let (least_ns, more_ns) = OPERATION_NS;
-        self.now.mono_ns + least_ns + self.chance.below(more_ns)
+    /// Returns a completion time for an operation that starts now.
+    fn random_due_ns(&mut self) -> u64 {
+        let (min_ns, jitter_ns) = OPERATION_NS;
+        self.now.mono_ns + min_ns + self.rng.below(jitter_ns)
     }
 
-    fn next_end_ns(&self, shard: usize) -> Option<u64> {
-        let meta = Some(self.sides[shard].meta_ends_ns).filter(|_| self.meta.in_flight(shard));
-        self.sides[shard].ends_ns.iter().copied().chain(meta).min()
+    fn next_due_ns(&self, shard: usize) -> Option<u64> {
+        let meta = Some(self.devices[shard].meta_due_ns).filter(|_| self.meta.in_flight(shard));
+        self.devices[shard].due_ns.iter().copied().chain(meta).min()
     }
 
-    /// Ends the operation that is due at this time.
-    fn end_one(&mut self, shard: usize, ends_ns: u64, done: &mut VecDeque<Answer>) {
-        if let Some(at) = self.sides[shard]
-            .ends_ns
+    /// Completes the operation that is due at `due_ns`.
+    fn complete_one(&mut self, shard: usize, due_ns: u64, done: &mut VecDeque<BackendDone>) {
+        if let Some(at) = self.devices[shard]
+            .due_ns
             .iter()
-            .position(|&other| other == ends_ns)
+            .position(|&other| other == due_ns)
         {
-            self.sides[shard].ends_ns.remove(at);
-            done.push_back(Answer::Disk(self.sides[shard].disk.complete(at)));
+            self.devices[shard].due_ns.remove(at);
+            done.push_back(BackendDone::Disk(self.devices[shard].disk.complete(at)));
         } else if let Some(written) = self.meta.complete(shard) {
-            done.push_back(Answer::Meta(written));
-            self.sides[shard].meta_ends_ns = self.end_ns();
+            done.push_back(BackendDone::Meta(written));
+            self.devices[shard].meta_due_ns = self.random_due_ns();
         }
     }
 }
@@ -315,7 +318,7 @@ impl fmt::Debug for World {
         let inner = self.inner.borrow();
         f.debug_struct("World")
             .field("now", &inner.now)
-            .field("life", &inner.life)
+            .field("epoch", &inner.epoch)
             .finish_non_exhaustive()
     }
 }

@@ -1,52 +1,54 @@
-//! The consumers of a shard: rings to handles on other threads, and handlers that run here.
+//! The consumers attached to a shard.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 
-use pelton_broker::flow::{Grant, Granter};
+use pelton_broker::flow::Granter;
 use pelton_broker::storage::Position;
-use pelton_broker::{ConsumerId, Run};
+use pelton_broker::{ConsumerId, Event, Run};
 use pelton_rings::{Full, Sender};
 use pelton_sys::Clock;
 
-use crate::mesh::Outbox;
-use crate::port::{
-    Arrival, CloseReason, ConsumerSignal, Handler, HandlerDelivery, Ports, RUNS_WAITING_FEW,
-    Verdict,
-};
-use crate::slots::{FreeSlots, place};
+use crate::endpoint::handler::{HandlerPort, Verdicts};
+use crate::endpoint::slots::{SlotAllocator, SlotTable};
+use crate::port::{Arrival, CloseReason, ConsumerSignal, Forwards, Ports, RUNS_WAITING_FEW};
 
-/// While the log is crowded, a consumer gets nothing more once so many runs wait for it: each keeps
-/// a block in memory. What one pass brings comes on top. Else it may have as many as its ring takes.
-const RUNS_WAITING_MAX: usize = 16;
+/// While memory is short, a consumer with more queued runs than this is paused, because each run
+/// pins a block. One dispatch pass may exceed it.
+const QUEUED_RUNS_MAX: usize = 16;
 
-/// All consumers by slot.
+/// Consumers by slot. Deliveries are never dropped or reordered: those that do not fit into a ring
+/// spill to the heap.
 #[derive(Debug)]
 pub(crate) struct Consumers {
-    ports: Vec<Option<ConsumerPort>>,
-    free: FreeSlots,
-    /// Slots that got runs in this turn.
-    told: Vec<u32>,
-    /// Slots whose ring had no room for a run.
+    ports: SlotTable<ConsumerPort>,
+    /// Slots whose handles are woken at the end of this turn.
+    to_notify: Vec<u32>,
+    /// Slots with spilled deliveries.
     spilled: Vec<u32>,
+    /// Shared by all handlers, and empty between runs.
+    verdicts: Verdicts,
 }
 
+/// The shard's side of one consumer.
 #[derive(Debug)]
 pub(crate) struct ConsumerPort {
     id: Option<ConsumerId>,
-    /// The serial it had before the first seek that began it again.
+    /// The serial of its first id. Each seek assigns a later one.
     first_serial: u32,
-    to: To,
+    sink: Sink,
     signal: Arc<ConsumerSignal>,
-    told: bool,
-    /// It gets no more until it has taken what it has.
-    held_back: bool,
-    /// Its signal may name a foreign entry; saves a look at shared memory for each run.
+    notify_scheduled: bool,
+    /// Dispatch is paused until the handle drains its ring.
+    paused: bool,
+    /// Whether `signal` may report a foreign entry. Saves a shared-memory access per run.
     at_foreign_entry: bool,
 }
 
-enum To {
-    /// The ring, and runs that did not fit: more was granted than the ring has places.
+#[derive(Debug)]
+enum Sink {
+    /// A handle. Runs spill if it granted more permits than its ring has slots.
     Ring {
         ring: Sender<Arrival>,
         spilled: VecDeque<Arrival>,
@@ -54,260 +56,180 @@ enum To {
     Handler(Box<HandlerPort>),
 }
 
-struct HandlerPort {
-    handler: Handler,
-    granter: Granter,
-    /// What it was granted at first, in messages.
-    window: u32,
-    /// Runs since one was timed, the one that is next included.
-    untimed: u32,
-    /// So many runs are timed as one.
-    time_every: u32,
-}
-
-/// Two reads of the clock cost as much as a short handler: one run in so many stands for the others.
-const TIME_EVERY: u32 = 16;
-/// Beside a run of this length they cost nothing: each is timed.
-const LONG_RUN_NS: u64 = 5_000;
-
-/// What a handler said about the entries of a run; the caller tells the core.
-#[derive(Debug, Default)]
-pub(crate) struct Verdicts {
-    pub(crate) acked: Vec<Position>,
-    pub(crate) nacked: Vec<Position>,
-    pub(crate) rejected: Vec<Position>,
-    /// Its grant woke a dispatcher.
-    pub(crate) granted: bool,
-    /// It panicked: detach it.
-    pub(crate) panicked: bool,
-    /// Its own time, in nanoseconds: that of the runs before it included, 0 if it was not timed.
-    pub(crate) took_ns: u64,
-}
-
-impl Verdicts {
-    pub(crate) fn is_empty(&self) -> bool {
-        let Verdicts {
-            acked,
-            nacked,
-            rejected,
-            granted,
-            panicked,
-            took_ns: _,
-        } = self;
-        acked.is_empty() && nacked.is_empty() && rejected.is_empty() && !granted && !panicked
-    }
-}
-
 impl Consumers {
-    pub(crate) fn new(free: FreeSlots) -> Consumers {
+    pub(crate) fn new(slots: SlotAllocator) -> Consumers {
         Consumers {
-            ports: Vec::new(),
-            free,
-            told: Vec::new(),
+            ports: SlotTable::new(slots),
+            to_notify: Vec::new(),
             spilled: Vec::new(),
+            verdicts: Verdicts::default(),
         }
     }
 
-    /// Slots ever used: the ready bits that can be set.
-    pub(crate) fn used(&self) -> usize {
-        self.ports.len()
+    /// Returns the number of grant bits that can be set.
+    pub(crate) fn slot_bound(&self) -> usize {
+        self.ports.bound()
     }
 
-    /// Keeps the ends of a consumer that is about to be attached; gives its slot, or the ends back if
-    /// there are [`PORTS_MAX`] already or they are not a consumer's.
-    pub(crate) fn open(&mut self, ports: Ports) -> Result<u32, Ports> {
-        let Some(slot) = self.free.take() else {
-            return Err(ports);
-        };
-        let (to, signal) = match ports {
-            Ports::Consumer { ring, signal } => (
-                To::Ring {
-                    ring,
-                    spilled: VecDeque::new(),
-                },
-                signal,
-            ),
+    /// Adds a consumer that the broker has yet to attach and returns its slot. Returns `None` if no
+    /// slot is available or `ports` does not describe a consumer.
+    pub(crate) fn open(&mut self, ports: Ports) -> Option<u32> {
+        let (sink, signal) = match ports {
+            Ports::Consumer { ring, signal } => {
+                let spilled = VecDeque::new();
+                (Sink::Ring { ring, spilled }, signal)
+            }
             Ports::Handler {
                 handler,
                 granter,
                 signal,
             } => {
-                let window = u32::try_from(granter.granted()).unwrap_or(u32::MAX);
-                let port = HandlerPort {
-                    handler,
-                    granter,
-                    window,
-                    untimed: 0,
-                    time_every: 1,
-                };
-                (To::Handler(Box::new(port)), signal)
+                let port = HandlerPort::new(handler, granter);
+                (Sink::Handler(Box::new(port)), signal)
             }
-            other => {
-                self.free.put(slot);
-                return Err(other);
-            }
+            _ => return None,
         };
+        let slot = self.ports.allocate()?;
         let port = ConsumerPort {
             id: None,
             first_serial: 0,
-            to,
+            sink,
             signal,
-            told: false,
-            held_back: false,
+            notify_scheduled: false,
+            paused: false,
             at_foreign_entry: false,
         };
-        place(&mut self.ports, slot, port);
-        Ok(slot)
+        self.ports.insert(slot, port);
+        Some(slot)
     }
 
-    /// Whether the handle in a slot goes along when its topic moves.
-    pub(crate) fn follows(&self, slot: u32) -> bool {
-        let port = self.ports.get(slot as usize).and_then(Option::as_ref);
-        port.is_some_and(|port| port.signal.home.follows())
+    /// Records the id that the broker assigned. This precedes the first delivery.
+    pub(crate) fn attach(&mut self, id: ConsumerId) {
+        if let Some(port) = self.ports.get_mut(id.slot) {
+            port.id_or(id);
+        }
     }
 
-    /// Its topic leaves the shard, between two turns.
+    /// Removes a consumer that the broker refused to attach.
+    pub(crate) fn cancel_open(&mut self, slot: u32) {
+        self.ports.remove(slot);
+    }
+
+    /// Removes a consumer that the broker has detached or is about to detach.
+    pub(crate) fn close(&mut self, id: ConsumerId, reason: CloseReason) {
+        if self.ports.get(id.slot).is_some_and(|port| port.has_had(id))
+            && let Some(port) = self.ports.remove(id.slot)
+        {
+            port.signal.close(reason);
+        }
+    }
+
+    /// Returns true if the consumer can move with its topic.
+    pub(crate) fn is_movable(&self, slot: u32) -> bool {
+        self.ports
+            .get(slot)
+            .is_some_and(|port| port.signal.home.follows())
+    }
+
+    /// Removes a consumer whose topic is moving away. Only valid between turns.
     pub(crate) fn release(&mut self, slot: u32) -> Option<ConsumerPort> {
         self.spilled.retain(|&other| other != slot);
-        self.ports[slot as usize].take()
+        self.ports.release(slot)
     }
 
-    /// Its topic came to this shard.
+    /// Adds a consumer whose topic has moved here.
     pub(crate) fn adopt(&mut self, slot: u32, port: ConsumerPort, shard: u32) {
         port.signal.home.set(shard);
         if port.has_spilled() {
             self.spilled.push(slot);
         }
-        place(&mut self.ports, slot, port);
+        self.ports.insert(slot, port);
     }
 
-    /// The core attached it, and whoever subscribed is about to be told. Nothing was handed over yet:
-    /// the answer comes with the attachment, before its first pass.
-    pub(crate) fn attached(&mut self, id: ConsumerId) {
-        if let Some(Some(port)) = self.ports.get_mut(id.slot as usize) {
-            port.id_or(id);
-        }
-    }
-
-    /// The core refused to attach it.
-    pub(crate) fn not_attached(&mut self, slot: u32) {
-        if self.ports[slot as usize].take().is_some() {
-            self.free.put(slot);
-        }
-    }
-
-    /// The core detached it, or is about to: nothing more goes there.
-    pub(crate) fn close(&mut self, id: ConsumerId, reason: CloseReason) {
-        if let Some(slot) = self.ports.get_mut(id.slot as usize)
-            && slot.as_ref().is_some_and(|port| port.had(id))
-            && let Some(port) = slot.take()
-        {
-            port.signal.close(reason);
-            self.free.put(id.slot);
-        }
-    }
-
-    /// Failover: tells a consumer whether it is the active one.
+    /// Tells a Failover consumer whether it is the active one.
     pub(crate) fn set_active(&mut self, id: ConsumerId, active: bool) {
-        if let Some(Some(port)) = self.ports.get_mut(id.slot as usize)
-            && port.id_or(id) == id
-        {
+        if let Some(port) = find(&mut self.ports, id) {
             port.signal.set_active(active);
         }
     }
 
-    /// A seek has begun it again: what was on its way to it is dropped. True if a handler's new grant
-    /// woke its dispatcher.
+    /// Switches a consumer to its new id after a seek and discards its spilled runs. Returns true
+    /// if the dispatcher must be woken.
     pub(crate) fn reset(
         &mut self,
-        ended: ConsumerId,
+        previous: ConsumerId,
         becomes: ConsumerId,
         granter: Granter,
     ) -> bool {
-        let Some(Some(port)) = self.ports.get_mut(ended.slot as usize) else {
+        let Some(port) = find(&mut self.ports, previous) else {
             return false;
         };
-        if port.id_or(ended) != ended {
-            return false;
-        }
         port.id = Some(becomes);
         port.signal.reset();
-        if std::mem::take(&mut port.held_back) {
+        if mem::take(&mut port.paused) {
             port.signal.set_held_back(false);
         }
         let slot = becomes.slot;
-        match &mut port.to {
-            To::Ring { ring, spilled } => {
-                let waits = !spilled.is_empty();
-                // The handle counts marks: those of earlier seeks stay.
+        match &mut port.sink {
+            Sink::Ring { ring, spilled } => {
+                let had_spilled = !spilled.is_empty();
+                // The handle counts reset markers, so those of earlier seeks must stay.
                 spilled.retain(|arrival| matches!(arrival, Arrival::Reset { .. }));
-                let mark = Arrival::Reset { becomes, granter };
+                let marker = Arrival::Reset { becomes, granter };
                 if !spilled.is_empty() {
-                    spilled.push_back(mark);
-                } else if let Err(Full(mark)) = ring.push(mark) {
-                    spilled.push_back(mark);
-                    if !waits {
+                    spilled.push_back(marker);
+                } else if let Err(Full(marker)) = ring.push(marker) {
+                    spilled.push_back(marker);
+                    if !had_spilled {
                         self.spilled.push(slot);
                     }
                 }
-                if !std::mem::replace(&mut port.told, true) {
-                    self.told.push(slot);
+                if !mem::replace(&mut port.notify_scheduled, true) {
+                    self.to_notify.push(slot);
                 }
                 false
             }
-            To::Handler(handler) => {
-                handler.granter = granter;
-                handler.granter.grant(handler.window) == Grant::Ring
-            }
+            Sink::Handler(handler) => handler.reset(granter),
         }
     }
 
-    /// Nothing more comes to it, unless somebody seeks.
-    pub(crate) fn end_of_topic(&mut self, id: ConsumerId) {
-        if let Some(Some(port)) = self.ports.get_mut(id.slot as usize)
-            && port.id_or(id) == id
-        {
+    pub(crate) fn set_end_of_topic(&mut self, id: ConsumerId) {
+        if let Some(port) = find(&mut self.ports, id) {
             port.signal.set_at_end();
         }
     }
 
     /// Tells a consumer that dispatch has stopped at an entry it cannot decode.
     #[cold]
-    pub(crate) fn foreign_entry(&mut self, slot: u32, position: Position) {
-        if let Some(Some(port)) = self.ports.get_mut(slot as usize) {
+    pub(crate) fn set_foreign_entry(&mut self, slot: u32, position: Position) {
+        if let Some(port) = self.ports.get_mut(slot) {
             port.at_foreign_entry = true;
             port.signal.set_foreign_entry(position);
         }
     }
 
-    /// The attachment in a slot.
     pub(crate) fn id_of(&self, slot: u32) -> Option<ConsumerId> {
-        self.ports.get(slot as usize)?.as_ref()?.id
+        self.ports.get(slot)?.id
     }
 
-    /// Gives a run to its consumer. A handler's verdicts are added to `handled`.
-    pub(crate) fn hand_over(
+    /// Delivers a run. If the consumer is a handler, returns its verdicts for the caller to apply.
+    pub(crate) fn deliver(
         &mut self,
         consumer: ConsumerId,
         run: Run,
-        outbox: &mut Outbox,
-        (clock, handled): (&Clock, &mut Verdicts),
-    ) {
-        let Some(Some(port)) = self.ports.get_mut(consumer.slot as usize) else {
-            return;
-        };
-        if port.id_or(consumer) != consumer {
-            return;
-        }
+        forwards: &mut Forwards,
+        clock: &Clock,
+    ) -> Option<&mut Verdicts> {
+        let port = find(&mut self.ports, consumer)?;
         if port.at_foreign_entry {
             port.at_foreign_entry = false;
             port.signal.clear_foreign_entry();
         }
-        match &mut port.to {
-            To::Ring { ring, spilled } => {
-                if !port.told {
-                    port.told = true;
-                    self.told.push(consumer.slot);
+        match &mut port.sink {
+            Sink::Ring { ring, spilled } => {
+                if !port.notify_scheduled {
+                    port.notify_scheduled = true;
+                    self.to_notify.push(consumer.slot);
                 }
                 let run = Arrival::Run(run);
                 if !spilled.is_empty() {
@@ -316,116 +238,131 @@ impl Consumers {
                     spilled.push_back(run);
                     self.spilled.push(consumer.slot);
                 }
+                None
             }
-            To::Handler(handler) => handler.run_timed(clock, consumer, &run, outbox, handled),
+            Sink::Handler(handler) => {
+                handler.deliver(clock, consumer, &run, forwards, &mut self.verdicts);
+                Some(&mut self.verdicts)
+            }
         }
     }
 
-    /// Offers again what did not fit. Nobody says when a ring has room, so the shard looks.
-    pub(crate) fn push_spilled(&mut self) {
-        let Consumers {
-            ports,
-            told,
-            spilled: waiting,
-            ..
-        } = self;
-        waiting.retain(|&slot| {
-            let Some(ConsumerPort {
-                to: To::Ring { ring, spilled },
-                told: flag,
-                ..
-            }) = ports[slot as usize].as_mut()
-            else {
+    /// Moves spilled deliveries into their rings. Handles do not signal free space, so this polls.
+    pub(crate) fn flush_spilled(&mut self) {
+        self.spilled.retain(|&slot| {
+            let Some(port) = self.ports.get_mut(slot) else {
                 return false;
             };
-            if ring.push_chunk(&mut std::iter::from_fn(|| spilled.pop_front())) > 0 && !*flag {
-                *flag = true;
-                told.push(slot);
+            let Sink::Ring { ring, spilled } = &mut port.sink else {
+                return false;
+            };
+            let pushed = ring.push_chunk(&mut std::iter::from_fn(|| spilled.pop_front()));
+            if pushed > 0 && !mem::replace(&mut port.notify_scheduled, true) {
+                self.to_notify.push(slot);
             }
             !spilled.is_empty()
         });
     }
 
-    /// Names those who got runs in this turn and do not take them, to be held back until
-    /// [`Consumers::has_room`] (rules D79 and D80): if memory is short, or their ring is full.
-    pub(crate) fn hold_back(&mut self, is_crowded: bool, mut held: impl FnMut(ConsumerId)) {
-        for &slot in &self.told {
-            if let Some(port) = self.ports[slot as usize].as_mut()
-                && !port.held_back
-                && port.waiting() > RUNS_WAITING_MAX
-                && (is_crowded || port.has_spilled())
+    /// Pauses the consumers served in this turn that have many queued runs, if memory is short or
+    /// their ring is full. Passes the events for the broker to `emit`.
+    pub(crate) fn pause_slow(
+        &mut self,
+        memory_is_short: bool,
+        mut emit: impl FnMut(Event<'static>),
+    ) {
+        for &slot in &self.to_notify {
+            if let Some(port) = self.ports.get_mut(slot)
+                && !port.paused
+                && port.queued_runs() > QUEUED_RUNS_MAX
+                && (memory_is_short || port.has_spilled())
                 && let Some(id) = port.id
-                && port.stays_held_back()
+                && port.stays_paused()
             {
-                held(id);
+                emit(writable(id, false));
             }
         }
     }
 
-    /// The handle in this slot has said something: names it if it was held back and has taken what
-    /// it had.
-    pub(crate) fn has_room(&mut self, slot: u32) -> Option<ConsumerId> {
-        let port = self.ports.get_mut(slot as usize)?.as_mut()?;
-        (port.held_back && !port.stays_held_back()).then_some(port.id)?
+    /// Pauses a consumer whose socket is backed up, or resumes one that has drained its ring.
+    /// Returns the event for the broker if the state changed.
+    #[inline]
+    pub(crate) fn update_writable(&mut self, slot: u32) -> Option<Event<'static>> {
+        let port = self.ports.get_mut(slot)?;
+        if port.signal.clogged().is_some() {
+            return self.pause(slot);
+        }
+        if !port.paused || port.stays_paused() {
+            return None;
+        }
+        Some(writable(port.id?, true))
     }
 
-    /// Names a consumer to be held back until [`Consumers::has_room`], unless it is already.
-    pub(crate) fn pause(&mut self, slot: u32) -> Option<ConsumerId> {
-        let port = self.ports.get_mut(slot as usize)?.as_mut()?;
-        port.id
-            .filter(|_| !std::mem::replace(&mut port.held_back, true))
+    /// Pauses a consumer. Returns the event for the broker unless it was already paused.
+    pub(crate) fn pause(&mut self, slot: u32) -> Option<Event<'static>> {
+        let port = self.ports.get_mut(slot)?;
+        let id = port.id?;
+        (!mem::replace(&mut port.paused, true)).then(|| writable(id, false))
     }
 
-    /// If the socket behind a slot takes no more: bytes that wait for it, and how many may.
-    pub(crate) fn clogged(&self, slot: u32) -> Option<(u64, u64)> {
-        self.ports.get(slot as usize)?.as_ref()?.signal.clogged()
+    /// Returns the queued bytes and the high-water mark if the consumer's socket is backed up.
+    pub(crate) fn socket_backlog(&self, slot: u32) -> Option<(u64, u64)> {
+        self.ports.get(slot)?.signal.clogged()
     }
 
-    /// Whether runs wait for room in a ring.
     pub(crate) fn any_spilled(&self) -> bool {
         !self.spilled.is_empty()
     }
 
-    /// Whether a handle has something to be told.
-    pub(crate) fn owes_news(&self) -> bool {
-        !self.told.is_empty()
+    pub(crate) fn needs_notify(&self) -> bool {
+        !self.to_notify.is_empty()
     }
 
-    /// End of a turn, after its fence: wakes every consumer that got something, once.
-    pub(crate) fn tell(&mut self) {
-        for slot in self.told.drain(..) {
-            if let Some(port) = self.ports[slot as usize].as_mut() {
-                port.told = false;
+    /// Wakes the handles served in this turn. The caller must issue a `SeqCst` fence first.
+    pub(crate) fn notify(&mut self) {
+        for slot in self.to_notify.drain(..) {
+            if let Some(port) = self.ports.get_mut(slot) {
+                port.notify_scheduled = false;
                 port.signal.delivered();
             }
         }
     }
 }
 
+/// Returns the port of `id` unless the id is stale. A port without an id adopts this one.
+#[inline]
+fn find(ports: &mut SlotTable<ConsumerPort>, id: ConsumerId) -> Option<&mut ConsumerPort> {
+    let port = ports.get_mut(id.slot)?;
+    (port.id_or(id) == id).then_some(port)
+}
+
+fn writable(consumer: ConsumerId, writable: bool) -> Event<'static> {
+    Event::Writable { consumer, writable }
+}
+
 impl ConsumerPort {
-    /// Runs that its handle has not taken; a handler never lets any wait.
-    fn waiting(&mut self) -> usize {
-        match &mut self.to {
-            To::Ring { ring, spilled } => ring.capacity() - ring.free() + spilled.len(),
-            To::Handler(_) => 0,
+    fn queued_runs(&mut self) -> usize {
+        match &mut self.sink {
+            Sink::Ring { ring, spilled } => ring.capacity() - ring.free() + spilled.len(),
+            Sink::Handler(_) => 0,
         }
     }
 
     fn has_spilled(&self) -> bool {
-        matches!(&self.to, To::Ring { spilled, .. } if !spilled.is_empty())
+        matches!(&self.sink, Sink::Ring { spilled, .. } if !spilled.is_empty())
     }
 
-    /// Asks the handle to say when it has taken what it has; false if it has already.
-    fn stays_held_back(&mut self) -> bool {
+    /// Asks the handle to signal once it has drained its ring. Returns false if it already has.
+    fn stays_paused(&mut self) -> bool {
         self.signal.set_held_back(true);
-        self.held_back = self.waiting() > RUNS_WAITING_FEW;
-        if !self.held_back {
+        self.paused = self.queued_runs() > RUNS_WAITING_FEW;
+        if !self.paused {
             self.signal.set_held_back(false);
         }
-        self.held_back
+        self.paused
     }
 
-    /// The attachment; `id` if it has none yet.
+    /// Returns the consumer's id, first setting it to `id` if it has none.
     #[inline]
     fn id_or(&mut self, id: ConsumerId) -> ConsumerId {
         *self.id.get_or_insert_with(|| {
@@ -434,93 +371,29 @@ impl ConsumerPort {
         })
     }
 
-    /// Whether an id is its own, of now or before a seek.
-    fn had(&self, id: ConsumerId) -> bool {
+    /// Returns true if `id` is the current id or one from before a seek.
+    fn has_had(&self, id: ConsumerId) -> bool {
         let age = |serial: u32| serial.wrapping_sub(self.first_serial);
         self.id
             .is_some_and(|now| now.slot == id.slot && age(id.serial) <= age(now.serial))
     }
 }
 
-impl HandlerPort {
-    fn run_timed(
-        &mut self,
-        clock: &Clock,
-        consumer: ConsumerId,
-        run: &Run,
-        outbox: &mut Outbox,
-        handled: &mut Verdicts,
-    ) {
-        self.untimed += 1;
-        if self.untimed < self.time_every {
-            return self.run(consumer, run, outbox, handled);
-        }
-        let start_ns = clock.now_ns();
-        self.run(consumer, run, outbox, handled);
-        let took_ns = clock.now_ns() - start_ns;
-        handled.took_ns = took_ns * u64::from(std::mem::take(&mut self.untimed));
-        self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
-    }
-
-    fn run(
-        &mut self,
-        consumer: ConsumerId,
-        run: &Run,
-        outbox: &mut Outbox,
-        handled: &mut Verdicts,
-    ) {
-        for slot in run.first_slot..run.first_slot + run.count {
-            let position = run.block.meta(slot).position;
-            let delivery = HandlerDelivery::new(run, slot, outbox);
-            match self.handler.call(&delivery) {
-                Some(Verdict::Ack) => {
-                    if !outbox.send_current(consumer, position) {
-                        handled.acked.push(position);
-                    }
-                }
-                Some(Verdict::Nack) => {
-                    outbox.drop_current();
-                    handled.nacked.push(position);
-                }
-                Some(Verdict::Reject) => {
-                    outbox.drop_current();
-                    handled.rejected.push(position);
-                }
-                None => {
-                    outbox.drop_current();
-                    handled.panicked = true;
-                    return;
-                }
-            }
-        }
-        self.granter.received(run.messages);
-        handled.granted |= self.granter.grant(run.messages) == Grant::Ring;
-    }
-}
-
 impl Drop for ConsumerPort {
-    /// However a shard ends: nobody waits for it any longer. A reason given before stays.
+    /// Releases every waiter, even if the shard panicked. An earlier close reason is kept.
     fn drop(&mut self) {
         self.signal.close(CloseReason::EngineStopped);
     }
 }
 
-impl std::fmt::Debug for To {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            To::Ring { .. } => "Ring",
-            To::Handler(_) => "Handler",
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]
-    fn the_mark_of_a_seek_does_not_overtake_one_that_found_no_room() {
-        let mut consumers = Consumers::new(FreeSlots::new(Arc::default()));
+    fn reset_marker_does_not_overtake_a_spilled_one() {
+        let mut consumers = Consumers::new(SlotAllocator::default());
         let (ring, mut arrivals) = pelton_rings::spsc(2);
         let signal = Arc::new(ConsumerSignal::new());
         let slot = consumers.open(Ports::Consumer { ring, signal }).unwrap();
@@ -536,7 +409,7 @@ mod tests {
         }
         take();
         consumers.reset(id(3), id(4), Granter::pair().0);
-        consumers.push_spilled();
+        consumers.flush_spilled();
         take();
         assert_eq!(serials, [1, 2, 3, 4]);
     }

@@ -1,68 +1,66 @@
-//! Producers whose rings the shard looks at directly.
+//! Producers whose rings are polled directly.
 //!
-//! A ready bit costs a lone message two cache lines more than its entry does: the producer takes the
-//! word's line to set the bit, the shard takes it back to clear it. So the bit of a producer that
-//! published lately stays set, which its handle finds in its own cache, and the shard looks at the
-//! tail of its ring instead, in each turn and before each sleep.
+//! A ready bit costs a lone message two extra cache-line transfers: one to set it and one to clear
+//! it. So the bit of a recently active producer stays set, which its handle sees in its own cache,
+//! and the shard polls the tail of its ring in each turn and before each sleep.
 
+use crate::endpoint::producers::Producers;
 use crate::port::{ReadyBits, for_each_bit};
-use crate::producers::Producers;
 
-/// Rings looked at in each turn: a load each, from the shard's own cache while nothing is published.
-const WATCHED_MAX: usize = 8;
+/// Rings polled per turn. Each costs one load, which hits the cache while the ring is idle.
+const POLLED_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-pub(crate) struct Watched {
+pub(crate) struct PolledProducers {
     slots: Vec<u32>,
-    /// Their bits, by word of the ready bits.
+    /// `slots` as a bitmap, laid out like the ready bits.
     bits: Vec<u64>,
-    /// Who may be let go next.
-    oldest: usize,
+    evict_cursor: usize,
 }
 
-impl Watched {
-    /// Once per turn: gives every producer that may have published since the last look, and every slot
-    /// whose port is not here though its handle said that it has.
-    pub(crate) fn look(
+impl PolledProducers {
+    /// Calls `found` for each producer that may have published since the last poll, and `stray` for
+    /// each signalled slot whose port is not on this shard.
+    pub(crate) fn poll(
         &mut self,
         ready: &ReadyBits,
         producers: &mut Producers,
         mut found: impl FnMut(u32),
-        mut gone: impl FnMut(u32),
+        mut stray: impl FnMut(u32),
     ) {
-        let used = producers.used();
-        self.bits.resize(ReadyBits::words_of(used), 0);
-        let mut crowded = false;
-        for (word, watched) in self.bits.iter_mut().enumerate() {
-            let mut fresh = ready.look(word) & !*watched;
+        let slot_bound = producers.slot_bound();
+        self.bits.resize(ReadyBits::words_of(slot_bound), 0);
+        let mut full = false;
+        for (word, polled) in self.bits.iter_mut().enumerate() {
+            let mut fresh = ready.look(word) & !*polled;
             while fresh != 0 {
                 let bit = fresh & fresh.wrapping_neg();
                 let slot = word as u32 * 64 + bit.trailing_zeros();
-                if !producers.is_here(slot) {
+                if !producers.contains(slot) {
                     ready.clear(word, bit);
-                    gone(slot);
+                    stray(slot);
                     fresh ^= bit;
-                } else if self.slots.len() < WATCHED_MAX {
+                } else if self.slots.len() < POLLED_MAX {
                     self.slots.push(slot);
-                    *watched |= bit;
+                    *polled |= bit;
                     fresh ^= bit;
                 } else {
-                    // As many as there are in this word, with one read-modify-write.
-                    crowded = true;
+                    // Clear the rest of the word with one read-modify-write.
+                    full = true;
                     ready.clear(word, fresh);
                     for_each_bit(word, fresh, |slot| {
                         if producers.activate(slot) {
                             found(slot);
-                        } else if !producers.is_here(slot) {
-                            gone(slot);
+                        } else if !producers.contains(slot) {
+                            stray(slot);
                         }
                     });
                     break;
                 }
             }
         }
-        if crowded {
-            self.let_one_go(ready, producers, &mut found);
+        if full {
+            self.evict_one(ready, producers, &mut found);
         }
         for &slot in &self.slots {
             if producers.has_published(slot) && producers.activate(slot) {
@@ -71,7 +69,7 @@ impl Watched {
         }
     }
 
-    /// The port of a slot leaves the shard. From now on its bit says that its handle has not heard of it.
+    /// Stops polling a port that is moving away. If its bit is set again, it is a stray.
     pub(crate) fn forget(&mut self, slot: u32, ready: &ReadyBits) {
         self.slots.retain(|&other| other != slot);
         let (word, bit) = (slot as usize / 64, 1 << (slot % 64));
@@ -81,32 +79,32 @@ impl Watched {
         ready.clear(word, bit);
     }
 
-    /// Whether [`Watched::look`] would find one.
+    /// Returns true if [`PolledProducers::poll`] would find a producer.
     pub(crate) fn any(&self, ready: &ReadyBits, producers: &Producers) -> bool {
-        let mut watched = self.slots.iter();
-        watched.any(|&slot| producers.has_published(slot))
-            || (0..ReadyBits::words_of(producers.used()))
+        let mut polled = self.slots.iter();
+        polled.any(|&slot| producers.has_published(slot))
+            || (0..ReadyBits::words_of(producers.slot_bound()))
                 .any(|word| ready.look(word) & !self.bits.get(word).copied().unwrap_or(0) != 0)
     }
 
-    /// Makes room for a busier one: lets go of one that has nothing just now, in rotation.
-    fn let_one_go(
+    /// Evicts one idle producer, round-robin, to make room for a busier one.
+    fn evict_one(
         &mut self,
         ready: &ReadyBits,
         producers: &mut Producers,
         found: &mut impl FnMut(u32),
     ) {
         for _ in 0..self.slots.len() {
-            self.oldest = (self.oldest + 1) % self.slots.len();
-            let slot = self.slots[self.oldest];
+            self.evict_cursor = (self.evict_cursor + 1) % self.slots.len();
+            let slot = self.slots[self.evict_cursor];
             if producers.has_published(slot) {
                 continue;
             }
-            self.slots.swap_remove(self.oldest);
+            self.slots.swap_remove(self.evict_cursor);
             let (word, bit) = (slot as usize / 64, 1 << (slot % 64));
             self.bits[word] &= !bit;
             ready.clear(word, bit);
-            // The look that the clear asks for.
+            // A publish may have seen the bit still set, so check again after clearing it.
             if producers.has_published(slot) && producers.activate(slot) {
                 found(slot);
             }

@@ -1,136 +1,168 @@
-//! One producer of a shard: what it publishes, what of it was taken, and what is owed to it.
+//! The shard's side of one producer.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 
-use pelton_broker::{Handled, Outcome, ProducerId, Refusal};
+use pelton_broker::{Handled, Outcome, ProducerId, Receipts};
 use pelton_rings::SlotReceiver;
 
-use crate::mesh::{Forwarded, Outbox};
+use crate::endpoint::receipts::ReceiptPages;
 use crate::port::{
-    BODY_KEPT_MAX, ProducerSignal, ProducerState, Publish, RECEIPTS_PER_PAGE, ReceiptPage, Stamped,
+    BODY_KEPT_MAX, ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped,
 };
 
-/// What one look at a producer gave.
+/// The result of offering a producer's next entry to the broker.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Popped {
-    /// One entry went to the core.
+    /// An entry was accepted.
     Entry,
-    /// The same (or one was refused), and no more of this producer are taken.
+    /// An entry was accepted or refused, and no more will be accepted.
     LastEntry,
-    /// Nothing is there.
     Empty,
-    /// The core has no room: the entry stays first in line.
-    Held,
+    /// The broker has no room. The entry stays first in line.
+    Blocked,
 }
 
-/// A forward that was refused without asking the core: shard and token to answer, and its memory.
-pub(crate) type RefusedForward = (u32, u32, Vec<u8>);
-
+/// A producer's queue of entries and its pending receipts. Entries are offered in order.
 #[derive(Debug)]
 pub(crate) struct ProducerPort {
-    /// Known once the core has attached it.
-    pub(crate) id: Option<ProducerId>,
-    pub(crate) source: Source,
-    pub(crate) durable: bool,
-    /// In the inbox's list of sources.
-    pub(crate) active: bool,
-    /// `aside` holds an entry that the core had no room for.
-    pub(crate) held: bool,
-    aside: Publish,
-    /// In the list of those to be told at the end of the turn.
-    pub(crate) told: bool,
-    /// Entries handed to the core and not answered.
-    pub(crate) owed: u64,
-    /// Entries that are still taken; what comes behind them is refused. `None`: no end yet.
-    pub(crate) takes: Option<u64>,
-    /// Its close request, executed once `takes` is down to 0 (rule A5).
-    pub(crate) close: Option<Stamped>,
-    pub(crate) closed: bool,
+    /// Set once the broker has attached the producer.
+    id: Option<ProducerId>,
+    source: Source,
+    durable: bool,
+    /// True while queued in the inbox.
+    active: bool,
+    /// True while `stash` holds an entry that the broker had no room for.
+    blocked: bool,
+    stash: Publish,
+    notify_scheduled: bool,
+    /// Accepted entries without a receipt.
+    pending_receipts: u64,
+    /// Entries left to accept during a close or shutdown. Later ones are refused.
+    remaining: Option<u64>,
+    /// The close request, deferred until `remaining` reaches 0.
+    deferred_close: Option<Stamped>,
+    closed: bool,
 }
 
 #[derive(Debug)]
-pub(crate) enum Source {
-    /// A handle on another thread, with the pages that are not yet fully answered.
+enum Source {
+    /// A producer handle.
     Ring {
         ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
-        pages: VecDeque<Page>,
-        /// What was answered in this turn: from the first to behind the last sequence.
-        unwoken: Option<(u64, u64)>,
+        pages: ReceiptPages,
     },
-    /// Handlers, here or on other shards, and whom to answer, in order.
+    /// Handlers on any shard. `replies` has one element per popped entry without a receipt.
     Forward {
         queue: VecDeque<Forwarded>,
-        answers: VecDeque<RefusedForward>,
-        next: u64,
+        replies: VecDeque<ForwardReply>,
+        next_sequence: u64,
     },
-}
-
-#[derive(Debug)]
-pub(crate) struct Page {
-    first_sequence: u64,
-    answered: usize,
-    page: Arc<ReceiptPage>,
 }
 
 impl ProducerPort {
-    /// One that the core has not attached yet. While the shard stops it takes nothing.
-    pub(crate) fn new(source: Source, durable: bool, stopping: bool) -> ProducerPort {
+    pub(super) fn ring(
+        ring: SlotReceiver<Publish>,
+        signal: Arc<ProducerSignal>,
+        durable: bool,
+    ) -> ProducerPort {
+        let pages = ReceiptPages::default();
+        ProducerPort::new(
+            Source::Ring {
+                ring,
+                signal,
+                pages,
+            },
+            durable,
+        )
+    }
+
+    pub(super) fn forward(durable: bool) -> ProducerPort {
+        let source = Source::Forward {
+            queue: VecDeque::new(),
+            replies: VecDeque::new(),
+            next_sequence: 0,
+        };
+        ProducerPort::new(source, durable)
+    }
+
+    fn new(source: Source, durable: bool) -> ProducerPort {
         ProducerPort {
             id: None,
             source,
             durable,
             active: false,
-            held: false,
-            aside: Publish::default(),
-            told: false,
-            owed: 0,
-            takes: stopping.then_some(0),
-            close: None,
+            blocked: false,
+            stash: Publish::default(),
+            notify_scheduled: false,
+            pending_receipts: 0,
+            remaining: None,
+            deferred_close: None,
             closed: false,
         }
     }
 
-    /// Whether its handle goes along when its topic moves. What handlers forward comes by the shard.
-    pub(crate) fn follows(&self) -> bool {
-        matches!(&self.source, Source::Ring { signal, .. } if signal.home.follows())
+    pub(super) fn attach(&mut self, id: ProducerId) {
+        self.id = Some(id);
     }
 
-    pub(crate) fn set_home(&self, shard: u32) {
-        if let Source::Ring { signal, .. } = &self.source {
-            signal.home.set(shard);
-        }
+    pub(super) fn id(&self) -> Option<ProducerId> {
+        self.id
     }
 
-    /// Tells its handle that nothing new is taken. Before a fence and [`ProducerPort::take_what_waits`].
-    pub(crate) fn stop(&self) {
-        if let Source::Ring { signal, .. } = &self.source {
-            signal.set(ProducerState::Stopping, None);
-        }
-    }
-
-    /// What is there now is the last that is taken, or with `refuse` not even that.
-    pub(crate) fn take_what_waits(&mut self, refuse: bool) {
-        let waiting = match refuse {
-            true => 0,
-            false => self.len() + u64::from(self.held),
-        };
-        self.takes = Some(self.takes.map_or(waiting, |takes| takes.min(waiting)));
-    }
-
-    /// Entries in the ring or queue, one that is held aside not counted.
-    pub(crate) fn len(&self) -> u64 {
+    /// Returns the state shared with the handle. A forwarding producer has none.
+    pub(super) fn signal(&self) -> Option<&ProducerSignal> {
         match &self.source {
-            Source::Ring { ring, .. } => ring.len() as u64,
-            Source::Forward { queue, .. } => queue.len() as u64,
+            Source::Ring { signal, .. } => Some(signal),
+            Source::Forward { .. } => None,
         }
     }
 
-    /// When the entry that is next was published, monotonic nanoseconds.
-    pub(crate) fn first_arrived_ns(&mut self) -> Option<u64> {
-        if self.held {
-            return Some(self.aside.arrived_ns);
+    pub(super) fn set_state(&self, state: ProducerState) {
+        if let Some(signal) = self.signal() {
+            signal.set(state, None);
+        }
+    }
+
+    /// Reports the state of the log to the handle if its topic is durable.
+    pub(super) fn set_log_state(&self, (state, reason): &(ProducerState, Option<String>)) {
+        if self.durable
+            && let Some(signal) = self.signal()
+        {
+            signal.set(*state, reason.as_deref());
+        }
+    }
+
+    /// Marks the producer as queued. Returns false if it already is, or is not attached.
+    #[inline]
+    pub(super) fn activate(&mut self) -> bool {
+        self.id.is_some() && !mem::replace(&mut self.active, true)
+    }
+
+    pub(super) fn deactivate(&mut self) {
+        self.active = false;
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked
+    }
+
+    /// Returns the number of entries waiting, including a stashed one.
+    #[inline]
+    pub(super) fn backlog(&self) -> u64 {
+        let queued = match &self.source {
+            Source::Ring { ring, .. } => ring.len(),
+            Source::Forward { queue, .. } => queue.len(),
+        };
+        queued as u64 + u64::from(self.blocked)
+    }
+
+    /// Returns when the next entry was published, in monotonic nanoseconds.
+    pub(super) fn first_arrived_ns(&mut self) -> Option<u64> {
+        if self.blocked {
+            return Some(self.stash.arrived_ns);
         }
         match &mut self.source {
             Source::Ring { ring, .. } => ring.peek_with(|publish| publish.arrived_ns),
@@ -138,243 +170,230 @@ impl ProducerPort {
         }
     }
 
-    pub(crate) fn capacity(&self) -> usize {
-        match &self.source {
-            Source::Ring { ring, .. } => ring.capacity(),
-            Source::Forward { queue, .. } => queue.len(),
+    pub(super) fn enqueue(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
+        match &mut self.source {
+            Source::Forward { queue, .. } if !self.closed => {
+                queue.push_back(entry);
+                Ok(())
+            }
+            _ => Err(entry.into_reply()),
         }
     }
 
+    /// Offers the next entry to `sink`, or refuses it if no more are accepted.
     #[inline]
-    pub(crate) fn pop(
+    pub(super) fn pop(
         &mut self,
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
-        refused: &mut Vec<RefusedForward>,
+        refused: &mut Vec<ForwardReply>,
     ) -> Popped {
-        if self.held {
-            return self.offer_aside(id, sink, refused);
+        if self.blocked {
+            return self.offer_stash(id, sink, refused);
         }
-        let ProducerPort {
-            source,
-            aside,
-            held,
-            owed,
-            takes,
-            ..
-        } = self;
-        match source {
-            Source::Ring {
-                ring,
-                pages,
-                unwoken,
-                ..
-            } => {
+        match &mut self.source {
+            Source::Ring { ring, pages, .. } => {
                 let popped = ring.pop_with(|publish| {
-                    // A plain `take` would write to every slot, and take its cache line from the producer.
-                    if let Some(page) = publish.page.take_if(|_| true) {
-                        let first_sequence = publish.sequence;
-                        pages.push_back(Page {
-                            first_sequence,
-                            answered: 0,
-                            page,
-                        });
-                    }
-                    if *takes == Some(0) {
-                        let outcome = Outcome::Refused(Refusal::Closed);
-                        complete(pages, unwoken, publish.sequence, 1, outcome);
+                    pages.take_page(publish);
+                    if self.remaining == Some(0) {
+                        pages.refuse_closed(publish.sequence);
                         return Popped::LastEntry;
                     }
                     if sink(id, publish) == Handled::Held {
-                        std::mem::swap(publish, aside);
-                        return Popped::Held;
+                        mem::swap(publish, &mut self.stash);
+                        self.blocked = true;
+                        return Popped::Blocked;
                     }
-                    if publish.body.capacity() > BODY_KEPT_MAX {
-                        publish.body = Vec::new();
-                    }
-                    taken(owed, takes)
+                    free_large_body(publish);
+                    count_accepted(&mut self.pending_receipts, &mut self.remaining)
                 });
-                let popped = popped.unwrap_or(Popped::Empty);
-                *held = popped == Popped::Held;
-                popped
+                popped.unwrap_or(Popped::Empty)
             }
             Source::Forward {
                 queue,
-                answers,
-                next,
+                replies,
+                next_sequence,
             } => {
-                let Some(forwarded) = queue.pop_front() else {
+                let Some(mut entry) = queue.pop_front() else {
                     return Popped::Empty;
                 };
-                let Forwarded {
-                    messages,
-                    key_hash,
-                    arrived_ns,
-                    from,
-                    token,
-                    body,
-                    ..
-                } = forwarded;
-                answers.push_back((from, token, Vec::new()));
-                let sequence = *next;
-                *aside = Publish {
-                    body,
-                    messages,
-                    key_hash,
-                    sequence,
-                    arrived_ns,
+                self.stash = Publish {
+                    body: mem::take(&mut entry.body),
+                    messages: entry.messages,
+                    key_hash: entry.key_hash,
+                    sequence: *next_sequence,
+                    arrived_ns: entry.arrived_ns,
                     ..Publish::default()
                 };
-                *next += 1;
-                *held = true;
-                self.offer_aside(id, sink, refused)
+                replies.push_back(entry.into_reply());
+                *next_sequence += 1;
+                self.blocked = true;
+                self.offer_stash(id, sink, refused)
             }
         }
     }
 
-    /// Offers the entry that is not in the ring any more.
-    fn offer_aside(
+    fn offer_stash(
         &mut self,
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
-        refused: &mut Vec<RefusedForward>,
+        refused: &mut Vec<ForwardReply>,
     ) -> Popped {
-        let ProducerPort {
-            source,
-            aside,
-            held,
-            owed,
-            takes,
-            ..
-        } = self;
-        let refuse = *takes == Some(0);
-        if !refuse && sink(id, aside) == Handled::Held {
-            return Popped::Held;
+        let refuse = self.remaining == Some(0);
+        if !refuse && sink(id, &self.stash) == Handled::Held {
+            return Popped::Blocked;
         }
-        *held = false;
-        match source {
-            Source::Ring { pages, unwoken, .. } if refuse => {
-                let outcome = Outcome::Refused(Refusal::Closed);
-                complete(pages, unwoken, aside.sequence, 1, outcome);
-            }
-            Source::Ring { .. } if aside.body.capacity() > BODY_KEPT_MAX => aside.body = Vec::new(),
-            Source::Ring { .. } => {}
-            // Its body goes home with the answer.
-            Source::Forward { answers, .. } => {
-                let body = std::mem::take(&mut aside.body);
+        self.blocked = false;
+        match &mut self.source {
+            Source::Ring { pages, .. } if refuse => pages.refuse_closed(self.stash.sequence),
+            Source::Ring { .. } => free_large_body(&mut self.stash),
+            Source::Forward { replies, .. } => {
+                if let Some(reply) = replies.back_mut() {
+                    reply.body = mem::take(&mut self.stash.body);
+                }
                 if refuse {
-                    refused.extend(
-                        answers
-                            .pop_back()
-                            .map(|(from, token, _)| (from, token, body)),
-                    );
-                } else if let Some(answer) = answers.back_mut() {
-                    answer.2 = body;
+                    refused.extend(replies.pop_back());
                 }
             }
         }
         if refuse {
-            Popped::LastEntry
-        } else {
-            taken(owed, takes)
+            return Popped::LastEntry;
         }
+        count_accepted(&mut self.pending_receipts, &mut self.remaining)
     }
 
-    pub(crate) fn answer(&mut self, first: u64, count: u64, outcome: Outcome, outbox: &mut Outbox) {
+    /// Completes receipts. Those of forwarded entries are passed to `send`.
+    pub(super) fn complete(&mut self, receipts: &Receipts, mut send: impl FnMut(ForwardReply)) {
+        let count = u64::from(receipts.count);
+        self.pending_receipts = self.pending_receipts.saturating_sub(count);
         match &mut self.source {
-            Source::Ring { pages, unwoken, .. } => complete(pages, unwoken, first, count, outcome),
-            Source::Forward { answers, .. } => {
+            Source::Ring { pages, .. } => {
+                pages.complete(receipts.first_sequence, count, receipts.outcome)
+            }
+            Source::Forward { replies, .. } => {
                 let stored = matches!(
-                    outcome,
+                    receipts.outcome,
                     Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate
                 );
-                for _ in 0..count {
-                    if let Some((from, token, body)) = answers.pop_front() {
-                        outbox.answer(from, token, stored, body);
-                    }
+                for reply in replies.drain(..replies.len().min(count as usize)) {
+                    send(ForwardReply { stored, ..reply });
                 }
             }
         }
     }
 
-    /// End of a turn, after its one fence: wakes who waits for what was answered, or for space.
-    pub(crate) fn tell(&mut self) {
-        self.told = false;
-        let Source::Ring {
-            signal,
-            pages,
-            unwoken,
-            ..
-        } = &mut self.source
-        else {
-            return;
-        };
-        signal.space_freed();
-        let Some((first, end)) = unwoken.take() else {
-            return;
-        };
-        signal.progressed();
-        for page in pages.iter() {
-            let from = first.max(page.first_sequence);
-            let to = end.min(page.first_sequence + RECEIPTS_PER_PAGE as u64);
-            if from < to {
-                page.page
-                    .wake((from - page.first_sequence) as usize, (to - from) as usize);
-            }
-            if to == end {
-                break;
-            }
+    pub(super) fn pending_receipts(&self) -> u64 {
+        self.pending_receipts
+    }
+
+    /// Returns true on the first call since [`ProducerPort::notify`].
+    #[inline]
+    pub(super) fn schedule_notify(&mut self) -> bool {
+        !mem::replace(&mut self.notify_scheduled, true)
+    }
+
+    /// Wakes the waiters for ring space and for completed receipts.
+    pub(super) fn notify(&mut self) {
+        self.notify_scheduled = false;
+        if let Source::Ring { signal, pages, .. } = &mut self.source {
+            signal.space_freed();
+            pages.wake_completed(signal);
         }
-        // Full pages are given up only now that nobody waits on them.
-        while pages
-            .front()
-            .is_some_and(|page| page.answered == RECEIPTS_PER_PAGE)
-        {
-            pages.pop_front();
+    }
+
+    /// Accepts at most `entries` more. The limit can only shrink.
+    pub(super) fn limit(&mut self, entries: u64) {
+        self.remaining = Some(self.remaining.map_or(entries, |left| left.min(entries)));
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.remaining == Some(0) && !self.blocked
+    }
+
+    /// Defers a close request behind the current backlog. Returns it if there is none.
+    pub(super) fn defer_close(&mut self, mut item: Stamped) -> Option<Stamped> {
+        self.limit(self.backlog());
+        if self.is_drained() {
+            return Some(item);
         }
+        item.fenced = true;
+        self.deferred_close = Some(item);
+        None
+    }
+
+    pub(super) fn take_due_close(&mut self) -> Option<Stamped> {
+        let is_due = self.is_drained();
+        self.deferred_close.take_if(|_| is_due)
+    }
+
+    /// Marks the producer closed and refuses the forwards queued after its close request.
+    pub(super) fn close(&mut self, refused: &mut Vec<ForwardReply>) {
+        self.closed = true;
+        if let Source::Forward { queue, .. } = &mut self.source {
+            refused.extend(queue.drain(..).map(Forwarded::into_reply));
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.closed && self.pending_receipts == 0
+    }
+
+    /// Refuses the waiting entries and returns their number. Bounded even if the handle keeps
+    /// publishing.
+    pub(super) fn refuse_remaining(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
+        self.limit(0);
+        let Some(id) = self.id else { return 0 };
+        let capacity = match &self.source {
+            Source::Ring { ring, .. } => ring.capacity(),
+            Source::Forward { queue, .. } => queue.len(),
+        };
+        let count = (0..=capacity)
+            .take_while(|_| self.pop(id, &mut |_, _| Handled::Taken, refused) != Popped::Empty)
+            .count();
+        // These may have been stored, but without a receipt their source must be redelivered.
+        if let Source::Forward { replies, .. } = &mut self.source {
+            refused.extend(replies.drain(..));
+        }
+        count as u64
     }
 }
 
 impl Drop for ProducerPort {
-    /// However a shard ends, by a stop or by a panic: nobody waits for it any longer.
+    /// Releases every waiter, even if the shard panicked.
     fn drop(&mut self) {
-        if let Source::Ring {
+        let Source::Ring {
             ring,
             signal,
             pages,
-            unwoken,
         } = &mut self.source
-        {
-            signal.set(ProducerState::Closed, None);
-            // Who published after the last look and saw no `Closed` yet is found here (the fence
-            // in `set` lies between); who publishes after this look sees it.
-            for _ in 0..ring.capacity() {
-                let left = ring.pop_with(|publish| {
-                    if let Some(page) = publish.page.take() {
-                        let first_sequence = publish.sequence;
-                        pages.push_back(Page {
-                            first_sequence,
-                            answered: 0,
-                            page,
-                        });
-                    }
-                    let outcome = Outcome::Refused(Refusal::Closed);
-                    complete(pages, unwoken, publish.sequence, 1, outcome);
-                });
-                if left.is_none() {
-                    break;
-                }
-            }
-            for page in pages {
-                page.page.wake(0, RECEIPTS_PER_PAGE);
+        else {
+            return;
+        };
+        // `set` includes a fence, so a concurrent publish either sees `Closed` or is popped below.
+        signal.set(ProducerState::Closed, None);
+        for _ in 0..ring.capacity() {
+            let popped = ring.pop_with(|publish| {
+                pages.take_page(publish);
+                pages.refuse_closed(publish.sequence);
+            });
+            if popped.is_none() {
+                break;
             }
         }
+        pages.wake_all();
     }
 }
 
-fn taken(owed: &mut u64, takes: &mut Option<u64>) -> Popped {
-    *owed += 1;
-    let Some(left) = takes else {
+#[inline]
+fn free_large_body(publish: &mut Publish) {
+    if publish.body.capacity() > BODY_KEPT_MAX {
+        publish.body = Vec::new();
+    }
+}
+
+fn count_accepted(pending_receipts: &mut u64, remaining: &mut Option<u64>) -> Popped {
+    *pending_receipts += 1;
+    let Some(left) = remaining else {
         return Popped::Entry;
     };
     *left -= 1;
@@ -382,40 +401,5 @@ fn taken(owed: &mut u64, takes: &mut Option<u64>) -> Popped {
         Popped::Entry
     } else {
         Popped::LastEntry
-    }
-}
-
-/// Answers consecutive sequences, which may lie on several pages. Who waits is woken later.
-fn complete(
-    pages: &mut VecDeque<Page>,
-    unwoken: &mut Option<(u64, u64)>,
-    first: u64,
-    count: u64,
-    outcome: Outcome,
-) {
-    let Some(oldest) = pages.front().map(|page| page.first_sequence) else {
-        return;
-    };
-    let (mut sequence, end) = (first, first + count);
-    *unwoken = Some(unwoken.map_or((first, end), |(from, to)| (from.min(first), to.max(end))));
-    while sequence < end {
-        // Pages follow one another without gaps: the producer gives one for each 256 sequences.
-        let at = sequence.wrapping_sub(oldest) as usize / RECEIPTS_PER_PAGE;
-        let Some(page) = pages.get_mut(at) else { break };
-        let index = (sequence - page.first_sequence) as usize;
-        let len = (RECEIPTS_PER_PAGE - index).min((end - sequence) as usize);
-        page.page
-            .complete(index, len, shifted(outcome, sequence - first));
-        page.answered += len;
-        sequence += len as u64;
-    }
-}
-
-/// The outcome of the entry `by` behind the first one of a run.
-fn shifted(outcome: Outcome, by: u64) -> Outcome {
-    match outcome {
-        // Positions of a run are consecutive entries of one ledger: that is its contract.
-        Outcome::Stored(first) => Outcome::Stored(first.nth(by)),
-        other => other,
     }
 }

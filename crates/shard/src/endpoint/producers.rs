@@ -1,223 +1,180 @@
-//! The producers of a shard: their rings, what is owed to them, and what waits behind their entries.
+//! The producers attached to a shard.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_broker::{Handled, LogState, ProducerId, Receipts};
 use pelton_rings::SlotReceiver;
 
-use crate::mesh::{Forwarded, Outbox};
-use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
-use crate::producer_port::{Popped, ProducerPort, RefusedForward, Source};
-use crate::slots::{FreeSlots, place};
+use crate::endpoint::producer_port::{Popped, ProducerPort};
+use crate::endpoint::slots::{SlotAllocator, SlotTable};
+use crate::port::{ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped};
 
-/// All producers by slot. A slot is used again once its producer is closed and owed nothing.
+/// Producers by slot. A slot is freed once its producer is closed and has no pending receipts.
 #[derive(Debug)]
 pub(crate) struct Producers {
-    ports: Vec<Option<ProducerPort>>,
-    free: FreeSlots,
-    /// Slots that were popped from or answered in this turn: their handles are told at its end.
-    told: Vec<u32>,
-    /// Slots whose first entry the core had no room for.
-    held: Vec<u32>,
-    refused: Vec<RefusedForward>,
+    ports: SlotTable<ProducerPort>,
+    /// Slots whose handles are woken at the end of this turn.
+    to_notify: Vec<u32>,
+    /// Slots whose next entry the broker had no room for.
+    blocked: Vec<u32>,
+    /// Unsent replies to forwards that were refused without reaching the broker.
+    refused: Vec<ForwardReply>,
     log_state: Option<(ProducerState, Option<String>)>,
     stopping: bool,
 }
 
 impl Producers {
-    pub(crate) fn new(free: FreeSlots) -> Producers {
+    pub(crate) fn new(slots: SlotAllocator) -> Producers {
         Producers {
-            ports: Vec::new(),
-            free,
-            told: Vec::new(),
-            held: Vec::new(),
+            ports: SlotTable::new(slots),
+            to_notify: Vec::new(),
+            blocked: Vec::new(),
             refused: Vec::new(),
             log_state: None,
             stopping: false,
         }
     }
 
-    /// Slots ever used: the ready bits that can be set.
-    pub(crate) fn used(&self) -> usize {
-        self.ports.len()
+    /// Returns the number of ready bits that can be set.
+    pub(super) fn slot_bound(&self) -> usize {
+        self.ports.bound()
     }
 
-    /// Keeps a ring for a producer that is about to be attached; gives its slot, or `None` if there
-    /// are [`PORTS_MAX`] already.
+    /// Adds a handle that the broker has yet to attach. Returns its slot, if one is available.
     pub(crate) fn open_ring(
         &mut self,
         ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
         durable: bool,
     ) -> Option<u32> {
-        if let (Some((state, reason)), true) = (&self.log_state, durable) {
-            signal.set(*state, reason.as_deref());
-        }
-        self.open(
-            Source::Ring {
-                ring,
-                signal,
-                pages: VecDeque::new(),
-                unwoken: None,
-            },
-            durable,
-        )
+        self.open(|| ProducerPort::ring(ring, signal, durable))
     }
 
-    /// Keeps a queue for a producer that handlers forward to.
+    /// Like [`Producers::open_ring`], for a producer that handlers forward to.
     pub(crate) fn open_forward(&mut self, durable: bool) -> Option<u32> {
-        let (queue, answers) = (VecDeque::new(), VecDeque::new());
-        self.open(
-            Source::Forward {
-                queue,
-                answers,
-                next: 0,
-            },
-            durable,
-        )
+        self.open(|| ProducerPort::forward(durable))
     }
 
-    fn open(&mut self, source: Source, durable: bool) -> Option<u32> {
-        let slot = self.free.take()?;
-        let port = ProducerPort::new(source, durable, self.stopping);
-        place(&mut self.ports, slot, port);
+    fn open(&mut self, new_port: impl FnOnce() -> ProducerPort) -> Option<u32> {
+        let slot = self.ports.allocate()?;
+        let mut port = new_port();
+        if let Some(state) = &self.log_state {
+            port.set_log_state(state);
+        }
+        if self.stopping {
+            port.limit(0);
+        }
+        self.ports.insert(slot, port);
         Some(slot)
     }
 
-    /// Whether there is a port in that slot.
-    #[inline]
-    pub(crate) fn is_here(&self, slot: u32) -> bool {
-        matches!(self.ports.get(slot as usize), Some(Some(_)))
-    }
-
-    /// Whether the handle in a slot goes along when its topic moves.
-    pub(crate) fn follows(&self, slot: u32) -> bool {
-        match self.ports.get(slot as usize) {
-            Some(Some(port)) => port.follows(),
-            _ => false,
+    pub(crate) fn attach(&mut self, id: ProducerId) {
+        if let Some(port) = self.ports.get_mut(id.slot) {
+            port.attach(id);
         }
     }
 
-    /// Its topic leaves the shard, between two turns.
+    /// Removes a producer that the broker refused to attach.
+    pub(crate) fn cancel_open(&mut self, slot: u32) {
+        self.ports.remove(slot);
+    }
+
+    /// Closes a producer that the broker has detached.
+    pub(crate) fn close(&mut self, id: ProducerId) {
+        let Some(port) = find(&mut self.ports, id) else {
+            return;
+        };
+        port.close(&mut self.refused);
+        if port.is_finished() {
+            self.ports.remove(id.slot);
+        }
+    }
+
+    #[inline]
+    pub(super) fn contains(&self, slot: u32) -> bool {
+        self.ports.get(slot).is_some()
+    }
+
+    /// Returns true if the producer can move with its topic. Forwards address a fixed shard.
+    pub(crate) fn is_movable(&self, slot: u32) -> bool {
+        self.ports
+            .get(slot)
+            .and_then(ProducerPort::signal)
+            .is_some_and(|signal| signal.home.follows())
+    }
+
+    /// Removes a producer whose topic is moving away.
     pub(crate) fn release(&mut self, slot: u32) -> Option<ProducerPort> {
-        self.held.retain(|&other| other != slot);
-        let mut port = self.ports[slot as usize].take()?;
-        port.active = false;
-        Some(port)
+        self.blocked.retain(|&other| other != slot);
+        self.deactivate(slot);
+        self.ports.release(slot)
     }
 
-    /// Its topic came to this shard. It is to be looked at, whether its handle says so or not.
+    /// Adds a producer whose topic has moved here. The caller must activate it.
     pub(crate) fn adopt(&mut self, slot: u32, mut port: ProducerPort, shard: u32) {
-        port.set_home(shard);
-        if port.durable
-            && let Source::Ring { signal, .. } = &port.source
-        {
-            // Whether the log that it left had room is of no concern any more.
-            let (state, reason) = self
-                .log_state
+        if let Some(signal) = port.signal() {
+            signal.home.set(shard);
+        }
+        // Overwrites the state of the previous shard's log.
+        port.set_log_state(
+            self.log_state
                 .as_ref()
-                .unwrap_or(&(ProducerState::Open, None));
-            signal.set(*state, reason.as_deref());
-        }
+                .unwrap_or(&(ProducerState::Open, None)),
+        );
         if self.stopping {
-            port.stop();
-            fence(Ordering::SeqCst);
-            port.take_what_waits(false);
+            port.set_state(ProducerState::Stopping);
+            fence(Ordering::SeqCst); // as in `stop`
+            port.limit(port.backlog());
         }
-        if port.held {
-            self.held.push(slot);
+        if port.is_blocked() {
+            self.blocked.push(slot);
         }
-        place(&mut self.ports, slot, port);
+        self.ports.insert(slot, port);
     }
 
-    /// The core attached it.
-    pub(crate) fn attached(&mut self, id: ProducerId) {
-        if let Some(port) = self.port(id.slot) {
-            port.id = Some(id);
-        }
-    }
-
-    /// The core refused to attach it.
-    pub(crate) fn not_attached(&mut self, slot: u32) {
-        if self.ports[slot as usize].take().is_some() {
-            self.free.put(slot);
-        }
-    }
-
-    /// The core detached it; the slot is free once every entry is answered.
-    pub(crate) fn closed(&mut self, id: ProducerId) {
-        let Some(port) = self.port_of(id) else { return };
-        port.closed = true;
-        // What came behind the count of its close is not taken, and who forwarded it hears so.
-        if let Source::Forward { queue, .. } = &mut port.source {
-            let left = std::mem::take(queue);
-            self.refused
-                .extend(left.into_iter().map(|it| (it.from, it.token, it.body)));
-        }
-        self.free_if_done(id.slot);
-    }
-
-    /// Notes that the slot is in the inbox's list; false if it is already, or names nothing.
+    /// Returns true if the caller must now queue the producer in the inbox.
     pub(crate) fn activate(&mut self, slot: u32) -> bool {
-        match self.port(slot) {
-            Some(port) if port.id.is_some() && !port.active && !port.held => {
-                port.active = true;
-                true
-            }
-            _ => false,
-        }
+        self.ports
+            .get_mut(slot)
+            .is_some_and(|port| !port.is_blocked() && port.activate())
     }
 
-    /// Notes that the slot left the inbox's list.
     pub(crate) fn deactivate(&mut self, slot: u32) {
-        if let Some(port) = self.port(slot) {
-            port.active = false;
+        if let Some(port) = self.ports.get_mut(slot) {
+            port.deactivate();
         }
     }
 
-    /// Whether an entry is there for sure: an Acquire look at the ring.
-    pub(crate) fn waits(&self, slot: u32) -> bool {
-        self.ports[slot as usize]
-            .as_ref()
-            .is_some_and(|port| port.held || port.len() > 0)
+    pub(crate) fn has_entries(&self, slot: u32) -> bool {
+        self.ports.get(slot).is_some_and(|port| port.backlog() > 0)
     }
 
-    /// Entries that wait, and when the first of them was published.
-    pub(crate) fn waiting(&mut self, slot: u32) -> (u64, Option<u64>) {
-        let port = self.port(slot);
-        port.map_or((0, None), |port| {
-            (port.len() + u64::from(port.held), port.first_arrived_ns())
-        })
+    /// Returns the number of waiting entries and when the oldest was published.
+    pub(crate) fn backlog(&mut self, slot: u32) -> (u64, Option<u64>) {
+        self.ports
+            .get_mut(slot)
+            .map_or((0, None), |port| (port.backlog(), port.first_arrived_ns()))
     }
 
-    /// Whether a handle has published something that can be offered to the core.
+    /// Returns true if the producer has an entry that can be offered now.
     #[inline]
-    pub(crate) fn has_published(&self, slot: u32) -> bool {
-        match self.ports.get(slot as usize) {
-            Some(Some(port)) => port.id.is_some() && !port.held && port.len() > 0,
-            _ => false,
+    pub(super) fn has_published(&self, slot: u32) -> bool {
+        self.ports
+            .get(slot)
+            .is_some_and(|port| port.id().is_some() && !port.is_blocked() && port.backlog() > 0)
+    }
+
+    /// Queues a forwarded entry, or returns the refusal if its producer is closed.
+    pub(crate) fn enqueue(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
+        match find(&mut self.ports, entry.producer) {
+            Some(port) => port.enqueue(entry),
+            None => Err(entry.into_reply()),
         }
     }
 
-    /// Takes an entry that a handler forwarded; gives it back if its producer is gone.
-    pub(crate) fn enqueue(&mut self, forwarded: Forwarded) -> Result<(), Forwarded> {
-        match self.port_of(forwarded.producer) {
-            Some(ProducerPort {
-                source: Source::Forward { queue, .. },
-                closed: false,
-                ..
-            }) => {
-                queue.push_back(forwarded);
-                Ok(())
-            }
-            _ => Err(forwarded),
-        }
-    }
-
-    /// Offers entries of the producer to the core, up to `max` (1 or more) and while `more` says so.
-    /// How many it took, and how the last look ended.
+    /// Offers up to `max` (at least 1) entries to `sink` while `more` returns true. Returns the
+    /// number popped and the last result.
     #[inline]
     pub(crate) fn pop_run(
         &mut self,
@@ -226,10 +183,10 @@ impl Producers {
         more: impl Fn() -> bool,
         sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
     ) -> (u32, Popped) {
-        let Some(port) = self.ports[slot as usize].as_mut() else {
+        let Some(port) = self.ports.get_mut(slot) else {
             return (0, Popped::Empty);
         };
-        let Some(id) = port.id else {
+        let Some(id) = port.id() else {
             return (0, Popped::Empty);
         };
         let mut count = 0;
@@ -245,199 +202,142 @@ impl Producers {
                     count += 1;
                     break Popped::LastEntry;
                 }
-                // A stop does not wait for consumers to make room: the rest is refused.
-                Popped::Held if self.stopping => port.takes = Some(0),
-                Popped::Held => {
-                    self.held.push(slot);
-                    break Popped::Held;
+                // A shutdown does not wait for consumers to make room.
+                Popped::Blocked if self.stopping => port.limit(0),
+                Popped::Blocked => {
+                    self.blocked.push(slot);
+                    break Popped::Blocked;
                 }
                 Popped::Empty => break Popped::Empty,
             }
         };
-        if count > 0 && !port.told {
-            port.told = true;
-            self.told.push(slot);
+        if count > 0 && port.schedule_notify() {
+            self.to_notify.push(slot);
         }
         (count, last)
     }
 
-    /// Whether the producer's close waits for nothing more: the request, to be executed.
+    /// Defers a close request behind the producer's backlog. Returns it if there is none.
+    pub(crate) fn defer_close(&mut self, id: ProducerId, item: Stamped) -> Option<Stamped> {
+        match find(&mut self.ports, id) {
+            Some(port) => port.defer_close(item),
+            None => Some(item),
+        }
+    }
+
+    /// Returns the deferred close request once the entries before it have been popped.
     pub(crate) fn take_due_close(&mut self, slot: u32) -> Option<Stamped> {
-        let port = self.port(slot)?;
-        if port.takes == Some(0) && !port.held {
-            port.close.take()
-        } else {
-            None
-        }
+        self.ports.get_mut(slot)?.take_due_close()
     }
 
-    /// Parks a close request behind what the producer has published; gives it back if that is
-    /// nothing.
-    pub(crate) fn park_close(&mut self, id: ProducerId, item: Stamped) -> Option<Stamped> {
-        let Some(port) = self.port_of(id) else {
-            return Some(item);
-        };
-        let before = port.len() + u64::from(port.held);
-        port.takes = Some(port.takes.map_or(before, |takes| takes.min(before)));
-        if port.takes == Some(0) && !port.held {
-            return Some(item);
-        }
-        port.close = Some(Stamped {
-            fenced: true,
-            ..item
-        });
-        None
-    }
-
-    /// Completes receipts; who waits for them is woken at the end of the turn.
-    pub(crate) fn answer(&mut self, receipts: &Receipts, outbox: &mut Outbox) {
-        let slot = receipts.producer.slot;
-        let Some(port) = self.port_of(receipts.producer) else {
+    /// Completes receipts. Those of forwarded entries are passed to `send`.
+    pub(crate) fn complete(&mut self, receipts: &Receipts, send: impl FnMut(ForwardReply)) {
+        let id = receipts.producer;
+        let Some(port) = find(&mut self.ports, id) else {
             return;
         };
-        let count = u64::from(receipts.count);
-        port.owed = port.owed.saturating_sub(count);
-        port.answer(receipts.first_sequence, count, receipts.outcome, outbox);
-        if !std::mem::replace(&mut port.told, true) {
-            self.told.push(slot);
+        port.complete(receipts, send);
+        if port.schedule_notify() {
+            self.to_notify.push(id.slot);
         }
-        self.free_if_done(slot);
-    }
-
-    /// Nothing more is taken of it, and never will be: `Terminated` or `Fenced`.
-    pub(crate) fn ended(&mut self, id: ProducerId, state: ProducerState) {
-        if let Some(ProducerPort {
-            source: Source::Ring { signal, .. },
-            ..
-        }) = self.port_of(id)
-        {
-            signal.set(state, None);
+        if port.is_finished() {
+            self.ports.remove(id.slot);
         }
     }
 
-    /// Tells every durable producer whether the log takes publishes; `has_space` if it is not for want
-    /// of space that it has no segment for them.
+    pub(crate) fn set_state(&mut self, id: ProducerId, state: ProducerState) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.set_state(state);
+        }
+    }
+
+    /// Reports the state of the log to durable producers. `has_space` means that segment creation
+    /// failed for a reason other than a full disk.
     pub(crate) fn set_log_state(&mut self, state: LogState, has_space: bool) {
-        let (state, reason) = match state {
+        let state = match state {
             LogState::Open => (ProducerState::Open, None),
             LogState::DiskFull if has_space => (ProducerState::NoSegment, None),
             LogState::DiskFull => (ProducerState::DiskFull, None),
             LogState::Poisoned(error) => (ProducerState::Poisoned, Some(error)),
         };
-        for port in self.ports.iter().flatten().filter(|port| port.durable) {
-            if let Source::Ring { signal, .. } = &port.source {
-                signal.set(state, reason.as_deref());
-            }
+        for port in self.ports.values() {
+            port.set_log_state(&state);
         }
-        self.log_state = Some((state, reason));
+        self.log_state = Some(state);
     }
 
-    /// Slots that were held, to be offered again.
-    pub(crate) fn release_held(&mut self, mut again: impl FnMut(u32)) {
-        for slot in self.held.drain(..) {
-            if let Some(port) = self.ports[slot as usize].as_mut()
-                && port.held
-                && !port.active
+    /// Activates the blocked producers and passes their slots to `queue`.
+    pub(crate) fn retry_blocked(&mut self, mut queue: impl FnMut(u32)) {
+        for slot in self.blocked.drain(..) {
+            if let Some(port) = self.ports.get_mut(slot)
+                && port.is_blocked()
+                && port.activate()
             {
-                port.active = true;
-                again(slot);
+                queue(slot);
             }
         }
     }
 
-    /// Whether some producer waits for room in the core.
-    pub(crate) fn any_held(&self) -> bool {
-        !self.held.is_empty()
+    pub(crate) fn any_blocked(&self) -> bool {
+        !self.blocked.is_empty()
     }
 
-    /// Whether a handle has something to be told.
-    pub(crate) fn owes_news(&self) -> bool {
-        !self.told.is_empty()
+    pub(crate) fn needs_notify(&self) -> bool {
+        !self.to_notify.is_empty()
     }
 
-    /// End of a turn, after its fence: wakes producers that wait for space, and who waits for receipts.
-    pub(crate) fn tell(&mut self) {
-        for slot in self.told.drain(..) {
-            if let Some(port) = self.ports[slot as usize].as_mut() {
-                port.tell();
+    /// Wakes the handles affected by this turn. The caller must issue a `SeqCst` fence first.
+    pub(crate) fn notify(&mut self) {
+        for slot in self.to_notify.drain(..) {
+            if let Some(port) = self.ports.get_mut(slot) {
+                port.notify();
             }
         }
     }
 
-    /// First step of a stop: nothing new is taken. What is in the rings now still is (or, with
-    /// `refuse`, is not), so the drain has an end however fast producers push.
-    pub(crate) fn stop(&mut self, refuse: bool, mut look: impl FnMut(u32)) {
+    /// Limits each producer to its current backlog, or to nothing with `refuse`, so that the drain
+    /// ends however fast they publish. Passes newly activated slots to `queue`.
+    pub(crate) fn stop(&mut self, refuse: bool, mut queue: impl FnMut(u32)) {
         self.stopping = true;
-        self.ports.iter().flatten().for_each(ProducerPort::stop);
-        // A producer that saw no stop has published before this, and the lengths below show it;
-        // one that has not published yet sees the stop, or its entry is refused.
+        for port in self.ports.values() {
+            port.set_state(ProducerState::Stopping);
+        }
+        // A publish that did not see `Stopping` is either counted below or refused later.
         fence(Ordering::SeqCst);
-        for (slot, port) in (0..).zip(self.ports.iter_mut()) {
-            let Some(port) = port else { continue };
-            port.take_what_waits(refuse);
-            if port.id.is_some() && !port.active {
-                port.active = true;
-                look(slot);
+        for (slot, port) in self.ports.iter_mut() {
+            port.limit(if refuse { 0 } else { port.backlog() });
+            if port.activate() {
+                queue(slot);
             }
         }
-        self.held.clear();
+        self.blocked.clear();
     }
 
-    /// Whether every entry that was to be taken is.
-    pub(crate) fn drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
+        self.ports.values().all(ProducerPort::is_drained)
+    }
+
+    /// Refuses all waiting entries and returns their number.
+    pub(crate) fn refuse_remaining(&mut self) -> u64 {
         self.ports
-            .iter()
-            .flatten()
-            .all(|port| port.takes == Some(0) && !port.held)
+            .iter_mut()
+            .map(|(_, port)| port.refuse_remaining(&mut self.refused))
+            .sum()
     }
 
-    /// End of a stop: refuses what is still in rings and queues; returns how many entries.
-    pub(crate) fn refuse_rest(&mut self, outbox: &mut Outbox) -> u64 {
-        let mut refused = 0;
-        for port in self.ports.iter_mut().flatten() {
-            port.takes = Some(0);
-            let Some(id) = port.id else { continue };
-            let mut none = |_: ProducerId, _: &Publish| Handled::Taken;
-            for _ in 0..=port.capacity() {
-                if port.pop(id, &mut none, &mut self.refused) == Popped::Empty {
-                    break;
-                }
-                refused += 1;
-            }
-            // Their entries may be stored; without that answer they are delivered again.
-            if let Source::Forward { answers, .. } = &mut port.source {
-                self.refused.extend(answers.drain(..));
-            }
-        }
-        self.answer_refused(outbox);
-        refused
+    pub(crate) fn drain_refused(&mut self) -> impl Iterator<Item = ForwardReply> {
+        self.refused.drain(..)
     }
 
-    /// Answers forwards that were refused without asking the core.
-    pub(crate) fn answer_refused(&mut self, outbox: &mut Outbox) {
-        for (from, token, body) in self.refused.drain(..) {
-            outbox.answer(from, token, false, body);
-        }
+    pub(crate) fn pending_receipts(&self) -> u64 {
+        self.ports
+            .values()
+            .map(ProducerPort::pending_receipts)
+            .sum()
     }
+}
 
-    /// Entries taken and not answered.
-    pub(crate) fn owed(&self) -> u64 {
-        self.ports.iter().flatten().map(|port| port.owed).sum()
-    }
-
-    fn port(&mut self, slot: u32) -> Option<&mut ProducerPort> {
-        self.ports.get_mut(slot as usize)?.as_mut()
-    }
-
-    fn port_of(&mut self, id: ProducerId) -> Option<&mut ProducerPort> {
-        self.port(id.slot).filter(|port| port.id == Some(id))
-    }
-
-    fn free_if_done(&mut self, slot: u32) {
-        let Some(port) = self.port(slot) else { return };
-        if port.closed && port.owed == 0 {
-            self.ports[slot as usize] = None;
-            self.free.put(slot);
-        }
-    }
+/// Returns the port of `id`, unless its slot has been reused.
+fn find(ports: &mut SlotTable<ProducerPort>, id: ProducerId) -> Option<&mut ProducerPort> {
+    ports.get_mut(id.slot).filter(|port| port.id() == Some(id))
 }

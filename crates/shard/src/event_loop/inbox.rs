@@ -1,90 +1,60 @@
-//! Every source of a shard as two lanes: control before data, by credit; round robin within a lane.
+//! Schedules all input of a shard as two lanes. Control has priority, limited by a credit that
+//! prevents it from starving data. Sources within a lane are served round-robin.
 //!
 //! | lane | sources |
 //! |---|---|
-//! | control | closes whose fence opened, the inbox ring, the mesh control ring of each peer |
-//! | data | the inbox ring (acks), grants, the mesh data ring of each peer, the ring of each producer |
-//!
-//! A data source is in `sources` while it may hold something. Ready bits put it there (or a look at its
-//! ring: `watched.rs`), and only a look that finds it empty takes it out; what was published after that
-//! look is found by the next one.
+//! | control | items whose fence has opened, the handles' control lane, each peer's control ring |
+//! | data | the handles' data lane (acks), grants, each peer's data ring, each producer's ring |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_broker::{Handled, ProducerId, Request};
-use pelton_rings::{Credit, Lane, PriorityReceiver};
+use pelton_rings::{Credit, Lane};
 
-use crate::mesh::{CONTROL, DATA, FromPeer, PeerData};
-use crate::port::{Control, Data, Lanes, Overflowed, Publish, Shared, Stamped, for_each_bit};
-use crate::producer_port::{Popped, ProducerPort};
-use crate::producers::Producers;
-use crate::slots::FreeSlots;
-use crate::watched::Watched;
+use crate::endpoint::polled::PolledProducers;
+use crate::endpoint::producer_port::{Popped, ProducerPort};
+use crate::endpoint::producers::Producers;
+use crate::endpoint::slots::SlotAllocator;
+use crate::event_loop::lanes::FencedLanes;
+use crate::mesh::message::PeerMessage;
+use crate::mesh::{CONTROL, DATA, PeerReceiver};
+use crate::port::{
+    Control, Data, ForwardReply, Forwarded, LaneLevels, Lanes, Publish, Shared, Stamped,
+    for_each_bit,
+};
 
-/// Items of one source in a row (A1.4).
-const VISIT_ITEMS: u32 = 16;
+/// Consecutive items taken from one source.
+const QUANTUM: u32 = 16;
 
-/// Everything a shard can be given, and the rule by which it takes it.
+/// The input sources of a shard.
+///
+/// A data source is queued at most once. Its ready bit queues it, and it is dequeued only when
+/// found empty or blocked; anything pushed after that is found by the next poll.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     shared: Arc<Shared>,
-    lanes: PriorityReceiver<Stamped, Data>,
-    /// What found no room in `lanes`: served as a part of them, behind the rest.
-    overflow: Overflowed,
-    peers: Vec<Option<FromPeer>>,
-    pub(crate) producers: Producers,
-    watched: Watched,
-    /// Slots whose handles published here though their port is elsewhere.
-    pub(crate) strays: Vec<u32>,
+    lanes: FencedLanes,
+    peers: Vec<Option<PeerReceiver>>,
+    producers: Producers,
+    polled: PolledProducers,
+    /// Producer slots that signalled this shard although their topic has moved away.
+    strays: Vec<u32>,
     credit: Credit,
-    /// Data sources that may hold something, the one that is served first.
+    /// Data sources that may have items. The front one is being served.
     sources: VecDeque<Source>,
-    /// Items left in the visit of the first source.
-    visit: u32,
-    lane_listed: bool,
-    peer_listed: Vec<bool>,
+    /// Items that the front source may still supply before the next one is served.
+    quantum_left: u32,
+    lane_queued: bool,
+    peer_queued: Vec<bool>,
     /// Consumers that granted permits a dispatcher waits for.
     grants: VecDeque<u32>,
-    consumers_used: usize,
-    /// Peers whose control ring may hold something.
+    consumer_slots: usize,
+    /// Peers whose control ring may have items.
     control_peers: VecDeque<u32>,
-    control_visit: u32,
-    /// Data items ever popped from `lanes`.
-    data_popped: u64,
-    /// Control that waits for data (A5), oldest first.
-    fenced: VecDeque<(Fence, Stamped)>,
-    opened: VecDeque<Stamped>,
-    /// Data items that went although control waited, since the last [`Inbox::take_forced`].
+    control_quantum_left: u32,
+    /// Data items served ahead of waiting control, since the last [`Inbox::take_forced`].
     forced: u64,
-}
-
-/// What waits in the lanes of a shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LaneLevels {
-    /// Items in the control lane, those included that wait for data of their source.
-    pub control: usize,
-    /// Of them, those that wait for data of their source.
-    pub fenced: usize,
-    /// Items in the data lane that are no publishes.
-    pub data: usize,
-    /// Places of the two lanes: control, data.
-    pub capacity: (usize, usize),
-    /// Entries that wait in the rings of their producers.
-    pub entries: u64,
-    /// How long the oldest of them has waited, in nanoseconds.
-    pub oldest_entry_ns: u64,
-    /// Control items that may still go before a data item has to, 0 to 32.
-    pub credit: u32,
-    /// How long a lane has stood behind a pusher that was interrupted in its push, in nanoseconds.
-    pub stalled_ns: u64,
-}
-
-/// Opens once so many items of the data lane, and of what overflowed from it, were popped.
-#[derive(Clone, Copy, Debug)]
-struct Fence {
-    lane: u64,
-    overflow: u64,
 }
 
 /// A source of the data lane.
@@ -96,16 +66,16 @@ enum Source {
     Producer(u32),
 }
 
-/// What goes straight to the core.
+/// An item passed directly to the broker.
 #[derive(Debug)]
 pub(crate) enum Input<'a> {
-    /// An entry, in its slot; it may be held back.
+    /// An entry, still in its ring slot. The broker may hold it back.
     Publish(ProducerId, &'a Publish),
-    /// From the inbox ring.
+    /// An ack or nack.
     Data(Data),
 }
 
-/// What the shard itself handles.
+/// An item that the shard handles itself.
 #[derive(Debug)]
 pub(crate) enum Item {
     /// From the control lane.
@@ -113,15 +83,15 @@ pub(crate) enum Item {
     /// A consumer slot whose handle granted permits.
     Granted(u32),
     /// From another shard.
-    Peer { from: u32, data: PeerData },
+    Peer { from: u32, data: PeerMessage },
 }
 
-/// What one look at the data lane gave. Small: it is passed around for every entry.
+/// The result of popping from a data source. Kept small because it is returned for every entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Took {
+enum Taken {
     Nothing,
-    /// It went to the core.
-    Done,
+    /// The item was passed to the sink.
+    Consumed,
     Granted(u32),
     /// That peer's ring has an item.
     Peer(u32),
@@ -131,57 +101,61 @@ impl Inbox {
     pub(crate) fn new(
         shared: Arc<Shared>,
         lanes: Lanes,
-        peers: Vec<Option<FromPeer>>,
-        producer_slots: FreeSlots,
+        peers: Vec<Option<PeerReceiver>>,
+        producer_slots: SlotAllocator,
     ) -> Inbox {
-        let Lanes { ring, overflow } = lanes;
         Inbox {
             shared,
-            lanes: ring,
-            overflow,
-            peer_listed: vec![false; peers.len()],
+            lanes: FencedLanes::new(lanes),
+            peer_queued: vec![false; peers.len()],
             peers,
             producers: Producers::new(producer_slots),
-            watched: Watched::default(),
+            polled: PolledProducers::default(),
             strays: Vec::new(),
             credit: Credit::new(),
             sources: VecDeque::new(),
-            visit: VISIT_ITEMS,
-            lane_listed: false,
+            quantum_left: QUANTUM,
+            lane_queued: false,
             grants: VecDeque::new(),
-            consumers_used: 0,
+            consumer_slots: 0,
             control_peers: VecDeque::new(),
-            control_visit: VISIT_ITEMS,
-            data_popped: 0,
-            fenced: VecDeque::new(),
-            opened: VecDeque::new(),
+            control_quantum_left: QUANTUM,
             forced: 0,
         }
     }
 
-    /// Once per turn: which sources have announced something since the last look, and which may offer
-    /// again what was held back.
-    pub(crate) fn look(&mut self) {
-        self.look_for_news();
-        let Inbox {
-            producers, sources, ..
-        } = self;
-        producers.release_held(|slot| sources.push_back(Source::Producer(slot)));
+    pub(crate) fn producers(&self) -> &Producers {
+        &self.producers
     }
 
-    fn look_for_news(&mut self) {
+    pub(crate) fn producers_mut(&mut self) -> &mut Producers {
+        &mut self.producers
+    }
+
+    pub(crate) fn drain_strays(&mut self) -> impl Iterator<Item = u32> {
+        self.strays.drain(..)
+    }
+
+    /// Queues the sources that became ready, and blocked producers for a retry. Once per turn.
+    pub(crate) fn poll(&mut self) {
+        self.poll_ready();
+        self.producers
+            .retry_blocked(|slot| self.sources.push_back(Source::Producer(slot)));
+    }
+
+    fn poll_ready(&mut self) {
         let Inbox {
             shared,
             producers,
-            watched,
+            polled,
             strays,
             sources,
             grants,
-            peer_listed,
+            peer_queued,
             control_peers,
             ..
         } = self;
-        watched.look(
+        polled.poll(
             &shared.publishes,
             producers,
             |slot| sources.push_back(Source::Producer(slot)),
@@ -190,13 +164,13 @@ impl Inbox {
         let granted = grants.len();
         shared
             .grants
-            .take(self.consumers_used, |slot| grants.push_back(slot));
+            .take(self.consumer_slots, |slot| grants.push_back(slot));
         if granted == 0 && !grants.is_empty() {
             sources.push_back(Source::Grants);
         }
-        if peer_listed.len() > 1 {
+        if peer_queued.len() > 1 {
             take_bits(&shared.mesh[DATA], |peer| {
-                if !std::mem::replace(&mut peer_listed[peer as usize], true) {
+                if !std::mem::replace(&mut peer_queued[peer as usize], true) {
                     sources.push_back(Source::Peer(peer));
                 }
             });
@@ -206,60 +180,59 @@ impl Inbox {
                 }
             });
         }
-        self.overflow.look();
-        if !self.lane_listed && self.lane_waits() {
-            self.lane_listed = true;
+        self.lanes.poll();
+        if !self.lane_queued && self.lanes.has_data() {
+            self.lane_queued = true;
             self.sources.push_back(Source::Lane);
         }
     }
 
-    /// Takes items by the lane rule (A3) until `budget` is 0 or nothing is there, or one comes that
-    /// the shard handles. Entries and acks go to `core`; an entry that is held back stays first in
-    /// line while the other sources go on. Control is looked at before every item (A4.1).
+    /// Passes entries and acks to `sink` until `budget` is spent, the inbox is empty, or an
+    /// [`Item`] is next. Control is checked before every item. An entry that `sink` holds back
+    /// blocks only its own producer.
     #[inline]
     pub(crate) fn take(
         &mut self,
         budget: &mut u32,
-        core: &mut impl FnMut(Input<'_>) -> Handled,
+        sink: &mut impl FnMut(Input<'_>) -> Handled,
     ) -> Option<Item> {
         while *budget > 0 {
-            let (count, took) = if self.control_waits() {
-                let (before, data_waits) = (self.credit.clone(), self.data_waits());
-                let taken = match self.credit.choose(true, data_waits)? {
+            let (count, last) = if self.has_control() {
+                let (before, has_data) = (self.credit.clone(), self.has_data());
+                let taken = match self.credit.choose(true, has_data)? {
                     Lane::Control => match self.pop_control() {
                         Some(item) => {
                             *budget -= 1;
                             return Some(Item::Control(item));
                         }
-                        None => (0, Took::Nothing),
+                        None => (0, Taken::Nothing),
                     },
                     Lane::Data => {
-                        let taken = self.pop_data(1, core);
+                        let taken = self.pop_data(1, sink);
                         self.forced += u64::from(taken.0);
                         taken
                     }
                 };
                 if taken.0 == 0 {
-                    // All control was fenced, or all data held back: nothing was dispatched.
+                    // All control was fenced or all data blocked, so the credit is refunded.
                     self.credit = before;
                     continue;
                 }
                 taken
             } else {
-                let taken = self.pop_data(*budget, core);
-                // Charged for what was dispatched: a source found empty costs nothing, and more than
-                // four items in a row change nothing.
+                let taken = self.pop_data(*budget, sink);
+                // Only dispatched items earn credit, and four in a row reach the maximum.
                 for _ in 0..taken.0.min(Credit::MAX.div_ceil(Credit::PER_DATA)) {
                     self.credit.choose(false, true);
                 }
                 taken
             };
             *budget -= count;
-            match took {
-                Took::Nothing => return None,
-                Took::Done => {}
-                Took::Granted(slot) => return Some(Item::Granted(slot)),
-                Took::Peer(from) => {
+            match last {
+                Taken::Nothing => return None,
+                Taken::Consumed => {}
+                Taken::Granted(slot) => return Some(Item::Granted(slot)),
+                Taken::Peer(from) => {
                     let peer = self.peers[from as usize].as_mut();
                     return peer
                         .and_then(|peer| peer.data.pop())
@@ -270,47 +243,44 @@ impl Inbox {
         None
     }
 
-    /// Whether anything can be taken: the second look of a sleeper (A2.2), and of a spinning shard.
+    /// Returns true if any source has an item, including those not polled yet.
     pub(crate) fn has_work(&self) -> bool {
-        self.lanes.has_published()
-            || !self.overflow.is_empty()
+        self.lanes.has_work()
             || !self.sources.is_empty()
-            || !self.opened.is_empty()
             || !self.control_peers.is_empty()
             || !self.strays.is_empty()
-            || self.watched.any(&self.shared.publishes, &self.producers)
-            || self.shared.grants.any(self.consumers_used)
+            || self.polled.any(&self.shared.publishes, &self.producers)
+            || self.shared.grants.any(self.consumer_slots)
             || (self.peers.len() > 1 && self.shared.mesh.iter().any(|words| words.any()))
     }
 
-    /// The credit left, for the record of a long turn.
     pub(crate) fn credit(&self) -> u32 {
         self.credit.level()
     }
 
-    /// Depth of both lanes: control, data.
+    /// Returns the depths of the control and data lanes.
     pub(crate) fn depths(&self) -> (usize, usize) {
-        let (control, data) = self.overflow.lens();
-        (
-            self.lanes.control_len() + control + self.fenced.len(),
-            self.lanes.data_len() + data,
-        )
+        self.lanes.depths()
     }
 
-    /// What waits now.
+    pub(crate) fn data_depth(&self) -> usize {
+        self.depths().1
+    }
+
+    /// Returns a snapshot of the queues. The caller fills in `stalled_ns`.
     pub(crate) fn levels(&mut self, now_ns: u64) -> LaneLevels {
         let (control, data) = self.depths();
         let (mut entries, mut oldest_ns) = (0, now_ns);
         for &source in &self.sources {
             if let Source::Producer(slot) = source {
-                let (waiting, arrived_ns) = self.producers.waiting(slot);
+                let (waiting, arrived_ns) = self.producers.backlog(slot);
                 entries += waiting;
                 oldest_ns = arrived_ns.map_or(oldest_ns, |ns| oldest_ns.min(ns));
             }
         }
         LaneLevels {
             control,
-            fenced: self.fenced.len(),
+            fenced: self.lanes.fenced_len(),
             data,
             capacity: self.shared.inbox.capacity(),
             entries,
@@ -320,80 +290,65 @@ impl Inbox {
         }
     }
 
-    /// Data items that went although control waited, since the last call.
+    /// Returns and resets the number of data items served ahead of waiting control.
     pub(crate) fn take_forced(&mut self) -> u64 {
         std::mem::take(&mut self.forced)
     }
 
-    /// The slot behind which a lane stands, if a pusher was interrupted inside its push.
+    /// Returns the slot that blocks a lane, if a sender was preempted in the middle of a push.
     pub(crate) fn stalled(&self) -> Option<(Lane, usize)> {
         self.lanes.stalled()
     }
 
-    /// Slots of consumers ever used: the grant bits that can be set.
-    pub(crate) fn set_consumers_used(&mut self, used: usize) {
-        self.consumers_used = used;
+    /// Sets how many grant bits are scanned.
+    pub(crate) fn set_consumer_slots(&mut self, used: usize) {
+        self.consumer_slots = used;
     }
 
-    /// Puts a producer among the sources although its ready bit is not set.
-    pub(crate) fn activate(&mut self, slot: u32) {
+    /// Queues a forwarded entry, or returns the refusal if its producer is closed.
+    pub(crate) fn enqueue_forward(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
+        let slot = entry.producer.slot;
+        self.producers.enqueue(entry)?;
+        self.activate(slot);
+        Ok(())
+    }
+
+    /// Queues a producer regardless of its ready bit.
+    fn activate(&mut self, slot: u32) {
         if self.producers.activate(slot) {
             self.sources.push_back(Source::Producer(slot));
         }
     }
 
-    /// The topic of a producer leaves the shard, between two turns.
+    /// Removes a producer whose topic is moving away. Only valid between turns.
     pub(crate) fn release(&mut self, slot: u32) -> Option<ProducerPort> {
         let port = self.producers.release(slot);
         let source = Source::Producer(slot);
         if self.sources.front() == Some(&source) {
-            self.visit = VISIT_ITEMS;
+            self.quantum_left = QUANTUM;
         }
         self.sources.retain(|&other| other != source);
-        self.watched.forget(slot, &self.shared.publishes);
+        self.polled.forget(slot, &self.shared.publishes);
         port
     }
 
-    /// The topic of a producer came to this shard.
+    /// Adds a producer whose topic has moved here.
     pub(crate) fn adopt(&mut self, slot: u32, port: ProducerPort) {
         self.producers.adopt(slot, port, self.shared.index);
         self.activate(slot);
     }
 
-    /// First step of a stop; see [`Producers::stop`].
+    /// Starts the drain; see [`Producers::stop`].
     pub(crate) fn stop(&mut self, refuse: bool) {
         let sources = &mut self.sources;
         self.producers
             .stop(refuse, |slot| sources.push_back(Source::Producer(slot)));
     }
 
-    /// Last step of a stop: refuses every later push and gives back what is still queued, which is
-    /// dropped by the caller. Control without an answer tells its asker so.
+    /// Refuses further pushes and drops what is queued, which fails the pending replies. Returns
+    /// the number of control and data items dropped.
     pub(crate) fn close(&mut self) -> (u64, u64) {
-        self.lanes.close();
-        let (mut control, mut data) = (0, 0);
-        // A pusher may be between claim and publish; it finishes without help from us.
-        loop {
-            while self.lanes.pop_control().is_some() {
-                control += 1;
-            }
-            while self.lanes.pop_data().is_some() {
-                data += 1;
-            }
-            if self.lanes.is_drained() {
-                break;
-            }
-            std::thread::yield_now();
-        }
-        while self.overflow.pop_control().is_some() {
-            control += 1;
-        }
-        while self.overflow.pop_data().is_some() {
-            data += 1;
-        }
-        control += (self.fenced.len() + self.opened.len()) as u64;
-        self.fenced.clear();
-        self.opened.clear();
+        let (mut control, data) = self.lanes.close();
         for peer in self.peers.iter_mut().flatten() {
             while peer.control.pop().is_some() {
                 control += 1;
@@ -403,87 +358,78 @@ impl Inbox {
     }
 
     #[inline]
-    fn control_waits(&self) -> bool {
-        self.lanes.control_waits()
-            || self.overflow.has_control
-            || !self.opened.is_empty()
-            || !self.control_peers.is_empty()
+    fn has_control(&self) -> bool {
+        self.lanes.has_control() || !self.control_peers.is_empty()
     }
 
-    /// Whether the data lane holds something, in its ring or behind.
-    #[inline]
-    fn lane_waits(&self) -> bool {
-        self.lanes.data_waits() || self.overflow.has_data
-    }
-
-    /// Whether data waits beside control. What came since the turn began counts: behind control it
-    /// would wait for the rest of the turn before its 32 even begin (A3.3).
-    fn data_waits(&mut self) -> bool {
-        self.any_source_waits() || {
-            self.look_for_news();
-            self.any_source_waits()
+    /// Returns true if data competes with control. Polls again, because data that arrived during
+    /// this turn must not wait for more than one credit's worth of control either.
+    fn has_data(&mut self) -> bool {
+        self.any_source_ready() || {
+            self.poll_ready();
+            self.any_source_ready()
         }
     }
 
-    /// Whether a data source holds something for sure. Sources found empty leave the list.
-    fn any_source_waits(&mut self) -> bool {
+    /// Dequeues empty sources until one has an item. Returns false if none has.
+    fn any_source_ready(&mut self) -> bool {
         while let Some(&source) = self.sources.front() {
-            let waits = match source {
-                Source::Lane => self.lane_waits(),
+            let has_entries = match source {
+                Source::Lane => self.lanes.has_data(),
                 Source::Grants => !self.grants.is_empty(),
                 Source::Peer(from) => self.peers[from as usize]
                     .as_ref()
                     .is_some_and(|peer| !peer.data.is_empty()),
-                Source::Producer(slot) => self.producers.waits(slot),
+                Source::Producer(slot) => self.producers.has_entries(slot),
             };
-            if waits {
+            if has_entries {
                 return true;
             }
-            self.unlist(source);
+            self.dequeue(source);
         }
         false
     }
 
-    /// Takes up to `max` items of the first source that has any, within its visit, and as long as
-    /// no control comes. How many, and what the last one is.
+    /// Pops up to `max` items from the first non-empty source, within its quantum, stopping early
+    /// if control arrives. Returns their number and the last result.
     #[inline]
-    fn pop_data(&mut self, max: u32, core: &mut impl FnMut(Input<'_>) -> Handled) -> (u32, Took) {
+    fn pop_data(&mut self, max: u32, sink: &mut impl FnMut(Input<'_>) -> Handled) -> (u32, Taken) {
         while let Some(&source) = self.sources.front() {
-            let max = max.min(self.visit);
-            let (count, took) = match source {
-                Source::Producer(slot) => self.pop_producer(slot, max, core),
-                Source::Lane => self.pop_lane(max, core),
+            let max = max.min(self.quantum_left);
+            let (count, last) = match source {
+                Source::Producer(slot) => self.pop_producer(slot, max, sink),
+                Source::Lane => self.pop_lane(max, sink),
                 Source::Grants => match self.grants.pop_front() {
-                    Some(slot) => (1, Took::Granted(slot)),
-                    None => (0, Took::Nothing),
+                    Some(slot) => (1, Taken::Granted(slot)),
+                    None => (0, Taken::Nothing),
                 },
                 Source::Peer(from) => match &self.peers[from as usize] {
-                    Some(peer) if !peer.data.is_empty() => (1, Took::Peer(from)),
-                    _ => (0, Took::Nothing),
+                    Some(peer) if !peer.data.is_empty() => (1, Taken::Peer(from)),
+                    _ => (0, Taken::Nothing),
                 },
             };
-            self.visit -= count;
-            if took == Took::Nothing {
-                self.unlist(source);
-            } else if self.visit == 0 {
-                self.visit = VISIT_ITEMS;
+            self.quantum_left -= count;
+            if last == Taken::Nothing {
+                self.dequeue(source);
+            } else if self.quantum_left == 0 {
+                self.quantum_left = QUANTUM;
                 if self.sources.len() > 1 {
                     self.sources.rotate_left(1);
                 }
             }
             if count > 0 {
-                // `Nothing` says that the source is empty behind these.
+                // Here `Nothing` means only that the source is now empty.
                 return (
                     count,
-                    if took == Took::Nothing {
-                        Took::Done
+                    if last == Taken::Nothing {
+                        Taken::Consumed
                     } else {
-                        took
+                        last
                     },
                 );
             }
         }
-        (0, Took::Nothing)
+        (0, Taken::Nothing)
     }
 
     #[inline]
@@ -491,75 +437,66 @@ impl Inbox {
         &mut self,
         slot: u32,
         max: u32,
-        core: &mut impl FnMut(Input<'_>) -> Handled,
-    ) -> (u32, Took) {
+        sink: &mut impl FnMut(Input<'_>) -> Handled,
+    ) -> (u32, Taken) {
         let lanes = &self.lanes;
         let (count, last) =
             self.producers
-                .pop_run(slot, max, || !lanes.control_waits(), &mut |id, entry| {
-                    core(Input::Publish(id, entry))
+                .pop_run(slot, max, || !lanes.ring_has_control(), &mut |id, entry| {
+                    sink(Input::Publish(id, entry))
                 });
         match last {
-            Popped::Entry => (count, Took::Done),
+            Popped::Entry => (count, Taken::Consumed),
             Popped::LastEntry => {
-                self.opened.extend(self.producers.take_due_close(slot));
-                (count, Took::Done)
+                if let Some(close) = self.producers.take_due_close(slot) {
+                    self.lanes.push_unfenced(close);
+                }
+                (count, Taken::Consumed)
             }
-            Popped::Empty | Popped::Held => (count, Took::Nothing),
+            Popped::Empty | Popped::Blocked => (count, Taken::Nothing),
         }
     }
 
     #[inline]
-    fn pop_lane(&mut self, max: u32, core: &mut impl FnMut(Input<'_>) -> Handled) -> (u32, Took) {
+    fn pop_lane(&mut self, max: u32, sink: &mut impl FnMut(Input<'_>) -> Handled) -> (u32, Taken) {
         let mut count = 0;
         while count < max {
-            let Some(data) = self.pop_lane_data() else {
-                return (count, Took::Nothing);
+            let Some(data) = self.lanes.pop_data() else {
+                return (count, Taken::Nothing);
             };
-            let _ = core(Input::Data(data));
+            let _ = sink(Input::Data(data));
             count += 1;
-            if !self.fenced.is_empty() {
-                self.open_fences();
+            if self.lanes.fenced_len() > 0 {
+                self.lanes.open_fences();
             }
-            if self.control_waits() {
+            if self.has_control() {
                 break;
             }
         }
-        (count, Took::Done)
+        (count, Taken::Consumed)
     }
 
-    #[inline]
-    fn pop_lane_data(&mut self) -> Option<Data> {
-        if let Some(data) = self.lanes.pop_data() {
-            self.data_popped += 1;
-            return Some(data);
-        }
-        // Not past a pusher that is inside its push: what it holds up may be of our pusher.
-        let next = self.overflow.has_data && self.lanes.data_len() == 0;
-        if next { self.overflow.pop_data() } else { None }
-    }
-
-    /// The first source is empty (or held back): it comes again by its bit, or with the next look.
-    fn unlist(&mut self, source: Source) {
+    /// Removes the front source, which is empty or blocked.
+    fn dequeue(&mut self, source: Source) {
         self.sources.pop_front();
-        self.visit = VISIT_ITEMS;
+        self.quantum_left = QUANTUM;
         match source {
             Source::Lane => {
-                self.lane_listed = false;
-                self.open_fences();
+                self.lane_queued = false;
+                self.lanes.open_fences();
             }
             Source::Grants => {}
-            Source::Peer(from) => self.peer_listed[from as usize] = false,
+            Source::Peer(from) => self.peer_queued[from as usize] = false,
             Source::Producer(slot) => self.producers.deactivate(slot),
         }
     }
 
     fn pop_control(&mut self) -> Option<Stamped> {
-        if let Some(item) = self.opened.pop_front() {
+        if let Some(item) = self.lanes.pop_unfenced() {
             return Some(item);
         }
         while let Some(item) = self.pop_ring_control() {
-            if let Some(item) = self.pass_fence(item) {
+            if let Some(item) = self.apply_fence(item) {
                 return Some(item);
             }
         }
@@ -567,10 +504,12 @@ impl Inbox {
     }
 
     fn pop_ring_control(&mut self) -> Option<Stamped> {
-        // The inbox and the peers take turns, 16 items each.
-        if self.control_peers.is_empty() || (self.control_visit > 0 && self.lanes.control_waits()) {
-            self.control_visit = self.control_visit.saturating_sub(1);
-            return self.pop_lane_control();
+        // Handles get at most one quantum between two items from peers.
+        if self.control_peers.is_empty()
+            || (self.control_quantum_left > 0 && self.lanes.ring_has_control())
+        {
+            self.control_quantum_left = self.control_quantum_left.saturating_sub(1);
+            return self.lanes.pop_control();
         }
         while let Some(&from) = self.control_peers.front() {
             let item = self.peers[from as usize]
@@ -578,42 +517,22 @@ impl Inbox {
                 .and_then(|peer| peer.control.pop());
             if item.is_some() {
                 self.control_peers.rotate_left(1);
-                self.control_visit = VISIT_ITEMS;
+                self.control_quantum_left = QUANTUM;
                 return item;
             }
             self.control_peers.pop_front();
         }
-        self.pop_lane_control()
+        self.lanes.pop_control()
     }
 
-    fn pop_lane_control(&mut self) -> Option<Stamped> {
-        if let Some(item) = self.lanes.pop_control() {
-            return Some(item);
-        }
-        // As in `pop_lane_data`.
-        let next = self.overflow.has_control && self.lanes.control_len() == 0;
-        if next {
-            self.overflow.pop_control()
-        } else {
-            None
-        }
-    }
-
-    /// Rule A5: what closes, flushes or seeks waits for the data its source pushed before it. The item
-    /// if nothing is before it.
-    pub(crate) fn pass_fence(&mut self, item: Stamped) -> Option<Stamped> {
+    /// Fences a request that must not overtake earlier data. Returns it if it can run now.
+    fn apply_fence(&mut self, item: Stamped) -> Option<Stamped> {
         let request = match &item.control {
             Control::Request { request, .. } => request,
-            Control::Mark(_) => return self.pass_data(item),
+            Control::Barrier(_) => return self.lanes.fence_behind_data(item),
             _ => return Some(item),
         };
         match request {
-            Request::CloseProducer { producer } => {
-                let producer = *producer;
-                let item = self.producers.park_close(producer, item);
-                self.activate(producer.slot);
-                item
-            }
             Request::CloseConsumer { .. }
             | Request::FlushAcks { .. }
             | Request::ConsumerStats { .. }
@@ -622,44 +541,25 @@ impl Inbox {
             | Request::Seek { .. }
             | Request::LastPosition { .. }
             | Request::Unsubscribe { .. }
-            | Request::DeleteTopic { .. } => self.pass_data(item),
-            // Whoever closed a consumer and subscribes again finds its place free.
-            Request::Subscribe(_) if let Some((fence, _)) = self.fenced.back() => {
-                let fence = *fence;
-                self.park(fence, item);
-                None
-            }
-            _ => Some(item),
+            | Request::DeleteTopic { .. } => self.lanes.fence_behind_data(item),
+            // A client that closes a consumer and subscribes again must find the old one gone.
+            Request::Subscribe(_) => self.lanes.fence_behind_fenced(item),
+            _ => self.fence_producer_close(item),
         }
     }
 
-    fn park(&mut self, fence: Fence, mut item: Stamped) {
-        item.fenced = true;
-        self.fenced.push_back((fence, item));
-    }
-
-    /// All sources share one data lane: what any of them pushed before is ahead.
-    fn pass_data(&mut self, item: Stamped) -> Option<Stamped> {
-        let ahead = self.lanes.data_len() as u64;
-        let (popped, overflow) = self.overflow.data_count();
-        if ahead == 0 && overflow == popped && self.fenced.is_empty() {
+    /// Fences a `CloseProducer` behind that producer's entries. Returns `item` if it can run now.
+    pub(crate) fn fence_producer_close(&mut self, item: Stamped) -> Option<Stamped> {
+        let Control::Request {
+            request: Request::CloseProducer { producer },
+            ..
+        } = item.control
+        else {
             return Some(item);
-        }
-        let lane = self.data_popped + ahead;
-        self.park(Fence { lane, overflow }, item);
-        None
-    }
-
-    fn open_fences(&mut self) {
-        // An empty lane is behind all: a push that was cut short leaves a place that is never popped.
-        let empty = self.lanes.data_len() == 0;
-        let (popped, _) = self.overflow.data_count();
-        while self.fenced.front().is_some_and(|(fence, _)| {
-            (empty || fence.lane <= self.data_popped) && fence.overflow <= popped
-        }) {
-            self.opened
-                .extend(self.fenced.pop_front().map(|(_, item)| item));
-        }
+        };
+        let item = self.producers.defer_close(producer, item);
+        self.activate(producer.slot);
+        item
     }
 }
 

@@ -1,73 +1,90 @@
-//! Control requests that the core has and has not answered yet.
+//! Control requests awaiting the broker's reply.
 
-use pelton_broker::{ConsumerId, ProducerId, RequestId};
+use pelton_broker::{Broker, ConsumerId, Event, Now, ProducerId, Reply, Request, RequestId};
 use pelton_metrics::ShardMetrics;
+use slab::Slab;
 
-use crate::port::{Answer, ReplyTo, ShardStats};
+use crate::endpoint::consumers::Consumers;
+use crate::endpoint::producers::Producers;
+use crate::mesh::message::MovePeer;
+use crate::port::{Answer, CloseReason, ReplyTo, ShardStats};
 
-/// By request id, which is an index: used again after the answer.
+/// Pending requests by id. An id is reused after its reply.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    pending: Vec<Option<Pending>>,
-    free: Vec<u32>,
+    pending: Slab<Pending>,
 }
 
-/// Who waits, and what the shard does when the answer is there.
+/// The destination of a reply.
 #[derive(Debug)]
 pub(crate) enum Pending {
     Request {
         reply: ReplyTo<Answer>,
-        then: Then,
+        change: PortChange,
     },
     Stats {
         spare: Box<ShardMetrics>,
         reply: ReplyTo<ShardStats>,
     },
-    /// A dead letter of that shard, under its token there.
-    Letter {
-        from: u32,
-        token: u64,
-    },
-    /// A topic of that shard is copied to this one, under its ticket there.
-    Copy {
-        from: u32,
-        ticket: u64,
-    },
-    /// The shard itself asked and wants no answer.
-    Own,
+    /// A dead letter from shard `origin`.
+    DeadLetter { origin: u32, token: u64 },
+    /// A step in copying a topic to this shard.
+    Import(MovePeer),
+    /// A request of the shard itself; the reply is ignored.
+    Internal,
 }
 
-/// What an answer means for the ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Then {
-    Nothing,
-    ProducerOpen { slot: u32 },
-    ProducerClosed(ProducerId),
-    ConsumerOpen { slot: u32 },
-    ConsumerClosed(ConsumerId),
+/// The change to the shard's endpoints that accompanies a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PortChange {
+    None,
+    OpenProducer { slot: u32 },
+    CloseProducer(ProducerId),
+    OpenConsumer { slot: u32 },
+    CloseConsumer(ConsumerId),
 }
 
 impl Requests {
-    pub(crate) fn insert(&mut self, pending: Pending) -> RequestId {
-        let index = match self.free.pop() {
-            Some(index) => {
-                self.pending[index as usize] = Some(pending);
-                index
-            }
-            None => {
-                self.pending.push(Some(pending));
-                u32::try_from(self.pending.len() - 1)
-                    .expect("bounded by the control lane and the letters of each shard")
-            }
-        };
-        RequestId(u64::from(index))
+    /// Passes a request to the broker and remembers where its reply goes.
+    pub(crate) fn submit(
+        &mut self,
+        broker: &mut Broker,
+        request: Request,
+        pending: Pending,
+        now: Now,
+    ) {
+        let id = self.insert(pending);
+        let _ = broker.handle(Event::Request { id, request }, now);
     }
 
-    pub(crate) fn take(&mut self, id: RequestId) -> Option<Pending> {
-        let index = u32::try_from(id.0).ok()?;
-        let pending = self.pending.get_mut(index as usize)?.take()?;
-        self.free.push(index);
-        Some(pending)
+    pub(crate) fn remove(&mut self, id: RequestId) -> Option<Pending> {
+        self.pending.try_remove(usize::try_from(id.0).ok()?)
+    }
+
+    fn insert(&mut self, pending: Pending) -> RequestId {
+        RequestId(self.pending.insert(pending) as u64)
+    }
+}
+
+impl PortChange {
+    /// Completes or rolls back the change. Must run before the caller sees `result`.
+    pub(crate) fn apply(
+        self,
+        result: &Answer,
+        producers: &mut Producers,
+        consumers: &mut Consumers,
+    ) {
+        match (self, result) {
+            (PortChange::OpenProducer { .. }, Ok(Reply::Producer(opened))) => {
+                producers.attach(opened.id)
+            }
+            (PortChange::OpenProducer { slot }, _) => producers.cancel_open(slot),
+            (PortChange::OpenConsumer { .. }, Ok(Reply::Consumer(id))) => consumers.attach(*id),
+            (PortChange::OpenConsumer { slot }, _) => consumers.cancel_open(slot),
+            (PortChange::CloseProducer(id), _) => producers.close(id),
+            (PortChange::CloseConsumer(id), _) => consumers.close(id, CloseReason::Asked),
+            (PortChange::None, _) => {}
+        }
     }
 }
 
@@ -76,13 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_names_one_request_until_its_answer() {
+    fn id_is_unique_until_the_reply() {
         let mut requests = Requests::default();
-        let (first, second) = (requests.insert(Pending::Own), requests.insert(Pending::Own));
+        let (first, second) = (
+            requests.insert(Pending::Internal),
+            requests.insert(Pending::Internal),
+        );
         assert_ne!(first, second);
-        assert!(requests.take(first).is_some());
-        assert!(requests.take(first).is_none());
-        assert_eq!(requests.insert(Pending::Own), first);
-        assert!(requests.take(RequestId(99)).is_none());
+        assert!(requests.remove(first).is_some());
+        assert!(requests.remove(first).is_none());
+        assert_eq!(requests.insert(Pending::Internal), first);
+        assert!(requests.remove(RequestId(99)).is_none());
     }
 }

@@ -1,53 +1,48 @@
-//! The caller-driven mode: a shard without a thread of its own.
+//! Runs shards on the caller's thread.
 
-use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use pelton_sys::nanos;
 
-use crate::plan::Resources;
+use crate::backend::simulated::World;
+use crate::event_loop::shutdown::ShardReport;
+use crate::lifecycle::runtime::ExitGuard;
 use crate::port::ON_SHARD_THREAD;
-use crate::simulated::World;
-use crate::spawn::end_shard;
-use crate::stop::ShardReport;
 use crate::turn::{Shard, Work};
 
-/// Owns the one shard of a driven engine, or all of a simulated one. It cannot leave its thread: the
-/// kernel ties a ring to the thread that made it.
+/// Owns the single shard of a driven engine, or all shards of a simulated one. It is not `Send`,
+/// because an io_uring is bound to the thread that created it.
 ///
-/// Nothing happens between calls: requests are answered, entries stored and handed over in
-/// [`Driver::run_once`]. Dropped, it stops the shard as an abort does.
+/// The engine makes progress only in [`Driver::run_once`]. Dropping the driver aborts it.
 ///
 /// ```compile_fail,E0277
 /// fn can_move_to_another_thread<T: Send>() {}
 /// can_move_to_another_thread::<pelton_shard::Driver>();
 /// ```
 pub struct Driver {
-    shards: Vec<Driven>,
-    /// Of a simulated engine. Its chance says which of several shards takes the next turn.
+    shards: Vec<DrivenShard>,
+    /// Set for a simulated engine. Its generator picks the shard that runs next.
     world: Option<World>,
 }
 
 /// One shard of a driver.
-pub(crate) struct Driven {
+pub(super) struct DrivenShard {
     shard: Option<Shard>,
-    resources: Option<Arc<Resources>>,
-    report: Arc<OnceLock<ShardReport>>,
-    ended: Option<Sender<Infallible>>,
-    /// Of one of several: when its sleep would end by itself, monotonic nanoseconds.
+    guard: ExitGuard,
+    /// When its simulated sleep times out, in monotonic nanoseconds.
     wake_ns: Option<u64>,
 }
 
 impl Driver {
-    pub(crate) fn new(shards: Vec<Driven>, world: Option<World>) -> Driver {
+    pub(super) fn new(shards: Vec<DrivenShard>, world: Option<World>) -> Driver {
         Driver { shards, world }
     }
 
-    /// One turn: never sleeps, takes at most 64 items of the lanes. Call it until its
-    /// [`Work::items`] is 0 and [`Work::more`] false; then wait as you like ([`Driver::park`] is one
-    /// way) until something was pushed or the deadline it names. After a shutdown it does nothing.
+    /// Runs one turn, which never blocks and takes at most 64 lane items. Does nothing after
+    /// shutdown.
+    ///
+    /// Call it until [`Work::items`] is 0 and [`Work::more`] is false. Then wait for input or for
+    /// [`Work::next_deadline_ns`], for example with [`Driver::park`].
     pub fn run_once(&mut self) -> Work {
         let (Some(world), 2..) = (&self.world, self.shards.len()) else {
             return self.shards[0].turn();
@@ -58,9 +53,13 @@ impl Driver {
         let more = !due.is_empty();
         let items = match due.len() as u64 {
             0 => 0,
-            count => due[world.below(count) as usize].turn_among_others(),
+            count => due[world.below(count) as usize].simulated_turn(),
         };
-        let next_deadline_ns = self.shards.iter_mut().filter_map(Driven::turn_ns).min();
+        let next_deadline_ns = self
+            .shards
+            .iter_mut()
+            .filter_map(DrivenShard::turn_ns)
+            .min();
         Work {
             items,
             more,
@@ -68,15 +67,15 @@ impl Driver {
         }
     }
 
-    /// Sleeps until there is something to do, for at most `at_most`. False if the engine is simulated
-    /// and nothing would ever end the sleep; `Duration::MAX` is no bound.
+    /// Sleeps until there is work or `at_most` has passed; `Duration::MAX` means no limit. Returns
+    /// false if the engine is simulated and nothing would ever end the sleep.
     pub fn park(&mut self, at_most: Duration) -> bool {
         if let (Some(world), 2..) = (&self.world, self.shards.len()) {
-            let turns = self.shards.iter_mut().filter_map(Driven::turn_ns);
+            let turns = self.shards.iter_mut().filter_map(DrivenShard::turn_ns);
             let waits = turns.map(|ns| ns.saturating_sub(world.now_ns()));
             let bound = Some(nanos(at_most)).filter(|&ns| ns < u64::MAX);
             let sleep_ns = waits.chain(bound).min();
-            world.pass(sleep_ns.unwrap_or(0));
+            world.advance(sleep_ns.unwrap_or(0));
             return sleep_ns.is_some();
         }
         let Some(shard) = &mut self.shards[0].shard else {
@@ -85,35 +84,34 @@ impl Driver {
         shard.park(shard.next_deadline(), Some(nanos(at_most)))
     }
 
-    /// Whether its time is that of a simulated world.
+    /// Returns true if the engine is running on simulated time.
     #[must_use]
     pub fn is_simulated(&self) -> bool {
         self.world.is_some() && !self.is_done()
     }
 
-    /// Ends the shard at once, as a dropped driver does.
+    /// Stops immediately without draining, like dropping the driver.
     pub fn abort(&mut self) {
-        self.shards.iter_mut().for_each(Driven::end);
+        self.shards.iter_mut().for_each(DrivenShard::finish);
     }
 
-    /// Whether the shard has stopped.
+    /// Returns true if every shard has stopped.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.shards.iter().all(|it| it.shard.is_none())
     }
 
-    /// What the stop came to, once [`Driver::is_done`]; of several shards, the first that was not clean.
+    /// Returns the report once [`Driver::is_done`]. With several shards, prefers an unclean one.
     #[must_use]
     pub fn report(&self) -> Option<&ShardReport> {
-        let reports = self.shards.iter().filter_map(|it| it.report.get());
+        let reports = self.shards.iter().filter_map(|it| it.guard.report());
         reports.min_by_key(|report| report.clean)
     }
 
-    /// Stops the shard and drives it to its end, for at most `wait` (and up to 1 s for the disk).
+    /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk.
     pub fn shutdown(&mut self, wait: Duration) -> Option<ShardReport> {
         for shard in self.shards.iter().flat_map(|it| &it.shard) {
-            let deadline_ns = shard.clock.now_ns().saturating_add(nanos(wait));
-            shard.shared.stop(deadline_ns, false);
+            shard.request_shutdown(wait);
         }
         while !self.is_done() {
             let work = self.run_once();
@@ -125,18 +123,11 @@ impl Driver {
     }
 }
 
-impl Driven {
-    pub(crate) fn new(
-        shard: Shard,
-        resources: Arc<Resources>,
-        report: Arc<OnceLock<ShardReport>>,
-        ended: Sender<Infallible>,
-    ) -> Driven {
-        Driven {
+impl DrivenShard {
+    pub(super) fn new(shard: Shard, guard: ExitGuard) -> DrivenShard {
+        DrivenShard {
             shard: Some(shard),
-            resources: Some(resources),
-            report,
-            ended: Some(ended),
+            guard,
             wake_ns: Some(0),
         }
     }
@@ -148,45 +139,43 @@ impl Driven {
         let before = ON_SHARD_THREAD.replace(true);
         let work = shard.turn();
         ON_SHARD_THREAD.set(before);
-        shard.shared.suspend_heartbeat();
+        shard.shared().suspend_heartbeat();
         if shard.is_stopped() {
-            self.end();
+            self.finish();
         }
         work
     }
 
-    /// A turn, after which it sleeps as its thread would: a wake-up that is lost there is lost here.
-    fn turn_among_others(&mut self) -> u32 {
+    /// Runs a turn and then sleeps as a thread would, so that the simulation exposes lost wake-ups.
+    fn simulated_turn(&mut self) -> u32 {
         let work = self.turn();
         if let Some(shard) = &mut self.shard {
             let sleep_ns = shard.timeout_ns(work.next_deadline_ns, work.more.then_some(0));
-            self.wake_ns = sleep_ns.map(|ns| shard.clock.now_ns().saturating_add(ns));
-            if let Some(world) = shard.disk.world() {
-                world.stall_by_chance();
+            if let Some(world) = shard.world() {
+                self.wake_ns = sleep_ns.map(|ns| world.now_ns().saturating_add(ns));
+                world.stall_randomly();
             }
         }
         work.items
     }
 
-    /// When one of several takes its next turn, unless something comes for it before.
+    /// Returns when a simulated shard runs next, unless input arrives earlier.
     fn turn_ns(&mut self) -> Option<u64> {
         let shard = self.shard.as_mut()?;
         let wanted_ns = shard.has_work().then_some(0).or(self.wake_ns);
-        shard.disk.world()?.turn_ns(wanted_ns)
+        shard.world()?.turn_ns(wanted_ns)
     }
 
-    fn end(&mut self) {
+    fn finish(&mut self) {
         if let Some(shard) = self.shard.take() {
-            end_shard(shard, &self.report);
+            self.guard.exit(shard.finish());
         }
-        self.resources = None;
-        self.ended = None;
     }
 }
 
-impl Drop for Driven {
+impl Drop for DrivenShard {
     fn drop(&mut self) {
-        self.end();
+        self.finish();
     }
 }
 

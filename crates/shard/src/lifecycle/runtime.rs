@@ -1,4 +1,4 @@
-//! A running engine: its handles, and its orderly end.
+//! A running engine and its shutdown.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -11,74 +11,135 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_sys::{Clock, DiskReport, nanos};
 
-use crate::balancer::Balancer;
-use crate::plan::Resources;
-use crate::port::{ShardHandle, on_shard_thread};
-use crate::routes::{Owners, Router, Routes};
-use crate::stop::ShardReport;
+use crate::event_loop::shutdown::ShardReport;
+use crate::lifecycle::start::Resources;
+use crate::placement::balancer::Balancer;
+use crate::placement::routes::{Owners, Router, Routes};
+use crate::port::{ShardHandle, Shared, on_shard_thread};
 
-/// What a shard may take longer than its deadline: it shuts its disk down and closes its handles.
-const END_GRACE: Duration = Duration::from_secs(2);
+/// Time beyond the deadline for a shard to shut its disk down and close its handles.
+const EXIT_GRACE: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for queued log messages.
 const LOG_GRACE: Duration = Duration::from_millis(200);
-/// How long a dropped engine waits.
+/// The shutdown deadline of a dropped engine.
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The shards of an open engine. Dropping it is [`Runtime::shutdown`] with 5 s.
+/// The shards of an open engine. Dropping it calls [`Runtime::shutdown`] with a 5 s deadline.
 #[derive(Debug)]
 pub struct Runtime {
-    pub(crate) handles: Vec<ShardHandle>,
-    pub(crate) routes: Arc<Routes>,
-    pub(crate) clock: Clock,
-    pub(crate) dir: Option<PathBuf>,
-    pub(crate) durable: bool,
-    pub(crate) disk: Option<DiskReport>,
-    pub(crate) notes: Vec<String>,
-    pub(crate) ends: Vec<Ends>,
-    pub(crate) threads: TakeOnce<Vec<JoinHandle<()>>>,
-    pub(crate) resources: TakeOnce<Arc<Resources>>,
-    /// The thread that owns the driver, if there is one.
-    pub(crate) driven_by: Option<ThreadId>,
-    pub(crate) first_report: OnceLock<ShutdownReport>,
-    /// Started when somebody first asks for it.
-    pub(crate) balancer: OnceLock<Balancer>,
+    handles: Vec<ShardHandle>,
+    routes: Arc<Routes>,
+    clock: Clock,
+    info: EngineInfo,
+    exits: Vec<ExitWatch>,
+    executor: Executor,
+    resources: TakeOnce<Arc<Resources>>,
+    first_report: OnceLock<ShutdownReport>,
+    /// Started on first use.
+    balancer: OnceLock<Balancer>,
 }
 
-/// How the end of a shard is noticed.
+/// Facts fixed when the engine is opened.
 #[derive(Debug)]
-pub(crate) struct Ends {
-    /// Never sent to; disconnected when the shard has ended.
-    pub(crate) ended: Receiver<Infallible>,
-    /// Set before that, unless the shard panicked.
-    pub(crate) report: Arc<OnceLock<ShardReport>>,
+pub(super) struct EngineInfo {
+    pub(super) dir: Option<PathBuf>,
+    pub(super) durable: bool,
+    pub(super) disk: Option<DiskReport>,
+    pub(super) notes: Vec<String>,
 }
 
-/// What a shutdown came to.
+/// The threads that run the shards.
+#[derive(Debug)]
+pub(crate) struct Executor {
+    threads: TakeOnce<Vec<JoinHandle<()>>>,
+    /// The thread that owns the driver, if there is one.
+    driven_by: Option<ThreadId>,
+}
+
+impl Executor {
+    pub(super) fn threads(threads: Vec<JoinHandle<()>>) -> Executor {
+        Executor {
+            threads: TakeOnce::new(threads),
+            driven_by: None,
+        }
+    }
+
+    pub(crate) fn current_thread() -> Executor {
+        Executor {
+            threads: TakeOnce::new(Vec::new()),
+            driven_by: Some(std::thread::current().id()),
+        }
+    }
+}
+
+/// Held while a shard runs. Dropping it without [`ExitGuard::exit`] reports a panic.
+#[derive(Debug)]
+pub(super) struct ExitGuard {
+    /// Dropped in this order, so that the directory is unlocked before the exit is observed.
+    running: Option<(Arc<Resources>, Sender<Infallible>)>,
+    report: Arc<OnceLock<ShardReport>>,
+}
+
+/// Observes the exit of a shard.
+#[derive(Debug)]
+pub(crate) struct ExitWatch {
+    /// Disconnects when the shard has exited.
+    exited: Receiver<Infallible>,
+    /// Set before that, unless the shard panicked.
+    report: Arc<OnceLock<ShardReport>>,
+}
+
+impl ExitGuard {
+    pub(super) fn new(resources: Arc<Resources>) -> (ExitGuard, ExitWatch) {
+        let (sender, exited) = bounded(0);
+        let report = Arc::new(OnceLock::new());
+        let guard = ExitGuard {
+            running: Some((resources, sender)),
+            report: Arc::clone(&report),
+        };
+        (guard, ExitWatch { exited, report })
+    }
+
+    pub(super) fn resources(&self) -> &Resources {
+        &self.running.as_ref().expect("the shard has not exited").0
+    }
+
+    pub(super) fn exit(&mut self, report: ShardReport) {
+        let _ = self.report.set(report);
+        self.running = None;
+    }
+
+    pub(super) fn report(&self) -> Option<&ShardReport> {
+        self.report.get()
+    }
+}
+
+/// The result of shutting down an engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownReport {
-    /// One per shard that ended in an orderly way, in order.
+    /// The reports of the shards that exited normally, in order.
     pub shards: Vec<ShardReport>,
-    /// Everything that was taken is as durable as promised, on all shards.
+    /// Whether every accepted entry is as durable as promised, on all shards.
     pub clean: bool,
     /// Shards whose thread panicked.
     pub panicked: Vec<u32>,
-    /// Shards that had not ended in time, e.g. because a handler blocks. The directory stays locked
-    /// while they live.
+    /// Shards that did not exit in time, e.g. because a handler is blocking. The directory stays
+    /// locked until they do.
     pub running: Vec<u32>,
-    /// False if the caller could not wait, being a shard's own thread: the stop goes on without it.
+    /// False if called on a shard's thread, which cannot wait. The shutdown continues regardless.
     pub waited: bool,
-    /// From the call to its return, in nanoseconds.
+    /// Duration of the call, in nanoseconds.
     pub took_ns: u64,
 }
 
-/// One line: whether it was clean, how long it took, what was drained, and whatever was not done.
+/// Formats a one-line summary.
 impl fmt::Display for ShutdownReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.took_ns as f64 / 1e6;
         if !self.waited {
             return write!(
                 f,
-                "shutdown started in {ms:.1} ms and not waited for: this thread runs a shard"
+                "shutdown started in {ms:.1} ms without waiting: this thread runs a shard"
             );
         }
         let clean = if self.clean { "clean" } else { "NOT clean" };
@@ -89,7 +150,7 @@ impl fmt::Display for ShutdownReport {
             self.shards.len() + self.panicked.len() + self.running.len(),
             total(|shard| shard.drained_entries)
         )?;
-        let undone = [
+        let incomplete = [
             (total(|shard| shard.refused_entries), "entries refused"),
             (
                 total(|shard| shard.unknown_entries),
@@ -99,36 +160,59 @@ impl fmt::Display for ShutdownReport {
                 total(|shard| shard.returned_control),
                 "requests not answered",
             ),
-            (
-                total(|shard| shard.returned_data),
-                "acks or nacks not taken",
-            ),
+            (total(|shard| shard.returned_data), "acks or nacks dropped"),
             (
                 total(|shard| shard.leaked_operations as u64),
-                "disk operations that did not end",
+                "disk operations that did not complete",
             ),
         ];
-        for (count, what) in undone.into_iter().filter(|&(count, _)| count > 0) {
-            write!(f, ", {count} {what}")?;
+        for (count, label) in incomplete.into_iter().filter(|&(count, _)| count > 0) {
+            write!(f, ", {count} {label}")?;
         }
         for shard in &self.panicked {
             write!(f, ", shard {shard} panicked")?;
         }
         for shard in &self.running {
-            write!(f, ", shard {shard} still runs")?;
+            write!(f, ", shard {shard} is still running")?;
         }
         Ok(())
     }
 }
 
 impl Runtime {
-    /// How many shards there are.
+    pub(super) fn new(
+        shards: Vec<Arc<Shared>>,
+        routes: Arc<Routes>,
+        clock: Clock,
+        info: EngineInfo,
+        resources: Arc<Resources>,
+        exits: Vec<ExitWatch>,
+        executor: Executor,
+    ) -> Runtime {
+        let handle = |shared| ShardHandle {
+            shared,
+            clock: clock.clone(),
+        };
+        Runtime {
+            handles: shards.into_iter().map(handle).collect(),
+            routes,
+            clock,
+            info,
+            exits,
+            executor,
+            resources: TakeOnce::new(resources),
+            first_report: OnceLock::new(),
+            balancer: OnceLock::new(),
+        }
+    }
+
+    /// Returns the number of shards.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.handles.len()
     }
 
-    /// The handle of one shard.
+    /// Returns the handle of one shard.
     ///
     /// # Panics
     /// If there is no such shard.
@@ -137,83 +221,80 @@ impl Runtime {
         &self.handles[shard as usize]
     }
 
-    /// All handles, by index.
+    /// Returns all shard handles, by index.
     #[must_use]
     pub fn handles(&self) -> &[ShardHandle] {
         &self.handles
     }
 
-    /// The shard that owns a topic, or would if it were made now.
+    /// Returns the shard that owns a topic, or would own it if it were created now.
     #[must_use]
     pub fn shard_of(&self, topic: &str) -> u32 {
         self.routes.shard_of(topic)
     }
 
-    /// The same for another thread.
+    /// Returns a router for use on any thread.
     #[must_use]
     pub fn router(&self) -> Router {
-        Router(Arc::clone(&self.routes))
+        Router::new(Arc::clone(&self.routes))
     }
 
-    /// Any thread's way to whichever shard owns a topic.
+    /// Returns the shard handles together with the routing table.
     #[must_use]
     pub fn owners(&self) -> Owners {
-        Owners {
-            handles: self.handles.as_slice().into(),
-            routes: Arc::clone(&self.routes),
-        }
+        Owners::new(self.handles.as_slice().into(), Arc::clone(&self.routes))
     }
 
-    /// The balancer, whose thread is started by the first call.
+    /// Returns the balancer, starting its thread on the first call.
     ///
     /// # Errors
-    /// When the kernel gives no thread.
+    /// If the thread cannot be spawned.
     pub fn balancer(&self) -> io::Result<Balancer> {
         if let Some(balancer) = self.balancer.get() {
             return Ok(balancer.clone());
         }
-        // Of two that are started at once one ends, as nobody has a way to it.
+        // If two callers race, the losing thread exits when its handle is dropped.
         let balancer = Balancer::start(self.handles.clone(), self.clock())?;
         Ok(self.balancer.get_or_init(|| balancer).clone())
     }
 
-    /// A handle on the clock of every time in this engine, for the thread that asks.
+    /// Returns a handle to the engine's clock.
     #[must_use]
     pub fn clock(&self) -> Clock {
         self.clock.clone()
     }
 
-    /// Whether there is a directory, or a simulated disk.
+    /// Returns true if the engine has a directory or a simulated disk.
     #[must_use]
     pub fn durable(&self) -> bool {
-        self.durable
+        self.info.durable
     }
 
-    /// The directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn dir(&self) -> Option<&Path> {
-        self.dir.as_deref()
+        self.info.dir.as_deref()
     }
 
-    /// What the disk runs on and why, as decided for all shards; `None` in memory.
+    /// Returns the disk driver and why it was chosen; `None` for an in-memory engine.
     #[must_use]
     pub fn disk_report(&self) -> Option<&DiskReport> {
-        self.disk.as_ref()
+        self.info.disk.as_ref()
     }
 
-    /// What was decided at the start, one line each.
+    /// Returns the decisions made at startup, one line each.
     #[must_use]
     pub fn notes(&self) -> &[String] {
-        &self.notes
+        &self.info.notes
     }
 
-    /// Whether every shard has ended.
+    /// Returns true if every shard has exited.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.handles.iter().all(ShardHandle::is_closed)
     }
 
-    /// Starts a stop and does not wait for it.
+    /// Starts a shutdown without waiting for it.
     pub fn start_shutdown(&self, wait: Duration, abort: bool) {
         let deadline_ns = self.clock.now_ns().saturating_add(nanos(wait));
         for handle in &self.handles {
@@ -221,19 +302,18 @@ impl Runtime {
         }
     }
 
-    /// Stops the engine: publishes that are queued are taken and made durable, receipts are given,
-    /// everything is closed. At the latest after `wait`, plus up to 2 s for the disk, it returns.
-    /// With `abort` nothing is drained: what is queued is refused.
+    /// Stores the queued publishes, completes their receipts and closes everything. With `abort`,
+    /// queued publishes are refused instead. Returns within `wait`, plus up to 2 s for the disk.
     ///
-    /// A second call waits for the same stop and gets the same report; it can make the deadline earlier
-    /// and the stop an abort, never the other way round. On a shard's own
-    /// thread (in a handler), and on the thread that drives the engine, it starts the stop and returns.
+    /// A second call waits for the same shutdown and returns the same report. It can shorten the
+    /// deadline or escalate to an abort, but not the reverse. In a handler, or on the thread that
+    /// drives the engine, this only starts the shutdown.
     pub fn shutdown(&self, wait: Duration, abort: bool) -> ShutdownReport {
         let started_ns = self.clock.now_ns();
         self.start_shutdown(wait, abort);
-        // The last shard lets go of the directory.
+        // The last shard to exit now unlocks the directory.
         drop(self.resources.take());
-        if on_shard_thread() || self.driven_by == Some(std::thread::current().id()) {
+        if on_shard_thread() || self.executor.driven_by == Some(std::thread::current().id()) {
             return ShutdownReport {
                 took_ns: self.clock.now_ns() - started_ns,
                 ..Default::default()
@@ -246,11 +326,11 @@ impl Runtime {
         };
         let until_ns = started_ns
             .saturating_add(nanos(wait))
-            .saturating_add(nanos(END_GRACE));
-        for (index, ends) in (0..).zip(&self.ends) {
+            .saturating_add(nanos(EXIT_GRACE));
+        for (index, exit) in (0..).zip(&self.exits) {
             let left_ns = until_ns.saturating_sub(self.clock.now_ns());
-            let ended = ends.ended.recv_timeout(Duration::from_nanos(left_ns));
-            match (ended, ends.report.get()) {
+            let exited = exit.exited.recv_timeout(Duration::from_nanos(left_ns));
+            match (exited, exit.report.get()) {
                 (Err(crossbeam_channel::RecvTimeoutError::Timeout), _) => {
                     report.running.push(index)
                 }
@@ -269,10 +349,10 @@ impl Runtime {
         // The process may exit next.
         pelton_sys::logging::flush(LOG_GRACE);
         if !report.running.is_empty() {
-            return report; // Their threads cannot be joined; a later call may find them ended.
+            return report; // Joining would block; a later call may succeed.
         }
-        for thread in self.threads.take().unwrap_or_default() {
-            // It has ended but for its last instructions. A panic is in the report already.
+        for thread in self.executor.threads.take().unwrap_or_default() {
+            // The thread is about to exit, and a panic is already in the report.
             let _ = thread.join();
         }
         self.first_report.get_or_init(|| report).clone()
@@ -289,26 +369,26 @@ impl Drop for Runtime {
 
 /// A value that any thread can take, once.
 #[derive(Debug)]
-pub(crate) struct TakeOnce<T>(Receiver<T>);
+struct TakeOnce<T>(Receiver<T>);
 
 impl<T> TakeOnce<T> {
-    pub(crate) fn new(value: T) -> TakeOnce<T> {
+    fn new(value: T) -> TakeOnce<T> {
         let (sender, receiver): (Sender<T>, Receiver<T>) = bounded(1);
         let _ = sender.try_send(value);
         TakeOnce(receiver)
     }
 
-    pub(crate) fn take(&self) -> Option<T> {
+    fn take(&self) -> Option<T> {
         self.0.try_recv().ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ShardReport, ShutdownReport};
+    use super::*;
 
     #[test]
-    fn a_shutdown_report_reads_as_one_line() {
+    fn shutdown_report_displays_as_one_line() {
         let shard = ShardReport {
             clean: true,
             drained_entries: 7,
@@ -338,7 +418,7 @@ mod tests {
         assert_eq!(
             not_clean.to_string(),
             "NOT clean shutdown of 2 shard(s) in 1.2 ms: 7 entries drained, 3 entries of unknown \
-             outcome, 1 disk operations that did not end, shard 1 still runs"
+             outcome, 1 disk operations that did not complete, shard 1 is still running"
         );
         let not_waited = ShutdownReport {
             took_ns: 10_000,
@@ -346,7 +426,7 @@ mod tests {
         };
         assert_eq!(
             not_waited.to_string(),
-            "shutdown started in 0.0 ms and not waited for: this thread runs a shard"
+            "shutdown started in 0.0 ms without waiting: this thread runs a shard"
         );
     }
 }

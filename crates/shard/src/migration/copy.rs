@@ -1,257 +1,177 @@
-//! A durable topic that moves is copied first, from log to log, while it is in use.
+//! Copies a durable topic from log to log before it moves, while it stays in use.
 //!
 //! ```text
-//!  old owner                                          new owner
-//!     |-- Ask, with where the copy begins ------------->|  an id of its own, written down
-//!     |-- Run, two at a time, until all is copied ----->|  appended
-//!  publishes wait in their rings: the last commit ends, |
-//!  the topic is taken out, what comes for it waits      |
-//!     |-- End: cursors, policy ------------------------>|  synced; then the metadata names this copy
-//!     |<------------------------------------- Stored ---|
-//!     |-- Topic, as one in memory --------------------->|
+//!  source                                      target
+//!     |-- Offer, with the first position ------>|  allocates and persists an id for the copy
+//!     |-- Batch, two in flight ---------------->|  appends them
+//!  pauses publishes, copies the last commit     |
+//!  and detaches the topic                       |
+//!     |-- Commit: cursors, policy ------------->|  syncs, then points the metadata at the copy
+//!     |<-------------------------- Committed ---|
+//!     |-- Transfer ---------------------------->|
 //! ```
-//! If anything fails before `Stored`, the topic is put back and goes on where it was.
+//!
+//! If anything fails before `Committed`, the source reattaches the topic.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use pelton_broker::storage::Block;
-use pelton_broker::{CopyEnd, CopyHead, CopyId, Event, Now, Reply, Request, ToCopy};
+use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, Request, ToCopy};
 
-use crate::moves::Step;
-use crate::port::Answer;
-use crate::requests::Pending;
-use crate::turn::Shard;
+use crate::event_loop::requests::Pending;
+use crate::mesh::Outbox;
+use crate::mesh::message::{AbortReason, CopyBatch, MoveMessage, MovePeer};
+use crate::migration::transfer::MoveCtx;
 
-/// Runs that are sent and not yet appended, at most.
-const RUNS_MAX: u32 = 2;
+const BATCHES_IN_FLIGHT_MAX: u32 = 2;
 
-/// A topic of this shard that is being copied to another one.
+/// The source's progress in sending a topic's entries.
 #[derive(Debug)]
-pub(crate) struct CopyOut {
-    /// The first ordinal that was not sent.
-    next: u64,
-    under_way: u32,
-    /// Since when publishes wait, monotonic nanoseconds.
-    pub(crate) held_ns: Option<u64>,
-    pub(crate) bytes: u64,
+pub(super) struct Export {
+    next_ordinal: u64,
+    batches_in_flight: u32,
+    bytes_sent: u64,
 }
 
-/// How far a copy is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Copied {
-    /// There is more.
-    Part,
-    /// Nothing is left but what is being stored.
-    All,
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ExportProgress {
+    Pending,
+    /// Every committed entry has been sent.
+    CaughtUp,
     /// An entry cannot be read.
     Damaged,
 }
 
-/// A topic of another shard that is being copied to this one.
-#[derive(Debug)]
-pub(crate) struct CopyIn {
-    from: u32,
-    ticket: u64,
-    /// Once there is a place for it.
-    copy: Option<CopyId>,
-    runs: VecDeque<Entries>,
-    end: Option<Box<CopyEnd>>,
-    /// The core has all of it.
-    is_whole: bool,
-}
-
-/// Entries in a row.
-#[derive(Debug)]
-pub(crate) struct Entries {
-    pub(crate) block: Arc<Block>,
-    pub(crate) first: u32,
-    pub(crate) count: u32,
-}
-
-impl CopyOut {
-    pub(crate) fn new(head: &CopyHead) -> CopyOut {
-        CopyOut {
-            next: head.first(),
-            under_way: 0,
-            held_ns: None,
-            bytes: 0,
+impl Export {
+    pub(super) fn new(head: &CopyHead) -> Export {
+        Export {
+            next_ordinal: head.first(),
+            batches_in_flight: 0,
+            bytes_sent: 0,
         }
     }
 
-    /// A run is appended.
-    pub(crate) fn taken(&mut self) {
-        self.under_way -= 1;
+    pub(super) fn bytes_sent(&self) -> u64 {
+        self.bytes_sent
     }
-}
 
-/// The old owner.
-impl Shard {
-    /// Sends what is to be copied, as much as may be under way.
-    pub(crate) fn copy_on(
+    pub(super) fn on_batch_appended(&mut self) {
+        self.batches_in_flight -= 1;
+    }
+
+    /// Sends as many batches as may be in flight.
+    pub(super) fn send_batches(
         &mut self,
+        broker: &mut Broker,
+        outbox: &mut Outbox,
         topic: &str,
-        (to, ticket): (u32, u64),
-        out: &mut CopyOut,
-    ) -> Copied {
-        while out.under_way < RUNS_MAX {
-            match self.broker.to_copy(topic, out.next) {
+        target: MovePeer,
+    ) -> ExportProgress {
+        while self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
+            match broker.to_copy(topic, self.next_ordinal) {
                 ToCopy::Run(block, first, count) => {
                     let metas = &block.metas()[first as usize..(first + count) as usize];
-                    out.bytes += metas
+                    self.bytes_sent += metas
                         .iter()
                         .map(|meta| u64::from(meta.payload_bytes()))
                         .sum::<u64>();
-                    out.next += u64::from(count);
-                    out.under_way += 1;
-                    let entries = Entries {
+                    self.next_ordinal += u64::from(count);
+                    self.batches_in_flight += 1;
+                    let batch = CopyBatch {
                         block,
                         first,
                         count,
                     };
-                    self.tell(to, Step::Run { ticket, entries });
+                    outbox.send_move(target, MoveMessage::Batch(batch));
                 }
-                ToCopy::Later => return Copied::Part,
-                ToCopy::Nothing => return Copied::All,
-                ToCopy::Damaged => return Copied::Damaged,
+                ToCopy::Later => return ExportProgress::Pending,
+                ToCopy::Nothing => return ExportProgress::CaughtUp,
+                ToCopy::Damaged => return ExportProgress::Damaged,
             }
         }
-        Copied::Part
+        ExportProgress::Pending
     }
 }
 
-/// The new owner.
-impl Shard {
-    /// Another shard has a durable topic for this one.
-    pub(crate) fn begin_copy(&mut self, from: u32, ticket: u64, head: Box<CopyHead>, now: Now) {
-        self.moves.copies.push(CopyIn {
-            from,
-            ticket,
+/// The target's progress in appending a topic's entries.
+#[derive(Debug)]
+pub(super) struct Import {
+    source: MovePeer,
+    /// Set once the broker has created the copy.
+    copy: Option<CopyId>,
+    batches: VecDeque<CopyBatch>,
+    end: Option<Box<CopyEnd>>,
+    committing: bool,
+}
+
+impl Import {
+    pub(super) fn begin(cx: &mut MoveCtx<'_>, source: MovePeer, head: Box<CopyHead>) -> Import {
+        let request = Request::BeginCopy(head);
+        cx.requests
+            .submit(cx.broker, request, Pending::Import(source), cx.now);
+        Import {
+            source,
             copy: None,
-            runs: VecDeque::new(),
+            batches: VecDeque::new(),
             end: None,
-            is_whole: false,
-        });
-        self.ask_core((from, ticket), Request::BeginCopy(head), now);
-    }
-
-    fn ask_core(&mut self, (from, ticket): (u32, u64), request: Request, now: Now) {
-        let id = self.requests.insert(Pending::Copy { from, ticket });
-        let _ = self.broker.handle(Event::Request { id, request }, now);
-    }
-
-    /// What the core says of a copy: there is a place for it, or it is the topic now, or neither.
-    pub(crate) fn copy_answered(&mut self, (from, ticket): (u32, u64), answer: Answer) {
-        let at = self.copy_at(from, ticket);
-        match (answer, at) {
-            (Ok(Reply::Copy(copy)), Some(at)) => {
-                self.moves.copies[at].copy = Some(copy);
-                let refused = None;
-                self.tell(from, Step::Answer { ticket, refused });
-            }
-            (Ok(Reply::Copy(copy)), None) => self.broker.forget_copy(copy),
-            (Ok(_), Some(at)) => {
-                let copy = self.moves.copies.swap_remove(at).copy;
-                let outcome = copy.ok_or_else(String::new);
-                self.tell(from, Step::Stored { ticket, outcome });
-            }
-            (Err(error), Some(at)) => self.refuse_copy(at, &error.to_string()),
-            (_, None) => {}
+            committing: false,
         }
     }
 
-    pub(crate) fn copy_at(&self, from: u32, ticket: u64) -> Option<usize> {
-        let mut copies = self.moves.copies.iter();
-        copies.position(|copy| (copy.from, copy.ticket) == (from, ticket))
+    pub(super) fn source(&self) -> MovePeer {
+        self.source
     }
 
-    pub(crate) fn take_run(&mut self, from: u32, ticket: u64, entries: Entries) {
-        if let Some(at) = self.copy_at(from, ticket) {
-            self.moves.copies[at].runs.push_back(entries);
-        }
+    pub(super) fn is_committing(&self) -> bool {
+        self.committing
     }
 
-    pub(crate) fn take_copy_end(&mut self, from: u32, ticket: u64, end: Box<CopyEnd>) {
-        match self.copy_at(from, ticket) {
-            Some(at) => self.moves.copies[at].end = Some(end),
-            None => {
-                let outcome = Err("it is stopping".to_owned());
-                self.tell(from, Step::Stored { ticket, outcome });
-            }
-        }
+    pub(super) fn accept(&mut self, outbox: &mut Outbox, copy: CopyId) {
+        self.copy = Some(copy);
+        outbox.send_move(self.source, MoveMessage::Accepted);
     }
 
-    /// The old owner keeps its topic.
-    pub(crate) fn forget_copy(&mut self, from: u32, ticket: u64) {
-        if let Some(at) = self.copy_at(from, ticket)
-            && let Some(copy) = self.moves.copies.swap_remove(at).copy
-        {
-            self.broker.forget_copy(copy);
-        }
+    pub(super) fn push(&mut self, batch: CopyBatch) {
+        self.batches.push_back(batch);
     }
 
-    fn refuse_copy(&mut self, at: usize, why: &str) {
-        let CopyIn {
-            from, ticket, copy, ..
-        } = self.moves.copies.swap_remove(at);
-        let outcome = Err(why.to_owned());
-        self.tell(from, Step::Stored { ticket, outcome });
-        if let Some(copy) = copy {
-            self.broker.forget_copy(copy);
-        }
+    pub(super) fn push_end(&mut self, end: Box<CopyEnd>) {
+        self.end = Some(end);
     }
 
-    /// Appends what came of topics that are copied to this shard, as much as the log takes.
-    pub(crate) fn step_copies(&mut self, now: Now) {
-        let mut at = 0;
-        while at < self.moves.copies.len() {
-            match self.append_runs(at) {
-                Ok(()) => {
-                    self.end_copy(at, now);
-                    at += 1;
-                }
-                Err(why) => self.refuse_copy(at, &why),
-            }
-        }
-    }
-
-    /// The engine stops: no copy is begun or gone on with.
-    pub(crate) fn stop_copies(&mut self) {
-        while let Some(at) = self.moves.copies.iter().position(|it| !it.is_whole) {
-            self.refuse_copy(at, "it is stopping");
-        }
-    }
-
-    fn append_runs(&mut self, at: usize) -> Result<(), String> {
-        loop {
-            let copy_in = &mut self.moves.copies[at];
-            let (from, ticket) = (copy_in.from, copy_in.ticket);
-            let (Some(copy), Some(run)) = (copy_in.copy, copy_in.runs.front_mut()) else {
-                return Ok(());
-            };
-            let entries = (run.first, run.count);
-            let copied = self.broker.copy(copy, &run.block, entries);
-            let copied = copied.map_err(|error| error.to_string())?;
-            run.first += copied;
-            run.count -= copied;
-            if run.count > 0 {
+    /// Appends as many entries as the log accepts, and starts the commit after the last one.
+    pub(super) fn advance(&mut self, cx: &mut MoveCtx<'_>) -> Result<(), AbortReason> {
+        let Some(copy) = self.copy else { return Ok(()) };
+        while let Some(batch) = self.batches.front_mut() {
+            let appended = cx
+                .broker
+                .copy(copy, &batch.block, (batch.first, batch.count))
+                .map_err(|error| AbortReason::Broker(error.to_string()))?;
+            batch.first += appended;
+            batch.count -= appended;
+            if batch.count > 0 {
                 return Ok(());
             }
-            copy_in.runs.pop_front();
-            self.tell(from, Step::Taken { ticket });
+            self.batches.pop_front();
+            cx.outbox.send_move(self.source, MoveMessage::BatchAppended);
         }
+        if let Some(end) = self.end.take() {
+            self.committing = true;
+            let request = Request::EndCopy(copy, end);
+            cx.requests
+                .submit(cx.broker, request, Pending::Import(self.source), cx.now);
+        }
+        Ok(())
     }
 
-    /// Once all entries are appended, the core takes the rest.
-    fn end_copy(&mut self, at: usize, now: Now) {
-        let copy_in = &mut self.moves.copies[at];
-        if copy_in.runs.is_empty()
-            && let Some(copy) = copy_in.copy
-            && let Some(end) = copy_in.end.take()
-        {
-            copy_in.is_whole = true;
-            let of = (copy_in.from, copy_in.ticket);
-            self.ask_core(of, Request::EndCopy(copy, end), now);
+    /// Reports the completed commit to the source.
+    pub(super) fn confirm(self, outbox: &mut Outbox) {
+        let copy = self.copy.expect("only an existing copy is committed");
+        outbox.send_move(self.source, MoveMessage::Committed(copy));
+    }
+
+    pub(super) fn discard(self, broker: &mut Broker) {
+        if let Some(copy) = self.copy {
+            broker.forget_copy(copy);
         }
     }
 }

@@ -1,112 +1,323 @@
-//! Where topics are that have moved, and what belongs to them.
+//! Tracks where moved topics and their ports are, and defers items for topics in transit.
 //!
-//! Handles learn where their topic is, but some things are on their way when it moves, and some handles
-//! never ask. So a shard remembers what has left it, and passes on what still comes. Each memory is
-//! overwritten when the thing comes back; none is larger than what there is at a time, but for names.
+//! Items can be in flight when a topic moves, and some handles never look up the new owner, so a
+//! shard remembers what has left it. An entry is overwritten when its topic or slot returns.
 
 use std::collections::BTreeMap;
 
-use pelton_broker::TopicId;
+use pelton_broker::{Request, TopicId};
 
-/// Where something is, as one shard knows it.
+use crate::mesh::message::{Redirected, TopicTransfer};
+use crate::port::Control;
+
+/// The location of a topic or port, as one shard knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    Here,
-    /// It came here, and what its old owner has for it comes first.
+pub(crate) enum Location {
+    Local,
+    /// Attached here, but items redirected by the previous owner must be handled first.
     Settling,
-    /// It has left the core, and it is not known yet whether it stays or goes: nothing can be done to it.
-    Held,
-    /// It went to that shard.
-    At(u32),
+    /// Removed from the broker while the outcome of its migration is unknown.
+    Detached,
+    /// Moved to that shard.
+    Remote(u32),
 }
 
-/// One byte a port slot; none while nothing has moved.
-#[derive(Debug, Default)]
-pub(crate) struct Ports(Vec<u8>);
+/// The locations known to one shard. Everything that is `Settling` or `Detached` belongs to an
+/// element of `unsettled`.
+#[derive(Debug)]
+pub(crate) struct Locations {
+    topics: TopicLocations,
+    producers: PortLocations,
+    consumers: PortLocations,
+    unsettled: Vec<Unsettled>,
+}
 
-const HERE: u8 = 0;
-const SETTLING: u8 = u8::MAX;
-const HELD: u8 = u8::MAX - 1;
-const _: () = assert!(crate::SHARDS_MAX < HELD as usize);
+/// A topic whose items are deferred, in arrival order.
+#[derive(Debug)]
+struct Unsettled {
+    id: TopicId,
+    name: Box<str>,
+    producers: Vec<u32>,
+    consumers: Vec<u32>,
+    deferred: Vec<Redirected>,
+}
 
-impl Ports {
-    #[inline]
-    pub(crate) fn get(&self, slot: u32) -> Place {
-        match self.0.get(slot as usize) {
-            None | Some(&HERE) => Place::Here,
-            Some(&SETTLING) => Place::Settling,
-            Some(&HELD) => Place::Held,
-            Some(&shard) => Place::At(u32::from(shard) - 1),
+/// The topic or port that an item refers to.
+enum Subject<'a> {
+    Named(&'a str),
+    Topic(TopicId),
+    Producer(u32),
+    Consumer(u32),
+    None,
+}
+
+impl Locations {
+    pub(super) fn new(shard: u32) -> Locations {
+        Locations {
+            topics: TopicLocations::new(shard),
+            producers: PortLocations::default(),
+            consumers: PortLocations::default(),
+            unsettled: Vec::new(),
         }
     }
 
-    pub(crate) fn set(&mut self, slot: u32, place: Place) {
+    #[inline]
+    pub(crate) fn of_consumer(&self, slot: u32) -> Location {
+        self.consumers.get(slot)
+    }
+
+    pub(crate) fn of_producer(&self, slot: u32) -> Location {
+        self.producers.get(slot)
+    }
+
+    pub(crate) fn of_control(&self, control: &Control) -> Location {
+        self.of(Subject::of_control(control))
+    }
+
+    #[inline]
+    pub(crate) fn of_item(&self, item: &Redirected) -> Location {
+        self.of(Subject::of_item(item))
+    }
+
+    #[inline]
+    fn of(&self, subject: Subject<'_>) -> Location {
+        match subject {
+            Subject::Named(name) => self.topics.named(name).unwrap_or(Location::Local),
+            Subject::Producer(slot) => self.producers.get(slot),
+            Subject::Consumer(slot) => self.consumers.get(slot),
+            Subject::Topic(topic) => self.topics.get(topic).0,
+            Subject::None => Location::Local,
+        }
+    }
+
+    /// Replaces the global topic id in `request` with the local one.
+    pub(crate) fn localize(&self, request: &mut Request) {
+        if let Some(topic) = request.topic() {
+            request.set_topic(self.topics.get(topic).1);
+        }
+    }
+
+    pub(crate) fn global_id(&self, local: TopicId) -> TopicId {
+        self.topics.global_id(local)
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.unsettled.is_empty()
+    }
+
+    /// Returns true if the previous owner may still redirect items for the topic.
+    pub(crate) fn is_settling(&self, topic: &str) -> bool {
+        self.unsettled.iter().any(|it| *it.name == *topic)
+    }
+
+    /// Dissociates a slot from the topic that its previous consumer arrived with.
+    pub(crate) fn reuse_consumer_slot(&mut self, slot: u32) {
+        for topic in &mut self.unsettled {
+            topic.consumers.retain(|&other| other != slot);
+            self.consumers.set(slot, Location::Local);
+        }
+    }
+
+    pub(super) fn record_departure(&mut self, transfer: &TopicTransfer, location: Location) {
+        let TopicTransfer { id, topic, .. } = transfer;
+        self.topics.set(*id, topic.name(), location, topic.id());
+        self.producers.set_all(topic.producers(), location);
+        self.consumers.set_all(topic.consumers(), location);
+        if location == Location::Detached {
+            self.unsettled.push(Unsettled {
+                id: *id,
+                name: topic.name().into(),
+                producers: topic.producers().collect(),
+                consumers: topic.consumers().collect(),
+                deferred: Vec::new(),
+            });
+        }
+    }
+
+    pub(super) fn record_arrival(
+        &mut self,
+        id: TopicId,
+        local: TopicId,
+        name: &str,
+        producers: impl IntoIterator<Item = u32>,
+        consumers: Vec<u32>,
+    ) {
+        self.topics.set(id, name, Location::Settling, local);
+        self.producers.set_all(producers, Location::Local);
+        self.consumers
+            .set_all(consumers.iter().copied(), Location::Settling);
+        // A topic that is reattached after a failed migration is already listed.
+        if !self.unsettled.iter().any(|topic| topic.id == id) {
+            self.unsettled.push(Unsettled {
+                id,
+                name: name.into(),
+                producers: Vec::new(),
+                consumers,
+                deferred: Vec::new(),
+            });
+        }
+    }
+
+    /// Defers an item whose location is `Settling` or `Detached`.
+    pub(super) fn defer(&mut self, item: Redirected) {
+        let subject = Subject::of_item(&item);
+        let topic = self.unsettled.iter_mut().find(|it| it.matches(&subject));
+        topic.expect("the topic is unsettled").deferred.push(item);
+    }
+
+    /// Records the final location of a topic and returns its deferred items.
+    pub(super) fn settle(&mut self, id: TopicId, location: Location) -> Vec<Redirected> {
+        let Some(index) = self.unsettled.iter().position(|topic| topic.id == id) else {
+            return Vec::new();
+        };
+        let topic = self.unsettled.remove(index);
+        let (_, local) = self.topics.get(id);
+        self.topics.set(id, &topic.name, location, local);
+        self.producers.set_all(topic.producers, location);
+        self.consumers.set_all(topic.consumers, location);
+        topic.deferred
+    }
+}
+
+impl Unsettled {
+    fn matches(&self, subject: &Subject<'_>) -> bool {
+        match subject {
+            Subject::Named(name) => **name == *self.name,
+            Subject::Topic(id) => *id == self.id,
+            Subject::Producer(slot) => self.producers.contains(slot),
+            Subject::Consumer(slot) => self.consumers.contains(slot),
+            Subject::None => false,
+        }
+    }
+}
+
+impl Subject<'_> {
+    #[inline]
+    fn of_item(item: &Redirected) -> Subject<'_> {
+        match item {
+            Redirected::Data(data) => Subject::Consumer(data.consumer().slot),
+            Redirected::Control(item) => Subject::of_control(&item.control),
+            Redirected::DeadLetter { letter, .. } => Subject::Named(&letter.topic),
+        }
+    }
+
+    fn of_control(control: &Control) -> Subject<'_> {
+        let request = match control {
+            Control::Request { request, .. } => request,
+            Control::Move(request) => return Subject::Named(&request.topic),
+            _ => return Subject::None,
+        };
+        match request {
+            Request::OpenTopic { name, .. }
+            | Request::CreateTopic { name, .. }
+            | Request::FindTopic { name }
+            | Request::DeleteTopic { name } => Subject::Named(name),
+            Request::CloseProducer { producer } => Subject::Producer(producer.slot),
+            Request::CloseConsumer { consumer }
+            | Request::FlushAcks { consumer }
+            | Request::ConsumerStats { consumer }
+            | Request::NackAll { consumer } => Subject::Consumer(consumer.slot),
+            _ => request.topic().map_or(Subject::None, Subject::Topic),
+        }
+    }
+}
+
+/// One byte per slot. Empty until a topic moves.
+#[derive(Debug, Default)]
+struct PortLocations(Vec<u8>);
+
+const LOCAL: u8 = 0;
+const SETTLING: u8 = u8::MAX;
+const DETACHED: u8 = u8::MAX - 1;
+const _: () = assert!(crate::SHARDS_MAX < DETACHED as usize);
+
+impl PortLocations {
+    #[inline]
+    fn get(&self, slot: u32) -> Location {
+        match self.0.get(slot as usize) {
+            None | Some(&LOCAL) => Location::Local,
+            Some(&SETTLING) => Location::Settling,
+            Some(&DETACHED) => Location::Detached,
+            Some(&shard) => Location::Remote(u32::from(shard) - 1),
+        }
+    }
+
+    fn set_all(&mut self, slots: impl IntoIterator<Item = u32>, location: Location) {
+        for slot in slots {
+            self.set(slot, location);
+        }
+    }
+
+    fn set(&mut self, slot: u32, location: Location) {
         let at = slot as usize;
         if self.0.len() <= at {
-            self.0.resize(at + 1, HERE);
+            self.0.resize(at + 1, LOCAL);
         }
-        self.0[at] = match place {
-            Place::Here => HERE,
-            Place::Settling => SETTLING,
-            Place::Held => HELD,
-            Place::At(shard) => u8::try_from(shard + 1).expect("few shards"),
+        self.0[at] = match location {
+            Location::Local => LOCAL,
+            Location::Settling => SETTLING,
+            Location::Detached => DETACHED,
+            Location::Remote(shard) => u8::try_from(shard + 1).expect("few shards"),
         };
     }
 }
 
-/// Topics by the ids that handles know: the number of the shard that made the topic, and its id there.
+/// Maps the global ids that handles use to local ones. A global id combines the shard that created
+/// the topic with its index there, and never changes.
 #[derive(Debug)]
-pub(crate) struct Topics {
-    own: u32,
-    /// Those that have ever moved; with their id here while they are.
-    moved: BTreeMap<TopicId, (Place, TopicId)>,
+struct TopicLocations {
+    shard: u32,
+    /// The location and latest local id of each topic that has moved from or to this shard.
+    moved: BTreeMap<TopicId, (Location, TopicId)>,
     ids: BTreeMap<Box<str>, TopicId>,
 }
 
-/// No core has so many.
+/// A local id that no broker ever assigns.
 const NO_TOPIC: TopicId = TopicId(u32::MAX);
 
 /// 2^6 shards of 2^26 topics.
 const INDEX_BITS: u32 = 26;
 const _: () = assert!(crate::SHARDS_MAX <= 1 << (u32::BITS - INDEX_BITS));
 
-impl Topics {
-    pub(crate) fn new(own: u32) -> Topics {
-        Topics {
-            own,
+impl TopicLocations {
+    fn new(shard: u32) -> TopicLocations {
+        TopicLocations {
+            shard,
             moved: BTreeMap::new(),
             ids: BTreeMap::new(),
         }
     }
 
-    /// Where a topic is, and its id in this shard's core if that is here.
-    pub(crate) fn get(&self, id: TopicId) -> (Place, TopicId) {
-        let own = match id.0 >> INDEX_BITS == self.own {
+    /// Returns the location of a topic and its local id, which is valid only if it is here.
+    fn get(&self, id: TopicId) -> (Location, TopicId) {
+        let own = match id.0 >> INDEX_BITS == self.shard {
             true => TopicId(id.0 & ((1 << INDEX_BITS) - 1)),
-            // Unless it came here, it was deleted elsewhere, and its name has led here since.
+            // Unless it moved here, it was deleted elsewhere and its name now routes here.
             false => NO_TOPIC,
         };
-        self.moved.get(&id).copied().unwrap_or((Place::Here, own))
+        self.moved
+            .get(&id)
+            .copied()
+            .unwrap_or((Location::Local, own))
     }
 
-    /// The same by name; `None` if it never moved from or to here.
-    pub(crate) fn named(&self, topic: &str) -> Option<Place> {
+    /// Returns `None` if the topic never moved from or to this shard.
+    fn named(&self, topic: &str) -> Option<Location> {
         let id = self.ids.get(topic)?;
         Some(self.get(*id).0)
     }
 
-    /// The id that handles know, of a topic that is here.
-    pub(crate) fn public(&self, here: TopicId) -> TopicId {
+    fn global_id(&self, local: TopicId) -> TopicId {
         let mut moved = self.moved.iter();
-        // One that is held has left its index to the next that comes.
-        let known = moved
-            .find(|(_, (place, at))| matches!(place, Place::Here | Place::Settling) && *at == here);
-        known.map_or(TopicId(self.own << INDEX_BITS | here.0), |(&id, _)| id)
+        // The local id of a detached topic may already have been reused.
+        let known = moved.find(|(_, (location, at))| {
+            matches!(location, Location::Local | Location::Settling) && *at == local
+        });
+        known.map_or(TopicId(self.shard << INDEX_BITS | local.0), |(&id, _)| id)
     }
 
-    /// A topic came or went.
-    pub(crate) fn set(&mut self, id: TopicId, name: &str, place: Place, here: TopicId) {
-        self.moved.insert(id, (place, here));
+    fn set(&mut self, id: TopicId, name: &str, location: Location, local: TopicId) {
+        self.moved.insert(id, (location, local));
         if self.ids.get(name) != Some(&id) {
             self.ids.insert(name.into(), id);
         }
@@ -115,41 +326,69 @@ impl Topics {
 
 #[cfg(test)]
 mod tests {
+    use pelton_broker::ConsumerId;
+
+    use crate::port::Data;
+
     use super::*;
 
     #[test]
-    fn a_topic_keeps_its_id_wherever_it_goes() {
-        let mut topics = Topics::new(2);
-        let id = topics.public(TopicId(5));
-        assert_eq!(topics.get(id), (Place::Here, TopicId(5)));
-        topics.set(id, "t", Place::At(0), TopicId(5));
+    fn topic_keeps_its_global_id_across_moves() {
+        let mut topics = TopicLocations::new(2);
+        let id = topics.global_id(TopicId(5));
+        assert_eq!(topics.get(id), (Location::Local, TopicId(5)));
+        topics.set(id, "t", Location::Remote(0), TopicId(5));
         assert_eq!(
             (topics.get(id).0, topics.named("t")),
-            (Place::At(0), Some(Place::At(0)))
+            (Location::Remote(0), Some(Location::Remote(0)))
         );
-        // Another one takes its index here, and then it comes back to a new one.
+        // Another topic reuses its local id, and it returns under a new one.
         let other = TopicId(9);
-        topics.set(other, "u", Place::Here, TopicId(5));
-        topics.set(id, "t", Place::Settling, TopicId(6));
+        topics.set(other, "u", Location::Local, TopicId(5));
+        topics.set(id, "t", Location::Settling, TopicId(6));
         assert_eq!(
-            (topics.public(TopicId(5)), topics.public(TopicId(6))),
+            (topics.global_id(TopicId(5)), topics.global_id(TopicId(6))),
             (other, id)
         );
-        assert_eq!(topics.get(id), (Place::Settling, TopicId(6)));
+        assert_eq!(topics.get(id), (Location::Settling, TopicId(6)));
         assert_eq!(topics.named("v"), None);
     }
 
     #[test]
-    fn a_port_is_here_unless_something_else_was_said() {
-        let mut ports = Ports::default();
-        ports.set(70, Place::At(63));
-        ports.set(3, Place::Settling);
+    fn port_is_local_by_default() {
+        let mut ports = PortLocations::default();
+        ports.set(70, Location::Remote(63));
+        ports.set(3, Location::Settling);
         let at = [3, 4, 70, 71].map(|slot| ports.get(slot));
         assert_eq!(
             at,
-            [Place::Settling, Place::Here, Place::At(63), Place::Here]
+            [
+                Location::Settling,
+                Location::Local,
+                Location::Remote(63),
+                Location::Local
+            ]
         );
-        ports.set(3, Place::Here);
-        assert_eq!(ports.get(3), Place::Here);
+        ports.set(3, Location::Local);
+        assert_eq!(ports.get(3), Location::Local);
+    }
+
+    #[test]
+    fn items_are_deferred_in_order_until_the_topic_settles() {
+        let mut locations = Locations::new(1);
+        locations.record_arrival(TopicId(9), TopicId(0), "t", [], vec![4]);
+        assert_eq!(locations.of_consumer(4), Location::Settling);
+        let nack = |serial| Data::NackAll {
+            consumer: ConsumerId { slot: 4, serial },
+        };
+        locations.defer(Redirected::Data(nack(1)));
+        locations.defer(Redirected::Data(nack(2)));
+        let deferred = locations.settle(TopicId(9), Location::Local);
+        let [Redirected::Data(first), Redirected::Data(second)] = &deferred[..] else {
+            panic!("{deferred:?}")
+        };
+        assert_eq!([first, second], [&nack(1), &nack(2)]);
+        assert_eq!(locations.of_consumer(4), Location::Local);
+        assert!(locations.is_settled());
     }
 }

@@ -1,216 +1,155 @@
-//! What comes for a topic that has moved: to its old owner, who passes it on, or to its new one before
-//! all that was passed on is there, where it waits.
+//! Moves topics between shards while they are in use.
+//!
+//! ```text
+//!  source                                      target
+//!     |-------------- Offer ------------------->|  checks its memory
+//!     |<------------- Accepted -----------------|
+//!     |   (a durable topic is copied: copy.rs)  |
+//!  detaches the topic with its subscriptions,   |
+//!  timers and ports, between two turns          |
+//!     |-------------- Transfer ---------------->|  attaches it and dispatches in the same turn;
+//!     |== late acks and requests, redirected ==>|  routes and handles now point here
+//!     |<------------- Adopted ------------------|
+//!  drains its lanes up to a barrier             |  defers acks and requests that arrive directly
+//!     |-------------- Drained ----------------->|  replays them
+//! ```
+//!
+//! Producer rings, consumer rings and permits move with the topic. Only acks and requests are
+//! addressed to a shard, and the source redirects them in order. Everything uses the mesh's data
+//! lane, so nothing overtakes the transfer. Each sender's order is thus preserved without sequence
+//! numbers, and acks are delayed by one round trip at most.
 
-use std::collections::VecDeque;
+mod copy;
+mod incoming;
+pub(crate) mod locations;
+mod outgoing;
+pub(crate) mod transfer;
 
-use pelton_broker::{Now, Request, TopicId};
+use crate::mesh::Outbox;
+use crate::mesh::message::{MoveId, MoveMessage, MovePeer, PeerMessage, Redirected};
+use crate::migration::incoming::Incoming;
+use crate::migration::locations::{Location, Locations};
+use crate::migration::outgoing::Outgoing;
+use crate::migration::transfer::MoveCtx;
+use crate::port::{Answer, Barrier, MoveTopic};
 
-use crate::mesh::{Outbox, PeerData};
-use crate::moves::Moves;
-use crate::places::Place;
-use crate::port::{Control, Data, Stamped};
-use crate::turn::{Shard, event_of};
-
-/// A topic that nothing may be told yet: its old owner still has something for it, or it is between two
-/// shards.
+/// One shard's migrations in both directions, and the locations of everything that has moved.
 #[derive(Debug)]
-pub(crate) struct Settling {
-    /// As handles know it.
-    pub(crate) id: TopicId,
-    pub(crate) name: Box<str>,
-    /// Port slots that what waits may be about.
-    pub(crate) producers: Vec<u32>,
-    pub(crate) consumers: Vec<u32>,
-    /// What came here directly, in order.
-    waits: VecDeque<Direct>,
+pub(crate) struct Migrations {
+    locations: Locations,
+    outgoing: Outgoing,
+    incoming: Incoming,
 }
 
-#[derive(Debug)]
-enum Direct {
-    Data(Data),
-    Control(Box<Stamped>),
-    /// A dead letter, and the shard that it is from.
-    Letter(u32, Box<PeerData>),
-}
-
-/// What a request is about, of the things that move.
-enum Subject<'a> {
-    Named(&'a str),
-    Topic(TopicId),
-    Producer(u32),
-    Consumer(u32),
-    Nothing,
-}
-
-impl Settling {
-    pub(crate) fn new(id: TopicId, name: &str) -> Settling {
-        Settling {
-            id,
-            name: name.into(),
-            producers: Vec::new(),
-            consumers: Vec::new(),
-            waits: VecDeque::new(),
+impl Migrations {
+    pub(crate) fn new(shard: u32) -> Migrations {
+        Migrations {
+            locations: Locations::new(shard),
+            outgoing: Outgoing::default(),
+            incoming: Incoming::default(),
         }
     }
 
-    fn is_about(&self, subject: &Subject<'_>) -> bool {
-        match subject {
-            Subject::Named(name) => **name == *self.name,
-            Subject::Topic(id) => *id == self.id,
-            Subject::Producer(slot) => self.producers.contains(slot),
-            Subject::Consumer(slot) => self.consumers.contains(slot),
-            Subject::Nothing => false,
+    pub(crate) fn locations(&self) -> &Locations {
+        &self.locations
+    }
+
+    pub(crate) fn outgoing(&self) -> &Outgoing {
+        &self.outgoing
+    }
+
+    /// Returns true if [`Migrations::advance`] has nothing to do.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.outgoing.is_idle() && self.incoming.is_idle()
+    }
+
+    /// Returns true if no topic or redirected item is in transit from or to this shard.
+    pub(crate) fn is_settled(&self) -> bool {
+        !self.outgoing.is_active() && !self.incoming.expects_topic() && self.locations.is_settled()
+    }
+
+    pub(crate) fn request(&mut self, request: MoveTopic, requested_ns: u64) {
+        self.outgoing.enqueue(request, requested_ns);
+    }
+
+    /// Advances all migrations. A topic can be detached only after the turn's effects are applied.
+    pub(crate) fn advance(&mut self, cx: &mut MoveCtx<'_>) {
+        self.incoming.confirm_adoptions(cx);
+        if cx.stopping {
+            self.stop(cx);
         }
-    }
-}
-
-impl Subject<'_> {
-    fn of(control: &Control) -> Subject<'_> {
-        let request = match control {
-            Control::Request { request, .. } => request,
-            Control::Move(asked) => return Subject::Named(&asked.topic),
-            _ => return Subject::Nothing,
-        };
-        match request {
-            Request::OpenTopic { name, .. }
-            | Request::CreateTopic { name, .. }
-            | Request::FindTopic { name }
-            | Request::DeleteTopic { name } => Subject::Named(name),
-            Request::CloseProducer { producer } => Subject::Producer(producer.slot),
-            Request::CloseConsumer { consumer }
-            | Request::FlushAcks { consumer }
-            | Request::ConsumerStats { consumer }
-            | Request::NackAll { consumer } => Subject::Consumer(consumer.slot),
-            _ => request.topic().map_or(Subject::Nothing, Subject::Topic),
-        }
-    }
-}
-
-impl Moves {
-    /// Where a request is to be carried out.
-    pub(crate) fn place_of(&self, control: &Control) -> Place {
-        match Subject::of(control) {
-            Subject::Named(name) => self.topics.named(name).unwrap_or(Place::Here),
-            Subject::Producer(slot) => self.producers.get(slot),
-            Subject::Consumer(slot) => self.consumers.get(slot),
-            Subject::Topic(topic) => self.topics.get(topic).0,
-            Subject::Nothing => Place::Here,
-        }
+        self.incoming.advance_imports(cx);
+        self.outgoing.advance(cx, &mut self.locations);
+        cx.outbox.flush(cx.observer.counters());
     }
 
-    /// A request that is carried out here names its topic as this shard does.
-    pub(crate) fn translate(&self, request: &mut Request) {
-        if let Some(topic) = request.topic() {
-            request.set_topic(self.topics.get(topic).1);
-        }
+    /// Cancels the migrations that can still be cancelled.
+    pub(crate) fn stop(&mut self, cx: &mut MoveCtx<'_>) {
+        self.incoming.stop(cx);
+        self.outgoing.stop(cx);
     }
 
-    /// Whether the last owner of a topic may still have something for it.
-    pub(crate) fn is_settling(&self, topic: &str) -> bool {
-        self.settling.iter().any(|it| *it.name == *topic)
-    }
-
-    /// A slot has a new consumer, which need not be of the topic that the last one came with.
-    pub(crate) fn reuse_consumer(&mut self, slot: u32) {
-        for topic in &mut self.settling {
-            topic.consumers.retain(|&other| other != slot);
-            self.consumers.set(slot, Place::Here);
-        }
-    }
-
-    /// An ack or the like, of a consumer whose port is not simply here.
-    #[cold]
-    pub(crate) fn redirect(&mut self, data: Data, place: Place, outbox: &mut Outbox) {
-        if let Place::At(shard) = place {
-            self.count_passed();
-            return outbox.send(shard, PeerData::Passed(data));
-        }
-        let consumer = Subject::Consumer(data.consumer().slot);
-        self.settles(&consumer).waits.push_back(Direct::Data(data));
-    }
-
-    fn settles(&mut self, subject: &Subject<'_>) -> &mut Settling {
-        let topic = self.settling.iter_mut().find(|it| it.is_about(subject));
-        topic.expect("its place says that it settles")
-    }
-}
-
-impl Shard {
-    /// A request about something that is not simply here.
-    #[cold]
-    pub(crate) fn redirect_control(&mut self, item: Stamped, place: Place) {
-        let item = Box::new(item);
-        if let Place::At(shard) = place {
-            self.moves.count_passed();
-            return self.outbox.send(shard, PeerData::PassedControl(item));
-        }
-        let topic = self.moves.settles(&Subject::of(&item.control));
-        topic.waits.push_back(Direct::Control(item));
-    }
-
-    /// A request that the old owner of its topic passed on, or that waited: what came before it is here.
-    pub(crate) fn take_passed(&mut self, item: Stamped, now: Now) {
-        if let place @ (Place::At(_) | Place::Held) = self.moves.place_of(&item.control) {
-            return self.redirect_control(item, place);
-        }
-        // But for the entries of a producer: they came in its ring.
-        let item = match Subject::of(&item.control) {
-            Subject::Producer(_) => self.inbox.pass_fence(item),
-            _ => Some(item),
-        };
-        if let Some(item) = item {
-            self.control_here(item, now);
-        }
-    }
-
-    /// An ack or the like that did not come by the data lane of this shard: nothing is before it.
-    pub(crate) fn take_data(&mut self, data: Data, now: Now) {
-        match self.moves.consumers.get(data.consumer().slot) {
-            place @ (Place::At(_) | Place::Held) => {
-                self.moves.redirect(data, place, &mut self.outbox);
-            }
-            Place::Here | Place::Settling => {
-                let _ = self.broker.handle(event_of(&data), now);
-            }
-        }
-    }
-
-    /// A dead letter for a topic that is not simply here.
-    pub(crate) fn redirect_letter(
+    /// Handles a message from `shard`. Returns the deferred items that the caller must now replay.
+    #[must_use]
+    pub(crate) fn on_message(
         &mut self,
-        from: u32,
-        letter: PeerData,
-        topic: &str,
-        place: Place,
-    ) {
-        if let Place::At(shard) = place {
-            return self.outbox.send(shard, letter);
+        cx: &mut MoveCtx<'_>,
+        shard: u32,
+        id: MoveId,
+        message: MoveMessage,
+    ) -> Vec<Redirected> {
+        let Migrations {
+            locations,
+            outgoing,
+            incoming,
+        } = self;
+        let peer = MovePeer { shard, id };
+        match message {
+            MoveMessage::Offer { memory_bytes, copy } => {
+                incoming.on_offer(cx, peer, memory_bytes, copy)
+            }
+            MoveMessage::Batch(batch) => incoming.on_batch(peer, batch),
+            MoveMessage::Commit(end) => incoming.on_commit(cx, peer, end),
+            MoveMessage::Cancel => incoming.on_cancel(cx, peer),
+            MoveMessage::Transfer(transfer) => incoming.on_transfer(cx, locations, peer, *transfer),
+            MoveMessage::Drained(topic) => return locations.settle(topic, Location::Local),
+
+            MoveMessage::Accepted => outgoing.on_accepted(id, cx.now),
+            MoveMessage::Refused(reason) => return outgoing.on_refused(cx, locations, id, &reason),
+            MoveMessage::BatchAppended => outgoing.on_batch_appended(id, cx.now),
+            MoveMessage::Committed(copy) => return outgoing.on_committed(cx, locations, id, copy),
+            MoveMessage::Adopted(adoption) => outgoing.on_adopted(cx, id, adoption),
         }
-        let topic = self.moves.settles(&Subject::Named(topic));
-        let letter = Box::new(letter);
-        topic.waits.push_back(Direct::Letter(from, letter));
+        Vec::new()
     }
 
-    /// It is known where a topic is, and its old owner has nothing more for it: what waited for that is
-    /// taken, or passed on, in order.
-    pub(crate) fn take_waiting(&mut self, id: TopicId, place: Place, now: Now) {
-        let at = self.moves.settling.iter().position(|it| it.id == id);
-        let Some(at) = at else { return };
-        let topic = self.moves.settling.remove(at);
-        let (_, here) = self.moves.topics.get(id);
-        self.moves.topics.set(id, &topic.name, place, here);
-        for slot in topic.producers {
-            self.moves.producers.set(slot, place);
+    pub(crate) fn on_barrier(&mut self, cx: &mut MoveCtx<'_>, Barrier(id): Barrier) {
+        self.outgoing.on_barrier(cx, MoveId(id));
+    }
+
+    pub(crate) fn on_import_reply(
+        &mut self,
+        cx: &mut MoveCtx<'_>,
+        source: MovePeer,
+        result: Answer,
+    ) {
+        self.incoming.on_reply(cx, source, result);
+    }
+
+    /// Sends `item` after its topic, or defers it until the topic has settled.
+    #[cold]
+    pub(crate) fn redirect(&mut self, item: Redirected, location: Location, outbox: &mut Outbox) {
+        let Location::Remote(shard) = location else {
+            return self.locations.defer(item);
+        };
+        if !matches!(item, Redirected::DeadLetter { .. }) {
+            self.outgoing.count_redirect();
         }
-        for slot in topic.consumers {
-            self.moves.consumers.set(slot, place);
-        }
-        for direct in topic.waits {
-            match direct {
-                Direct::Data(data) => self.take_data(data, now),
-                Direct::Control(item) => self.take_passed(*item, now),
-                Direct::Letter(from, letter) => self.on_peer(from, *letter, now),
-            }
-        }
+        outbox.send(shard, PeerMessage::Redirected(item));
+    }
+
+    pub(crate) fn reuse_consumer_slot(&mut self, slot: u32) {
+        self.locations.reuse_consumer_slot(slot);
     }
 }

@@ -1,104 +1,113 @@
-//! A topic between two shards, with the ports of its handles. Whoever has it owns the topic.
+//! Detaches a topic and its ports from one shard and attaches them to another.
 
 use std::sync::atomic::{Ordering, fence};
 
-use pelton_broker::{CarriedTopic, Now, TopicId};
+use pelton_broker::{Broker, CarriedTopic, Now, TopicId};
+use pelton_sys::Clock;
 
-use crate::consumers::ConsumerPort;
-use crate::follow::Settling;
-use crate::places::Place;
-use crate::producer_port::ProducerPort;
-use crate::turn::Shard;
+use crate::endpoint::consumers::Consumers;
+use crate::event_loop::inbox::Inbox;
+use crate::event_loop::requests::Requests;
+use crate::mesh::Outbox;
+use crate::mesh::message::TopicTransfer;
+use crate::migration::locations::Locations;
+use crate::observe::Observer;
+use crate::placement::routes::Routes;
+use crate::port::{MoveError, Shared};
 
-/// A topic on its way.
-#[derive(Debug)]
-pub(crate) struct Parcel {
-    pub(crate) ticket: u64,
-    /// As handles know it.
-    pub(crate) id: TopicId,
-    pub(crate) topic: CarriedTopic,
-    pub(crate) producers: Vec<(u32, ProducerPort)>,
-    pub(crate) consumers: Vec<(u32, ConsumerPort)>,
+/// The parts of a shard that a migration works on, borrowed for one step.
+pub(crate) struct MoveCtx<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) routes: &'a Routes,
+    pub(crate) clock: &'a Clock,
+    pub(crate) broker: &'a mut Broker,
+    pub(crate) inbox: &'a mut Inbox,
+    pub(crate) consumers: &'a mut Consumers,
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) outbox: &'a mut Outbox,
+    pub(crate) observer: &'a mut Observer,
+    pub(crate) now: Now,
+    pub(crate) stopping: bool,
 }
 
-impl Shard {
-    /// Takes the ports of a topic that has left the core, and what comes for it goes to that place from
-    /// now on.
-    pub(crate) fn pack(&mut self, ticket: u64, topic: CarriedTopic, now: Now) -> Parcel {
-        self.restart_load(now);
-        self.routes.leaves();
-        let mut parcel = Parcel {
-            ticket,
-            id: self.moves.topics.public(topic.id()),
-            producers: Vec::new(),
-            consumers: Vec::new(),
-            topic,
-        };
-        for slot in parcel.topic.producers() {
-            let port = self.inbox.release(slot);
-            parcel.producers.extend(port.map(|port| (slot, port)));
-        }
-        for slot in parcel.topic.consumers() {
-            let port = self.consumers.release(slot);
-            parcel.consumers.extend(port.map(|port| (slot, port)));
-        }
-        parcel
-    }
-
-    /// What comes for a topic that was packed goes to that place, or waits.
-    pub(crate) fn point(&mut self, parcel: &Parcel, place: Place) {
-        let Parcel { id, topic, .. } = parcel;
-        self.moves.topics.set(*id, topic.name(), place, topic.id());
-        for slot in topic.producers() {
-            self.moves.producers.set(slot, place);
-        }
-        for slot in topic.consumers() {
-            self.moves.consumers.set(slot, place);
-        }
-        if place == Place::Held {
-            let mut settling = Settling::new(*id, topic.name());
-            settling.producers.extend(topic.producers());
-            settling.consumers.extend(topic.consumers());
-            self.moves.settling.push(settling);
+impl MoveCtx<'_> {
+    /// Checks that every handle of a topic can move. Returns the memory its entries use, in bytes.
+    pub(super) fn check_movable(&self, topic: &str) -> Result<u64, MoveError> {
+        let name = || topic.to_owned();
+        let leaves = self.broker.leaves(topic);
+        let leaves = leaves.map_err(|_| MoveError::NotFound { topic: name() })?;
+        let producers = leaves.producers.iter();
+        let consumers = leaves.consumers.iter();
+        let immovable = producers
+            .filter(|&&slot| !self.inbox.producers().is_movable(slot))
+            .count()
+            + consumers
+                .filter(|&&slot| !self.consumers.is_movable(slot))
+                .count();
+        match immovable {
+            0 => Ok(leaves.memory_bytes),
+            handles => Err(MoveError::HandlesStay {
+                topic: name(),
+                handles,
+            }),
         }
     }
 
-    /// Puts a topic into the core, with its ports. Acks and requests for it wait until
-    /// [`Shard::take_waiting`].
-    pub(crate) fn unpack(&mut self, parcel: Parcel, now: Now) -> TopicId {
-        let Parcel {
-            id,
+    /// Removes the ports of a topic that the broker has released.
+    pub(super) fn detach(
+        &mut self,
+        locations: &Locations,
+        topic: CarriedTopic,
+    ) -> Box<TopicTransfer> {
+        self.reset_load();
+        self.routes.record_departure();
+        let producers = topic
+            .producers()
+            .filter_map(|slot| Some((slot, self.inbox.release(slot)?)))
+            .collect();
+        let consumers = topic
+            .consumers()
+            .filter_map(|slot| Some((slot, self.consumers.release(slot)?)))
+            .collect();
+        Box::new(TopicTransfer {
+            id: locations.global_id(topic.id()),
             topic,
             producers,
             consumers,
-            ..
-        } = parcel;
-        let mut settling = Settling::new(id, topic.name());
-        let here = self.broker.adopt(topic, now);
-        self.restart_load(now);
-        let name = &settling.name;
-        self.moves.topics.set(id, name, Place::Settling, here);
-        self.routes.moved(name, self.shared.index);
-        for (slot, port) in consumers {
-            self.moves.consumers.set(slot, Place::Settling);
-            settling.consumers.push(slot);
+        })
+    }
+
+    /// Adds a topic and its ports to this shard and returns its local id. Acks and requests for it
+    /// are deferred until [`Locations::settle`].
+    pub(super) fn attach(&mut self, locations: &mut Locations, transfer: TopicTransfer) -> TopicId {
+        let name = transfer.topic.name().to_owned();
+        let local = self.broker.adopt(transfer.topic, self.now);
+        self.reset_load();
+        let producers = transfer.producers.iter().map(|(slot, _)| *slot);
+        let consumers = transfer.consumers.iter().map(|(slot, _)| *slot);
+        locations.record_arrival(transfer.id, local, &name, producers, consumers.collect());
+        self.routes.record_arrival(&name, self.shared.index);
+        for (slot, port) in transfer.consumers {
             self.consumers.adopt(slot, port, self.shared.index);
-            self.look_for_room(slot, now);
+            if let Some(event) = self.consumers.update_writable(slot) {
+                let _ = self.broker.handle(event, self.now);
+            }
         }
-        self.inbox.set_consumers_used(self.consumers.used());
-        for (slot, port) in producers {
-            self.moves.producers.set(slot, Place::Here);
+        self.inbox.set_consumer_slots(self.consumers.slot_bound());
+        for (slot, port) in transfer.producers {
             self.inbox.adopt(slot, port);
         }
-        // Partner: the fence of a push into a lane. Whoever pushes to the old owner from now on, and
-        // looks again where the topic is, sees that it is here; what others pushed there before is seen
-        // by the old owner when it hears of this.
+        // Pairs with the fence in a lane push. A handle that pushes to the source and then checks
+        // the owner either sees this shard, or the source sees its push before it gets `Adopted`.
         fence(Ordering::SeqCst);
-        // One that did not leave after all has waited here before.
-        let known = self.moves.settling.iter().any(|it| it.id == id);
-        if !known {
-            self.moves.settling.push(settling);
-        }
-        here
+        local
+    }
+
+    /// Discards the load measured so far, which no longer describes this shard.
+    fn reset_load(&mut self) {
+        self.observer
+            .sample_load(self.now.mono_ns, self.inbox.data_depth());
+        let _ = self.broker.take_loads();
+        self.observer.reset_load();
     }
 }

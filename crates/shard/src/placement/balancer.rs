@@ -1,9 +1,7 @@
-//! The balancer of an engine: once a round it asks every shard for its load, plans which topics should
-//! live elsewhere, and has them moved there.
+//! The balancer thread. Once per round it samples every shard, plans with `pelton-balance`, and
+//! moves topics.
 //!
-//! It is a thread of its own, started when somebody first asks for it, that owns all it remembers and
-//! takes commands. To a shard it is one more that asks by the control lane. What is planned, and when, is
-//! decided by `pelton-balance`.
+//! It starts on first use, owns all its state, and reaches shards through their control lanes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -16,81 +14,78 @@ use pelton_balance::{
 use pelton_broker::HotTopic;
 use pelton_sys::{Clock, nanos, spawn_named};
 
-use crate::load::ShardLoad;
 use crate::port::{
-    Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, reply,
+    Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, ShardLoad, reply,
 };
 
-/// Length of a round (rule B1.4).
 const ROUND: Duration = Duration::from_secs(1);
-/// Shards that have not answered by then go on with their last sample.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
-/// Moves that are remembered (rule C6.3).
+/// A shard that does not reply within this time keeps its previous sample.
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
 const HISTORY_MAX: usize = 1_000;
-/// A plan looks so many rounds ahead: more than any strategy counts by default.
+/// Rounds simulated for a preview; more than any strategy waits by default.
 const LOOK_AHEAD_MAX: Round = 16;
 
-/// A shard of this score does all it can, and may be asked for any more than that.
+/// At this score a shard is saturated, and its real demand is unknown.
 const SATURATED: f64 = 95.0;
 
-/// What the balancer sees, and what it would do about it.
+/// The current load, and the moves that the balancer would make.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outlook {
-    /// Load of each shard in percent, by index; none of one that has not answered yet.
+    /// Load of each shard in percent, by index; `None` if it has not reported yet.
     pub shards: Vec<Option<f64>>,
     /// Topics that would move if loads stay as they are, in this order.
     pub moves: Vec<TopicMove>,
     /// Shards that no move would relieve.
     pub hot: Vec<HotSpot>,
-    /// After so many more seconds of this load.
+    /// Rounds (seconds) of unchanged load after which this would happen.
     pub in_rounds: Round,
 }
 
-/// A topic that should live on another shard.
+/// A planned move.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicMove {
-    /// Its name.
+    /// The topic's name.
     pub topic: String,
-    /// Where it lives.
+    /// The current shard.
     pub from: u32,
-    /// Where it should.
+    /// The target shard.
     pub to: u32,
-    /// Why.
+    /// The strategy's reason for the move.
     pub reason: Reason,
 }
 
-/// A move that the balancer asked for, and what became of it.
+/// A move that the balancer requested, and its result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicMoved {
-    /// What was planned.
+    /// The planned move.
     pub planned: TopicMove,
-    /// How it went; after an error the topic is where it was.
+    /// The result. After an error the topic remains on its shard.
     pub ended: Result<MoveRecord, MoveError>,
 }
 
-/// What the balancer does by itself, once a second.
+/// The balancer's mode. A round runs once per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rounds {
-    /// Nothing, until somebody asks.
+    /// Runs no rounds.
     Off,
-    /// It looks, and says which topics are too hot.
+    /// Samples load and reports hot topics.
     Watch,
-    /// The same, and moves topics.
+    /// Also moves topics.
     Act,
 }
 
-/// A shard is well over another one, and no move of a topic would make it clearly less busy.
+/// An overloaded shard that no move would noticeably relieve.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotSpot {
     /// The shard.
     pub shard: u32,
-    /// By how much it is over the other one, in percent of a shard.
+    /// Its excess load over another shard, in percentage points.
     pub gap: f64,
-    /// The topic with most of its load, and that load in percent; none if it cannot be told.
+    /// Its busiest topic and that topic's load in percent, if known.
     pub topic: Option<(String, f64)>,
 }
 
-/// Any thread's way to the balancer of an engine. Cheap to clone.
+/// A handle to the balancer thread. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Balancer {
     commands: Sender<Command>,
@@ -98,7 +93,7 @@ pub struct Balancer {
 
 #[derive(Debug)]
 enum Command {
-    Look(ReplyTo<Outlook>),
+    Preview(ReplyTo<Outlook>),
     History(ReplyTo<Vec<TopicMoved>>),
     Run(Rounds),
     SetPolicy(Box<Policy>),
@@ -107,7 +102,7 @@ enum Command {
 
 impl Balancer {
     pub(crate) fn start(shards: Vec<ShardHandle>, clock: Clock) -> io::Result<Balancer> {
-        let (commands, taken) = unbounded();
+        let (commands, receiver) = unbounded();
         let coordinator = Coordinator {
             loads: shards.iter().map(|_| None).collect(),
             shards,
@@ -120,44 +115,44 @@ impl Balancer {
             next_ns: 0,
             history: VecDeque::new(),
         };
-        spawn_named("pelton-balance", move || coordinator.run(&taken))?;
+        spawn_named("pelton-balance", move || coordinator.run(&receiver))?;
         Ok(Balancer { commands })
     }
 
-    /// What would move now, and why. Nothing moves, and nothing is counted. It takes a second, unless
-    /// rounds are run.
+    /// Previews the next moves without changing any state. Takes a second unless rounds are
+    /// running.
     #[must_use]
     pub fn look(&self) -> ReplyFrom<Outlook> {
         let (to, from) = reply();
-        self.say(Command::Look(to));
+        self.send(Command::Preview(to));
         from
     }
 
-    /// The last 1,000 moves it asked for, oldest first.
+    /// Returns the last 1,000 requested moves, oldest first.
     #[must_use]
     pub fn history(&self) -> ReplyFrom<Vec<TopicMoved>> {
         let (to, from) = reply();
-        self.say(Command::History(to));
+        self.send(Command::History(to));
         from
     }
 
-    /// What it does once a second from now on.
+    /// Sets the mode.
     pub fn run(&self, rounds: Rounds) {
-        self.say(Command::Run(rounds));
+        self.send(Command::Run(rounds));
     }
 
-    /// Changes strategy and parameters from the next round on; that clears what was counted.
+    /// Sets the strategy and its parameters from the next round on, which resets its counters.
     pub fn set_policy(&self, policy: Policy) {
-        self.say(Command::SetPolicy(Box::new(policy)));
+        self.send(Command::SetPolicy(Box::new(policy)));
     }
 
-    /// A topic stays where it is, or is free again.
+    /// Pins a topic to its shard, or unpins it.
     pub fn pin(&self, topic: &str, pinned: bool) {
-        self.say(Command::Pin(topic.to_owned(), pinned));
+        self.send(Command::Pin(topic.to_owned(), pinned));
     }
 
-    /// The thread ends with its engine; whoever waits for an answer then hears so by its reply.
-    fn say(&self, command: Command) {
+    /// Sending fails only after the engine has stopped, and the dropped reply reports that.
+    fn send(&self, command: Command) {
         let _ = self.commands.send(command);
     }
 }
@@ -167,13 +162,13 @@ struct Coordinator {
     clock: Clock,
     policy: Policy,
     state: State,
-    /// Topics that stay where they are.
+    /// Topics that must not move.
     pinned: BTreeSet<String>,
     /// The last sample of each shard.
     loads: Vec<Option<ShardLoad>>,
     round: Round,
     rounds: Rounds,
-    /// When the next round is due, unless they are off.
+    /// When the next round is due, if rounds are enabled.
     next_ns: u64,
     history: VecDeque<TopicMoved>,
 }
@@ -189,8 +184,8 @@ impl Coordinator {
                 }
             };
             match command {
-                Ok(command) => self.obey(command),
-                Err(RecvTimeoutError::Timeout) => self.take_round(),
+                Ok(command) => self.handle(command),
+                Err(RecvTimeoutError::Timeout) => self.run_round(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             if self.shards.iter().all(ShardHandle::is_closed) {
@@ -199,13 +194,13 @@ impl Coordinator {
         }
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle(&mut self, command: Command) {
         match command {
-            Command::Look(reply) => reply.send(self.look()),
+            Command::Preview(reply) => reply.send(self.preview()),
             Command::History(reply) => reply.send(self.history.iter().cloned().collect()),
             Command::Run(rounds) => {
                 if self.rounds == Rounds::Off {
-                    self.open_windows();
+                    self.reset_windows();
                     self.next_ns = self.clock.now_ns() + nanos(ROUND);
                 }
                 self.rounds = rounds;
@@ -216,36 +211,35 @@ impl Coordinator {
         }
     }
 
-    /// A round: sample, plan, act, and say what is too hot.
-    fn take_round(&mut self) {
+    fn run_round(&mut self) {
         self.next_ns = self.clock.now_ns() + nanos(ROUND);
         let before = self.reports();
         self.sample();
         let reports = self.reports();
-        // A move that somebody else asked for gives its topic grace as well (rule C7.2).
+        // A manually moved topic gets a grace period too.
         for unit in moved_between(&before, &reports) {
             self.state
                 .forbid(unit, self.round.saturating_add(self.policy.grace_rounds));
         }
-        let found = plan_with_care(&reports, self.round, &self.policy, &mut self.state);
+        let found = plan_damped(&reports, self.round, &self.policy, &mut self.state);
         for planned in &found.moves {
             let outcome = match self.rounds {
-                Rounds::Act => self.carry_out(planned),
+                Rounds::Act => self.execute(planned),
                 Rounds::Off | Rounds::Watch => Outcome::Dropped,
             };
             self.state.finish(planned, self.round, outcome);
         }
         if !found.moves.is_empty() {
-            // Moves restart windows, and what slow ones leave of a round is too short to judge by.
+            // Moves restart the load windows, and the rest of this round may be too short a sample.
             self.next_ns = self.clock.now_ns() + nanos(ROUND);
         }
         for hot in &found.hot_units {
-            self.tell_hot(hot);
+            self.report_hot(hot);
         }
     }
 
-    /// Has a topic moved, and waits for that: so no shard has two moves under way (rule C7.1).
-    fn carry_out(&mut self, planned: &pelton_balance::Move) -> Outcome {
+    /// Moves a topic and waits for the result, so that no shard has two moves in progress.
+    fn execute(&mut self, planned: &pelton_balance::Move) -> Outcome {
         let Some(planned) = self.named(planned) else {
             return Outcome::Dropped;
         };
@@ -256,9 +250,9 @@ impl Coordinator {
             reason: planned.reason.to_string(),
             reply: to,
         };
-        let asked = self.shards[planned.from as usize].control(Control::Move(request));
-        // A full lane is a reason to try it later, and a closed one to end.
-        let Some(Ok(ended)) = asked.ok().map(|()| from.wait()) else {
+        let sent = self.shards[planned.from as usize].control(Control::Move(request));
+        // If the lane is full, a later round plans the move again.
+        let Some(Ok(ended)) = sent.ok().map(|()| from.wait()) else {
             return Outcome::Dropped;
         };
         let outcome = match ended {
@@ -272,33 +266,33 @@ impl Coordinator {
         outcome
     }
 
-    /// Forgets what shards carried until now: that may be of an hour ago.
-    fn open_windows(&mut self) {
+    /// Discards the load accumulated so far, which may be arbitrarily old.
+    fn reset_windows(&mut self) {
         self.sample();
         self.loads.fill_with(|| None);
     }
 
-    /// Asks every shard what it carried since it was last asked.
+    /// Collects each shard's load since the previous sample.
     fn sample(&mut self) {
         self.round += 1;
         let round = self.round;
-        let ask = |shard: &ShardHandle| {
+        let request = |shard: &ShardHandle| {
             let (to, from) = reply();
-            let asked = shard.control(Control::Load { round, reply: to });
-            asked.ok().map(|()| from)
+            let sent = shard.control(Control::Load { round, reply: to });
+            sent.ok().map(|()| from)
         };
-        let answers: Vec<_> = self.shards.iter().map(ask).collect();
-        let until_ns = self.clock.now_ns() + nanos(ANSWER_MAX);
-        for (answer, load) in answers.into_iter().zip(&mut self.loads) {
+        let replies: Vec<_> = self.shards.iter().map(request).collect();
+        let until_ns = self.clock.now_ns() + nanos(SAMPLE_TIMEOUT);
+        for (reply, load) in replies.into_iter().zip(&mut self.loads) {
             let left_ns = until_ns.saturating_sub(self.clock.now_ns());
             let left = Duration::from_nanos(left_ns);
-            if let Some(Ok(Some(new))) = answer.map(|answer| answer.wait_timeout(left)) {
+            if let Some(Ok(Some(new))) = reply.map(|reply| reply.wait_timeout(left)) {
                 *load = Some(new);
             }
         }
     }
 
-    /// The last samples, without what is to stay where it is.
+    /// Returns the latest samples, excluding pinned topics from the movable units.
     fn reports(&self) -> Vec<Report> {
         let report = |load: &ShardLoad| {
             let mut sample = load.sample.clone();
@@ -312,10 +306,10 @@ impl Coordinator {
         self.loads.iter().flatten().map(report).collect()
     }
 
-    /// What the next rounds would come to if loads stay as they are.
-    fn look(&mut self) -> Outlook {
+    /// Simulates the next rounds under constant load.
+    fn preview(&mut self) -> Outlook {
         if self.rounds == Rounds::Off || self.loads.iter().all(Option::is_none) {
-            self.open_windows();
+            self.reset_windows();
             let _ = after(ROUND).recv();
             self.sample();
         }
@@ -326,7 +320,7 @@ impl Coordinator {
             for report in &mut reports {
                 report.as_of += 1;
             }
-            found = plan_with_care(&reports, self.round + ahead, &self.policy, &mut state);
+            found = plan_damped(&reports, self.round + ahead, &self.policy, &mut state);
         }
         Outlook {
             shards: self.scores(),
@@ -366,7 +360,7 @@ impl Coordinator {
         }
     }
 
-    /// The topic with most of a shard's load, be it free to move or not.
+    /// Returns the busiest topic of a shard, pinned or not.
     fn hottest(&self, shard: ShardId) -> Option<(String, f64)> {
         let mut sample = self.loads[shard.0 as usize].as_ref()?.sample.clone();
         for unit in &mut sample.units {
@@ -377,10 +371,11 @@ impl Coordinator {
         Some((self.name_of(largest.unit)?.to_owned(), largest.load))
     }
 
-    /// Has the shard explain its subscriptions by it, until the next event would come.
-    fn tell_hot(&self, hot: &HotUnit) {
+    /// Reports a hot topic to its shard, which cites it in explanations until the next report is
+    /// due.
+    fn report_hot(&self, hot: &HotUnit) {
         let spot = self.hot_spot(hot);
-        // With less of it than that, a topic is not what keeps the shard busy.
+        // A smaller topic is not the cause of the imbalance.
         let Some((topic, load)) = spot.topic.filter(|(_, load)| *load >= spot.gap / 2.0) else {
             return;
         };
@@ -392,12 +387,12 @@ impl Coordinator {
             since_ns,
             until_ns: since_ns + rounds * nanos(ROUND),
         };
-        // A full lane is a reason to say it later: it comes again.
+        // If the lane is full, a later round reports it again.
         let _ = self.shards[spot.shard as usize].control(Control::Hot { topic, hot });
     }
 }
 
-/// Units that another shard reports now than before.
+/// Returns the units whose shard differs between two rounds.
 fn moved_between(before: &[Report], now: &[Report]) -> Vec<UnitId> {
     let [before, mut now] = [before, now].map(|reports| {
         let owners = reports
@@ -409,12 +404,12 @@ fn moved_between(before: &[Report], now: &[Report]) -> Vec<UnitId> {
     now.into_keys().collect()
 }
 
-/// The plan of the strategy, but a saturated shard gives only half of what is planned for it.
+/// Runs the strategy, but sheds only half of the planned load from a saturated shard.
 ///
-/// Its sample says what topics got, not what they want: the largest are cut down to equal shares, and grow
-/// where they have room. Too little is put right by moving others, after a better sample; too much only by
-/// moving a topic back.
-fn plan_with_care(reports: &[Report], round: Round, policy: &Policy, state: &mut State) -> Plan {
+/// Its sample shows what topics received, not their demand: the largest are capped at equal shares
+/// and grow once they have room. Shedding too little is corrected in a later round; shedding too
+/// much requires moving a topic back.
+fn plan_damped(reports: &[Report], round: Round, policy: &Policy, state: &mut State) -> Plan {
     let mut found = plan(reports, round, policy, state);
     for report in reports.iter().filter(|report| report.score >= SATURATED) {
         let leaving = found.moves.iter().filter(|it| it.from == report.shard);
@@ -427,12 +422,12 @@ fn plan_with_care(reports: &[Report], round: Round, policy: &Policy, state: &mut
             if planned.from != report.shard {
                 return true;
             }
-            let goes = left > 0.0;
+            let keep = left > 0.0;
             left -= planned.reason.load;
-            if !goes {
+            if !keep {
                 state.finish(planned, round, Outcome::Dropped);
             }
-            goes
+            keep
         });
     }
     found
@@ -445,12 +440,12 @@ mod tests {
 
     use super::*;
 
-    type Planning = fn(&[Report], Round, &Policy, &mut State) -> Plan;
+    type Planner = fn(&[Report], Round, &Policy, &mut State) -> Plan;
 
-    /// The scene of `pelton bench balance`: 20 topics want 130 points of one of two shards, each of which
-    /// serves its topics in turn. The first round in which one moves again, and the gap in the end.
-    fn play(planning: Planning, seed: u64) -> (Option<Round>, f64) {
-        let (mut chance, mut state) = (Chance(seed), State::default());
+    /// Simulates `pelton bench balance`: 20 topics demand 130% of one of two shards, each of which
+    /// serves round-robin. Returns the first round in which a topic moves back, and the final gap.
+    fn simulate(planner: Planner, seed: u64) -> (Option<Round>, f64) {
+        let (mut rng, mut state) = (Chance(seed), State::default());
         let (mut owners, mut again, mut gap) = ([ShardId(0); 20], None, 0.0);
         for round in 1..=60 {
             let reports = [0, 1].map(ShardId).map(|shard| {
@@ -458,7 +453,7 @@ mod tests {
                 let (mut score, mut units) = (0.0, Vec::new());
                 for (at, &i) in own.iter().enumerate() {
                     let share = (100.0 - score) / (own.len() - at) as f64;
-                    let noise = 0.99 + chance.below(200) as f64 / 10_000.0;
+                    let noise = 0.99 + rng.below(200) as f64 / 10_000.0;
                     let load = noise * f64::min(share, 130.0 * (i + 1) as f64 / 210.0);
                     score += load;
                     units.push(UnitLoad {
@@ -475,7 +470,7 @@ mod tests {
                 }
             });
             gap = (reports[0].score - reports[1].score).abs();
-            for planned in planning(&reports, round, &Policy::default(), &mut state).moves {
+            for planned in planner(&reports, round, &Policy::default(), &mut state).moves {
                 again = again.or((planned.from == ShardId(1)).then_some(round));
                 owners[planned.unit.0 as usize] = planned.to;
                 state.finish(&planned, round, Outcome::Done);
@@ -485,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_has_moved_if_another_shard_reports_it_and_not_if_it_is_new_or_silent() {
+    fn new_and_idle_units_do_not_count_as_moved() {
         let report = |shard, units: [u64; 2]| Report {
             shard: ShardId(shard),
             as_of: 1,
@@ -504,11 +499,15 @@ mod tests {
     }
 
     #[test]
-    fn a_saturated_shard_is_relieved_in_steps_and_no_topic_moves_twice() {
-        let at_once: BTreeSet<_> = (0..200).filter_map(|seed| play(plan, seed).0).collect();
-        assert_eq!(at_once.first(), Some(&34), "one goes back after its grace");
+    fn saturated_shard_is_relieved_in_steps_and_no_topic_moves_twice() {
+        let at_once: BTreeSet<_> = (0..200).filter_map(|seed| simulate(plan, seed).0).collect();
+        assert_eq!(
+            at_once.first(),
+            Some(&34),
+            "a topic moves back after its grace period"
+        );
         for seed in 0..200 {
-            let (again, gap) = play(plan_with_care, seed);
+            let (again, gap) = simulate(plan_damped, seed);
             assert!(
                 again.is_none() && gap < 15.0,
                 "seed {seed}: {again:?}, {gap}"

@@ -1,4 +1,4 @@
-//! Which shard owns a topic.
+//! Maps topic names to their owning shards.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -8,39 +8,43 @@ use pelton_broker::{Explanation, Reason, Why};
 
 use crate::port::ShardHandle;
 
-/// Who owns a topic, for whoever asks. Cheap to clone.
+/// Looks up topic owners from any thread. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Router(pub(crate) Arc<Routes>);
+pub struct Router(Arc<Routes>);
 
 impl Router {
+    pub(crate) fn new(routes: Arc<Routes>) -> Router {
+        Router(routes)
+    }
+
     /// How often to ask again if [`Router::explains_all`] is false. Bounded, because a moving topic
     /// without subscriptions is never listed.
     pub const EXPLAIN_RETRIES: u32 = 8;
 
-    /// The shard that owns a topic, or would if it were made now.
+    /// Returns the shard that owns a topic, or would own it if it were created now.
     #[must_use]
     pub fn shard_of(&self, topic: &str) -> u32 {
         self.0.shard_of(topic)
     }
 
-    /// How often a topic has been put into a shard after it was taken out of one, all topics together.
+    /// Returns how many times a detached topic has been attached to a shard, over all topics.
     #[must_use]
     pub fn moves(&self) -> u64 {
-        self.0.arrived.load(Ordering::Acquire)
+        self.0.arrivals.load(Ordering::Acquire)
     }
 
-    /// The same of one topic.
+    /// Like [`Router::moves`], for one topic.
     #[must_use]
     pub fn moves_of(&self, topic: &str) -> u64 {
         let moved = self.0.moved.get(topic, hash(topic));
-        moved.map_or(0, |moved| moved.times.load(Ordering::Acquire))
+        moved.map_or(0, |moved| moved.moves.load(Ordering::Acquire))
     }
 
-    /// Whether no topic was between two shards since [`Router::moves`] said `moves`. Only then has whoever
-    /// asked one shard after the other met each topic once.
+    /// Returns true if no topic was in transit since [`Router::moves`] returned `moves`. Only then
+    /// does querying the shards one by one see each topic exactly once.
     #[must_use]
     pub fn is_still_since(&self, moves: u64) -> bool {
-        self.0.left.load(Ordering::Acquire) == moves
+        self.0.departures.load(Ordering::Acquire) == moves
     }
 
     /// Whether `all`, collected from every shard since [`Router::moves`] returned `moves`, covers
@@ -64,22 +68,26 @@ impl Router {
     }
 }
 
-/// The shards of an engine, by number and by what they own. Cheap to clone.
+/// The shard handles of an engine, by index or by topic. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Owners {
-    pub(crate) handles: Arc<[ShardHandle]>,
-    pub(crate) routes: Arc<Routes>,
+    handles: Arc<[ShardHandle]>,
+    routes: Arc<Routes>,
 }
 
 impl Owners {
-    /// The shard that owns a topic now, or would if it were made. What still reaches an old owner is
-    /// passed on.
+    pub(crate) fn new(handles: Arc<[ShardHandle]>, routes: Arc<Routes>) -> Owners {
+        Owners { handles, routes }
+    }
+
+    /// Returns the shard that owns a topic, or would own it if it were created now. If the topic
+    /// moves, that shard redirects requests to the new owner.
     #[must_use]
     pub fn of(&self, topic: &str) -> &ShardHandle {
         self.at(self.routes.shard_of(topic))
     }
 
-    /// One shard.
+    /// Returns the shard with this index.
     ///
     /// # Panics
     /// If there is no such shard.
@@ -90,55 +98,52 @@ impl Owners {
     }
 }
 
-/// A topic that has moved lives where that led it, one that existed at the start where its metadata
-/// says, and a new one where its name hashes to.
+/// The routing table. A topic's owner is given by its latest move, else by the metadata at startup,
+/// else by the hash of its name.
 #[derive(Debug)]
 pub(crate) struct Routes {
     shards: u32,
-    known: BTreeMap<Box<str>, u32>,
-    moved: Moved,
-    /// Topics ever taken out of a shard, and put into one.
-    left: AtomicU64,
-    arrived: AtomicU64,
+    initial: BTreeMap<Box<str>, u32>,
+    moved: MovedTopics,
+    /// Topics ever detached from a shard. Equals `arrivals` while none is in transit.
+    departures: AtomicU64,
+    arrivals: AtomicU64,
 }
 
 impl Routes {
-    pub(crate) fn new(shards: u32, known: BTreeMap<Box<str>, u32>) -> Routes {
+    pub(crate) fn new(shards: u32, initial: BTreeMap<Box<str>, u32>) -> Routes {
         Routes {
             shards,
-            known,
-            moved: Moved::default(),
-            left: AtomicU64::new(0),
-            arrived: AtomicU64::new(0),
+            initial,
+            moved: MovedTopics::default(),
+            departures: AtomicU64::new(0),
+            arrivals: AtomicU64::new(0),
         }
     }
 
-    /// The owner's index.
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {
         let hash = hash(topic);
-        let known = || self.known.get(topic).copied();
+        let initial = || self.initial.get(topic).copied();
         self.moved
             .get(topic, hash)
             .map(|moved| moved.shard.load(Ordering::Acquire))
-            .or_else(known)
+            .or_else(initial)
             .unwrap_or_else(|| (hash % u64::from(self.shards.max(1))) as u32)
     }
 
-    /// Said by the old owner.
-    pub(crate) fn leaves(&self) {
-        self.left.fetch_add(1, Ordering::AcqRel);
+    pub(crate) fn record_departure(&self) {
+        self.departures.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Said by the new owner.
-    pub(crate) fn moved(&self, topic: &str, shard: u32) {
+    pub(crate) fn record_arrival(&self, topic: &str, shard: u32) {
         self.moved.set(topic, hash(topic), shard);
-        self.arrived.fetch_add(1, Ordering::AcqRel);
+        self.arrivals.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// Where topics are that have ever moved. It only grows, so any thread may look at any time.
+/// The owners of moved topics. Append-only, so any thread can read it without a lock.
 #[derive(Debug)]
-struct Moved {
+struct MovedTopics {
     chains: [Link; 256],
 }
 
@@ -148,18 +153,18 @@ type Link = OnceLock<Box<MovedTopic>>;
 struct MovedTopic {
     name: Box<str>,
     shard: AtomicU32,
-    times: AtomicU64,
+    moves: AtomicU64,
     next: Link,
 }
 
-impl Default for Moved {
-    fn default() -> Moved {
+impl Default for MovedTopics {
+    fn default() -> MovedTopics {
         let chains = std::array::from_fn(|_| Link::new());
-        Moved { chains }
+        MovedTopics { chains }
     }
 }
 
-impl Moved {
+impl MovedTopics {
     fn get(&self, topic: &str, hash: u64) -> Option<&MovedTopic> {
         let mut link = self.chain(hash);
         while let Some(moved) = link.get() {
@@ -178,13 +183,13 @@ impl Moved {
                 Box::new(MovedTopic {
                     name: topic.into(),
                     shard: AtomicU32::new(shard),
-                    times: AtomicU64::new(0),
+                    moves: AtomicU64::new(0),
                     next: Link::new(),
                 })
             });
             if *moved.name == *topic {
                 moved.shard.store(shard, Ordering::Release);
-                moved.times.fetch_add(1, Ordering::AcqRel);
+                moved.moves.fetch_add(1, Ordering::AcqRel);
                 return;
             }
             link = &moved.next;
@@ -192,12 +197,12 @@ impl Moved {
     }
 
     fn chain(&self, hash: u64) -> &Link {
-        // Other bits than those that choose the shard.
+        // Use different bits from those that select the shard.
         &self.chains[(hash >> 16) as usize % self.chains.len()]
     }
 }
 
-/// FNV-1a, with a last mix: its low bits alone follow the last byte too closely.
+/// FNV-1a with a final mix, because its low bits correlate with the last byte.
 fn hash(name: &str) -> u64 {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -210,12 +215,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_known_topic_stays_where_it_is_and_new_ones_spread() {
+    fn existing_topics_keep_their_shard_and_new_ones_spread() {
         let routes = Routes::new(4, BTreeMap::from([("orders".into(), 3)]));
         assert_eq!(routes.shard_of("orders"), 3);
-        routes.moved("orders", 1);
+        routes.record_arrival("orders", 1);
         assert_eq!(routes.shard_of("orders"), 1);
-        (0..1_000).for_each(|i| routes.moved(&format!("moved-{i}"), i % 4));
+        (0..1_000).for_each(|i| routes.record_arrival(&format!("moved-{i}"), i % 4));
         assert!((0..1_000).all(|i| routes.shard_of(&format!("moved-{i}")) == i % 4));
         let mut counts = [0; 4];
         for i in 0..4_000 {

@@ -18,8 +18,8 @@ pub struct UnattachedConsumer {
 }
 
 impl UnattachedConsumer {
-    /// Creates a ring of at least `runs` slots and grants the initial `permits`. The [`Account`] and
-    /// [`Ports`] are sent with the request.
+    /// Creates a ring of at least `runs` slots and grants the initial `permits`. The [`Account`]
+    /// and [`Ports`] are sent with the request.
     #[must_use]
     pub fn new(runs: usize, permits: u32) -> (UnattachedConsumer, Account, Ports) {
         let (sender, ring) = spsc(runs.next_power_of_two().max(2));
@@ -144,7 +144,8 @@ impl<R: Route> ConsumerHandle<R> {
         }
     }
 
-    /// Notifies the shard if it was waiting for the ring to drain, and the ring is now nearly empty.
+    /// Notifies the shard if it was waiting for the ring to drain, and the ring is now nearly
+    /// empty.
     #[inline]
     pub fn resume_dispatch(&mut self) {
         if self.signal.is_held_back() && self.signal.take_held_back(self.ring.len()) {
@@ -180,7 +181,8 @@ impl<R: Route> ConsumerHandle<R> {
         is_granted
     }
 
-    /// Reports that the consumer's socket is backed up by `queued_bytes`, or with 0 that it is writable.
+    /// Reports that the consumer's socket is backed up by `queued_bytes`, or with 0 that it is
+    /// writable.
     pub fn set_backpressure(&self, queued_bytes: usize, high_water_mark: usize) {
         let saturate = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
         if self

@@ -6,8 +6,8 @@ use std::fmt;
 use pelton_broker::storage::{Block, EntryMeta, Position};
 use pelton_broker::{ProducerId, Run};
 
-use super::user_code::contained;
-use crate::mesh::Outbox;
+use super::Forwards;
+use super::user_code::catch_panic;
 
 /// A callback that consumes entries on the shard's thread. It must not block.
 ///
@@ -26,7 +26,7 @@ impl Handler {
     /// Returns `None` if the handler panicked, after which it must not be called again.
     pub(crate) fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Option<Verdict> {
         let handle = self.0.as_mut()?;
-        contained(|| handle(delivery))
+        catch_panic(|| handle(delivery))
     }
 }
 
@@ -38,7 +38,7 @@ impl fmt::Debug for Handler {
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        contained(|| self.0 = None);
+        catch_panic(|| self.0 = None);
     }
 }
 
@@ -85,17 +85,17 @@ pub struct HandlerDelivery<'a> {
     slot: u32,
     redeliveries: u32,
     still: Option<&'a [u64]>,
-    outbox: RefCell<&'a mut Outbox>,
+    forwards: RefCell<&'a mut Forwards>,
 }
 
 impl<'a> HandlerDelivery<'a> {
-    pub(crate) fn new(run: &'a Run, slot: u32, outbox: &'a mut Outbox) -> HandlerDelivery<'a> {
+    pub(crate) fn new(run: &'a Run, slot: u32, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
         HandlerDelivery {
             block: &run.block,
             slot,
             redeliveries: run.redeliveries,
             still: run.still.as_deref(),
-            outbox: RefCell::new(outbox),
+            forwards: RefCell::new(forwards),
         }
     }
 
@@ -146,7 +146,7 @@ impl<'a> HandlerDelivery<'a> {
         messages: u32,
         key_hash: u32,
     ) -> Result<(), ForwardError> {
-        self.outbox
+        self.forwards
             .borrow_mut()
             .forward(to, body, messages, key_hash)
     }

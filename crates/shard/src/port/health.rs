@@ -10,7 +10,7 @@ use pelton_broker::LogState;
 use pelton_sys::log;
 use pelton_sys::logging::{Level, Site};
 
-use crate::port::ShardHandle;
+use super::ShardHandle;
 
 /// A sync that has been in flight for this long makes its shard unhealthy.
 const SYNC_STALLED_NS: u64 = 30_000_000_000;
@@ -121,7 +121,7 @@ impl ShardHealth {
     }
 }
 
-/// Where a shard records its failures.
+/// Records the failures of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     shard: u32,
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_that_hangs_is_unhealthy_until_it_ends_and_is_counted_once() {
+    fn hung_sync_is_unhealthy_until_it_completes_and_is_counted_once() {
         let monitor = Monitor::new(0);
         monitor.set_sync_began(Some(5));
         assert_eq!(monitor.problem(true, 5 + SYNC_STALLED_NS), None);

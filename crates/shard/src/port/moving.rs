@@ -17,7 +17,7 @@ pub struct MoveTopic {
 
 /// A barrier in the lanes of a topic's previous owner. Only shards create it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark(pub(crate) u64);
+pub struct Barrier(pub(crate) u64);
 
 /// The report of a completed topic migration.
 ///

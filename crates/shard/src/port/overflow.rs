@@ -21,12 +21,12 @@ pub(crate) struct Overflow {
 pub(crate) struct Lanes {
     pub(crate) ring: PriorityReceiver<Stamped, Data>,
     /// Drained after the ring.
-    pub(crate) overflow: Overflowed,
+    pub(crate) overflow: OverflowReceiver,
 }
 
 /// The receiving ends.
 #[derive(Debug)]
-pub(crate) struct Overflowed {
+pub(crate) struct OverflowReceiver {
     control: Receiver<Stamped>,
     data: Receiver<Data>,
     /// Cached, so that the channels are not checked for every item.
@@ -35,14 +35,14 @@ pub(crate) struct Overflowed {
     data_popped: u64,
 }
 
-pub(super) fn overflow() -> (Overflow, Overflowed) {
+pub(super) fn overflow() -> (Overflow, OverflowReceiver) {
     let (to_control, control) = unbounded();
     let (to_data, data) = unbounded();
     let senders = Overflow {
         control: to_control,
         data: to_data,
     };
-    let receivers = Overflowed {
+    let receivers = OverflowReceiver {
         control,
         data,
         has_control: false,
@@ -52,9 +52,9 @@ pub(super) fn overflow() -> (Overflow, Overflowed) {
     (senders, receivers)
 }
 
-impl Overflowed {
+impl OverflowReceiver {
     /// Refreshes the cached flags. Called once per turn.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         self.has_control = !self.control.is_empty();
         self.has_data = !self.data.is_empty();
     }

@@ -1,4 +1,5 @@
-//! Rules for partitioned topics. Each partition is an ordinary topic named `<topic>-partition-<index>`.
+//! Rules for partitioned topics. Each partition is an ordinary topic named
+//! `<topic>-partition-<index>`.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +35,8 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
 
 /// The durable subscriptions that new partitions inherit, collected from the existing ones.
 ///
-/// A topic without subscriptions retains nothing, so a partition created without them would lose every
-/// message published before consumers discover it.
+/// A topic without subscriptions retains nothing, so a partition created without them would lose
+/// every message published before consumers discover it.
 #[derive(Debug, Default)]
 pub struct Inherited(BTreeSet<String>);
 

@@ -55,8 +55,9 @@ impl UnattachedProducer {
 
 /// An attached producer.
 ///
-/// Entries are numbered from 0 without gaps, and every [`RECEIPTS_PER_PAGE`]th one carries a new receipt
-/// page. Dropping the handle does not detach the producer: send [`ProducerHandle::close_request`].
+/// Entries are numbered from 0 without gaps, and every [`RECEIPTS_PER_PAGE`]th one carries a new
+/// receipt page. Dropping the handle does not detach the producer: send
+/// [`ProducerHandle::close_request`].
 #[derive(Debug)]
 pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     ring: SlotSender<Publish>,
@@ -178,7 +179,8 @@ impl ReceiptPages for ReceiptQueue {
 }
 
 impl ReceiptQueue {
-    /// Removes the oldest unread receipt, unless it is pending. Call this only while one is outstanding.
+    /// Removes the oldest unread receipt, unless it is pending. Call this only while one is
+    /// outstanding.
     #[inline]
     pub fn pop(&mut self) -> Option<ReceiptState> {
         let state = self.pages.front()?.get(self.index);

@@ -134,8 +134,8 @@ impl ReceiptPage {
         }
     }
 
-    /// Returns an empty page for the sequences from `first` on, reusing `spare` if it is not shared.
-    /// The shard releases a page once all of its receipts are complete.
+    /// Returns an empty page for the sequences from `first` on, reusing `spare` if it is not
+    /// shared. The shard releases a page once all of its receipts are complete.
     #[must_use]
     pub fn recycle(
         spare: Option<Arc<ReceiptPage>>,

@@ -6,7 +6,7 @@ use std::task::Waker;
 use atomic_waker::AtomicWaker;
 
 /// Calls `run`, and returns `None` if it panics. Its state may then be inconsistent.
-pub(crate) fn contained<T>(run: impl FnOnce() -> T) -> Option<T> {
+pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Option<T> {
     let payload = match catch_unwind(AssertUnwindSafe(run)) {
         Ok(value) => return Some(value),
         Err(payload) => payload,
@@ -31,14 +31,14 @@ impl UserWaker {
     /// See [`AtomicWaker::wake`].
     pub(crate) fn wake(&self) {
         if let Some(waker) = self.0.take() {
-            contained(|| waker.wake());
+            catch_panic(|| waker.wake());
         }
     }
 
     /// Drops the registered waker.
     pub(crate) fn clear(&self) {
         if let Some(waker) = self.0.take() {
-            contained(|| drop(waker));
+            catch_panic(|| drop(waker));
         }
     }
 }
@@ -79,13 +79,13 @@ mod tests {
 
     #[test]
     fn panics_are_caught_even_when_dropping_the_payload() {
-        assert_eq!(contained(|| 7), Some(7));
+        assert_eq!(catch_panic(|| 7), Some(7));
         assert_eq!(
-            contained(|| panic!("this panic is part of the test")),
+            catch_panic(|| panic!("this panic is part of the test")),
             None::<()>
         );
         let run = || std::panic::panic_any(PanicsWhenDropped);
-        assert_eq!(contained(run), None::<()>);
+        assert_eq!(catch_panic(run), None::<()>);
     }
 
     #[test]

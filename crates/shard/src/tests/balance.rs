@@ -1,4 +1,4 @@
-//! The balancer over real shards: what they say of their load, and what it makes of it.
+//! The balancer on real shards: load samples and the resulting plans.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pelton_broker::{Reply, Request, Why};
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, ask, memory_topic, open_handler, options, spawn, stats,
+    TIMEOUT, TestConsumer, TestProducer, call, memory_topic, open_handler, options, spawn, stats,
 };
 use crate::{EngineOptions, HandlerDelivery, Outlook, Ports, Rounds, Runtime, Verdict, open};
 
-/// What a handler takes for an entry, so that the shard is busy however seldom the publisher runs.
+/// Handler time per entry. Keeps the shard busy however rarely the publisher is scheduled.
 const ENTRY_NS: u64 = 100_000;
 
-/// Two shards, the first of which has topics that are published to without a pause while `look` looks.
+/// Runs the closure on two shards while the topics of the first are published to continuously.
 fn with_load<T>(topics: usize, look: impl FnOnce(&Runtime, &[String]) -> T) -> T {
     let runtime = open(EngineOptions {
         shards: 2,
@@ -57,8 +57,8 @@ fn with_load<T>(topics: usize, look: impl FnOnce(&Runtime, &[String]) -> T) -> T
 fn outlook(runtime: &Runtime, ready: impl Fn(&Outlook) -> bool) -> Outlook {
     let (balancer, clock) = (runtime.balancer().unwrap(), runtime.clock());
     let start_ns = clock.now_ns();
-    while u128::from(clock.now_ns() - start_ns) < PATIENCE.as_nanos() {
-        let found = balancer.look().wait_timeout(PATIENCE);
+    while u128::from(clock.now_ns() - start_ns) < TIMEOUT.as_nanos() {
+        let found = balancer.look().wait_timeout(TIMEOUT);
         let found = found.expect("an answer").expect("in time");
         match found.shards[..] {
             [Some(busy), Some(idle)] if busy > idle + 80.0 && ready(&found) => return found,
@@ -69,9 +69,10 @@ fn outlook(runtime: &Runtime, ready: impl Fn(&Outlook) -> bool) -> Outlook {
 }
 
 #[test]
-fn topics_of_a_busy_shard_are_planned_to_leave_for_an_idle_one_but_those_that_are_pinned() {
+fn unpinned_topics_are_planned_to_move_to_an_idle_shard() {
     with_load(4, |runtime, names| {
-        // A stall is booked to the topic whose handler it hits, which may then look too large to move.
+        // A stall is attributed to the running handler's topic, which may then seem too large to
+        // move.
         let found = outlook(runtime, |found| !found.moves.is_empty());
         let busy = found.shards[0].unwrap();
         for planned in &found.moves {
@@ -86,20 +87,20 @@ fn topics_of_a_busy_shard_are_planned_to_leave_for_an_idle_one_but_those_that_ar
 }
 
 #[test]
-fn a_lone_hot_topic_is_named_where_somebody_asks_why() {
+fn single_hot_topic_appears_in_explanations() {
     with_load(1, |runtime, names| {
         let found = outlook(runtime, |_| true);
-        assert_eq!(found.moves, [], "that would only hand the load on");
+        assert_eq!(found.moves, [], "a move would only shift the load");
         let [spot] = &found.hot[..] else {
             panic!("{found:?}")
         };
         assert_eq!(spot.topic.as_ref().map(|(name, _)| name), names.first());
 
-        // Rounds that are run tell its shard.
+        // Only running rounds report it to the shard.
         let (handle, topic) = memory_topic(runtime, &names[0]);
         let _consumer = TestConsumer::open(handle, topic, 1);
         runtime.balancer().unwrap().run(Rounds::Watch);
-        let reasons = || match ask(handle, Request::Explain { topic: None }, Ports::None) {
+        let reasons = || match call(handle, Request::Explain { topic: None }, Ports::None) {
             Ok(Reply::Explain(all)) => all.into_iter().flat_map(|one| one.reasons),
             other => panic!("{other:?}"),
         };

@@ -1,5 +1,4 @@
-//! Control while data is in its way: the tests of `priority_and_balance.md` A12 that need more than one
-//! inbox, named by their number.
+//! Control latency under data load, across threads and shards.
 
 use std::sync::Arc;
 
@@ -9,12 +8,13 @@ use pelton_broker::storage::Position;
 use pelton_metrics::{Counter, Counters};
 
 use super::harness::{
-    PATIENCE, TestProducer, memory_topic, open_stalled_handler, options, spawn, stats,
+    TIMEOUT, TestProducer, memory_topic, open_stalled_handler, options, spawn, stats,
 };
-use crate::inbox::{Inbox, Item};
-use crate::mesh::{Outbox, PeerData, mesh};
+use crate::endpoint::slots::SlotAllocator;
+use crate::event_loop::inbox::{Inbox, Item};
+use crate::mesh::message::PeerMessage;
+use crate::mesh::{Outbox, connect};
 use crate::port::{Control, Data, Shared, Stamped, reply};
-use crate::slots::FreeSlots;
 use crate::{LONG_TURN_NS, open};
 
 fn ack(entry: u64) -> Data {
@@ -30,7 +30,7 @@ fn control() -> Stamped {
     Stamped::new(Control::Stats { spare, reply }, 0)
 }
 
-/// One item, whose pusher is interrupted between its claim and its publish.
+/// Yields one item, blocking the sender between claiming and publishing its slot.
 struct Interrupted {
     left: usize,
     entered: Sender<()>,
@@ -43,7 +43,7 @@ impl Iterator for Interrupted {
     fn next(&mut self) -> Option<Data> {
         self.left = self.left.checked_sub(1)?;
         self.entered.send(()).unwrap();
-        let _ = self.go_on.recv_timeout(PATIENCE);
+        let _ = self.go_on.recv_timeout(TIMEOUT);
         Some(ack(0))
     }
 
@@ -55,7 +55,7 @@ impl Iterator for Interrupted {
 impl ExactSizeIterator for Interrupted {}
 
 #[test]
-fn t10_a_pusher_interrupted_in_its_push_is_seen_and_holds_up_no_control() {
+fn unfinished_push_is_reported_and_does_not_block_control() {
     let runtime = open(options()).unwrap();
     let handle = runtime.handle(0);
     let (entered, is_in) = bounded(1);
@@ -69,16 +69,16 @@ fn t10_a_pusher_interrupted_in_its_push_is_seen_and_holds_up_no_control() {
             go_on,
         })
     });
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     for entry in 1..100 {
         handle.data(ack(entry)).unwrap();
     }
-    // Every one of these is answered.
+    // Each of these requests gets a reply.
     let answers: Vec<_> = (0..100).map(|_| stats(handle)).collect();
     let last = answers.last().unwrap();
     assert_eq!(last.lanes.data, 100, "nothing overtakes in its lane");
     assert!(last.lanes.stalled_ns > 0);
-    let counted = answers.iter().map(|answer| &answer.metrics.counters);
+    let counted = answers.iter().map(|response| &response.metrics.counters);
     let counted_ns = counted.map(|counters| counters.get(Counter::ClaimedUnpublishedNs));
     assert!(counted_ns.sum::<u64>() >= last.lanes.stalled_ns);
     drop(go);
@@ -88,25 +88,25 @@ fn t10_a_pusher_interrupted_in_its_push_is_seen_and_holds_up_no_control() {
 }
 
 #[test]
-fn t19_a_long_item_leaves_a_record_and_control_comes_right_after_it() {
+fn long_turn_is_recorded_and_control_runs_next() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "long");
     let (go, is_in) = open_stalled_handler(handle, topic, 10);
     let mut producer = TestProducer::open(handle, topic, 16);
     let _ = stats(handle);
     let receipts: Vec<_> = (0..10).map(|_| producer.send(b"x").unwrap()).collect();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     let (to, from) = reply();
     let spare = Box::default();
     handle.control(Control::Stats { spare, reply: to }).unwrap();
-    // That it lasts is what is looked at.
+    // The duration itself is under test.
     let clock = runtime.clock();
     let until_ns = clock.now_ns() + 2 * LONG_TURN_NS;
     while clock.now_ns() < until_ns {
         std::thread::yield_now();
     }
     drop(go);
-    let asked_meanwhile = from.wait_timeout(PATIENCE).unwrap().unwrap();
+    let asked_meanwhile = from.wait_timeout(TIMEOUT).unwrap().unwrap();
     let waited = asked_meanwhile.metrics.control_wait.summary();
     assert!(waited.max >= 2 * LONG_TURN_NS, "{waited:?}");
     assert!(
@@ -117,30 +117,30 @@ fn t19_a_long_item_leaves_a_record_and_control_comes_right_after_it() {
     let after = stats(handle);
     let longest = after.long_turns.iter().map(|turn| turn.took_ns).max();
     assert!(longest >= Some(2 * LONG_TURN_NS), "{longest:?}");
-    let counted =
-        [&asked_meanwhile, &after].map(|answer| answer.metrics.counters.get(Counter::LongTurns));
+    let counted = [&asked_meanwhile, &after]
+        .map(|response| response.metrics.counters.get(Counter::LongTurns));
     assert!(counted.iter().sum::<u64>() >= 1);
 }
 
 #[test]
-fn a10_1_a_shard_that_sleeps_is_alive_and_one_that_stands_still_is_not() {
+fn parked_shard_is_alive_and_blocked_shard_is_not() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "alive");
     let (go, is_in) = open_stalled_handler(handle, topic, 10);
     let clock = runtime.clock();
     let began_ns = clock.now_ns();
     let later_ns = began_ns + 3_600_000_000_000;
-    // Not at its first sleep: a late ring for the request before may end that.
+    // A late wake-up from the previous request may end the first sleep.
     while !(handle.is_alive() && handle.is_alive_at(later_ns)) {
-        assert!(u128::from(clock.now_ns() - began_ns) < PATIENCE.as_nanos());
+        assert!(u128::from(clock.now_ns() - began_ns) < TIMEOUT.as_nanos());
         std::thread::yield_now();
     }
     let mut producer = TestProducer::open(handle, topic, 16);
     let receipt = producer.send(b"x").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     assert!(
         handle.is_alive_at(began_ns + 100_000_000),
-        "not for long enough to say"
+        "not blocked for long enough yet"
     );
     assert!(!handle.is_alive_at(later_ns));
     drop(go);
@@ -148,26 +148,26 @@ fn a10_1_a_shard_that_sleeps_is_alive_and_one_that_stands_still_is_not() {
     drop(runtime);
 }
 
-/// Shards without a thread: what they take and what they send.
+/// Returns the connected inboxes and outboxes of shards without threads.
 fn shards(count: u32) -> Vec<(Inbox, Outbox)> {
-    let made = (0..count).map(|index| Shared::new(index, count as usize, (256, 1_024)));
-    let (shared, lanes): (Vec<_>, Vec<_>) = made.unzip();
-    let ends = mesh(&shared).into_iter().zip(lanes).zip(&shared);
+    let created = (0..count).map(|index| Shared::new(index, count as usize, (256, 1_024)));
+    let (shared, lanes): (Vec<_>, Vec<_>) = created.unzip();
+    let ends = connect(&shared).into_iter().zip(lanes).zip(&shared);
     ends.map(|(((outbox, peers), lanes), shared)| {
-        let slots = FreeSlots::new(Arc::default());
+        let slots = SlotAllocator::default();
         (Inbox::new(Arc::clone(shared), lanes, peers, slots), outbox)
     })
     .collect()
 }
 
-/// The next item from another shard: the number it was sent with, or `None` for control.
+/// Returns the token of the next peer message, or `Some(None)` for a control item.
 fn take(inbox: &mut Inbox) -> Option<Option<u64>> {
-    inbox.look();
+    inbox.poll();
     let item = inbox.take(&mut 1, &mut |input| panic!("{input:?}"))?;
     Some(match item {
         Item::Control(_) => None,
         Item::Peer {
-            data: PeerData::LetterAnswer { token, .. },
+            data: PeerMessage::DeadLetterReply { token, .. },
             ..
         } => Some(token),
         other => panic!("{other:?}"),
@@ -175,13 +175,13 @@ fn take(inbox: &mut Inbox) -> Option<Option<u64>> {
 }
 
 #[test]
-fn t23_control_of_one_peer_passes_the_full_ring_of_another() {
+fn peer_control_overtakes_another_peers_full_ring() {
     const SENT: u64 = 1_100;
     let [(inbox, _), (_, full), (_, other)] = &mut shards(3)[..] else {
         unreachable!()
     };
     let mut counters = Counters::new();
-    (0..SENT).for_each(|token| full.answer_letter(0, token, Ok(())));
+    (0..SENT).for_each(|token| full.reply_dead_letter(0, token, Ok(())));
     full.flush(&mut counters);
     assert_eq!(counters.get(Counter::MeshFullData), SENT - 1_024);
     other.send_control(0, control());
@@ -195,15 +195,15 @@ fn t23_control_of_one_peer_passes_the_full_ring_of_another() {
 }
 
 #[test]
-fn t24_two_shards_with_full_rings_towards_each_other_both_get_on() {
+fn two_shards_with_full_rings_do_not_deadlock() {
     const SENT: u64 = 20_000;
     let mut shards = shards(2);
     let mut counters = Counters::new();
     for (own, (_, outbox)) in (0..).zip(&mut shards) {
-        (0..SENT).for_each(|token| outbox.answer_letter(1 - own, token, Ok(())));
+        (0..SENT).for_each(|token| outbox.reply_dead_letter(1 - own, token, Ok(())));
     }
     let mut taken = [0; 2];
-    // A turn each: 64 items, then what fits of what waits. Nobody waits for room.
+    // One turn per shard: flush what fits without blocking, then take 64 items.
     for _ in 0..=SENT / 64 + 1 {
         for ((inbox, outbox), next) in shards.iter_mut().zip(&mut taken) {
             outbox.flush(&mut counters);
@@ -215,5 +215,8 @@ fn t24_two_shards_with_full_rings_towards_each_other_both_get_on() {
         }
     }
     assert_eq!(taken, [SENT; 2]);
-    assert!(counters.get(Counter::MeshFullData) > 0, "they were full");
+    assert!(
+        counters.get(Counter::MeshFullData) > 0,
+        "the rings never filled"
+    );
 }

@@ -9,7 +9,7 @@ use pelton_broker::{Reply, Request, SubscriptionKind};
 use pelton_metrics::Counter;
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, ask, is_stored, memory_topic, open_handler, open_topic,
+    TIMEOUT, TestConsumer, TestProducer, call, is_stored, memory_topic, open_handler, open_topic,
     options, stats, subscribe, wait_for,
 };
 use crate::{
@@ -42,9 +42,9 @@ fn every_entry_is_receipted_delivered_in_order_and_acked() {
                 let mut consumer = TestConsumer::open(handle, topic, 100);
                 let reader = scope.spawn(move || {
                     for i in 0..10_000_u32 {
-                        let got = consumer.recv().unwrap();
-                        assert_eq!(got.body, i.to_be_bytes());
-                        consumer.ack(&got);
+                        let received = consumer.recv().unwrap();
+                        assert_eq!(received.body, i.to_be_bytes());
+                        consumer.ack(&received);
                     }
                 });
                 let receipts: Vec<_> = (0..10_000_u32)
@@ -62,11 +62,11 @@ fn every_entry_is_receipted_delivered_in_order_and_acked() {
             });
         }
     });
-    assert!(runtime.shutdown(super::harness::PATIENCE, false).clean);
+    assert!(runtime.shutdown(super::harness::TIMEOUT, false).clean);
 }
 
 #[test]
-fn entries_of_every_size_keep_their_bytes_and_slots_give_up_large_memory() {
+fn bodies_of_every_size_survive_and_large_buffers_are_freed() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "sizes");
     let mut producer = TestProducer::open(handle, topic, 4);
@@ -74,14 +74,14 @@ fn entries_of_every_size_keep_their_bytes_and_slots_give_up_large_memory() {
     for bytes in [0, 1, 63, 4_096, 65_536, 65_537, 1 << 20, 5] {
         let body: Vec<u8> = (0..bytes).map(|i| (i % 251) as u8).collect();
         assert!(is_stored(producer.send(&body).unwrap().wait()));
-        let got = consumer.recv().unwrap();
-        assert!(got.body == body, "{bytes} bytes");
-        consumer.ack(&got);
+        let received = consumer.recv().unwrap();
+        assert!(received.body == body, "{bytes} bytes");
+        consumer.ack(&received);
     }
 }
 
 #[test]
-fn t13_a_producer_without_room_waits_while_others_go_on_and_loses_nothing() {
+fn blocked_producer_loses_nothing_and_does_not_block_others() {
     // Room for about 16 entries of 64 KiB.
     let log = LogOptions {
         memory_backlog_bytes: 1 << 20,
@@ -102,19 +102,18 @@ fn t13_a_producer_without_room_waits_while_others_go_on_and_loses_nothing() {
         "there is no room for all of it"
     );
 
-    // A small entry of another producer still finds a place, or waits for the same room; either way
-    // its topic has its own ring and its own order.
+    // Another producer's small entry either fits or waits too. It has its own ring and order.
     let mut free = TestProducer::open(handle, other, 4);
     let mut other_consumer = TestConsumer::open(handle, other, 10);
     let small = free.send(b"small").unwrap();
 
-    for got in &first {
-        consumer.ack(got);
+    for received in &first {
+        consumer.ack(received);
     }
     for i in 8..64_u8 {
-        let got = consumer.recv().unwrap();
-        assert!(got.body == vec![i; 65_000], "in order");
-        consumer.ack(&got);
+        let received = consumer.recv().unwrap();
+        assert!(received.body == vec![i; 65_000], "in order");
+        consumer.ack(&received);
     }
     assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
     assert_eq!(other_consumer.recv().unwrap().body, b"small");
@@ -123,7 +122,7 @@ fn t13_a_producer_without_room_waits_while_others_go_on_and_loses_nothing() {
 }
 
 #[test]
-fn a_close_waits_for_what_its_producer_published_and_the_slot_is_used_again() {
+fn close_waits_for_published_entries_and_frees_the_slot() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "close");
     let mut consumer = TestConsumer::open(handle, topic, 2_000);
@@ -138,32 +137,32 @@ fn a_close_waits_for_what_its_producer_published_and_the_slot_is_used_again() {
         assert!(closed.wait().unwrap().is_ok());
         assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
         for i in 0..1_000_u32 {
-            let got = consumer.recv().unwrap();
-            assert_eq!(got.body, i.to_be_bytes());
-            consumer.ack(&got);
+            let received = consumer.recv().unwrap();
+            assert_eq!(received.body, i.to_be_bytes());
+            consumer.ack(&received);
         }
     }
     assert_eq!(slots, [0, 0, 0]);
 }
 
 #[test]
-fn a_flush_of_acks_comes_after_the_acks_pushed_before_it() {
+fn ack_flush_follows_earlier_acks() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "flush");
     let mut producer = TestProducer::open(handle, topic, 1_024);
     let mut consumer = TestConsumer::open(handle, topic, 1_000);
     for round in 0..20 {
-        let got: Vec<_> = (0..500)
+        let received: Vec<_> = (0..500)
             .map(|_| {
                 producer.send(b"x").unwrap();
                 consumer.recv().unwrap()
             })
             .collect();
-        got.iter().for_each(|got| consumer.ack(got));
+        received.iter().for_each(|received| consumer.ack(received));
         let request = Request::FlushAcks {
             consumer: consumer.id,
         };
-        assert!(ask(handle, request, Ports::None).is_ok());
+        assert!(call(handle, request, Ports::None).is_ok());
         let stats = stats(handle);
         let sub = &stats.broker.topics[0].subscriptions[0];
         assert_eq!(
@@ -175,7 +174,7 @@ fn a_flush_of_acks_comes_after_the_acks_pushed_before_it() {
 }
 
 #[test]
-fn who_closes_an_exclusive_consumer_and_subscribes_again_finds_its_place_free() {
+fn exclusive_consumer_can_resubscribe_right_after_close() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "again");
     let mut producer = TestProducer::open(handle, topic, 16);
@@ -183,10 +182,10 @@ fn who_closes_an_exclusive_consumer_and_subscribes_again_finds_its_place_free() 
         let mut consumer = TestConsumer::open(handle, topic, 100);
         for _ in 0..10 {
             producer.send(b"x").unwrap();
-            let got = consumer.recv().unwrap();
-            consumer.ack(&got);
+            let received = consumer.recv().unwrap();
+            consumer.ack(&received);
         }
-        // Not waited for.
+        // Do not wait for the reply.
         let request = Request::CloseConsumer {
             consumer: consumer.id,
         };
@@ -195,24 +194,24 @@ fn who_closes_an_exclusive_consumer_and_subscribes_again_finds_its_place_free() 
 }
 
 #[test]
-fn a_nacked_entry_comes_again_with_its_count() {
+fn nacked_entry_is_redelivered_with_its_count() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "nack");
     let mut producer = TestProducer::open(handle, topic, 16);
     let kind = SubscriptionKind::Shared;
     let mut consumer = TestConsumer::open_named(handle, topic, "sub", kind, 10);
     producer.send(b"again").unwrap();
-    let got = consumer.recv().unwrap();
+    let received = consumer.recv().unwrap();
     consumer.push(Data::Nack {
         consumer: consumer.id,
-        position: got.position,
+        position: received.position,
     });
     let again = consumer.recv().unwrap();
-    assert_eq!((again.position, again.redeliveries), (got.position, 1));
+    assert_eq!((again.position, again.redeliveries), (received.position, 1));
 }
 
 #[test]
-fn more_grants_than_ring_places_lose_nothing() {
+fn granting_more_than_the_ring_holds_loses_nothing() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "spill");
     let kind = SubscriptionKind::Shared;
@@ -220,7 +219,7 @@ fn more_grants_than_ring_places_lose_nothing() {
     consumer.grant(10_000);
     let mut producer = TestProducer::open(handle, topic, 2);
     for i in 0..2_000_u32 {
-        // One at a time, so that each makes a run of its own.
+        // One at a time, so that each entry is a separate run.
         assert!(is_stored(producer.send(&i.to_be_bytes()).unwrap().wait()));
     }
     for i in 0..2_000_u32 {
@@ -229,7 +228,7 @@ fn more_grants_than_ring_places_lose_nothing() {
 }
 
 #[test]
-fn a_handler_runs_on_the_shard_and_its_window_is_granted_again() {
+fn handler_runs_on_the_shard_and_its_window_is_replenished() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "handler");
     let seen = Arc::new(AtomicU32::new(0));
@@ -242,7 +241,7 @@ fn a_handler_runs_on_the_shard_and_its_window_is_granted_again() {
         Box::new(move |delivery| {
             assert!(crate::on_shard_thread());
             let expected = count.load(Ordering::SeqCst);
-            // Each third one is refused once.
+            // Every third entry is nacked once.
             if expected % 3 == 2 && refused.replace(expected) != Some(expected) {
                 return Verdict::Nack;
             }
@@ -254,7 +253,7 @@ fn a_handler_runs_on_the_shard_and_its_window_is_granted_again() {
     let mut producer = TestProducer::open(handle, topic, 16);
     let mut last = None;
     for i in 0..300_u32 {
-        // One at a time: what is refused would otherwise come after its successors.
+        // One at a time, or a nacked entry would be redelivered after its successors.
         last = producer.send(&i.to_be_bytes());
         wait_until(handle, || seen.load(Ordering::SeqCst) == i + 1);
     }
@@ -264,7 +263,7 @@ fn a_handler_runs_on_the_shard_and_its_window_is_granted_again() {
     assert_eq!(backlog, 0);
 }
 
-/// Waits for the shard's own thread: each answer of it lets its turns go on.
+/// Polls `done`, with a round trip to the shard between attempts.
 fn wait_until(handle: &crate::ShardHandle, done: impl Fn() -> bool) {
     for _ in 0..100_000 {
         if done() {
@@ -272,11 +271,11 @@ fn wait_until(handle: &crate::ShardHandle, done: impl Fn() -> bool) {
         }
         let _ = stats(handle);
     }
-    panic!("it did not come to that");
+    panic!("the condition was never met");
 }
 
 #[test]
-fn a_handler_that_panics_is_detached_and_its_entries_go_to_others() {
+fn panicking_handler_is_detached_and_its_entries_are_redelivered() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "panics");
     let (_, signal) = open_handler(
@@ -292,7 +291,7 @@ fn a_handler_that_panics_is_detached_and_its_entries_go_to_others() {
     for body in [&b"good"[..], b"bad", b"after"] {
         producer.send(body).unwrap();
     }
-    let reason = wait_for("the handler's end", |waker| {
+    let reason = wait_for("the handler to close", |waker| {
         signal.wait_for_delivery(waker);
         signal.closed()
     });
@@ -310,7 +309,7 @@ fn a_handler_that_panics_is_detached_and_its_entries_go_to_others() {
 }
 
 #[test]
-fn a_handler_whose_state_panics_when_dropped_costs_nobody_else_the_shard() {
+fn panic_in_a_handlers_drop_does_not_kill_the_shard() {
     struct Held;
     impl Drop for Held {
         fn drop(&mut self) {
@@ -326,15 +325,15 @@ fn a_handler_whose_state_panics_when_dropped_costs_nobody_else_the_shard() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "drops");
     let (consumer, _) = open_handler(handle, topic, 10, handler(Held));
-    ask(handle, Request::CloseConsumer { consumer }, Ports::None).unwrap();
-    // And one that ends with its shard.
+    call(handle, Request::CloseConsumer { consumer }, Ports::None).unwrap();
+    // This one is dropped at shutdown.
     open_handler(handle, topic, 10, handler(Held));
-    let report = runtime.shutdown(PATIENCE, false);
+    let report = runtime.shutdown(TIMEOUT, false);
     assert!(report.clean, "{report}");
 }
 
 #[test]
-fn a_slot_is_not_given_to_another_before_its_subscribe_is_answered() {
+fn slot_is_reserved_until_its_subscribe_completes() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = open(EngineOptions {
         dir: Some(dir.path().join("data")),
@@ -346,7 +345,7 @@ fn a_slot_is_not_given_to_another_before_its_subscribe_is_answered() {
     let calm = open_topic(handle, "calm", Durability::Memory);
     let mut producer = TestProducer::open(handle, bad, 4);
     let kind = SubscriptionKind::Exclusive;
-    // Each waits until its subscription is stored; the second until the first is answered.
+    // Each waits for its subscription to be stored; the second also waits for the first.
     let signals = [(); 2].map(|()| Arc::new(ConsumerSignal::new()));
     let mut granters = Vec::new();
     let late: Vec<_> = ["first", "second"]
@@ -367,16 +366,16 @@ fn a_slot_is_not_given_to_another_before_its_subscribe_is_answered() {
     let newcomer = TestConsumer::open_named(handle, calm, "sub", kind, 1);
     let mut slots = vec![newcomer.id.slot];
     for late in late {
-        let Ok(Reply::Consumer(id)) = late.wait_timeout(PATIENCE).unwrap().unwrap() else {
-            panic!("it is attached")
+        let Ok(Reply::Consumer(id)) = late.wait_timeout(TIMEOUT).unwrap().unwrap() else {
+            panic!("expected an attached consumer")
         };
         slots.push(id.slot);
     }
     slots.sort_unstable();
     slots.dedup();
-    assert_eq!(slots.len(), 3, "each has its own");
+    assert_eq!(slots.len(), 3, "slots must be distinct");
 
-    // A handler is called after its subscribe is answered: when it panics, it is detached at once.
+    // A handler runs only after its subscribe has completed, so a panic detaches it at once.
     assert!(is_stored(producer.send(b"bad").unwrap().wait()));
     let signal = Arc::new(ConsumerSignal::new());
     let (mut granter, account) = Granter::pair();
@@ -386,22 +385,25 @@ fn a_slot_is_not_given_to_another_before_its_subscribe_is_answered() {
         granter,
         signal: Arc::clone(&signal),
     };
-    let asked = handle
+    let pending = handle
         .request(subscribe(bad, "handler", kind, account), ports)
         .unwrap();
-    let reason = wait_for("the handler's end", |waker| {
+    let reason = wait_for("the handler to close", |waker| {
         signal.wait_for_delivery(waker);
         signal.closed()
     });
     assert_eq!(reason, CloseReason::HandlerPanicked);
-    let answer = asked.try_take().unwrap().expect("it came before");
-    assert!(matches!(answer, Ok(Reply::Consumer(_))), "{answer:?}");
+    let response = pending
+        .try_take()
+        .unwrap()
+        .expect("the reply precedes the delivery");
+    assert!(matches!(response, Ok(Reply::Consumer(_))), "{response:?}");
     let mut after = TestConsumer::open_named(handle, bad, "handler", kind, 1);
     assert_eq!(after.recv().unwrap().body, b"bad");
 }
 
 #[test]
-fn receipts_of_many_pages_are_all_given() {
+fn receipts_spanning_many_pages_all_complete() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "pages");
     let mut producer = TestProducer::open(handle, topic, 1_024);
@@ -412,11 +414,11 @@ fn receipts_of_many_pages_are_all_given() {
 }
 
 #[test]
-fn a_driven_engine_does_everything_in_the_callers_turns_and_nothing_else() {
+fn driven_engine_progresses_only_in_the_callers_turns() {
     let (runtime, mut driver) = open_driven(options()).unwrap();
     let handle = runtime.handle(0).clone();
     let name = "driven".to_owned();
-    let asked = handle
+    let pending = handle
         .request(
             Request::OpenTopic {
                 name,
@@ -425,17 +427,17 @@ fn a_driven_engine_does_everything_in_the_callers_turns_and_nothing_else() {
             Ports::None,
         )
         .unwrap();
-    assert!(asked.try_take().unwrap().is_none(), "nobody has driven it");
+    assert!(pending.try_take().unwrap().is_none(), "no turn has run yet");
     while driver.run_once().items > 0 {}
-    assert!(asked.try_take().unwrap().is_some());
+    assert!(pending.try_take().unwrap().is_some());
     assert_eq!(driver.run_once().items, 0);
     driver.park(std::time::Duration::from_micros(100));
-    let report = driver.shutdown(super::harness::PATIENCE).unwrap();
+    let report = driver.shutdown(super::harness::TIMEOUT).unwrap();
     assert!(report.clean && driver.is_done() && runtime.is_stopped());
 }
 
 #[test]
-fn a_request_for_a_topic_of_another_shard_is_answered_by_its_owner() {
+fn request_is_routed_to_the_topics_owner() {
     let runtime = open(EngineOptions {
         shards: 3,
         ..options()
@@ -445,14 +447,14 @@ fn a_request_for_a_topic_of_another_shard_is_answered_by_its_owner() {
         let name = format!("topic-{i}");
         let wrong = (runtime.shard_of(&name) + 1) % 3;
         let topic = super::harness::open_topic(runtime.handle(wrong), &name, Durability::Memory);
-        // The id is the owner's: a producer opens there.
+        // The id is valid on the owning shard.
         let mut producer = TestProducer::open(runtime.handle(runtime.shard_of(&name)), topic, 4);
         assert!(is_stored(producer.send(b"x").unwrap().wait()));
     }
 }
 
 #[test]
-fn what_the_log_did_is_counted_once() {
+fn log_activity_is_counted_once() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = open(EngineOptions {
         dir: Some(dir.path().to_owned()),
@@ -466,7 +468,7 @@ fn what_the_log_did_is_counted_once() {
     for _ in 0..5 {
         assert!(is_stored(producer.send(b"x").unwrap().wait()));
     }
-    // Each was waited for, so each had a commit of its own.
+    // Each receipt was awaited, so each entry had its own commit.
     let commits = || stats(handle).metrics.counters.get(Counter::Commits);
     assert!(commits() >= 5);
     assert_eq!(commits(), 0, "nothing was written since");

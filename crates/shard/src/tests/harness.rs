@@ -1,4 +1,4 @@
-//! The least that a client of a shard needs: what crate `pelton` does properly.
+//! Minimal producers and consumers built directly on the ports.
 
 use std::sync::Arc;
 use std::task::{Wake, Waker};
@@ -19,10 +19,10 @@ use crate::{
     ReceiptState, Runtime, ShardHandle, Verdict,
 };
 
-/// Longer than anything here takes, short enough to end a hang.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough for any test; only a hang reaches it.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One shard in memory, small, that parks at once: two CPUs are shared by many tests.
+/// One small in-memory shard that never spins, because tests share the CPUs.
 pub(super) fn options() -> EngineOptions {
     let log = LogOptions {
         segment_bytes: 1 << 20,
@@ -36,8 +36,7 @@ pub(super) fn options() -> EngineOptions {
     }
 }
 
-/// Repeats `attempt` until it gives something. It is called with a waker that it must leave where
-/// the other side finds it before it looks.
+/// Repeats `attempt` until it returns a value. It must register the waker before checking.
 pub(super) fn wait_for<T>(what: &str, mut attempt: impl FnMut(&Waker) -> Option<T>) -> T {
     let (bell, waker) = waker();
     loop {
@@ -45,8 +44,8 @@ pub(super) fn wait_for<T>(what: &str, mut attempt: impl FnMut(&Waker) -> Option<
             return value;
         }
         assert!(
-            bell.recv_timeout(PATIENCE).is_ok(),
-            "waited in vain for {what}"
+            bell.recv_timeout(TIMEOUT).is_ok(),
+            "timed out waiting for {what}"
         );
     }
 }
@@ -62,14 +61,14 @@ fn waker() -> (Bell<()>, Waker) {
     (bell, Waker::from(Arc::new(Rings(ring))))
 }
 
-/// Asks the core and waits for what it says.
-pub(super) fn ask(handle: &ShardHandle, request: Request, ports: Ports) -> crate::Answer {
+/// Sends a request and waits for its reply.
+pub(super) fn call(handle: &ShardHandle, request: Request, ports: Ports) -> crate::Answer {
     let from = handle
         .request(request, ports)
-        .expect("the control lane takes it");
-    from.wait_timeout(PATIENCE)
+        .expect("the control lane has room");
+    from.wait_timeout(TIMEOUT)
         .expect("an answer")
-        .expect("an answer in time")
+        .expect("a reply before the timeout")
 }
 
 pub(super) fn open_topic(handle: &ShardHandle, name: &str, durability: Durability) -> TopicId {
@@ -77,13 +76,13 @@ pub(super) fn open_topic(handle: &ShardHandle, name: &str, durability: Durabilit
         name: name.to_owned(),
         durability,
     };
-    match ask(handle, request, Ports::None) {
+    match call(handle, request, Ports::None) {
         Ok(Reply::Topic(topic)) => topic,
         other => panic!("{other:?}"),
     }
 }
 
-/// The handle of the shard that owns a topic, and the topic, opened in memory.
+/// Opens an in-memory topic and returns it with its owner's handle.
 pub(super) fn memory_topic<'a>(runtime: &'a Runtime, name: &str) -> (&'a ShardHandle, TopicId) {
     let handle = runtime.handle(runtime.shard_of(name));
     (handle, open_topic(handle, name, Durability::Memory))
@@ -114,7 +113,7 @@ impl TestProducer {
             signal: Arc::clone(&signal),
         };
         let request = Request::from(OpenProducer::shared(topic, "p"));
-        let Ok(Reply::Producer(OpenedProducer { id, .. })) = ask(handle, request, ports) else {
+        let Ok(Reply::Producer(OpenedProducer { id, .. })) = call(handle, request, ports) else {
             panic!("no producer")
         };
         TestProducer::of(handle, id, ring, signal)
@@ -182,7 +181,7 @@ impl TestProducer {
         let request = Request::CloseProducer { producer: self.id };
         self.handle
             .request(request, Ports::None)
-            .expect("the control lane takes it")
+            .expect("the control lane has room")
     }
 }
 
@@ -191,7 +190,7 @@ impl TestReceipt {
         wait_for("a receipt", |waker| {
             match self.page.poll(self.index, waker) {
                 ReceiptState::Pending => None,
-                answer => Some(answer),
+                response => Some(response),
             }
         })
     }
@@ -201,7 +200,7 @@ impl TestReceipt {
     }
 }
 
-/// A consumer's handle with a window that it grants again as it acks.
+/// A consumer that replenishes its window as it acks.
 pub(super) struct TestConsumer {
     pub(super) handle: ShardHandle,
     pub(super) id: ConsumerId,
@@ -209,13 +208,13 @@ pub(super) struct TestConsumer {
     pub(super) granter: Granter,
     ring: Receiver<Arrival>,
     run: Option<(Run, u32)>,
-    /// Seeks that began it again.
+    /// Number of resets caused by seeks.
     pub(super) resets: u32,
 }
 
 /// One entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Got {
+pub(super) struct Received {
     pub(super) body: Vec<u8>,
     pub(super) position: Position,
     pub(super) redeliveries: u32,
@@ -242,7 +241,7 @@ impl TestConsumer {
             signal: Arc::clone(&signal),
         };
         let request = subscribe(topic, subscription, kind, account);
-        let id = match ask(handle, request, ports) {
+        let id = match call(handle, request, ports) {
             Ok(Reply::Consumer(id)) => id,
             other => panic!("{other:?}"),
         };
@@ -257,13 +256,13 @@ impl TestConsumer {
         }
     }
 
-    pub(super) fn try_recv(&mut self) -> Option<Got> {
+    pub(super) fn try_recv(&mut self) -> Option<Received> {
         if self.run.is_none() {
             self.run = self.next_run().map(|run| (run, 0));
         }
         let (run, next) = self.run.as_mut()?;
         let slot = run.first_slot + *next;
-        let got = Got {
+        let received = Received {
             body: run.block.body(slot).to_vec(),
             position: run.block.meta(slot).position,
             redeliveries: run.redeliveries,
@@ -273,10 +272,10 @@ impl TestConsumer {
         if *next == run.count {
             self.run = None;
         }
-        Some(got)
+        Some(received)
     }
 
-    /// Goes over to the attachment that a seek has made of it.
+    /// Returns the next run, switching to the new id after a seek.
     fn next_run(&mut self) -> Option<Run> {
         loop {
             let arrival = self.ring.pop();
@@ -295,26 +294,26 @@ impl TestConsumer {
     }
 
     /// Waits for an entry; `None` if the consumer is closed.
-    pub(super) fn recv(&mut self) -> Option<Got> {
+    pub(super) fn recv(&mut self) -> Option<Received> {
         let signal = Arc::clone(&self.signal);
         wait_for("a delivery", |waker| {
-            if let Some(got) = self.try_recv() {
-                return Some(Some(got));
+            if let Some(received) = self.try_recv() {
+                return Some(Some(received));
             }
             signal.wait_for_delivery(waker);
             match self.try_recv() {
                 None if signal.closed().is_some() => Some(None),
                 None => None,
-                got => Some(got),
+                received => Some(received),
             }
         })
     }
 
     /// Acks and grants one message again.
-    pub(super) fn ack(&mut self, got: &Got) {
+    pub(super) fn ack(&mut self, received: &Received) {
         self.push(Data::Ack {
             consumer: self.id,
-            position: got.position,
+            position: received.position,
         });
         self.grant(1);
     }
@@ -370,14 +369,14 @@ pub(super) fn open_handler(
         signal: Arc::clone(&signal),
     };
     let request = subscribe(topic, "handler", SubscriptionKind::Exclusive, account);
-    match ask(handle, request, ports) {
+    match call(handle, request, ports) {
         Ok(Reply::Consumer(id)) => (id, signal),
         other => panic!("{other:?}"),
     }
 }
 
-/// Attaches a handler that stands still in its first entry, and the shard with it. The second end
-/// says when it does; it goes on when the first one is dropped.
+/// Attaches a handler that blocks the shard on its first entry. The receiver signals when it has
+/// blocked; dropping the sender releases it.
 pub(super) fn open_stalled_handler(
     handle: &ShardHandle,
     topic: TopicId,
@@ -389,7 +388,7 @@ pub(super) fn open_stalled_handler(
     let stand = Box::new(move |_: &HandlerDelivery<'_>| {
         if !std::mem::replace(&mut stood, true) {
             entered.send(()).unwrap();
-            let _ = wait.recv_timeout(PATIENCE);
+            let _ = wait.recv_timeout(TIMEOUT);
         }
         Verdict::Ack
     });
@@ -397,22 +396,21 @@ pub(super) fn open_stalled_handler(
     (go, is_in)
 }
 
-/// A thread of a test.
 pub(super) fn spawn<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> std::thread::JoinHandle<T> {
     pelton_sys::spawn_named("test", body).expect("a thread")
 }
 
-/// What the shard measured since the last call.
+/// Returns the shard's statistics since the last call.
 pub(super) fn stats(handle: &ShardHandle) -> crate::ShardStats {
     let (to, from) = crate::reply();
     let control = crate::Control::Stats {
         spare: Box::default(),
         reply: to,
     };
-    handle.control(control).expect("the control lane takes it");
-    from.wait_timeout(PATIENCE)
+    handle.control(control).expect("the control lane has room");
+    from.wait_timeout(TIMEOUT)
         .expect("an answer")
         .expect("in time")
 }

@@ -3,16 +3,16 @@
 use pelton_broker::Now;
 use pelton_sys::Ready;
 
-use super::harness::{PATIENCE, TestProducer, memory_topic, open_stalled_handler, options};
+use super::harness::{TIMEOUT, TestProducer, memory_topic, open_stalled_handler, options};
 use crate::{
-    Clock, Control, EngineOptions, FailureKind, Idle, MakeResident, Resident, ShardHandle,
+    Clock, Control, EngineOptions, FailureKind, Frontend, FrontendFactory, Idle, ShardHandle,
     Unhealthy, nanos, open, reply,
 };
 
 #[track_caller]
 fn wait_for(handle: &ShardHandle, problem: Option<Unhealthy>) {
     let clock = Clock::new();
-    let until_ns = clock.now_ns() + nanos(PATIENCE);
+    let until_ns = clock.now_ns() + nanos(TIMEOUT);
     while handle.health().problem() != problem {
         assert!(clock.now_ns() < until_ns, "{:?}", handle.health());
         std::thread::yield_now();
@@ -33,7 +33,7 @@ fn a_blocked_shard_is_unhealthy_until_it_runs_again() {
     let (go, is_in) = open_stalled_handler(handle, topic, 10);
     let mut producer = TestProducer::open(handle, topic, 16);
     let _receipt = producer.send(b"x").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(handle.health().problem(), None);
     hands.set_ns(2_000_000_000);
     assert_eq!(handle.health().problem(), Some(Unhealthy::Unresponsive));
@@ -45,13 +45,13 @@ fn a_blocked_shard_is_unhealthy_until_it_runs_again() {
 #[derive(Debug, PartialEq)]
 enum Panics {
     Never,
-    /// Where the shard catches it.
+    /// In a call whose panics the shard catches.
     InTurn,
-    /// Where it does not.
+    /// In a call whose panics kill the shard.
     InDeadline,
 }
 
-impl Resident for Panics {
+impl Frontend for Panics {
     fn take_in(&mut self, _: &mut Vec<Ready>, _: Now) -> u32 {
         0
     }
@@ -77,7 +77,7 @@ fn a_lost_listener_and_a_dead_shard_are_unhealthy_and_counted() {
         (Panics::Never, None),
         (Panics::InDeadline, Some(Unhealthy::Stopped)),
     ] {
-        let make = MakeResident::new(move |_| Ok(Box::new(resident)));
+        let make = FrontendFactory::new(move |_| Ok(Box::new(resident)));
         let (reply, _made) = reply();
         handle.control(Control::Settle { make, reply }).unwrap();
         wait_for(handle, problem);

@@ -1,4 +1,4 @@
-//! Idle shards: they sleep, no wake-up is lost, and none is sent without need.
+//! Idle shards sleep, and wake-ups are neither lost nor redundant.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crossbeam_channel::bounded;
 use pelton_metrics::{Counter, Counters};
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, is_stored, memory_topic, open_handler,
+    TIMEOUT, TestConsumer, TestProducer, is_stored, memory_topic, open_handler,
     open_stalled_handler, options, spawn, stats,
 };
 use crate::{Data, EngineOptions, Idle, Runtime, ShardHandle, Verdict, open};
@@ -38,7 +38,7 @@ impl<'a> ShardThread<'a> {
         );
         let mut producer = TestProducer::open(handle, probe, 2);
         assert!(is_stored(producer.send(b"x").unwrap().wait()));
-        let thread = thread.recv_timeout(PATIENCE).unwrap().unwrap();
+        let thread = thread.recv_timeout(TIMEOUT).unwrap().unwrap();
         let stat = Path::new("/proc").join(thread).join("stat");
         Self { handle, stat }
     }
@@ -54,7 +54,7 @@ impl<'a> ShardThread<'a> {
                 .contains(") S "))
         {
             let waited = Duration::from_nanos(clock.now_ns() - start_ns);
-            assert!(waited < PATIENCE, "the shard never sleeps");
+            assert!(waited < TIMEOUT, "the shard never sleeps");
             std::thread::park_timeout(Duration::from_micros(50));
         }
     }
@@ -66,9 +66,8 @@ impl<'a> ShardThread<'a> {
     }
 }
 
-/// Case BUSYPOLL-QUOTA, step 1, and runtime 7.6, over a shorter time.
 #[test]
-fn busypoll_quota_an_idle_shard_sleeps_whatever_its_policy_was_before() {
+fn busypoll_quota_idle_shard_sleeps_under_any_parking_policy() {
     for idle in [Idle::Park, Idle::default()] {
         let runtime = open(EngineOptions {
             idle,
@@ -97,9 +96,9 @@ fn busypoll_quota_an_idle_shard_sleeps_whatever_its_policy_was_before() {
     }
 }
 
-/// Case WAKE-STOLEN, step 1, and T9: single pushes at random from three threads, the shard parks after each.
+/// Three threads push single items at random, and the shard parks after each.
 #[test]
-fn wake_stolen_no_push_waits_for_a_time_out() {
+fn wake_stolen_no_push_waits_for_a_timeout() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "stolen");
     let threads: Vec<_> = (0..3)
@@ -108,7 +107,7 @@ fn wake_stolen_no_push_waits_for_a_time_out() {
             let mut producer = TestProducer::open(&handle, topic, 4);
             spawn(move || {
                 for round in 0..5_000_u32 {
-                    // Data by ring and bit, or control by the lane; one at a time.
+                    // Either a publish or a control request, one at a time.
                     if (round + i) % 5 == 0 {
                         let _ = stats(&handle);
                     } else {
@@ -125,9 +124,8 @@ fn wake_stolen_no_push_waits_for_a_time_out() {
     assert_eq!(metrics.counters.get(Counter::Rescues), 0);
 }
 
-/// Case WAKE-STOLEN, step 2: producers that wait for room are all told.
 #[test]
-fn wake_stolen_every_sender_that_waits_for_room_goes_on() {
+fn wake_stolen_every_sender_waiting_for_space_resumes() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "senders");
     let (done, ends) = bounded(4);
@@ -143,27 +141,27 @@ fn wake_stolen_every_sender_that_waits_for_room_goes_on() {
         });
     }
     for _ in 0..8_000 {
-        let got = consumer.recv().unwrap();
-        consumer.ack(&got);
+        let received = consumer.recv().unwrap();
+        consumer.ack(&received);
     }
     for _ in 0..4 {
-        ends.recv_timeout(PATIENCE).unwrap();
+        ends.recv_timeout(TIMEOUT).unwrap();
     }
 }
 
 #[test]
-fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
+fn single_item_in_either_lane_wakes_the_shard() {
     const ARRIVALS: usize = 1_000;
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "single");
     let mut producer = TestProducer::open(handle, topic, 16);
     let mut consumer = TestConsumer::open(handle, topic, 2 * ARRIVALS as u32);
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
-    let mut got = consumer.recv().unwrap();
+    let mut received = consumer.recv().unwrap();
     let thread = ShardThread::of(&runtime, "single");
     let mut counted = Vec::new();
     let _ = stats(handle);
-    // Control, an item of the data lane, and an entry: one at a time, each to a shard that sleeps.
+    // A control request, an ack and an entry, each sent to a sleeping shard.
     for way in ["control", "nack", "entry"] {
         for _ in 0..ARRIVALS {
             thread.wait_for_sleep();
@@ -173,9 +171,9 @@ fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
                 _ => {
                     consumer.push(Data::Nack {
                         consumer: consumer.id,
-                        position: got.position,
+                        position: received.position,
                     });
-                    got = consumer.recv().unwrap();
+                    received = consumer.recv().unwrap();
                 }
             }
         }
@@ -189,7 +187,7 @@ fn t14_a_single_arrival_in_either_lane_ends_the_sleep_and_no_time_out_does() {
 }
 
 #[test]
-fn t11_a_shard_that_does_not_sleep_is_not_woken_and_a_burst_wakes_it_once() {
+fn burst_wakes_the_shard_once() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "burst");
     let (go, is_in) = open_stalled_handler(handle, topic, 2_000);
@@ -197,15 +195,15 @@ fn t11_a_shard_that_does_not_sleep_is_not_woken_and_a_burst_wakes_it_once() {
     let thread = ShardThread::of(&runtime, "burst");
     thread.take_counters();
     thread.wait_for_sleep();
-    // The first entry of the burst ends the sleep; the shard stands in the handler for the others.
+    // The first entry wakes the shard, which is blocked in the handler while the rest arrive.
     let first = producer.send(b"x").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     let rest: Vec<_> = (0..1_000).map(|_| producer.send(b"x").unwrap()).collect();
     drop(go);
     assert!(is_stored(first.wait()) && is_stored(rest.last().unwrap().wait()));
     let counters = thread.take_counters();
     let wakes = [Counter::Wakes, Counter::WakesUseless].map(|it| counters.get(it));
-    // One for the burst, one for the question. Another ring would end the sleep in between for nothing.
+    // One wake-up for the burst and one for the stats request.
     assert_eq!(wakes, [2, 0]);
 }
 
@@ -219,5 +217,5 @@ fn a_busy_shard_still_stops() {
     let (handle, topic) = memory_topic(&runtime, "busy");
     let mut producer = TestProducer::open(handle, topic, 16);
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
-    assert!(runtime.shutdown(PATIENCE, false).clean);
+    assert!(runtime.shutdown(TIMEOUT, false).clean);
 }

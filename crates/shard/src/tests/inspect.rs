@@ -1,4 +1,4 @@
-//! A directory looked at without a change.
+//! Read-only inspection of a data directory.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -7,14 +7,14 @@ use std::path::Path;
 
 use pelton_broker::storage::{Durability, Options as LogOptions};
 
-use super::harness::{PATIENCE, TestConsumer, TestProducer, is_stored, open_topic, options};
+use super::harness::{TIMEOUT, TestConsumer, TestProducer, is_stored, open_topic, options};
 use crate::inspect::{dump, verify};
 use crate::{EngineOptions, open};
 
 const BODY_BYTES: usize = 1_000;
 
 /// Writes `entries` entries of 1,000 bytes, of which the first 100 are acked, and stops.
-fn make(dir: &Path, entries: u32) {
+fn populate(dir: &Path, entries: u32) {
     let log = LogOptions {
         segment_bytes: 256 << 10,
         ..options().log
@@ -39,14 +39,14 @@ fn make(dir: &Path, entries: u32) {
         .collect();
     assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
     for _ in 0..100 {
-        let got = consumer.recv().unwrap();
-        consumer.ack(&got);
+        let received = consumer.recv().unwrap();
+        consumer.ack(&received);
     }
-    assert!(runtime.shutdown(PATIENCE, false).clean);
+    assert!(runtime.shutdown(TIMEOUT, false).clean);
 }
 
 /// Every file under `dir` with its bytes.
-fn image(dir: &Path) -> Vec<(String, Vec<u8>)> {
+fn snapshot(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();
     let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {
@@ -64,10 +64,10 @@ fn image(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn a_directory_is_verified_entry_by_entry_and_not_changed() {
+fn verify_checks_every_entry_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    make(dir.path(), 3_000);
-    let before = image(dir.path());
+    populate(dir.path(), 3_000);
+    let before = snapshot(dir.path());
     let report = verify(dir.path()).unwrap();
     assert!(report.is_sound(), "{report:?}");
     assert_eq!(report.shards.len(), 2);
@@ -80,7 +80,7 @@ fn a_directory_is_verified_entry_by_entry_and_not_changed() {
         panic!("{report:?}")
     };
     assert_eq!(topic.name.as_deref(), Some("kept"));
-    // Whole segments of acked entries may be gone; what is not acked is all there.
+    // Fully acked segments may have been freed, but every unacked entry remains.
     assert!(
         (2_900..=3_000).contains(&topic.entries),
         "{}",
@@ -92,13 +92,13 @@ fn a_directory_is_verified_entry_by_entry_and_not_changed() {
     assert_eq!(topic.cursors.len(), 1);
     assert_eq!(topic.cursors[0].name.as_deref(), Some("sub"));
     assert!(topic.cursors[0].mark_delete.is_some());
-    assert!(before == image(dir.path()), "nothing was changed");
+    assert!(before == snapshot(dir.path()), "nothing was changed");
 }
 
 #[test]
-fn a_dump_gives_every_entry_in_order_and_ends_when_told() {
+fn dump_yields_entries_in_order_and_stops_on_break() {
     let dir = tempfile::tempdir().unwrap();
-    make(dir.path(), 500);
+    populate(dir.path(), 500);
     let mut next = None;
     let report = dump(dir.path(), &mut |entry| {
         assert_eq!(entry.topic, "kept");
@@ -116,9 +116,9 @@ fn a_dump_gives_every_entry_in_order_and_ends_when_told() {
 }
 
 #[test]
-fn damage_is_in_the_report_with_its_entry() {
+fn report_lists_damaged_entries() {
     let dir = tempfile::tempdir().unwrap();
-    make(dir.path(), 3_000);
+    populate(dir.path(), 3_000);
     let sound = verify(dir.path()).unwrap();
     let shard = sound
         .shards
@@ -135,11 +135,11 @@ fn damage_is_in_the_report_with_its_entry() {
         .write(true)
         .open(&segments[1])
         .unwrap();
-    // Longer than what fills the last page of a block, where nobody looks.
+    // Longer than a block's padding, which is not checksummed.
     file.write_all_at(&[0xff; 8 << 10], 100_000).unwrap();
     let report = verify(dir.path()).unwrap();
     assert!(!report.is_sound(), "{report:?}");
-    // Some cannot be read, and their neighbours can: two runs of the ledger with them in between.
+    // The unreadable entries split the ledger into two runs.
     let (before, after) = (
         &shard.topics[0],
         &report.shards[shard.shard as usize].topics[0],

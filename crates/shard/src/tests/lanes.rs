@@ -1,4 +1,4 @@
-//! The lane rule over all sources of a shard (A3, A5, case PRIO-LOW-STARVED), on the inbox itself.
+//! Lane scheduling and fences, tested on an inbox without a shard.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,34 +8,32 @@ use pelton_broker::{ConsumerId, Handled, ProducerId, Request};
 use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
 
-use crate::inbox::{Inbox, Input, Item};
-use crate::mesh::{Forwarded, Outbox, PeerData, mesh};
-use crate::port::{Control, Data, Ports, ProducerSignal, Publish, ShardHandle, Shared};
-use crate::slots::FreeSlots;
+use crate::endpoint::slots::SlotAllocator;
+use crate::event_loop::inbox::{Inbox, Input, Item};
+use crate::mesh::message::PeerMessage;
+use crate::mesh::{Outbox, connect};
+use crate::port::{
+    Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, ShardHandle, Shared,
+};
 
-/// An inbox with its pushers, and no shard behind it.
-struct World {
+/// The inbox of shard 0 and its senders.
+struct Fixture {
     inbox: Inbox,
     handle: ShardHandle,
-    /// Of shard 1, whose peer the inbox's shard is.
+    /// The outbox of shard 1.
     peer: Outbox,
     rings: Vec<(ProducerId, SlotSender<Publish>)>,
 }
 
-fn world() -> World {
+fn fixture() -> Fixture {
     let clock = Clock::new();
     let (shared, lanes) = Shared::new(0, 2, (256, 1_024));
     let (other, _) = Shared::new(1, 2, (256, 1_024));
-    let mut ends = mesh(&[Arc::clone(&shared), other]);
+    let mut ends = connect(&[Arc::clone(&shared), other]);
     let (peer, _) = ends.pop().unwrap();
     let (_, peers) = ends.pop().unwrap();
-    let inbox = Inbox::new(
-        Arc::clone(&shared),
-        lanes,
-        peers,
-        FreeSlots::new(Arc::default()),
-    );
-    World {
+    let inbox = Inbox::new(Arc::clone(&shared), lanes, peers, SlotAllocator::default());
+    Fixture {
         inbox,
         handle: ShardHandle { shared, clock },
         peer,
@@ -43,7 +41,7 @@ fn world() -> World {
     }
 }
 
-impl World {
+impl Fixture {
     fn control(&self) -> bool {
         self.handle.request(Request::Stats, Ports::None).is_ok()
     }
@@ -57,11 +55,11 @@ impl World {
         let signal = Arc::new(ProducerSignal::new());
         let slot = self
             .inbox
-            .producers
+            .producers_mut()
             .open_ring(receiver, signal, false)
             .unwrap();
         let id = ProducerId { slot, serial: 1 };
-        self.inbox.producers.attached(id);
+        self.inbox.producers_mut().attach(id);
         self.rings.push((id, ring));
         self.rings.len() - 1
     }
@@ -73,21 +71,21 @@ impl World {
         pushed
     }
 
-    /// The next dispatch: 'c' or 'd'.
+    /// Dispatches one item and returns its lane: 'c' or 'd'.
     fn take(&mut self) -> Option<char> {
-        self.inbox.look();
+        self.inbox.poll();
         self.next(|_| Handled::Taken).map(|next| match next {
             Next::Shard(Item::Control(_)) => 'c',
             _ => 'd',
         })
     }
 
-    /// One dispatch.
-    fn next(&mut self, mut core: impl FnMut(&Input<'_>) -> Handled) -> Option<Next> {
+    /// Dispatches one item.
+    fn next(&mut self, mut sink: impl FnMut(&Input<'_>) -> Handled) -> Option<Next> {
         let mut budget = 1;
         let mut data = None;
         let item = self.inbox.take(&mut budget, &mut |input| {
-            let handled = core(&input);
+            let handled = sink(&input);
             if let (Input::Data(ack), Handled::Taken) = (input, handled) {
                 data = Some(ack);
             }
@@ -101,7 +99,7 @@ impl World {
     }
 }
 
-/// What was dispatched.
+/// A dispatched item.
 #[derive(Debug)]
 enum Next {
     Entry,
@@ -119,17 +117,17 @@ fn ack(entry: u64) -> Data {
 
 #[test]
 fn prio_low_starved_data_gets_its_share_however_much_control_there_is() {
-    let mut world = world();
-    let producer = world.producer(64);
+    let mut fixture = fixture();
+    let producer = fixture.producer(64);
     let mut sequence = 0;
     let mut order = Vec::new();
     for _ in 0..100_000 {
-        while world.control() {}
-        while world.data(0) {}
-        while world.publish(producer, sequence) {
+        while fixture.control() {}
+        while fixture.data(0) {}
+        while fixture.publish(producer, sequence) {
             sequence += 1;
         }
-        order.push(world.take().unwrap());
+        order.push(fixture.take().unwrap());
     }
     let data = |n: usize| order[..n].iter().filter(|&&lane| lane == 'd').count();
     assert!(order[..32].iter().all(|&lane| lane == 'c'));
@@ -143,47 +141,47 @@ fn prio_low_starved_data_gets_its_share_however_much_control_there_is() {
 }
 
 #[test]
-fn prio_low_starved_a_lone_control_request_is_next_however_much_data_there_is() {
-    let mut world = world();
-    let producer = world.producer(64);
+fn prio_low_starved_single_control_request_overtakes_any_data() {
+    let mut fixture = fixture();
+    let producer = fixture.producer(64);
     let (mut sequence, mut since) = (0, 0);
     for i in 0..20_000 {
-        while world.publish(producer, sequence) {
+        while fixture.publish(producer, sequence) {
             sequence += 1;
         }
-        while world.data(0) {}
+        while fixture.data(0) {}
         if i % 100 == 99 {
-            assert!(world.control());
-            assert_eq!(world.take(), Some('c'), "after {since} data items");
+            assert!(fixture.control());
+            assert_eq!(fixture.take(), Some('c'), "after {since} data items");
             since = 0;
         } else {
-            assert_eq!(world.take(), Some('d'));
+            assert_eq!(fixture.take(), Some('d'));
             since += 1;
         }
     }
 }
 
 #[test]
-fn prio_low_starved_31_controls_and_one_data_item_for_ever_still_leave_one_in_nine() {
-    let mut world = world();
+fn prio_low_starved_bursts_of_31_controls_still_leave_data_one_in_nine() {
+    let mut fixture = fixture();
     let (mut dispatched, mut data) = (0_u32, 0_u32);
     for _ in 0..1_000 {
         for _ in 0..31 {
-            assert!(world.control());
+            assert!(fixture.control());
         }
         let mut control = 0;
         while control < 31 {
-            while world.data(0) {}
+            while fixture.data(0) {}
             dispatched += 1;
-            match world.take().unwrap() {
+            match fixture.take().unwrap() {
                 'c' => control += 1,
                 _ => data += 1,
             }
         }
-        // One data item more now that control is gone: a count that any data clears starts anew.
-        while world.data(0) {}
+        // One more data item while control is empty. This would reset a naive starvation counter.
+        while fixture.data(0) {}
         dispatched += 1;
-        data += u32::from(world.take() == Some('d'));
+        data += u32::from(fixture.take() == Some('d'));
     }
     assert!(
         data >= (dispatched - 32).div_ceil(9),
@@ -191,34 +189,34 @@ fn prio_low_starved_31_controls_and_one_data_item_for_ever_still_leave_one_in_ni
     );
 }
 
-/// T22, by each way in: what comes during a turn has the same right as what was there when it began.
+/// For every source, data that arrives during a turn is scheduled like data already queued.
 #[test]
-fn t22_data_that_comes_now_and_then_waits_for_at_most_32_control() {
+fn sporadic_data_waits_for_at_most_32_control_items() {
     const DISPATCHED: usize = 36_000;
     for way in ["lane", "producer", "peer"] {
-        let mut world = world();
-        let producer = world.producer(64);
-        // How much control had been dispatched when each waiting item came.
+        let mut fixture = fixture();
+        let producer = fixture.producer(64);
+        // The number of control items dispatched when each waiting item arrived.
         let mut waiting = VecDeque::new();
         let (mut control, mut data, mut while_data_waits) = (0_usize, 0_usize, 0_usize);
         for dispatched in 0..DISPATCHED {
             if dispatched % 64 == 0 {
-                world.inbox.look();
+                fixture.inbox.poll();
             }
-            while world.control() {}
+            while fixture.control() {}
             if dispatched % 10 == 0 {
                 match way {
-                    "lane" => assert!(world.data(0)),
-                    "producer" => assert!(world.publish(producer, 0)),
+                    "lane" => assert!(fixture.data(0)),
+                    "producer" => assert!(fixture.publish(producer, 0)),
                     _ => {
-                        world.peer.answer_letter(0, 0, Ok(()));
-                        world.peer.flush(&mut pelton_metrics::Counters::new());
+                        fixture.peer.reply_dead_letter(0, 0, Ok(()));
+                        fixture.peer.flush(&mut pelton_metrics::Counters::new());
                     }
                 }
                 waiting.push_back(control);
             }
             while_data_waits += usize::from(!waiting.is_empty());
-            if let Next::Shard(Item::Control(_)) = world.next(|_| Handled::Taken).unwrap() {
+            if let Next::Shard(Item::Control(_)) = fixture.next(|_| Handled::Taken).unwrap() {
                 control += 1;
                 continue;
             }
@@ -228,40 +226,46 @@ fn t22_data_that_comes_now_and_then_waits_for_at_most_32_control() {
         }
         let least = (while_data_waits - 32).div_ceil(9);
         assert!(data >= least, "{way}: {data} of {while_data_waits}");
-        assert!(data + 1 >= DISPATCHED / 10, "{way}: {data} of what came");
+        assert!(data + 1 >= DISPATCHED / 10, "{way}: {data} items served");
     }
 }
 
 #[test]
-fn a_publish_of_a_producer_that_moved_keeps_the_shard_awake_when_a_turn_finds_it_behind_control() {
-    let mut world = world();
-    let producer = world.producer(4);
-    let _moved = world.inbox.release(world.rings[producer].0.slot).unwrap();
-    world.inbox.look();
-    assert!(world.publish(producer, 0) && world.control());
-    let next = world.next(|_| Handled::Taken);
+fn stray_publish_found_behind_control_keeps_the_shard_awake() {
+    let mut fixture = fixture();
+    let producer = fixture.producer(4);
+    let _moved = fixture
+        .inbox
+        .release(fixture.rings[producer].0.slot)
+        .unwrap();
+    fixture.inbox.poll();
+    assert!(fixture.publish(producer, 0) && fixture.control());
+    let next = fixture.next(|_| Handled::Taken);
     assert!(matches!(next, Some(Next::Shard(Item::Control(_)))));
-    assert!(world.inbox.has_work(), "its new shard is to hear of it");
+    assert!(
+        fixture.inbox.has_work(),
+        "the signal must be relayed to the new owner"
+    );
 }
 
 #[test]
-fn a1_4_data_sources_take_turns_of_sixteen_and_keep_their_order() {
-    let mut world = world();
-    let producers = [world.producer(64), world.producer(64)];
+fn data_sources_are_served_round_robin_in_order() {
+    let mut fixture = fixture();
+    let producers = [fixture.producer(64), fixture.producer(64)];
     for sequence in 0..64 {
         for producer in producers {
-            assert!(world.publish(producer, sequence));
+            assert!(fixture.publish(producer, sequence));
         }
-        assert!(world.data(sequence));
-        world.peer_forward(sequence);
+        assert!(fixture.data(sequence));
+        fixture.peer_forward(sequence);
     }
-    world.peer.flush(&mut pelton_metrics::Counters::new());
+    fixture.peer.flush(&mut pelton_metrics::Counters::new());
     let mut next = [0_u64; 4];
     let mut visits: Vec<(usize, u32)> = Vec::new();
-    world.inbox.look();
+    fixture.inbox.poll();
     loop {
         let mut published = None;
-        let item = world.next(|input| {
+        let item = fixture.next(|input| {
             if let Input::Publish(id, publish) = input {
                 published = Some((id.slot as usize, publish.sequence));
             }
@@ -273,7 +277,7 @@ fn a1_4_data_sources_take_turns_of_sixteen_and_keep_their_order() {
             Some(Next::Data(Data::Ack { position, .. })) => (2, position.entry),
             Some(Next::Shard(Item::Peer {
                 from: 1,
-                data: PeerData::Forward(forwarded),
+                data: PeerMessage::Forward(forwarded),
             })) => (3, forwarded.arrived_ns),
             Some(other) => panic!("{other:?}"),
         };
@@ -289,41 +293,43 @@ fn a1_4_data_sources_take_turns_of_sixteen_and_keep_their_order() {
     assert!(visits.iter().all(|&(_, count)| count == 16), "{visits:?}");
 }
 
-impl World {
-    /// A forward of shard 1, numbered by its arrival.
+impl Fixture {
+    /// Queues a forward from shard 1, with `number` as its arrival time.
     fn peer_forward(&mut self, number: u64) {
         let producer = ProducerId {
             slot: 99,
             serial: 1,
         };
-        self.peer.set_now(number);
-        self.peer
+        let forwards = self.peer.forwards();
+        forwards.set_now(number);
+        forwards
             .forward(&crate::port::ForwardTo { shard: 0, producer }, b"x", 1, 0)
             .unwrap();
         let consumer = ConsumerId { slot: 0, serial: 1 };
-        assert!(self.peer.send_current(
+        assert!(forwards.commit(
             consumer,
             Position {
                 ledger: 1,
                 entry: number
             }
         ));
+        self.peer.send_forwards();
     }
 }
 
 #[test]
-fn a1_6_a_held_entry_stays_first_of_its_producer_and_holds_up_nobody_else() {
-    let mut world = world();
-    let (held, free) = (world.producer(16), world.producer(16));
+fn blocked_entry_keeps_its_position_and_blocks_only_its_producer() {
+    let mut fixture = fixture();
+    let (held, free) = (fixture.producer(16), fixture.producer(16));
     for sequence in 0..8 {
-        assert!(world.publish(held, sequence));
-        assert!(world.publish(free, sequence));
+        assert!(fixture.publish(held, sequence));
+        assert!(fixture.publish(free, sequence));
     }
     let mut offered = Vec::new();
-    let mut got = Vec::new();
-    let mut drain = |world: &mut World, room: bool| {
-        world.inbox.look();
-        while let Some(next) = world.next(|input| {
+    let mut received = Vec::new();
+    let mut drain = |fixture: &mut Fixture, room: bool| {
+        fixture.inbox.poll();
+        while let Some(next) = fixture.next(|input| {
             let Input::Publish(id, publish) = input else {
                 panic!()
             };
@@ -333,51 +339,54 @@ fn a1_6_a_held_entry_stays_first_of_its_producer_and_holds_up_nobody_else() {
                     return Handled::Held;
                 }
             }
-            got.push((id.slot, publish.sequence));
+            received.push((id.slot, publish.sequence));
             Handled::Taken
         }) {
             assert!(matches!(next, Next::Entry));
         }
-        (std::mem::take(&mut offered), std::mem::take(&mut got))
+        (std::mem::take(&mut offered), std::mem::take(&mut received))
     };
-    let (offered, got) = drain(&mut world, false);
+    let (offered, received) = drain(&mut fixture, false);
     assert_eq!(offered, [0], "once per turn");
     assert_eq!(
-        got,
+        received,
         (0..8).map(|sequence| (1, sequence)).collect::<Vec<_>>()
     );
-    assert!(!world.inbox.has_work(), "it does not keep the shard awake");
-    assert!(world.inbox.producers.any_held());
-    let (offered, got) = drain(&mut world, false);
-    assert_eq!((offered, got), (vec![0], vec![]));
-    let (_, got) = drain(&mut world, true);
+    assert!(
+        !fixture.inbox.has_work(),
+        "it does not keep the shard awake"
+    );
+    assert!(fixture.inbox.producers_mut().any_blocked());
+    let (offered, received) = drain(&mut fixture, false);
+    assert_eq!((offered, received), (vec![0], vec![]));
+    let (_, received) = drain(&mut fixture, true);
     assert_eq!(
-        got,
+        received,
         (0..8).map(|sequence| (0, sequence)).collect::<Vec<_>>()
     );
-    assert!(!world.inbox.producers.any_held());
+    assert!(!fixture.inbox.producers_mut().any_blocked());
 }
 
 #[test]
-fn t15_a_fenced_close_comes_after_exactly_its_own_entries() {
-    let mut world = world();
-    let producers: VecDeque<usize> = (0..50).map(|_| world.producer(128)).collect();
+fn fenced_close_follows_exactly_its_own_entries() {
+    let mut fixture = fixture();
+    let producers: VecDeque<usize> = (0..50).map(|_| fixture.producer(128)).collect();
     for &producer in &producers {
         for sequence in 0..100 {
-            assert!(world.publish(producer, sequence));
+            assert!(fixture.publish(producer, sequence));
         }
     }
     for &producer in &producers {
         let request = Request::CloseProducer {
-            producer: world.rings[producer].0,
+            producer: fixture.rings[producer].0,
         };
-        assert!(world.handle.request(request, Ports::None).is_ok());
+        assert!(fixture.handle.request(request, Ports::None).is_ok());
     }
     let mut taken = [0_u64; 50];
     let mut closed = [false; 50];
     loop {
-        world.inbox.look();
-        let item = world.next(|input| {
+        fixture.inbox.poll();
+        let item = fixture.next(|input| {
             let Input::Publish(id, publish) = input else {
                 panic!()
             };
@@ -399,8 +408,8 @@ fn t15_a_fenced_close_comes_after_exactly_its_own_entries() {
                 let slot = producer.slot as usize;
                 assert_eq!(taken[slot], 100);
                 closed[slot] = true;
-                // Too late: this is refused, not taken.
-                assert!(world.publish(slot, 100));
+                // Published after the close, so it is refused.
+                assert!(fixture.publish(slot, 100));
             }
             Some(_) => {}
         }
@@ -410,22 +419,22 @@ fn t15_a_fenced_close_comes_after_exactly_its_own_entries() {
 }
 
 #[test]
-fn a5_1_control_that_closes_a_consumer_waits_for_the_acks_before_it_and_nothing_else_does() {
-    let mut world = world();
+fn consumer_close_waits_for_earlier_acks_and_other_control_does_not() {
+    let mut fixture = fixture();
     for entry in 0..100 {
-        assert!(world.data(entry));
+        assert!(fixture.data(entry));
     }
     let request = || Request::FlushAcks {
         consumer: ConsumerId { slot: 0, serial: 1 },
     };
-    assert!(world.handle.request(request(), Ports::None).is_ok());
+    assert!(fixture.handle.request(request(), Ports::None).is_ok());
     for entry in 100..200 {
-        assert!(world.data(entry));
+        assert!(fixture.data(entry));
     }
-    assert!(world.control());
+    assert!(fixture.control());
     let mut order = Vec::new();
-    world.inbox.look();
-    while let Some(next) = world.next(|_| Handled::Taken) {
+    fixture.inbox.poll();
+    while let Some(next) = fixture.next(|_| Handled::Taken) {
         order.push(match next {
             Next::Data(_) => 'd',
             Next::Shard(Item::Control(item)) if is_fenced(&item.control) => 'f',
@@ -434,13 +443,13 @@ fn a5_1_control_that_closes_a_consumer_waits_for_the_acks_before_it_and_nothing_
     }
     assert_eq!(order.iter().position(|&c| c == 's'), Some(0), "not fenced");
     let acks = order.iter().position(|&c| c == 'f').unwrap() - 1;
-    // The fence is counted when the request is looked at: what was pushed until then is before it.
+    // The fence is set when the request is popped, and covers everything pushed until then.
     assert_eq!(acks, 200);
     assert_eq!(order.len(), 202);
 }
 
 #[test]
-fn d64_a_seek_and_an_unsubscribe_wait_for_the_acks_before_them() {
+fn seek_and_unsubscribe_wait_for_earlier_acks() {
     let (topic, name) = (pelton_broker::TopicId(0), || "s".to_owned());
     let to = pelton_broker::InitialPosition::Earliest.into();
     for request in [
@@ -458,46 +467,46 @@ fn d64_a_seek_and_an_unsubscribe_wait_for_the_acks_before_them() {
             subscription: name(),
         },
     ] {
-        let mut world = world();
-        assert!((0..100).all(|entry| world.data(entry)));
-        assert!(world.handle.request(request, Ports::None).is_ok());
-        world.inbox.look();
-        let mut taken = std::iter::from_fn(|| world.next(|_| Handled::Taken));
+        let mut fixture = fixture();
+        assert!((0..100).all(|entry| fixture.data(entry)));
+        assert!(fixture.handle.request(request, Ports::None).is_ok());
+        fixture.inbox.poll();
+        let mut taken = std::iter::from_fn(|| fixture.next(|_| Handled::Taken));
         assert_eq!(taken.position(|it| matches!(it, Next::Shard(_))), Some(100));
     }
 }
 
 #[test]
-fn a1_7_what_a_full_lane_kept_is_behind_it_and_in_front_of_all_that_follows() {
-    let mut world = world();
+fn overflow_preserves_lane_order() {
+    let mut fixture = fixture();
     let consumer = ConsumerId { slot: 0, serial: 1 };
-    let data = (0..).take_while(|&i| world.data(i)).count() as u64;
+    let data = (0..).take_while(|&i| fixture.data(i)).count() as u64;
     for i in data..data + 300 {
-        world.handle.keep_data(ack(i)).unwrap();
+        fixture.handle.keep_data(ack(i)).unwrap();
     }
     let close = Request::CloseConsumer { consumer };
-    let _closed = world.handle.request(close, Ports::None).unwrap();
-    let control = 1 + (0..).take_while(|_| world.control()).count();
+    let _closed = fixture.handle.request(close, Ports::None).unwrap();
+    let control = 1 + (0..).take_while(|_| fixture.control()).count();
     let (reply, _from) = crate::port::reply();
     let flush = Control::Request {
         request: Request::FlushAcks { consumer },
         ports: Ports::None,
         reply,
     };
-    world.handle.keep_control(flush).unwrap();
+    fixture.handle.keep_control(flush).unwrap();
 
     let (mut acks, mut controls, mut fenced) = (0, 0, Vec::new());
-    assert!(world.inbox.has_work());
-    assert_eq!(world.inbox.depths(), (control + 1, data as usize + 300));
+    assert!(fixture.inbox.has_work());
+    assert_eq!(fixture.inbox.depths(), (control + 1, data as usize + 300));
     loop {
-        world.inbox.look();
-        match world.next(|_| Handled::Taken) {
+        fixture.inbox.poll();
+        match fixture.next(|_| Handled::Taken) {
             None => break,
             Some(Next::Data(ack_of)) => {
                 assert_eq!(ack_of, ack(acks), "out of order");
                 acks += 1;
-                // Full, whatever room there is, until the last one that was kept is taken.
-                assert_eq!(world.handle.data(ack(9)).is_ok(), acks >= data + 300);
+                // The lane reports full until its overflow queue is empty.
+                assert_eq!(fixture.handle.data(ack(9)).is_ok(), acks >= data + 300);
                 if acks >= data + 300 {
                     break;
                 }
@@ -509,7 +518,7 @@ fn a1_7_what_a_full_lane_kept_is_behind_it_and_in_front_of_all_that_follows() {
             other => panic!("{other:?}"),
         }
     }
-    while let Some(next) = world.next(|_| Handled::Taken) {
+    while let Some(next) = fixture.next(|_| Handled::Taken) {
         if let Next::Shard(Item::Control(item)) = next
             && is_fenced(&item.control)
         {
@@ -518,7 +527,7 @@ fn a1_7_what_a_full_lane_kept_is_behind_it_and_in_front_of_all_that_follows() {
     }
     assert_eq!(controls, control - 1);
     assert_eq!(fenced, [data + 300; 2], "a close or flush in front of acks");
-    assert!(world.control(), "room again");
+    assert!(fixture.control(), "room again");
 }
 
 fn is_fenced(control: &Control) -> bool {
@@ -532,85 +541,84 @@ fn is_fenced(control: &Control) -> bool {
 }
 
 #[test]
-fn a1_2_a_full_lane_takes_nothing_from_the_other() {
-    let world = world();
-    while world.data(0) {}
-    assert_eq!(world.inbox.depths(), (0, 1_024));
+fn full_lane_does_not_affect_the_other() {
+    let fixture = fixture();
+    while fixture.data(0) {}
+    assert_eq!(fixture.inbox.depths(), (0, 1_024));
     let mut control = 0;
-    while world.control() {
+    while fixture.control() {
         control += 1;
     }
     assert_eq!(control, 256);
 }
 
 #[test]
-fn t17_what_is_queued_when_the_inbox_closes_is_counted_and_its_askers_are_told() {
-    let mut world = world();
-    let asked: Vec<_> = (0..10)
-        .map(|_| world.handle.request(Request::Stats, Ports::None).unwrap())
+fn closing_the_inbox_counts_queued_items_and_fails_their_replies() {
+    let mut fixture = fixture();
+    let pending: Vec<_> = (0..10)
+        .map(|_| fixture.handle.request(Request::Stats, Ports::None).unwrap())
         .collect();
     for entry in 0..500 {
-        assert!(world.data(entry));
+        assert!(fixture.data(entry));
     }
-    assert_eq!(world.inbox.close(), (10, 500));
-    assert!(asked.iter().all(|from| from.try_take().is_err()));
-    assert!(!world.control() && !world.data(0));
-    assert!(world.handle.is_closed());
+    assert_eq!(fixture.inbox.close(), (10, 500));
+    assert!(pending.iter().all(|from| from.try_take().is_err()));
+    assert!(!fixture.control() && !fixture.data(0));
+    assert!(fixture.handle.is_closed());
 }
 
 #[test]
-fn forwarded_entries_join_the_ring_order_of_their_own_producer() {
-    let mut world = world();
-    let slot = world.inbox.producers.open_forward(false).unwrap();
+fn forwarded_entries_are_sequenced_in_arrival_order() {
+    let mut fixture = fixture();
+    let slot = fixture.inbox.producers_mut().open_forward(false).unwrap();
     let producer = ProducerId { slot, serial: 7 };
-    world.inbox.producers.attached(producer);
+    fixture.inbox.producers_mut().attach(producer);
     for number in 0..5 {
         let forwarded = Forwarded {
             producer,
             messages: 1,
             key_hash: 0,
             arrived_ns: number,
-            from: 1,
-            token: number as u32,
+            origin: 1,
+            token: ForwardToken(number as u32),
             body: vec![number as u8],
         };
-        world.inbox.producers.enqueue(forwarded).unwrap();
-        world.inbox.activate(slot);
+        fixture.inbox.enqueue_forward(forwarded).unwrap();
     }
-    let mut got = Vec::new();
-    while world
+    let mut received = Vec::new();
+    while fixture
         .next(|input| {
             let Input::Publish(id, publish) = input else {
                 panic!()
             };
-            got.push((*id, publish.sequence, publish.body[0]));
+            received.push((*id, publish.sequence, publish.body[0]));
             Handled::Taken
         })
         .is_some()
     {}
     assert_eq!(
-        got,
+        received,
         (0..5).map(|n| (producer, n, n as u8)).collect::<Vec<_>>()
     );
 }
 
 #[test]
-fn a11_2_what_waits_and_what_was_forced_can_be_read() {
-    let mut world = world();
-    let producer = world.producer(64);
+fn lane_levels_and_forced_items_are_reported() {
+    let mut fixture = fixture();
+    let producer = fixture.producer(64);
     for i in 0..40 {
-        assert!(world.control() && world.data(i));
-        let (id, ring) = &mut world.rings[producer];
+        assert!(fixture.control() && fixture.data(i));
+        let (id, ring) = &mut fixture.rings[producer];
         assert!(ring.push_with(|slot| slot.arrived_ns = 1_000 + i).is_ok());
-        world.handle.published(id.slot);
+        fixture.handle.published(id.slot);
     }
-    let order: String = std::iter::from_fn(|| world.take()).take(41).collect();
+    let order: String = std::iter::from_fn(|| fixture.take()).take(41).collect();
     assert_eq!(order, "c".repeat(32) + "d" + &"c".repeat(8));
     assert_eq!(
-        (world.inbox.take_forced(), world.inbox.take_forced()),
+        (fixture.inbox.take_forced(), fixture.inbox.take_forced()),
         (1, 0)
     );
-    let levels = world.inbox.levels(5_000);
+    let levels = fixture.inbox.levels(5_000);
     assert_eq!((levels.control, levels.credit), (0, 0));
     assert_eq!(levels.data as u64 + levels.entries, 79);
     let first_ns = 1_040 - levels.entries;

@@ -8,18 +8,18 @@ use pelton_broker::storage::Durability;
 use pelton_broker::{OpenProducer, OpenedProducer, Reply, Request, SubscriptionKind};
 
 use super::harness::{
-    TestConsumer, TestProducer, ask, is_stored, memory_topic, open_handler, options, spawn, stats,
+    TestConsumer, TestProducer, call, is_stored, memory_topic, open_handler, options, spawn, stats,
     subscribe,
 };
-use crate::plan::Plan;
-use crate::start::build;
+use crate::lifecycle::plan::Plan;
+use crate::lifecycle::runtime::Executor;
 use crate::turn::Shard;
 use crate::{
     Answer, ConsumerSignal, EngineOptions, ForwardError, ForwardTo, Handler, Ports, ProducerSignal,
     Publish, ReplyFrom, Runtime, ShardHandle, Verdict, open,
 };
 
-/// The name of a topic that lives on that shard.
+/// Returns a topic name that routes to `shard`.
 fn name_on(runtime: &Runtime, shard: u32, prefix: &str) -> String {
     (0..)
         .map(|i| format!("{prefix}-{i}"))
@@ -31,7 +31,7 @@ fn forward_to(runtime: &Runtime, name: &str) -> ForwardTo {
     let (handle, topic) = memory_topic(runtime, name);
     let request = Request::from(OpenProducer::shared(topic, "forwards"));
     let Ok(Reply::Producer(OpenedProducer { id: producer, .. })) =
-        ask(handle, request, Ports::Forward)
+        call(handle, request, Ports::Forward)
     else {
         panic!()
     };
@@ -41,8 +41,8 @@ fn forward_to(runtime: &Runtime, name: &str) -> ForwardTo {
     }
 }
 
-/// Fewer than may be unanswered: a forward that finds no room is nacked, and a nack sets an Exclusive
-/// subscription back to its first unacked entry, unanswered forwards included.
+/// Below the in-flight limit. A forward over the limit is nacked, which rewinds an Exclusive
+/// subscription and would duplicate the forwards in flight.
 const FORWARDED: u32 = 4_000;
 
 fn check_forward(shards: usize, from: u32, to: u32) {
@@ -79,12 +79,12 @@ fn check_forward(shards: usize, from: u32, to: u32) {
         }
     });
     for i in 0..FORWARDED {
-        let got = consumer.recv().unwrap();
-        assert_eq!(got.body, [&i.to_be_bytes()[..], b"!"].concat());
-        consumer.ack(&got);
+        let received = consumer.recv().unwrap();
+        assert_eq!(received.body, [&i.to_be_bytes()[..], b"!"].concat());
+        consumer.ack(&received);
     }
     sender.join().unwrap();
-    // Every answer came home, so every source entry is acked.
+    // Once every reply has arrived, every source entry is acked.
     for round in 0.. {
         let left = stats(handle)
             .broker
@@ -107,12 +107,12 @@ fn entries_forwarded_to_another_shard_arrive_in_order_and_ack_their_source_when_
 }
 
 #[test]
-fn entries_forwarded_within_a_shard_take_the_same_way() {
+fn entries_forwarded_within_a_shard_behave_the_same() {
     check_forward(1, 0, 0);
 }
 
 #[test]
-fn a_forward_that_is_refused_delivers_its_source_again() {
+fn refused_forward_redelivers_its_source() {
     let runtime = open(EngineOptions {
         shards: 2,
         ..options()
@@ -126,7 +126,7 @@ fn a_forward_that_is_refused_delivers_its_source_again() {
     let request = Request::CloseProducer {
         producer: gone.producer,
     };
-    assert!(ask(runtime.handle(1), request, Ports::None).is_ok());
+    assert!(call(runtime.handle(1), request, Ports::None).is_ok());
     let good = forward_to(&runtime, &target);
     let (target_handle, target_topic) = memory_topic(&runtime, &target);
     let mut consumer = TestConsumer::open(target_handle, target_topic, 10);
@@ -139,7 +139,7 @@ fn a_forward_that_is_refused_delivers_its_source_again() {
         10,
         Box::new(move |delivery| {
             let call = count.fetch_add(1, Ordering::SeqCst);
-            // Two forwards: that one of them is refused is enough.
+            // One refusal among the two forwards is enough.
             let second = if call < 2 { &gone } else { &good };
             for to in [&good, second] {
                 delivery.forward(to, delivery.body(), 1, 0).unwrap();
@@ -153,7 +153,7 @@ fn a_forward_that_is_refused_delivers_its_source_again() {
     );
     let mut producer = TestProducer::open(handle, topic, 4);
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
-    // At least once: the good half of the two refused rounds is there too.
+    // At-least-once: the accepted forwards of the two failed attempts are stored too.
     for _ in 0..4 {
         assert_eq!(consumer.recv().unwrap().body, b"x");
     }
@@ -162,7 +162,7 @@ fn a_forward_that_is_refused_delivers_its_source_again() {
 }
 
 #[test]
-fn what_a_handler_forwarded_before_it_nacked_is_not_sent() {
+fn nack_discards_the_handlers_forwards() {
     let runtime = open(EngineOptions {
         shards: 2,
         ..options()
@@ -197,7 +197,7 @@ fn what_a_handler_forwarded_before_it_nacked_is_not_sent() {
     assert_eq!(consumer.recv().unwrap().body, [3]);
 }
 
-/// A shard whose turns the test takes itself, by the rule of [`Shard::run`].
+/// A shard whose turns the test runs itself, as [`Shard::run`] would.
 struct Stepped {
     shard: Shard,
     runtime: Runtime,
@@ -205,10 +205,10 @@ struct Stepped {
 
 impl Stepped {
     fn new() -> Stepped {
-        let mut plan = Plan::make(options(), None).unwrap();
-        let seed = plan.seeds().remove(0);
-        let shard = build(seed, &plan.resources).unwrap();
-        let runtime = plan.into_runtime(Vec::new(), Vec::new(), Some(std::thread::current().id()));
+        let mut plan = Plan::new(options(), None).unwrap();
+        let config = plan.shard_configs().remove(0);
+        let shard = config.build(&plan.resources()).unwrap();
+        let runtime = plan.into_runtime(Vec::new(), Executor::current_thread());
         Stepped { shard, runtime }
     }
 
@@ -216,20 +216,19 @@ impl Stepped {
         self.runtime.handle(0)
     }
 
-    /// Turns until the shard would go to sleep.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..100_000 {
             if !self.shard.turn().more && !self.shard.has_work() {
                 return;
             }
         }
-        panic!("it never comes to rest");
+        panic!("the shard never becomes idle");
     }
 
-    fn ask(&mut self, request: Request, ports: Ports) -> Reply {
+    fn call(&mut self, request: Request, ports: Ports) -> Reply {
         let from: ReplyFrom<Answer> = self.handle().request(request, ports).unwrap();
-        self.settle();
-        from.try_take().unwrap().expect("it was answered").unwrap()
+        self.run_until_idle();
+        from.try_take().unwrap().expect("a reply").unwrap()
     }
 
     fn open_topic(&mut self, name: &str) -> pelton_broker::TopicId {
@@ -237,7 +236,7 @@ impl Stepped {
             name: name.to_owned(),
             durability: Durability::Memory,
         };
-        match self.ask(request, Ports::None) {
+        match self.call(request, Ports::None) {
             Reply::Topic(topic) => topic,
             other => panic!("{other:?}"),
         }
@@ -249,29 +248,28 @@ impl Stepped {
         ports: Ports,
     ) -> pelton_broker::ProducerId {
         let request = Request::from(OpenProducer::shared(topic, "p"));
-        match self.ask(request, ports) {
+        match self.call(request, ports) {
             Reply::Producer(opened) => opened.id,
             other => panic!("{other:?}"),
         }
     }
 
     fn backlog(&mut self, topic: &str) -> u64 {
-        let Reply::Stats(stats) = self.ask_stats() else {
-            panic!("not what was asked for")
+        let Reply::Stats(stats) = self.stats() else {
+            panic!("unexpected reply")
         };
         let topic = stats.topics.iter().find(|t| t.name == topic).unwrap();
         topic.subscriptions[0].backlog_entries
     }
 
-    fn ask_stats(&mut self) -> Reply {
-        self.ask(Request::Stats, Ports::None)
+    fn stats(&mut self) -> Reply {
+        self.call(Request::Stats, Ports::None)
     }
 }
 
-/// Entries that come behind the count of a close are refused, and whoever forwarded them hears of it
-/// without another event.
+/// The refusal must reach the handler without a further wake-up.
 #[test]
-fn what_is_queued_behind_the_close_of_a_forwarding_producer_is_answered() {
+fn forwards_queued_after_a_close_are_refused() {
     // With some of these counts the close ends a turn in which nothing else happens.
     for entries in 65..=160 {
         check_close_behind(entries);
@@ -303,7 +301,7 @@ fn check_close_behind(entries: u32) {
         signal: Arc::new(ConsumerSignal::new()),
     };
     let request = subscribe(source, "handler", SubscriptionKind::Shared, account);
-    stepped.ask(request, ports);
+    stepped.call(request, ports);
     let (ring, receiver) = pelton_rings::slots::<Publish>(256);
     let signal = Arc::new(ProducerSignal::new());
     let ports = Ports::Producer {
@@ -315,14 +313,13 @@ fn check_close_behind(entries: u32) {
     for _ in 0..entries {
         producer.try_send(b"x").expect("room for all");
     }
-    // One turn takes 64 of them, whose forwards are queued when the close counts them; those of the
-    // next turn come behind.
+    // One turn forwards 64 entries, which the close waits for. The next turn's forwards are late.
     stepped.shard.turn();
     let request = Request::CloseProducer {
         producer: forward.producer,
     };
     let closed = stepped.handle().request(request, Ports::None).unwrap();
-    stepped.settle();
+    stepped.run_until_idle();
     assert!(matches!(closed.try_take(), Ok(Some(Ok(_)))));
     let told = (calls.load(Ordering::SeqCst), again.load(Ordering::SeqCst));
     assert_eq!(told.0, entries + told.1);
@@ -335,6 +332,6 @@ fn check_close_behind(entries: u32) {
     assert!(later.1 > 0, "some forward was refused");
     assert_eq!(
         told, later,
-        "with {entries} somebody waited for another event"
+        "with {entries} entries, a reply needed an extra wake-up"
     );
 }

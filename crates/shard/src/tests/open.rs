@@ -1,14 +1,13 @@
-//! What can be wrong with a directory, and what is said about it.
+//! Errors from opening a data directory.
 
 use std::fs;
 use std::path::Path;
 
 use pelton_broker::storage::Durability;
 
-use super::harness::{PATIENCE, TestConsumer, TestProducer, is_stored, open_topic, options, spawn};
-use crate::plan::Resources;
-use crate::spawn::open_with;
-use crate::start::{Seed, build};
+use super::harness::{TIMEOUT, TestConsumer, TestProducer, is_stored, open_topic, options, spawn};
+use crate::lifecycle::spawn::open_with;
+use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::turn::Shard;
 use crate::{EngineOptions, OpenError, open, open_driven};
 
@@ -19,18 +18,18 @@ fn in_dir(dir: &Path) -> EngineOptions {
     }
 }
 
-fn error_of(options: EngineOptions) -> (OpenError, String) {
-    let error = open(options).expect_err("it must not open");
+fn open_error(options: EngineOptions) -> (OpenError, String) {
+    let error = open(options).expect_err("opening must fail");
     let text = error.to_string();
     assert_eq!(text.lines().count(), 1, "{text}");
     (error, text)
 }
 
 #[test]
-fn a_directory_in_use_says_who_uses_it() {
+fn locked_directory_error_names_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(in_dir(dir.path())).unwrap();
-    let (error, text) = error_of(in_dir(dir.path()));
+    let (error, text) = open_error(in_dir(dir.path()));
     assert!(matches!(error, OpenError::Lock(_)), "{text}");
     assert!(text.contains(&std::process::id().to_string()), "{text}");
     drop(first);
@@ -38,10 +37,10 @@ fn a_directory_in_use_says_who_uses_it() {
 }
 
 #[test]
-fn a_foreign_file_is_named_and_the_directory_left_as_it_was() {
+fn foreign_file_is_reported_and_the_directory_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("thesis.txt"), b"mine").unwrap();
-    let (error, text) = error_of(in_dir(dir.path()));
+    let (error, text) = open_error(in_dir(dir.path()));
     assert!(
         matches!(error, OpenError::Foreign { .. }) && text.contains("thesis.txt"),
         "{text}"
@@ -51,7 +50,7 @@ fn a_foreign_file_is_named_and_the_directory_left_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(in_dir(dir.path())).unwrap());
     fs::write(dir.path().join("shard-0/seg-1.log"), b"mine").unwrap();
-    let (error, text) = error_of(in_dir(dir.path()));
+    let (error, text) = open_error(in_dir(dir.path()));
     assert!(
         matches!(error, OpenError::Foreign { .. }) && text.contains("seg-1.log"),
         "{text}"
@@ -63,7 +62,7 @@ fn a_path_that_is_a_file_is_an_error_with_the_path() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
     fs::write(&path, b"").unwrap();
-    let (error, text) = error_of(in_dir(&path));
+    let (error, text) = open_error(in_dir(&path));
     assert!(
         matches!(error, OpenError::Directory { .. }) && text.contains("file"),
         "{text}"
@@ -76,10 +75,10 @@ fn damaged_metadata_is_an_error_with_the_path_and_not_a_panic() {
     drop(open(in_dir(dir.path())).unwrap());
     let path = dir.path().join("meta.redb");
     let mut bytes = fs::read(&path).unwrap();
-    // Behind the header, which redb checks by itself.
+    // Past the header, which redb validates itself.
     bytes[4_096..].iter_mut().for_each(|byte| *byte ^= 0x55);
     fs::write(&path, &bytes).unwrap();
-    let (error, text) = error_of(in_dir(dir.path()));
+    let (error, text) = open_error(in_dir(dir.path()));
     assert!(
         matches!(error, OpenError::MetadataDamaged(_)) && text.contains("meta.redb"),
         "{text}"
@@ -88,7 +87,7 @@ fn damaged_metadata_is_an_error_with_the_path_and_not_a_panic() {
 }
 
 #[test]
-fn a_directory_of_more_shards_says_how_many_it_needs() {
+fn too_few_shards_error_names_the_required_count() {
     let dir = tempfile::tempdir().unwrap();
     drop(
         open(EngineOptions {
@@ -97,12 +96,12 @@ fn a_directory_of_more_shards_says_how_many_it_needs() {
         })
         .unwrap(),
     );
-    let (error, text) = error_of(in_dir(dir.path()));
+    let (error, text) = open_error(in_dir(dir.path()));
     assert!(
         matches!(error, OpenError::TooFewShards { found: 3, asked: 1 }),
         "{text}"
     );
-    // More is fine: old topics stay where they are.
+    // Adding shards is allowed, and existing topics keep their owner.
     drop(
         open(EngineOptions {
             shards: 4,
@@ -147,7 +146,7 @@ fn topics_stay_on_their_shard_when_there_are_more_shards() {
 }
 
 #[test]
-fn options_that_cannot_be_are_refused() {
+fn invalid_options_are_rejected() {
     for bad in [
         EngineOptions {
             shards: 0,
@@ -166,7 +165,7 @@ fn options_that_cannot_be_are_refused() {
             ..options()
         },
     ] {
-        assert!(matches!(error_of(bad).0, OpenError::Options(_)));
+        assert!(matches!(open_error(bad).0, OpenError::Options(_)));
     }
     let two = EngineOptions {
         shards: 2,
@@ -176,20 +175,25 @@ fn options_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn a_shard_that_panics_while_it_is_built_ends_the_open_and_is_named() {
-    fn build_or_panic(seed: Seed, resources: &Resources) -> Result<Shard, OpenError> {
-        assert!(seed.shared.index != 1, "this one is meant to panic");
-        build(seed, resources)
+fn panic_during_startup_fails_the_open_and_names_the_shard() {
+    fn build_or_panic(config: ShardConfig, resources: &Resources) -> Result<Shard, OpenError> {
+        assert!(
+            config.links.shared.index != 1,
+            "this panic is part of the test"
+        );
+        config.build(resources)
     }
-    let (tell, told) = crossbeam_channel::bounded(1);
+    let (sender, receiver) = crossbeam_channel::bounded(1);
     spawn(move || {
         let two = EngineOptions {
             shards: 2,
             ..options()
         };
-        let _ = tell.send(open_with(two, build_or_panic).map(drop));
+        let _ = sender.send(open_with(two, build_or_panic).map(drop));
     });
-    let opened = told.recv_timeout(PATIENCE).expect("it does not hang");
+    let opened = receiver
+        .recv_timeout(TIMEOUT)
+        .expect("opening must not hang");
     let error = opened.unwrap_err();
     assert!(
         matches!(error, OpenError::Start { shard: 1, .. }),
@@ -198,7 +202,7 @@ fn a_shard_that_panics_while_it_is_built_ends_the_open_and_is_named() {
     assert!(
         error
             .to_string()
-            .contains("its thread panicked while it opened"),
+            .contains("the shard thread panicked during startup"),
         "{error}"
     );
 }
@@ -213,7 +217,7 @@ fn leave_an_entry(dir: &Path) {
 }
 
 #[test]
-fn metadata_from_before_a_topic_does_not_pass_for_its_deletion() {
+fn stale_metadata_is_not_mistaken_for_a_topic_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("meta.redb");
     drop(open(in_dir(dir.path())).unwrap());
@@ -221,7 +225,7 @@ fn metadata_from_before_a_topic_does_not_pass_for_its_deletion() {
     leave_an_entry(dir.path());
     let new = fs::read(&path).unwrap();
     fs::write(&path, old).unwrap();
-    let (_, text) = error_of(in_dir(dir.path()));
+    let (_, text) = open_error(in_dir(dir.path()));
     assert!(text.contains("older than the log"), "{text}");
     fs::write(&path, new).unwrap();
     let runtime = open(in_dir(dir.path())).unwrap();
@@ -231,7 +235,7 @@ fn metadata_from_before_a_topic_does_not_pass_for_its_deletion() {
 }
 
 #[test]
-fn blocks_are_noticed_though_no_segment_has_a_header_left() {
+fn blocks_are_detected_even_if_every_segment_header_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     leave_an_entry(dir.path());
     for segment in fs::read_dir(dir.path().join("shard-0")).unwrap() {
@@ -240,6 +244,6 @@ fn blocks_are_noticed_though_no_segment_has_a_header_left() {
         bytes.iter_mut().take(4_096).for_each(|byte| *byte = 0);
         fs::write(&path, bytes).unwrap();
     }
-    let (_, text) = error_of(in_dir(dir.path()));
+    let (_, text) = open_error(in_dir(dir.path()));
     assert!(text.contains("its header is bad"), "{text}");
 }

@@ -1,4 +1,4 @@
-//! Orderly ends (case SHUTDOWN-HANG): bounded, told to everybody, nothing vanishes.
+//! Shutdown is bounded, releases every waiter and accounts for every entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use pelton_broker::storage::{Durability, Options as LogOptions};
 use pelton_metrics::Counter;
 
 use super::harness::{
-    PATIENCE, TestConsumer, TestProducer, TestReceipt, is_stored, memory_topic, open_handler,
+    TIMEOUT, TestConsumer, TestProducer, TestReceipt, is_stored, memory_topic, open_handler,
     open_stalled_handler, open_topic, options, spawn, stats,
 };
 use crate::{
@@ -22,7 +22,7 @@ fn refused(state: ReceiptState) -> bool {
 }
 
 #[test]
-fn shutdown_hang_a_stop_ends_while_producers_push_in_a_loop_and_every_receipt_is_answered() {
+fn shutdown_hang_ends_under_constant_publishing_and_completes_every_receipt() {
     let runtime = open(EngineOptions {
         shards: 2,
         ..options()
@@ -62,9 +62,9 @@ fn shutdown_hang_a_stop_ends_while_producers_push_in_a_loop_and_every_receipt_is
         })
         .collect();
     for _ in 0..4 {
-        first.recv_timeout(PATIENCE).unwrap();
+        first.recv_timeout(TIMEOUT).unwrap();
     }
-    let report = runtime.shutdown(PATIENCE, false);
+    let report = runtime.shutdown(TIMEOUT, false);
     assert!(
         report.clean && report.waited && report.took_ns < 5_000_000_000,
         "{report:?}"
@@ -78,8 +78,8 @@ fn shutdown_hang_a_stop_ends_while_producers_push_in_a_loop_and_every_receipt_is
 }
 
 #[test]
-fn shutdown_hang_a_producer_blocked_on_a_full_ring_is_told() {
-    // No room at all: the ring stays full, since nobody consumes.
+fn shutdown_hang_producer_blocked_on_a_full_ring_is_released() {
+    // Nothing is consumed, so the ring stays full.
     let log = LogOptions {
         memory_backlog_bytes: 1 << 20,
         ..options().log
@@ -97,17 +97,17 @@ fn shutdown_hang_a_producer_blocked_on_a_full_ring_is_told() {
         loop {
             match producer.try_send(&body) {
                 Some(receipt) => receipts.push(receipt),
-                // Full, and the shard says that it has no room: it stays so.
+                // The ring is full and the broker has no room, so it will stay full.
                 None if held => break,
                 None => held = stats(&handle).metrics.counters.get(Counter::HeldNoRoom) > 0,
             }
         }
         blocked.send(()).unwrap();
-        assert!(producer.send(&body).is_none(), "told, not served");
+        assert!(producer.send(&body).is_none(), "the send must fail");
         receipts.iter().map(TestReceipt::wait).collect::<Vec<_>>()
     });
-    is_blocked.recv_timeout(PATIENCE).unwrap();
-    let report = runtime.shutdown(PATIENCE, false);
+    is_blocked.recv_timeout(TIMEOUT).unwrap();
+    let report = runtime.shutdown(TIMEOUT, false);
     assert!(
         report.clean,
         "a stop does not wait for consumers: {report:?}"
@@ -124,14 +124,14 @@ fn shutdown_hang_a_producer_blocked_on_a_full_ring_is_told() {
 }
 
 #[test]
-fn shutdown_hang_within_a_millisecond_of_the_start_and_before_anything_was_attached() {
+fn shutdown_hang_immediately_after_startup() {
     for shards in [1, 3] {
         let runtime = open(EngineOptions {
             shards,
             ..options()
         })
         .unwrap();
-        let report = runtime.shutdown(PATIENCE, false);
+        let report = runtime.shutdown(TIMEOUT, false);
         assert!(report.clean, "{report:?}");
         assert_eq!(report.shards.len(), shards);
     }
@@ -150,7 +150,7 @@ fn shutdown_hang_twice_and_from_two_threads_gives_one_report() {
     let threads: Vec<_> = (0..2)
         .map(|_| {
             let runtime = Arc::clone(&runtime);
-            spawn(move || runtime.shutdown(PATIENCE, false))
+            spawn(move || runtime.shutdown(TIMEOUT, false))
         })
         .collect();
     let reports: Vec<_> = threads
@@ -175,8 +175,8 @@ fn shutdown_hang_dropping_the_engine_inside_a_handler_does_not_wait_for_itself()
         topic,
         4,
         Box::new(move |_| {
-            if let Ok(runtime) = take.recv_timeout(PATIENCE) {
-                let report = runtime.shutdown(PATIENCE, false);
+            if let Ok(runtime) = take.recv_timeout(TIMEOUT) {
+                let report = runtime.shutdown(TIMEOUT, false);
                 told.send(report.waited).unwrap();
                 drop(runtime);
             }
@@ -186,7 +186,7 @@ fn shutdown_hang_dropping_the_engine_inside_a_handler_does_not_wait_for_itself()
     let mut producer = TestProducer::open(&handle, topic, 4);
     give.send(runtime).unwrap();
     let receipt = producer.send(b"x").unwrap();
-    assert!(!tells.recv_timeout(PATIENCE).unwrap());
+    assert!(!tells.recv_timeout(TIMEOUT).unwrap());
     assert!(is_stored(receipt.wait()));
     let reason = super::harness::wait_for("the end", |waker| {
         signal.wait_for_delivery(waker);
@@ -196,7 +196,7 @@ fn shutdown_hang_dropping_the_engine_inside_a_handler_does_not_wait_for_itself()
 }
 
 #[test]
-fn shutdown_hang_a_handler_that_blocks_is_named_and_the_stop_returns_all_the_same() {
+fn shutdown_hang_blocked_handler_is_reported_and_shutdown_returns() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "blocks");
     let (go, wait) = unbounded::<()>();
@@ -213,11 +213,11 @@ fn shutdown_hang_a_handler_that_blocks_is_named_and_the_stop_returns_all_the_sam
     );
     let mut producer = TestProducer::open(handle, topic, 4);
     producer.send(b"x").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     let report = runtime.shutdown(Duration::from_millis(10), false);
     assert_eq!((report.running.as_slice(), report.clean), (&[0][..], false));
     drop(go);
-    let report = runtime.shutdown(PATIENCE, false);
+    let report = runtime.shutdown(TIMEOUT, false);
     assert!(
         report.running.is_empty() && runtime.is_stopped(),
         "{report:?}"
@@ -225,18 +225,18 @@ fn shutdown_hang_a_handler_that_blocks_is_named_and_the_stop_returns_all_the_sam
 }
 
 #[test]
-fn an_abort_refuses_what_is_queued_and_says_how_much() {
+fn abort_refuses_and_counts_queued_entries() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "abort");
     let (go, is_in) = open_stalled_handler(handle, topic, 100);
     let mut producer = TestProducer::open(handle, topic, 64);
     producer.send(b"first").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
-    // The shard stands still inside the handler, so these stay in the ring.
+    is_in.recv_timeout(TIMEOUT).unwrap();
+    // The shard is blocked in the handler, so these stay in the ring.
     let queued: Vec<_> = (0..64).map(|_| producer.send(b"x").unwrap()).collect();
-    runtime.start_shutdown(PATIENCE, true);
+    runtime.start_shutdown(TIMEOUT, true);
     drop(go);
-    let report = runtime.shutdown(PATIENCE, true);
+    let report = runtime.shutdown(TIMEOUT, true);
     assert!(!report.clean);
     assert_eq!(report.shards[0].refused_entries, 64);
     let states: Vec<_> = queued.iter().map(TestReceipt::wait).collect();
@@ -245,36 +245,36 @@ fn an_abort_refuses_what_is_queued_and_says_how_much() {
 }
 
 #[test]
-fn a_drain_takes_what_is_queued_when_it_starts() {
+fn drain_accepts_the_entries_queued_at_its_start() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "drain");
     let (go, is_in) = open_stalled_handler(handle, topic, 100);
     let mut producer = TestProducer::open(handle, topic, 128);
     producer.send(b"first").unwrap();
-    is_in.recv_timeout(PATIENCE).unwrap();
+    is_in.recv_timeout(TIMEOUT).unwrap();
     let queued: Vec<_> = (0..128).map(|_| producer.send(b"x").unwrap()).collect();
-    runtime.start_shutdown(PATIENCE, false);
+    runtime.start_shutdown(TIMEOUT, false);
     drop(go);
-    let report = runtime.shutdown(PATIENCE, false);
+    let report = runtime.shutdown(TIMEOUT, false);
     assert!(report.clean, "{report:?}");
     assert!(queued.iter().all(|receipt| is_stored(receipt.wait())));
     assert_eq!(report.shards[0].refused_entries, 0);
 }
 
 #[test]
-fn after_a_stop_every_call_says_closed() {
+fn calls_after_shutdown_return_closed() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "after");
     let handle = handle.clone();
     let mut producer = TestProducer::open(&handle, topic, 4);
     let mut consumer = TestConsumer::open(&handle, topic, 4);
     assert!(is_stored(producer.send(b"left over").unwrap().wait()));
-    runtime.shutdown(PATIENCE, false);
+    runtime.shutdown(TIMEOUT, false);
     assert!(producer.try_send(b"x").is_none());
     assert_eq!(
         consumer.recv().unwrap().body,
         b"left over",
-        "what was handed over can be drained"
+        "delivered entries can still be received"
     );
     assert!(consumer.recv().is_none());
     let (to, from) = crate::reply();
@@ -287,7 +287,7 @@ fn after_a_stop_every_call_says_closed() {
 }
 
 #[test]
-fn a_durable_topic_keeps_every_stored_entry_and_the_stop_marks_it_clean() {
+fn shutdown_keeps_stored_entries_and_marks_the_log_clean() {
     let dir = tempfile::tempdir().unwrap();
     let cases = [
         (DiskChoice::Auto, Durability::Synced),
@@ -311,19 +311,19 @@ fn a_durable_topic_keeps_every_stored_entry_and_the_stop_marks_it_clean() {
         let receipts: Vec<_> = (0..500_u32)
             .map(|i| producer.send(&i.to_be_bytes()).unwrap())
             .collect();
-        let report = runtime.shutdown(PATIENCE, false);
+        let report = runtime.shutdown(TIMEOUT, false);
         assert!(report.clean, "{report:?}");
         assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
         assert_eq!(subscribed.signal.closed(), Some(CloseReason::EngineStopped));
-        // The directory is free while the old runtime is still there.
+        // The directory is unlocked even though the old runtime has not been dropped.
         let again = open(durable()).unwrap();
         let handle = again.handle(0);
         let topic = open_topic(handle, &name, durability);
         let mut consumer = TestConsumer::open(handle, topic, 100);
         for i in 0..500_u32 {
-            let got = consumer.recv().unwrap();
-            assert_eq!(got.body, i.to_be_bytes());
-            consumer.ack(&got);
+            let received = consumer.recv().unwrap();
+            assert_eq!(received.body, i.to_be_bytes());
+            consumer.ack(&received);
         }
     }
 }

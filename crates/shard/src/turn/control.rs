@@ -1,19 +1,202 @@
-//! What a shard adds to the explanations of its core: topics that move, and turns that take too long.
+//! Handles control requests and completes them with the broker's replies.
 
-use pelton_broker::{Explanation, Now, Reason, TopicId, Why};
+use pelton_broker::{
+    BrokerStats, Explanation, Now, Reason, Reply, Request, RequestError, RequestId, TopicId, Why,
+};
+use pelton_metrics::{Counter, ShardMetrics};
 
+use crate::event_loop::requests::{Pending, PortChange};
+use crate::mesh::message::Redirected;
+use crate::migration::locations::Location;
+use crate::port::{Answer, Control, PORTS_MAX, Ports, ReplyTo, ShardStats, Stamped};
 use crate::turn::Shard;
 
 impl Shard {
-    /// Of one topic, or of all.
-    pub(crate) fn explain(&mut self, topic: Option<TopicId>, now: Now) -> Vec<Explanation> {
-        let behind = self.behind(now);
-        let moving = self.moves.reason(now);
+    pub(super) fn on_control(&mut self, item: Stamped, now: Now) {
+        let waited_ns = now.mono_ns.saturating_sub(item.pushed_ns);
+        let metrics = self.observer.metrics();
+        match item.fenced {
+            true => metrics.fenced_wait.record(waited_ns),
+            false => metrics.control_wait.record(waited_ns),
+        }
+        match self.migrations.locations().of_control(&item.control) {
+            Location::Local => self.handle_control(item, now),
+            location => self.migrations.redirect(
+                Redirected::Control(Box::new(item)),
+                location,
+                &mut self.outbox,
+            ),
+        }
+    }
+
+    /// Handles a control item that no migration redirects.
+    pub(super) fn handle_control(&mut self, item: Stamped, now: Now) {
+        if let Some(owner) = self.remote_owner(&item.control) {
+            self.outbox.send_control(owner, item);
+            return;
+        }
+        match item.control {
+            Control::Request {
+                request,
+                ports,
+                reply,
+            } => self.on_request(request, ports, reply, now),
+            Control::Load { round, reply } => {
+                self.observer
+                    .sample_load(now.mono_ns, self.inbox.data_depth());
+                let topics = self.broker.take_loads();
+                reply.send(self.observer.take_load(self.shared.index, round, topics));
+            }
+            Control::Hot { topic, hot } => {
+                self.broker.set_hot(&topic, hot);
+                self.observer.record_hot_topic(topic);
+            }
+            Control::Settle { make, reply } => {
+                let result = self.frontend.install(make, &self.parker);
+                reply.send(result.inspect(|()| self.shared.monitor.set_listener_lost(false)));
+            }
+            Control::Move(request) => self.migrations.request(request, item.pushed_ns),
+            Control::Barrier(barrier) => {
+                let (migrations, mut cx) = self.split_migrations(now);
+                migrations.on_barrier(&mut cx, barrier);
+            }
+            Control::Stats { spare, reply } => {
+                self.requests.submit(
+                    &mut self.broker,
+                    Request::Stats,
+                    Pending::Stats { spare, reply },
+                    now,
+                );
+            }
+        }
+    }
+
+    /// Returns the owner of the topic that `control` names, if that is another shard.
+    fn remote_owner(&self, control: &Control) -> Option<u32> {
+        let name = match control {
+            Control::Request {
+                request:
+                    Request::OpenTopic { name, .. }
+                    | Request::CreateTopic { name, .. }
+                    | Request::DeleteTopic { name },
+                ..
+            } => name,
+            Control::Move(args) => &args.topic,
+            _ => return None,
+        };
+        let owner = self.routes.shard_of(name);
+        (owner != self.shared.index).then_some(owner)
+    }
+
+    fn on_request(&mut self, mut request: Request, ports: Ports, reply: ReplyTo<Answer>, now: Now) {
+        let opens = matches!(
+            request,
+            Request::OpenTopic { .. }
+                | Request::CreateTopic { .. }
+                | Request::OpenProducer(_)
+                | Request::Subscribe(_)
+        );
+        if opens && self.shutdown.is_some() {
+            return; // Dropping the reply tells the caller that the engine is stopping.
+        }
+        self.migrations.locations().localize(&mut request);
+        ports.set_home(self.shared.index);
+        let change = match (&mut request, ports) {
+            (Request::OpenProducer(args), ports) => {
+                let durable = self.broker.is_stored(args.topic);
+                let producers = self.inbox.producers_mut();
+                let slot = match ports {
+                    Ports::Producer { ring, signal } => producers.open_ring(ring, signal, durable),
+                    Ports::Forward => producers.open_forward(durable),
+                    _ => None,
+                };
+                let Some(slot) = slot else {
+                    return reply.send(Err(slots_exhausted("producers")));
+                };
+                args.slot = slot;
+                PortChange::OpenProducer { slot }
+            }
+            (Request::Subscribe(args), ports) => {
+                let Some(slot) = self.consumers.open(ports) else {
+                    return reply.send(Err(slots_exhausted("consumers")));
+                };
+                args.slot = slot;
+                self.migrations.reuse_consumer_slot(slot);
+                self.inbox.set_consumer_slots(self.consumers.slot_bound());
+                PortChange::OpenConsumer { slot }
+            }
+            (Request::Explain { topic }, _) => {
+                return reply.send(Ok(Reply::Explain(self.explain(*topic, now))));
+            }
+            (Request::CloseProducer { producer }, _) => PortChange::CloseProducer(*producer),
+            (Request::CloseConsumer { consumer }, _) => PortChange::CloseConsumer(*consumer),
+            _ => PortChange::None,
+        };
+        self.requests.submit(
+            &mut self.broker,
+            request,
+            Pending::Request { reply, change },
+            now,
+        );
+    }
+
+    pub(super) fn on_reply(&mut self, id: RequestId, mut result: Answer, now: Now) {
+        let locations = self.migrations.locations();
+        match &mut result {
+            Ok(Reply::Topic(topic)) => *topic = locations.global_id(*topic),
+            Ok(Reply::Found(found)) => found.id = locations.global_id(found.id),
+            _ => {}
+        }
+        match self.requests.remove(id) {
+            Some(Pending::Request { reply, change }) => {
+                change.apply(&result, self.inbox.producers_mut(), &mut self.consumers);
+                reply.send(result);
+            }
+            Some(Pending::Stats { spare, reply }) => {
+                if let Ok(Reply::Stats(stats)) = result {
+                    reply.send(self.take_stats(spare, *stats, now));
+                }
+            }
+            Some(Pending::DeadLetter { origin, token }) => {
+                let stored = result.map(drop).map_err(|error| error.to_string());
+                self.outbox.reply_dead_letter(origin, token, stored);
+            }
+            Some(Pending::Import(peer)) => {
+                let (migrations, mut cx) = self.split_migrations(now);
+                migrations.on_import_reply(&mut cx, peer, result);
+            }
+            Some(Pending::Internal) | None => {}
+        }
+    }
+
+    /// Collects the counters of every part and swaps the metrics for the empty set `spare`.
+    fn take_stats(
+        &mut self,
+        spare: Box<ShardMetrics>,
+        broker: BrokerStats,
+        now: Now,
+    ) -> ShardStats {
+        self.observer.collect_broker(&mut self.broker);
+        let counters = self.observer.counters();
+        self.backend.collect_counters(counters);
+        counters.add(Counter::ForcedData, self.inbox.take_forced());
+        self.shared.refusals.take(counters);
+        self.observer
+            .sample_stall(now.mono_ns, self.inbox.stalled());
+        let lanes = self.inbox.levels(now.mono_ns);
+        self.observer
+            .take_stats(self.shared.index, broker, lanes, spare, now.mono_ns)
+    }
+
+    /// Returns the broker's explanations for one topic or all, with shard-level reasons added.
+    fn explain(&mut self, topic: Option<TopicId>, now: Now) -> Vec<Explanation> {
+        let lagging = self.lag_reason(now);
+        let moving = self.migrations.outgoing().explain(now);
         let mut all = self.broker.explain(topic, now, |name| {
             let moving = moving.iter().filter(|(topic, _)| *topic == name);
             moving
                 .map(|(_, reason)| reason)
-                .chain(&behind)
+                .chain(&lagging)
                 .cloned()
                 .collect()
         });
@@ -27,18 +210,20 @@ impl Shard {
                 },
             ) = (reason.consumer, &mut reason.why)
             {
-                (*queued_bytes, *high_water_mark) = self.consumers.clogged(id.slot).unzip();
+                (*queued_bytes, *high_water_mark) = self.consumers.socket_backlog(id.slot).unzip();
             }
         }
-        // A request for that topic alone waits until it is in a core again.
-        if let (None, Some(parcel), Some((_, reason))) = (topic, self.moves.held(), &moving) {
-            all.extend(parcel.topic.explain(reason));
+        // A request for the detached topic alone is deferred until it is attached again.
+        if let (None, Some(detached), Some((_, reason))) =
+            (topic, self.migrations.outgoing().detached(), &moving)
+        {
+            all.extend(detached.explain(reason));
         }
         all
     }
 
-    fn behind(&mut self, now: Now) -> Option<Reason> {
-        let turn = self.watch.long_turn_until(now.mono_ns)?;
+    fn lag_reason(&mut self, now: Now) -> Option<Reason> {
+        let turn = self.observer.long_turn_ending_at(now.mono_ns)?;
         let lanes = self.inbox.levels(now.mono_ns);
         let (turn_us, lane_depth) = (turn.took_ns / 1_000, lanes.data as u64 + lanes.entries);
         (lane_depth > 0).then(|| Reason {
@@ -49,5 +234,14 @@ impl Shard {
                 lane_depth,
             },
         })
+    }
+}
+
+fn slots_exhausted(what: &str) -> RequestError {
+    let name = what.to_owned();
+    RequestError::InUse {
+        what: "the shard's table of",
+        name,
+        users: PORTS_MAX,
     }
 }

@@ -1,0 +1,140 @@
+//! Recovers a shard's log from its segment files at startup.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use pelton_broker::storage::{
+    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
+};
+use pelton_sys::{Access, Disk, FileId, SegmentFile, drop_page_cache, sync_dir, zero_range};
+
+use crate::backend::layout::list_segments;
+use crate::backend::local::to_disk_error;
+use crate::error::OpenError;
+use crate::port::{FailureKind, Monitor};
+
+/// Reads the segments of one folder with blocking I/O, opening each on first use.
+pub(crate) struct SegmentReader<'a> {
+    dir: &'a Path,
+    files: BTreeMap<SegmentId, SegmentFile>,
+}
+
+impl SegmentReader<'_> {
+    pub(crate) fn new(dir: &Path) -> SegmentReader<'_> {
+        SegmentReader {
+            dir,
+            files: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn read(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        into: &mut [u8],
+    ) -> Result<usize, DiskError> {
+        self.open(segment)
+            .and_then(|file| file.read_at(offset, into))
+            .map_err(|error| to_disk_error(&error, format!("read {segment} at {offset}: {error}")))
+    }
+
+    fn open(&mut self, segment: SegmentId) -> io::Result<&SegmentFile> {
+        Ok(match self.files.entry(segment) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let path = self.dir.join(segment.to_string());
+                entry.insert(SegmentFile::open(&path, Access::Read, false)?)
+            }
+        })
+    }
+}
+
+/// Recovers the log in `dir` and applies its repairs in order.
+pub(crate) fn recover(dir: &Path, options: LogOptions) -> Result<Recovered, OpenError> {
+    let segments = list_segments(dir)?;
+    let mut reader = SegmentReader::new(dir);
+    for info in &segments {
+        let path = dir.join(info.id.to_string());
+        // After a failed sync the page cache can hold data that the disk lacks. Best effort.
+        let _ = drop_page_cache(&path);
+    }
+    let mut read = |segment, offset, into: &mut [u8]| reader.read(segment, offset, into);
+    let recovered =
+        Log::recover(options, &segments, &mut read).map_err(|source| OpenError::Recover {
+            dir: dir.to_owned(),
+            source,
+        })?;
+    drop(reader);
+    // A killed process may have created a segment without syncing its directory entry.
+    sync_dir(dir).map_err(|source| OpenError::Repair {
+        path: dir.to_owned(),
+        source,
+    })?;
+    for repair in &recovered.repairs {
+        apply_repair(dir, repair)?;
+    }
+    Ok(recovered)
+}
+
+fn apply_repair(dir: &Path, repair: &Repair) -> Result<(), OpenError> {
+    let (Repair::Zero { segment, .. } | Repair::Sync(segment) | Repair::Unlink(segment)) = *repair;
+    let path = dir.join(segment.to_string());
+    let open = || SegmentFile::open(&path, Access::ReadWrite, false);
+    let context = |action: &str, error: io::Error| {
+        io::Error::new(
+            error.kind(),
+            format!("{action} {}: {error}", path.display()),
+        )
+    };
+    let result = match *repair {
+        Repair::Zero { offset, bytes, .. } => {
+            open().and_then(|file| zero_range(&file, offset, bytes))
+        }
+        Repair::Sync(_) => {
+            open().and_then(|file| file.sync_data().map_err(|error| context("sync", error)))
+        }
+        Repair::Unlink(_) => match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(context("unlink", error)),
+            _ => sync_dir(dir),
+        },
+    };
+    result.map_err(|source| OpenError::Repair { path, source })
+}
+
+/// Counts and logs the damage that recovery found.
+pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverReport) {
+    let path = |segment: SegmentId| dir.join(segment.to_string()).display().to_string();
+    if let Some((segment, offset)) = report.torn {
+        let path = path(segment);
+        monitor.report(
+            FailureKind::TailCut,
+            format_args!("recovery cut an incomplete write from {path} at offset {offset}"),
+        );
+    }
+    for &segment in &report.lost_segments {
+        monitor.report(
+            FailureKind::DataLost,
+            format_args!("{} is missing; its entries are lost", path(segment)),
+        );
+    }
+    if let Some(reached) = report.reached {
+        let end = report.end;
+        monitor.report(
+            FailureKind::DataLost,
+            format_args!("the log ends at block {end} but had reached block {reached}"),
+        );
+    }
+}
+
+/// Opens every segment in `dir` for reading and writing.
+pub(crate) fn open_segments(disk: &mut Disk, dir: &Path) -> Result<(), OpenError> {
+    for SegmentInfo { id, .. } in list_segments(dir)? {
+        let path = dir.join(id.to_string());
+        disk.open_file(FileId(id.0), &path, Access::ReadWrite, true)
+            .map_err(|source| OpenError::Directory { path, source })?;
+    }
+    Ok(())
+}

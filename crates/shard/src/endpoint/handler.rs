@@ -1,0 +1,162 @@
+//! Consumers that run on the shard's thread.
+
+use std::mem;
+
+use pelton_broker::flow::{Grant, Granter};
+use pelton_broker::storage::Position;
+use pelton_broker::{Broker, ConsumerId, Event, Now, Run};
+use pelton_sys::Clock;
+
+use crate::port::{Forwards, Handler, HandlerDelivery, Verdict};
+
+/// Two clock reads cost as much as a short handler, so only one in this many runs is timed.
+const TIME_EVERY: u32 = 16;
+/// Runs at least this long are all timed.
+const LONG_RUN_NS: u64 = 5_000;
+
+#[derive(Debug)]
+pub(super) struct HandlerPort {
+    handler: Handler,
+    granter: Granter,
+    /// The initial grant, in messages.
+    window: u32,
+    /// Runs since the last timed one.
+    untimed: u32,
+    /// The current sampling interval, in runs.
+    time_every: u32,
+}
+
+/// A handler's results for one run, buffered until they are applied to the broker.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts {
+    acked: Vec<Position>,
+    nacked: Vec<Position>,
+    rejected: Vec<Position>,
+    /// The dispatcher was waiting for the permits that the handler returned.
+    granted: bool,
+    panicked: bool,
+    /// Estimated handler time since the last timed run; 0 if this run was not timed.
+    took_ns: u64,
+}
+
+/// The handler panicked and must be detached.
+#[derive(Debug)]
+pub(crate) struct HandlerPanicked;
+
+impl Verdicts {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.acked.is_empty()
+            && self.nacked.is_empty()
+            && self.rejected.is_empty()
+            && !self.granted
+            && !self.panicked
+    }
+
+    /// Passes the verdicts to the broker and clears them.
+    pub(crate) fn apply(
+        &mut self,
+        consumer: ConsumerId,
+        broker: &mut Broker,
+        now: Now,
+    ) -> Result<(), HandlerPanicked> {
+        if self.took_ns > 0 {
+            broker.note_handled(consumer, mem::take(&mut self.took_ns));
+        }
+        for position in self.acked.drain(..) {
+            let _ = broker.handle(Event::Ack { consumer, position }, now);
+        }
+        for position in self.rejected.drain(..) {
+            let _ = broker.handle(Event::Reject { consumer, position }, now);
+        }
+        // Nacks go last: on Exclusive and Failover subscriptions one nack rewinds all unacked
+        // entries.
+        for position in self.nacked.drain(..) {
+            let event = Event::Nack {
+                consumer,
+                position,
+                delay_ns: None,
+            };
+            let _ = broker.handle(event, now);
+        }
+        if mem::take(&mut self.granted) {
+            let _ = broker.handle(Event::Granted { consumer }, now);
+        }
+        if mem::take(&mut self.panicked) {
+            return Err(HandlerPanicked);
+        }
+        Ok(())
+    }
+}
+
+impl HandlerPort {
+    pub(super) fn new(handler: Handler, granter: Granter) -> HandlerPort {
+        HandlerPort {
+            window: u32::try_from(granter.granted()).unwrap_or(u32::MAX),
+            handler,
+            granter,
+            untimed: 0,
+            time_every: 1,
+        }
+    }
+
+    /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
+    pub(super) fn reset(&mut self, granter: Granter) -> bool {
+        self.granter = granter;
+        self.granter.grant(self.window) == Grant::Ring
+    }
+
+    /// Calls the handler for each entry of `run`.
+    pub(super) fn deliver(
+        &mut self,
+        clock: &Clock,
+        consumer: ConsumerId,
+        run: &Run,
+        forwards: &mut Forwards,
+        verdicts: &mut Verdicts,
+    ) {
+        self.untimed += 1;
+        if self.untimed < self.time_every {
+            return self.run(consumer, run, forwards, verdicts);
+        }
+        let start_ns = clock.now_ns();
+        self.run(consumer, run, forwards, verdicts);
+        let took_ns = clock.now_ns() - start_ns;
+        verdicts.took_ns = took_ns * u64::from(std::mem::take(&mut self.untimed));
+        self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
+    }
+
+    fn run(
+        &mut self,
+        consumer: ConsumerId,
+        run: &Run,
+        forwards: &mut Forwards,
+        verdicts: &mut Verdicts,
+    ) {
+        for slot in run.first_slot..run.first_slot + run.count {
+            let position = run.block.meta(slot).position;
+            let delivery = HandlerDelivery::new(run, slot, forwards);
+            match self.handler.call(&delivery) {
+                Some(Verdict::Ack) => {
+                    if !forwards.commit(consumer, position) {
+                        verdicts.acked.push(position);
+                    }
+                }
+                Some(Verdict::Nack) => {
+                    forwards.rollback();
+                    verdicts.nacked.push(position);
+                }
+                Some(Verdict::Reject) => {
+                    forwards.rollback();
+                    verdicts.rejected.push(position);
+                }
+                None => {
+                    forwards.rollback();
+                    verdicts.panicked = true;
+                    return;
+                }
+            }
+        }
+        self.granter.received(run.messages);
+        verdicts.granted |= self.granter.grant(run.messages) == Grant::Ring;
+    }
+}

@@ -1,0 +1,184 @@
+//! The control and data lanes that handles push to, and the fences that order them.
+//!
+//! Control normally overtakes data. A request that closes, flushes or seeks must not overtake the
+//! acks sent before it, so it waits behind a fence until they have been popped.
+
+use std::collections::VecDeque;
+
+use pelton_rings::{Lane, PriorityReceiver};
+
+use crate::port::{Data, Lanes, OverflowReceiver, Stamped};
+
+/// The receiving end of both lanes. Each is FIFO across its ring and its overflow queue.
+#[derive(Debug)]
+pub(super) struct FencedLanes {
+    ring: PriorityReceiver<Stamped, Data>,
+    overflow: OverflowReceiver,
+    /// Data items ever popped from `ring`.
+    data_popped: u64,
+    /// Control items waiting for earlier data, oldest first.
+    fenced: VecDeque<(Fence, Stamped)>,
+    /// Control items whose fence has opened.
+    unfenced: VecDeque<Stamped>,
+}
+
+/// The pop counts of the data ring and its overflow queue at which a fence opens.
+#[derive(Clone, Copy, Debug)]
+struct Fence {
+    lane: u64,
+    overflow: u64,
+}
+
+impl FencedLanes {
+    pub(super) fn new(Lanes { ring, overflow }: Lanes) -> FencedLanes {
+        FencedLanes {
+            ring,
+            overflow,
+            data_popped: 0,
+            fenced: VecDeque::new(),
+            unfenced: VecDeque::new(),
+        }
+    }
+
+    /// Refreshes the cached state of the overflow queues.
+    #[inline]
+    pub(super) fn poll(&mut self) {
+        self.overflow.refresh();
+    }
+
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        self.ring.has_published() || !self.overflow.is_empty() || !self.unfenced.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn ring_has_control(&self) -> bool {
+        self.ring.control_waits()
+    }
+
+    #[inline]
+    pub(super) fn has_control(&self) -> bool {
+        self.ring.control_waits() || self.overflow.has_control || !self.unfenced.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_data(&self) -> bool {
+        self.ring.data_waits() || self.overflow.has_data
+    }
+
+    pub(super) fn fenced_len(&self) -> usize {
+        self.fenced.len()
+    }
+
+    /// Returns the depths of the control and data lanes.
+    pub(super) fn depths(&self) -> (usize, usize) {
+        let (control, data) = self.overflow.lens();
+        (
+            self.ring.control_len() + control + self.fenced.len(),
+            self.ring.data_len() + data,
+        )
+    }
+
+    pub(super) fn stalled(&self) -> Option<(Lane, usize)> {
+        self.ring.stalled()
+    }
+
+    #[inline]
+    pub(super) fn pop_data(&mut self) -> Option<Data> {
+        if let Some(data) = self.ring.pop_data() {
+            self.data_popped += 1;
+            return Some(data);
+        }
+        // An unfinished push may be hiding earlier items from the sender that overflowed.
+        let next = self.overflow.has_data && self.ring.data_len() == 0;
+        if next { self.overflow.pop_data() } else { None }
+    }
+
+    pub(super) fn pop_control(&mut self) -> Option<Stamped> {
+        if let Some(item) = self.ring.pop_control() {
+            return Some(item);
+        }
+        // As in `pop_data`.
+        let next = self.overflow.has_control && self.ring.control_len() == 0;
+        if next {
+            self.overflow.pop_control()
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn pop_unfenced(&mut self) -> Option<Stamped> {
+        self.unfenced.pop_front()
+    }
+
+    pub(super) fn push_unfenced(&mut self, item: Stamped) {
+        self.unfenced.push_back(item);
+    }
+
+    /// Fences `item` behind everything now in the data lane. Returns it if nothing precedes it.
+    pub(super) fn fence_behind_data(&mut self, item: Stamped) -> Option<Stamped> {
+        let ahead = self.ring.data_len() as u64;
+        let (popped, overflow) = self.overflow.data_count();
+        if ahead == 0 && overflow == popped && self.fenced.is_empty() {
+            return Some(item);
+        }
+        let lane = self.data_popped + ahead;
+        self.park(Fence { lane, overflow }, item);
+        None
+    }
+
+    /// Queues `item` behind the control items that are fenced. Returns it if there are none.
+    pub(super) fn fence_behind_fenced(&mut self, item: Stamped) -> Option<Stamped> {
+        let Some(&(fence, _)) = self.fenced.back() else {
+            return Some(item);
+        };
+        self.park(fence, item);
+        None
+    }
+
+    fn park(&mut self, fence: Fence, mut item: Stamped) {
+        item.fenced = true;
+        self.fenced.push_back((fence, item));
+    }
+
+    pub(super) fn open_fences(&mut self) {
+        // An empty ring opens every fence: an abandoned push leaves a slot that is never popped.
+        let empty = self.ring.data_len() == 0;
+        let (popped, _) = self.overflow.data_count();
+        while self.fenced.front().is_some_and(|(fence, _)| {
+            (empty || fence.lane <= self.data_popped) && fence.overflow <= popped
+        }) {
+            self.unfenced
+                .extend(self.fenced.pop_front().map(|(_, item)| item));
+        }
+    }
+
+    /// Refuses further pushes and drops what is queued. Returns the control and data counts.
+    pub(super) fn close(&mut self) -> (u64, u64) {
+        self.ring.close();
+        let (mut control, mut data) = (0, 0);
+        // A sender may have claimed a slot without publishing it yet; it needs no help to finish.
+        loop {
+            while self.ring.pop_control().is_some() {
+                control += 1;
+            }
+            while self.ring.pop_data().is_some() {
+                data += 1;
+            }
+            if self.ring.is_drained() {
+                break;
+            }
+            std::thread::yield_now();
+        }
+        while self.overflow.pop_control().is_some() {
+            control += 1;
+        }
+        while self.overflow.pop_data().is_some() {
+            data += 1;
+        }
+        control += (self.fenced.len() + self.unfenced.len()) as u64;
+        self.fenced.clear();
+        self.unfenced.clear();
+        (control, data)
+    }
+}

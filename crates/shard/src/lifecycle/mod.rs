@@ -1,0 +1,8 @@
+//! Opens an engine, runs its shards on threads or under a driver, and shuts them down.
+
+pub(crate) mod driver;
+pub(crate) mod options;
+pub(crate) mod plan;
+pub(crate) mod runtime;
+pub(crate) mod spawn;
+pub(crate) mod start;

@@ -1,0 +1,90 @@
+//! Engine configuration.
+
+use std::path::PathBuf;
+
+use pelton_broker::flow::DispatchRate;
+use pelton_broker::storage::Options as LogOptions;
+use pelton_broker::{EntryFormat, Retention};
+use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
+use pelton_sys::{Clock, DiskChoice};
+
+use crate::SHARDS_MAX;
+use crate::error::OpenError;
+use crate::event_loop::idle::Idle;
+
+/// Options for opening an engine. The default is one shard in memory.
+#[derive(Clone, Debug)]
+pub struct EngineOptions {
+    /// The data directory; `None` for an in-memory engine.
+    pub dir: Option<PathBuf>,
+    /// Number of shards, 1 to [`SHARDS_MAX`].
+    pub shards: usize,
+    /// The disk driver.
+    pub disk: DiskChoice,
+    /// The idle strategy.
+    pub idle: Idle,
+    /// Pins each shard to its own CPU if there are enough. A failure is reported but not fatal.
+    pub pin: bool,
+    /// The source of all time in the engine.
+    pub clock: Clock,
+    /// Options of each shard's log. A `log_id` of 0 is replaced by a random one.
+    pub log: LogOptions,
+    /// Dispatch rate limit across all shards; `None` keeps the stored limit, if any.
+    pub dispatch_rate: Option<DispatchRate>,
+    /// Retention for topics without a durable subscription; none by default.
+    pub unclaimed: Retention,
+    /// Acked entries that a durable topic without retention keeps for seeks; by default none.
+    pub acked_tail_entries: u64,
+    /// How entry bodies are encoded.
+    pub format: EntryFormat,
+    /// Limit on unacked messages across all Shared and KeyShared subscriptions; 0 is unlimited.
+    pub max_unacked_messages: u64,
+    /// Capacity of a shard's control lane, a power of two.
+    pub control_slots: usize,
+    /// Capacity of a shard's data lane, a power of two.
+    pub data_slots: usize,
+}
+
+impl Default for EngineOptions {
+    fn default() -> EngineOptions {
+        EngineOptions {
+            dir: None,
+            shards: 1,
+            disk: DiskChoice::Auto,
+            idle: Idle::default(),
+            pin: false,
+            clock: Clock::new(),
+            log: LogOptions::default(),
+            dispatch_rate: None,
+            unclaimed: Retention::default(),
+            acked_tail_entries: 0,
+            format: EntryFormat::default(),
+            max_unacked_messages: 0,
+            control_slots: CONTROL_LANE_SLOTS,
+            data_slots: DATA_LANE_SLOTS,
+        }
+    }
+}
+
+impl EngineOptions {
+    pub(super) fn validate(&self) -> Result<(), OpenError> {
+        let invalid = |text: String| Err(OpenError::Options(text));
+        if !(1..=SHARDS_MAX).contains(&self.shards) {
+            return invalid(format!(
+                "shards must be 1 to {SHARDS_MAX}, not {}",
+                self.shards
+            ));
+        }
+        for (name, slots) in [
+            ("control_slots", self.control_slots),
+            ("data_slots", self.data_slots),
+        ] {
+            if slots < 2 || !slots.is_power_of_two() {
+                return invalid(format!(
+                    "{name} must be a power of two and at least 2, not {slots}"
+                ));
+            }
+        }
+        self.log.check().or_else(invalid)
+    }
+}

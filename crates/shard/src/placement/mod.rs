@@ -1,0 +1,5 @@
+//! Decides and tracks which shard owns each topic.
+
+pub(crate) mod balancer;
+pub(crate) mod load;
+pub(crate) mod routes;

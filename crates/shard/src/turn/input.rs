@@ -1,0 +1,258 @@
+//! Feeds backend completions, inbox items and peer messages to the broker.
+
+use pelton_broker::{Event, Handled, Now, Publish as Entry, Request};
+use pelton_metrics::Counter;
+
+use crate::backend::BackendDone;
+use crate::event_loop::inbox::{Input, Item};
+use crate::event_loop::requests::Pending;
+use crate::mesh::message::{PeerMessage, Redirected};
+use crate::migration::locations::Location;
+use crate::port::{Data, FailureKind, TurnWork};
+use crate::turn::Shard;
+
+/// Inbox items per turn. Bounds how long completions and newly ready sources wait.
+const ITEMS_PER_TURN_MAX: u32 = 64;
+
+impl Shard {
+    pub(super) fn poll_backend(&mut self, now: Now, work: &mut TurnWork) {
+        self.backend.reap(now.mono_ns, self.observer.metrics());
+        while let Some(completion) = self.backend.next_completion() {
+            work.completions += 1;
+            self.on_completion(completion, now);
+        }
+    }
+
+    pub(super) fn on_completion(&mut self, completion: BackendDone, now: Now) {
+        let monitor = &self.shared.monitor;
+        let event = match completion {
+            BackendDone::Disk(done) => {
+                // A shutdown cancels whatever is still in flight.
+                if let Err(error) = &done.result
+                    && !self.shared.inbox.is_closed()
+                {
+                    monitor.report(FailureKind::DiskError, format_args!("{error}"));
+                }
+                Event::Disk(done)
+            }
+            BackendDone::Meta(done) => Event::Meta(done),
+        };
+        let _ = self.broker.handle(event, now);
+        while let Some((topic, segment, offset)) = self.broker.poll_damage() {
+            let path = self.backend.path_of(segment);
+            let path = path.display();
+            monitor.report(
+                FailureKind::DamagedEntry,
+                format_args!("damaged entry of topic {topic} in {path} at offset {offset}"),
+            );
+        }
+    }
+
+    pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
+        self.inbox.poll();
+        self.redirect_publish_signals();
+        let mut budget = ITEMS_PER_TURN_MAX;
+        let (mut entries, mut messages, mut bytes, mut held) = (0, 0, 0, 0);
+        let mut first_arrived_ns = now.mono_ns;
+        loop {
+            let (broker, migrations, outbox) =
+                (&mut self.broker, &mut self.migrations, &mut self.outbox);
+            let before = budget;
+            let item = self.inbox.take(&mut budget, &mut |input| match input {
+                Input::Publish(producer, slot) => {
+                    let extras = slot.extras.as_deref().copied().unwrap_or_default();
+                    let entry = Entry {
+                        body: &slot.body,
+                        messages: slot.messages,
+                        key_hash: slot.key_hash,
+                        sequence: slot.sequence,
+                        numbered: extras.numbered,
+                        arrived_ns: slot.arrived_ns,
+                        deliver_at_ms: extras.deliver_at_ms,
+                        deadline_ms: extras.deadline_ms,
+                        chunk: extras.chunk,
+                    };
+                    let entry = &entry;
+                    let handled = broker.handle(Event::Publish { producer, entry }, now);
+                    if handled == Handled::Held {
+                        held += 1;
+                        return handled;
+                    }
+                    if entries == 0 {
+                        first_arrived_ns = slot.arrived_ns;
+                    }
+                    entries += 1;
+                    messages += u64::from(slot.messages);
+                    bytes += slot.body.len() as u64;
+                    handled
+                }
+                Input::Data(data) => match migrations.locations().of_consumer(data.consumer().slot)
+                {
+                    Location::Local => broker.handle(to_event(&data), now),
+                    location => {
+                        migrations.redirect(Redirected::Data(data), location, outbox);
+                        Handled::Taken
+                    }
+                },
+            });
+            let control = u32::from(matches!(item, Some(Item::Control(_))));
+            work.control += control;
+            work.data += before - budget - control;
+            match item {
+                None => break,
+                Some(Item::Control(item)) => self.on_control(item, now),
+                Some(Item::Granted(slot)) => self.on_granted(slot, now),
+                Some(Item::Peer { from, data }) => self.on_peer(from, data, now),
+            }
+        }
+        work.published += entries as u32;
+        if entries > 0 {
+            let waited_ns = now.mono_ns.saturating_sub(first_arrived_ns);
+            self.observer
+                .record_publishes(entries, messages, bytes, waited_ns);
+        }
+        self.observer.counters().add(Counter::HeldNoRoom, held);
+    }
+
+    /// Relays the ready signals of producers that have not yet seen their topic move.
+    fn redirect_publish_signals(&mut self) {
+        for slot in self.inbox.drain_strays() {
+            if let Location::Remote(shard) = self.migrations.locations().of_producer(slot)
+                && let Some(peer) = self.outbox.peer(shard)
+            {
+                peer.published(slot);
+            }
+        }
+    }
+
+    fn on_granted(&mut self, slot: u32, now: Now) {
+        if let Some(event) = self.consumers.update_writable(slot) {
+            let _ = self.broker.handle(event, now);
+        }
+        if let Some(consumer) = self.consumers.id_of(slot) {
+            let _ = self.broker.handle(Event::Granted { consumer }, now);
+        } else if let Location::Remote(shard) = self.migrations.locations().of_consumer(slot)
+            && let Some(peer) = self.outbox.peer(shard)
+        {
+            peer.granted(slot);
+        }
+    }
+
+    pub(super) fn on_peer(&mut self, from: u32, message: PeerMessage, now: Now) {
+        match message {
+            PeerMessage::Forward(entry) => {
+                if let Err(refusal) = self.inbox.enqueue_forward(entry) {
+                    self.outbox.reply_forward(refusal);
+                }
+            }
+            PeerMessage::ForwardReply(reply) => {
+                match self.outbox.forwards().on_reply(from, reply) {
+                    // A redelivery would be refused again, and the shutdown would never finish.
+                    Some(Data::Nack { .. }) if self.shutdown.is_some() => {}
+                    Some(data) => self.on_redirected(Redirected::Data(data), now),
+                    None => {}
+                }
+            }
+            PeerMessage::Move(id, message) => {
+                let (migrations, mut cx) = self.split_migrations(now);
+                for item in migrations.on_message(&mut cx, from, id, message) {
+                    self.on_redirected(item, now);
+                }
+            }
+            PeerMessage::Redirected(item) => self.on_redirected(item, now),
+            PeerMessage::Limit(news) => {
+                let _ = self.broker.handle(Event::Limit { from, news }, now);
+            }
+            PeerMessage::DeadLetterReply { token, stored } => {
+                if let Err(error) = &stored {
+                    self.shared.monitor.report(
+                        FailureKind::DeadLetterFailed,
+                        format_args!("failed to store a dead letter: {error}"),
+                    );
+                }
+                let event = Event::DeadLettered { token, stored };
+                let _ = self.broker.handle(event, now);
+            }
+        }
+    }
+
+    /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.
+    fn on_redirected(&mut self, item: Redirected, now: Now) {
+        let location = self.migrations.locations().of_item(&item);
+        if let Location::Remote(_) | Location::Detached = location {
+            return self.migrations.redirect(item, location, &mut self.outbox);
+        }
+        match item {
+            Redirected::Data(data) => {
+                let _ = self.broker.handle(to_event(&data), now);
+            }
+            Redirected::Control(item) => {
+                // A producer's entries moved with its ring, so its close must still wait for them.
+                if let Some(item) = self.inbox.fence_producer_close(*item) {
+                    self.handle_control(item, now);
+                }
+            }
+            Redirected::DeadLetter {
+                origin,
+                token,
+                letter,
+            } => {
+                let pending = Pending::DeadLetter { origin, token };
+                self.requests
+                    .submit(&mut self.broker, Request::DeadLetter(letter), pending, now);
+            }
+        }
+    }
+}
+
+fn to_event(data: &Data) -> Event<'_> {
+    match *data {
+        Data::Ack { consumer, position } => Event::Ack { consumer, position },
+        Data::AckRun {
+            consumer,
+            first,
+            entries,
+        } => Event::AckRun {
+            consumer,
+            first,
+            entries,
+        },
+        Data::AckCumulative { consumer, position } => Event::AckCumulative {
+            consumer,
+            position,
+            still: &[],
+        },
+        Data::AckPart(ref part) => {
+            let (consumer, position, still) = (part.consumer, part.position, &*part.still);
+            match part.cumulative {
+                true => Event::AckCumulative {
+                    consumer,
+                    position,
+                    still,
+                },
+                false => Event::AckBatch {
+                    consumer,
+                    position,
+                    still,
+                },
+            }
+        }
+        Data::Nack { consumer, position } => Event::Nack {
+            consumer,
+            position,
+            delay_ns: None,
+        },
+        Data::NackLater {
+            consumer,
+            position,
+            delay_ms,
+        } => Event::Nack {
+            consumer,
+            position,
+            delay_ns: Some(u64::from(delay_ms) * 1_000_000),
+        },
+        Data::Release { consumer, position } => Event::Release { consumer, position },
+        Data::Reject { consumer, position } => Event::Reject { consumer, position },
+        Data::NackAll { consumer } => Event::NackAll { consumer },
+    }
+}

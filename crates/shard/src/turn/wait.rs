@@ -1,0 +1,157 @@
+//! Waits between turns: spins while that pays off, then parks.
+
+use std::sync::atomic::Ordering;
+
+use pelton_metrics::Counter;
+
+use crate::turn::Shard;
+
+/// Polls between two clock reads while spinning.
+const POLLS_PER_CLOCK_READ: u32 = 16;
+/// Retry interval while waiting for space in a ring or the log, which nothing signals.
+const RETRY_NS: u64 = 1_000_000;
+/// How long to wait for a delayed wake-up after a timeout that found work.
+const LATE_WAKE_NS: u64 = 10_000_000;
+
+impl Shard {
+    /// Returns true if a turn would find work. This is the last check before parking, so it must
+    /// cover every source.
+    pub(crate) fn has_work(&mut self) -> bool {
+        self.inbox.has_work()
+            || self.backend.has_work()
+            || self.broker.has_work()
+            || self.shared.stop.requested() != self.shutdown.as_ref().map(|it| it.request())
+            || self.frontend.has_work(&self.parker)
+    }
+
+    /// Returns when the next turn is due even without input.
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        let shutdown = self.shutdown.as_ref().map(|it| it.request().deadline_ns);
+        let frontend = self.frontend.next_deadline_ns();
+        let migration = self.migrations.outgoing().next_deadline_ns();
+        [self.broker.next_deadline(), shutdown, frontend, migration]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Waits until there is work or `deadline_ns` has passed.
+    pub(super) fn idle(&mut self, deadline_ns: Option<u64>) {
+        let start_ns = self.clock.now_ns();
+        self.observer.close_turn(start_ns);
+        if deadline_ns.is_some_and(|deadline_ns| deadline_ns <= start_ns) {
+            return;
+        }
+        let in_flight = self.backend.in_flight();
+        let end_ns = self.parker.spin_until_ns(start_ns, in_flight);
+        self.observer.begin_idle(start_ns, self.inbox.stalled());
+        let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, in_flight.commit);
+        if !spun {
+            self.park(deadline_ns, None);
+        }
+        self.parker.record_gap(start_ns, spun);
+    }
+
+    /// Returns true if work or the deadline arrived before `end_ns`. With `yields`, yields the CPU
+    /// between polls.
+    fn spin(&mut self, start_ns: u64, end_ns: u64, deadline_ns: Option<u64>, yields: bool) -> bool {
+        let until_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
+        loop {
+            for _ in 0..POLLS_PER_CLOCK_READ {
+                if self.has_work() || (self.frontend.is_installed() && self.parker.poll_sockets()) {
+                    self.parker.record_hit();
+                    return true;
+                }
+                std::hint::spin_loop();
+            }
+            if yields {
+                std::thread::yield_now();
+            }
+            let now_ns = self.clock.now_ns();
+            self.shared.heartbeat_ns.store(now_ns, Ordering::Relaxed);
+            if now_ns >= until_ns {
+                if until_ns < end_ns {
+                    return true;
+                }
+                self.observer
+                    .counters()
+                    .add(Counter::SpinNs, now_ns - start_ns);
+                self.parker.record_miss(now_ns);
+                return false;
+            }
+        }
+    }
+
+    /// Sleeps until there is work, `deadline_ns` is reached or `max_ns` have passed. It announces
+    /// the sleep before the last check for work, so that no wake-up is lost.
+    ///
+    /// Returns false if the engine is simulated and nothing would ever end the sleep.
+    pub(crate) fn park(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
+        if self.backend.world().is_some() {
+            return self.advance_simulated_time(deadline_ns, max_ns);
+        }
+        self.shared.suspend_heartbeat();
+        self.shared.doorbell().announce();
+        self.backend.arm_sleep();
+        let timeout_ns = self.timeout_ns(deadline_ns, max_ns);
+        if timeout_ns != Some(0) && !self.has_work() {
+            self.sleep(timeout_ns);
+        }
+        self.shared.doorbell().disarm();
+        self.backend.disarm();
+        true
+    }
+
+    fn advance_simulated_time(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
+        let ns = self.timeout_ns(deadline_ns, max_ns);
+        self.has_work() || self.backend.world().is_some_and(|world| world.sleep(ns))
+    }
+
+    fn sleep(&mut self, timeout_ns: Option<u64>) {
+        self.observer.counters().increment(Counter::Sleeps);
+        let mut woken = self.wait(timeout_ns);
+        if !woken && self.inbox.has_work() && self.shared.doorbell().is_announced() {
+            // Work arrived without a wake-up. The sender may be between its push and the doorbell;
+            // if the wake-up never comes, it was lost.
+            woken = self.wait(Some(LATE_WAKE_NS));
+            if !woken {
+                self.observer.counters().increment(Counter::Rescues);
+            }
+        }
+        if woken {
+            self.observer.counters().increment(Counter::Wakes);
+            if !self.has_work() {
+                self.observer.counters().increment(Counter::WakesUseless);
+            }
+        }
+    }
+
+    /// Returns false on a timeout.
+    fn wait(&mut self, timeout_ns: Option<u64>) -> bool {
+        match self.parker.wait(timeout_ns) {
+            Ok(woken) => woken,
+            // Only a broken descriptor causes this, and every later wait would fail too.
+            Err(error) => panic!("shard {}: the poller failed: {error}", self.shared.index),
+        }
+    }
+
+    /// Returns how long the shard may sleep, or `None` for no limit.
+    pub(crate) fn timeout_ns(
+        &mut self,
+        deadline_ns: Option<u64>,
+        max_ns: Option<u64>,
+    ) -> Option<u64> {
+        let must_retry = self.inbox.producers().any_blocked()
+            || self.consumers.any_spilled()
+            || self.outbox.is_backed_up();
+        let retry_ns = must_retry.then_some(RETRY_NS);
+        let deadline_ns = deadline_ns.map(|deadline_ns| {
+            let now_ns = self.clock.now_ns();
+            deadline_ns.saturating_sub(now_ns)
+        });
+        [retry_ns, deadline_ns, max_ns, self.backend.sleep_max_ns()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+}

@@ -84,3 +84,18 @@ fn tails_are_released_on_a_full_disk() {
     world.disk.files_max = Some(3);
     assert!(fill_idle_topics(&mut world) > 0);
 }
+
+#[test]
+fn enabling_retention_keeps_the_acked_tail() {
+    let mut world = open(FakeDisk::default(), 10);
+    let consumer = world.attach(0);
+    world.publish(25, 1);
+    world.pass_ns(1_000);
+    world.flow(consumer, 100);
+    world.ack_all();
+    world.pass_until_ms(1_000);
+    world.policy_of(r#"{"retention":{"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}}"#);
+    world.pass_until_ms(2_000);
+    world.seek_earliest();
+    assert_eq!(world.stats().backlog_messages, 10);
+}

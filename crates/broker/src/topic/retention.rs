@@ -109,8 +109,11 @@ impl Trimmer {
             return acked_to;
         }
         let (oldest_ms, bytes_max) = (retention.oldest_ms(cx.now.wall_ms), retention.bytes_max());
-        let tail_end = topic.retained.tail_end.min(acked_to);
-        let mut kept = cx.log.first(topic.info.slot).max(tail_end);
+        let mut kept = cx.log.first(topic.info.slot);
+        if !topic.policy.retention.keeps() {
+            // Without a retention policy, `keep_tail` manages the acked tail.
+            kept = kept.max(topic.retained.tail_end.min(acked_to));
+        }
         let mut bytes = match bytes_max {
             u64::MAX => 0,
             _ => cx.log.bytes_from(topic.info.slot, kept),

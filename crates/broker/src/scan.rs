@@ -175,11 +175,24 @@ impl Scans {
 
     /// Refuses the deferred requests at shutdown: nothing may be appended once the log is closed.
     pub(crate) fn cancel(&mut self, cx: &mut Ctx) {
-        for scan in self.runnable.drain(..).chain(self.blocked.drain(..)) {
-            cx.respond(scan.id, Err(RequestError::ShuttingDown));
-            for (id, _) in scan.followers {
-                cx.respond(id, Err(RequestError::ShuttingDown));
+        self.fail(|_| true, &RequestError::ShuttingDown, cx);
+    }
+
+    /// Refuses the deferred requests of a topic that is being deleted.
+    pub(crate) fn cancel_topic(&mut self, topic: &Topic, cx: &mut Ctx) {
+        let error = RequestError::not_found("topic", &*topic.info().name);
+        self.fail(|scan| scan.topic == topic.info().id, &error, cx);
+    }
+
+    fn fail(&mut self, selects: impl Fn(&Scan) -> bool, error: &RequestError, cx: &mut Ctx) {
+        for queue in [&mut self.runnable, &mut self.blocked] {
+            for scan in queue.iter().filter(|scan| selects(scan)) {
+                cx.respond(scan.id, Err(error.clone()));
+                for &(id, _) in &scan.followers {
+                    cx.respond(id, Err(error.clone()));
+                }
             }
+            queue.retain(|scan| !selects(scan));
         }
     }
 }

@@ -256,6 +256,7 @@ impl Broker {
                 return Ok(Some(Reply::Topic(topic)));
             }
             Change::DeleteTopic(topic) => {
+                self.scans.cancel_topic(&topics[topic], cx);
                 self.rate_limits.detach(&topics[topic], subs, cx);
                 topics.delete(topic, subs, cx);
             }

@@ -177,3 +177,18 @@ fn a_foreign_entry_is_not_delivered_as_a_dead_letter() {
     let refused = world.subscribe("dlq", 0, |_| {});
     assert!(matches!(refused, Err(RequestError::ForeignEntry { .. })));
 }
+
+#[test]
+fn deleting_a_topic_fails_its_scans_with_its_name() {
+    let mut world = restarted(&[1, 2, 3]);
+    world.disk.holds_reads = true;
+    world.begin(seek(&world, "s", InitialPosition::Since(2)));
+    world.begin(seek(&world, "s", InitialPosition::Latest));
+    world.pass_ns(1_000);
+    let producer = world.producer;
+    world.begin(Request::CloseProducer { producer });
+    world.begin(Request::DeleteTopic { name: "t".into() });
+    world.pass_ns(1_000);
+    let errors: Vec<_> = world.replies.drain(..).filter_map(Result::err).collect();
+    assert_eq!(errors, vec![RequestError::not_found("topic", "t"); 2]);
+}

@@ -5,7 +5,7 @@ use std::ops::{Index, IndexMut};
 
 use pelton_storage::TopicSlot;
 
-use crate::api::TopicId;
+use crate::api::{ProducerId, TopicId};
 
 /// The slab key of a subscription. Reused after the subscription is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,11 +45,22 @@ impl DenseId for TopicSlot {
     }
 }
 
-/// The port slot of a producer or consumer, assigned by the shard.
-impl DenseId for u32 {
+/// The port slot of a consumer, assigned by the shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Port(pub(crate) u32);
+
+impl DenseId for Port {
     #[inline]
     fn index(self) -> usize {
-        self as usize
+        self.0 as usize
+    }
+}
+
+/// Indexes by port slot alone. The caller compares the serial.
+impl DenseId for ProducerId {
+    #[inline]
+    fn index(self) -> usize {
+        self.slot as usize
     }
 }
 

@@ -25,6 +25,7 @@ use crate::api::{
 };
 use crate::consumer::Consumer;
 use crate::context::Serials;
+use crate::ids::Port;
 use crate::rate_limit::DetachedLimits;
 use crate::subscription::{Subscription, TopicInfo};
 use crate::topic::{Producer, Topic};
@@ -138,7 +139,7 @@ impl Broker {
         let topic = self.topics.named(name).ok_or(Stays::NotFound)?;
         let consumers = topic.subs_in(&self.subs).flat_map(Subscription::ports);
         Ok(Leaves {
-            consumers: consumers.copied().collect(),
+            consumers: consumers.map(|port| port.0).collect(),
             producers: self
                 .producers
                 .of(topic.info().id)
@@ -248,7 +249,7 @@ impl Broker {
         };
         let (topic, mut subs) = self.topics.release(id, subs, cx);
         subs.iter_mut().for_each(|sub| sub.suspend(cx.now.mono_ns));
-        let consumers = ports.consumers.into_iter();
+        let consumers = ports.consumers.into_iter().map(Port);
         let producers = self.producers.of(id).collect::<Vec<_>>().into_iter();
         Ok(Box::new(CarriedTopic {
             topic,
@@ -337,7 +338,7 @@ impl Broker {
             self.producers.insert(producer, topic.info().id);
         }
         for consumer in carried.consumers {
-            cx.consumers.insert(consumer.id().slot, consumer);
+            cx.consumers.insert(consumer.port(), consumer);
         }
         self.rate_limits.attach(carried.limits, topic, subs, cx);
         for &id in topic.subs() {

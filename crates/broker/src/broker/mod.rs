@@ -239,7 +239,7 @@ mod test_access {
     use super::*;
     use crate::api::{RequestId, TopicId};
     use crate::consumer::Consumer;
-    use crate::ids::SubId;
+    use crate::ids::{Port, SubId};
     use crate::metadata::Change;
     use crate::subscription::Subscription;
 
@@ -265,7 +265,7 @@ mod test_access {
         }
 
         pub(crate) fn first_consumer(&mut self) -> &mut Consumer {
-            &mut self.cx.consumers[0]
+            &mut self.cx.consumers[Port(0)]
         }
 
         /// Deletes a topic even if it is in use.

@@ -5,6 +5,7 @@ use pelton_storage::SegmentId;
 
 use super::Broker;
 use crate::api::{BrokerStats, ConsumerId, Explanation, Now, Reason, Reply, Response, TopicId};
+use crate::ids::Port;
 use crate::topic::{HotTopic, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
@@ -32,7 +33,7 @@ impl Broker {
         let sub = self.sub_of(id)?;
         let sub = &self.subs[sub];
         Ok(Some(Reply::ConsumerStats {
-            stats: Box::new(self.cx.consumers[id.slot].stats(self.cx.now)),
+            stats: Box::new(self.cx.consumers[Port(id.slot)].stats(self.cx.now)),
             backlog_messages: sub.backlog_messages(self.topics[sub.info().topic.id].messages()),
         }))
     }

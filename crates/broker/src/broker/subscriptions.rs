@@ -8,7 +8,7 @@ use crate::api::{
     Acks, ConsumerId, Reply, RequestError, RequestId, Response, SeekTo, Subscribe,
     SubscriptionRecord, TopicId, check_name,
 };
-use crate::ids::SubId;
+use crate::ids::{Port, SubId};
 use crate::metadata::Change;
 use crate::subscription::Start;
 use crate::topic::NewSub;
@@ -68,7 +68,7 @@ impl Broker {
         };
         let (sub_id, has_resumed) = (consumer.sub(), consumer.has_resumed());
         let sub = &mut self.subs[sub_id];
-        let balanced = sub.detach(id.slot, &mut self.cx);
+        let balanced = sub.detach(Port(id.slot), &mut self.cx);
         self.watchdog.count_permit_violations(u64::from(!balanced));
         if sub.info().durable || !sub.ports().is_empty() {
             return;

@@ -7,24 +7,25 @@ use pelton_flow::{Account, Average, Entries, Granter, Messages};
 
 use self::activity::Activity;
 use crate::api::{ConsumerId, Effect, Subscribe};
-use crate::ids::{IdMap, SubId};
+use crate::ids::{IdMap, Port, SubId};
 
 pub(crate) use cap::Cap;
 
 /// The consumers of a shard, by port slot.
-pub(crate) type Consumers = IdMap<u32, Consumer>;
+pub(crate) type Consumers = IdMap<Port, Consumer>;
 
 impl Consumers {
     /// Returns the consumer with exactly this id. A seek changes the id.
     #[inline(always)]
     pub(crate) fn current(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
-        self.get_mut(id.slot).filter(|it| it.id.serial == id.serial)
+        self.get_mut(Port(id.slot))
+            .filter(|it| it.id.serial == id.serial)
     }
 
     /// Returns the consumer that has this id or had it before a seek.
     #[inline]
     pub(crate) fn attached(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
-        self.get_mut(id.slot).filter(|it| {
+        self.get_mut(Port(id.slot)).filter(|it| {
             let age = |serial: u32| serial.wrapping_sub(it.first_serial);
             age(id.serial) <= age(it.id.serial)
         })
@@ -112,6 +113,10 @@ impl Consumer {
 
     pub(crate) fn listed(&self) -> bool {
         self.listed
+    }
+
+    pub(crate) fn port(&self) -> Port {
+        Port(self.id.slot)
     }
 
     fn first_id(&self) -> ConsumerId {

@@ -7,6 +7,7 @@ use self::election::{Election, ElectionOptions};
 use self::rotation::Rotation;
 use crate::api::{KeyShared, Policy, RequestError, Subscribe, SubscriptionKind};
 use crate::consumer::{Consumer, Consumers};
+use crate::ids::Port;
 use crate::keys::{KeyOrder, Owners, Ring, Split, Sticky};
 
 pub(crate) use election::Step;
@@ -106,7 +107,7 @@ impl Selector {
     }
 
     /// Makes a consumer selectable.
-    pub(crate) fn list(&mut self, slot: u32, consumer: &mut Consumer) {
+    pub(crate) fn list(&mut self, Port(slot): Port, consumer: &mut Consumer) {
         if consumer.set_listed(true) {
             return;
         }
@@ -118,7 +119,7 @@ impl Selector {
     }
 
     /// Stops selecting a consumer that is closing.
-    pub(crate) fn remove(&mut self, slot: u32, consumer: &mut Consumer) {
+    pub(crate) fn remove(&mut self, Port(slot): Port, consumer: &mut Consumer) {
         let listed = consumer.set_listed(false);
         match self {
             Selector::Exclusive(active) => *active = None,
@@ -131,10 +132,10 @@ impl Selector {
     }
 
     /// Returns the active consumer of an Exclusive or Failover subscription.
-    pub(crate) fn active(&self) -> Option<u32> {
+    pub(crate) fn active(&self) -> Option<Port> {
         match self {
-            Selector::Exclusive(active) => *active,
-            Selector::Failover(election) => election.active(),
+            Selector::Exclusive(active) => active.map(Port),
+            Selector::Failover(election) => election.active().map(Port),
             Selector::Shared(_) | Selector::KeyShared(_) => None,
         }
     }
@@ -146,9 +147,9 @@ impl Selector {
         &mut self,
         consumers: &mut Consumers,
         entries_per_turn: u64,
-    ) -> Option<(u32, u64)> {
+    ) -> Option<(Port, u64)> {
         let mut is_ready = |slot: u32| {
-            consumers.get_mut(slot).is_some_and(|consumer| {
+            consumers.get_mut(Port(slot)).is_some_and(|consumer| {
                 let ready = consumer.poll_ready();
                 consumer.set_listed(ready);
                 ready
@@ -157,20 +158,22 @@ impl Selector {
         match self {
             Selector::Exclusive(active) => {
                 let slot = (*active)?;
-                is_ready(slot).then_some((slot, ENTRIES_ALONE))
+                is_ready(slot).then_some((Port(slot), ENTRIES_ALONE))
             }
             Selector::Failover(election) => {
                 let slot = election.may_start()?;
-                is_ready(slot).then_some((slot, ENTRIES_ALONE))
+                is_ready(slot).then_some((Port(slot), ENTRIES_ALONE))
             }
-            Selector::Shared(rotation) => rotation.pick(entries_per_turn, ENTRIES_ALONE, is_ready),
+            Selector::Shared(rotation) => rotation
+                .pick(entries_per_turn, ENTRIES_ALONE, is_ready)
+                .map(|(slot, entries)| (Port(slot), entries)),
             Selector::KeyShared(_) => None,
         }
     }
 
     /// Records a delivery to the picked consumer.
     #[inline]
-    pub(crate) fn took(&mut self, slot: u32, entries: u64) {
+    pub(crate) fn took(&mut self, Port(slot): Port, entries: u64) {
         if let Selector::Shared(rotation) = self {
             rotation.took(slot, entries);
         }

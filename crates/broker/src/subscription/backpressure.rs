@@ -9,6 +9,7 @@ use super::key_shared::hash_of;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
 use crate::consumer::{Cap, Consumer, Consumers};
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::Selector;
 
 /// Decides whether the subscription and its consumers are blocked. `unacked` is the sum over all
@@ -22,7 +23,7 @@ pub(super) struct Backpressure {
     cap: Cap,
     holds: Holds,
     /// Consumers that were unblocked and have yet to be woken.
-    unblocked: Vec<u32>,
+    unblocked: Vec<Port>,
     /// True if something was unblocked since the last wake-up.
     needs_pass: bool,
     paused_ns: Option<u64>,
@@ -125,7 +126,7 @@ impl Backpressure {
             self.needs_pass = true;
         }
         if consumer.remove_unacked(messages, &self.consumer_cap) {
-            self.unblocked.push(consumer.id().slot);
+            self.unblocked.push(consumer.port());
             self.needs_pass = true;
         }
     }
@@ -176,13 +177,13 @@ impl Subscription {
     /// Accounts for messages that the consumer at `port` no longer holds. Follow with
     /// [`Self::wake_unblocked`].
     #[inline(always)]
-    pub(super) fn release_held(&mut self, port: u32, ordinal: u64, messages: u32, cx: &mut Ctx) {
+    pub(super) fn release_held(&mut self, port: Port, ordinal: u64, messages: u32, cx: &mut Ctx) {
         let holder = &mut cx.consumers[port];
         self.backpressure.remove(holder, messages.into());
         match &mut self.dispatcher.selector {
             Selector::Failover(election) => {
                 // A new active consumer may be waiting for this one to finish.
-                election.report_unacked(port, holder.unacked());
+                election.report_unacked(port.0, holder.unacked());
                 self.backpressure.needs_pass |= holder.unacked() == 0;
             }
             Selector::KeyShared(order) => {

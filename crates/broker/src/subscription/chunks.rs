@@ -16,6 +16,7 @@ use super::window::State;
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
+use crate::ids::Port;
 
 /// The number of messages whose consumer is remembered. The oldest is evicted first.
 const MESSAGES_MAX: usize = 10_000;
@@ -25,11 +26,11 @@ const MESSAGES_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
     /// The consumer's port and the first chunk's ordinal, by message.
-    owners: BTreeMap<u64, (u32, u64)>,
+    owners: BTreeMap<u64, (Port, u64)>,
     firsts: BTreeMap<u64, u64>,
     /// The consumer's port, by ordinal.
-    parked: BTreeMap<u64, u32>,
-    parked_by_owner: BTreeSet<(u32, u64)>,
+    parked: BTreeMap<u64, Port>,
+    parked_by_owner: BTreeSet<(Port, u64)>,
 }
 
 impl Chunks {
@@ -37,14 +38,14 @@ impl Chunks {
         self.parked.len() as u64
     }
 
-    fn own(&mut self, message: u64, slot: u32, first: u64) {
+    fn own(&mut self, message: u64, port: Port, first: u64) {
         self.disown(message);
         if self.owners.len() == MESSAGES_MAX
             && let Some((_, oldest)) = self.firsts.pop_first()
         {
             self.owners.remove(&oldest);
         }
-        self.owners.insert(message, (slot, first));
+        self.owners.insert(message, (port, first));
         self.firsts.insert(first, message);
     }
 
@@ -54,7 +55,7 @@ impl Chunks {
         }
     }
 
-    fn park(&mut self, ordinal: u64, owner: u32) {
+    fn park(&mut self, ordinal: u64, owner: Port) {
         self.parked.insert(ordinal, owner);
         self.parked_by_owner.insert((owner, ordinal));
     }
@@ -67,7 +68,7 @@ impl Chunks {
     }
 
     /// Returns a consumer's oldest parked entry.
-    fn first_of(&self, owner: u32) -> Option<u64> {
+    fn first_of(&self, owner: Port) -> Option<u64> {
         let all = (owner, 0)..=(owner, u64::MAX);
         self.parked_by_owner
             .range(all)
@@ -95,7 +96,7 @@ impl Subscription {
         log: &Log,
         chunk: Chunk,
         ordinal: u64,
-        port: u32,
+        port: Port,
         now_ns: u64,
     ) -> Option<OfferOutcome> {
         if chunk.id == 0 {
@@ -116,7 +117,7 @@ impl Subscription {
 
     /// Returns whether a chunk's owner can have it now, and parks the chunk if not.
     #[cold]
-    pub(super) fn route_chunk(&mut self, candidate: Candidate, owner: u32, cx: &mut Ctx) -> bool {
+    pub(super) fn route_chunk(&mut self, candidate: Candidate, owner: Port, cx: &mut Ctx) -> bool {
         if !self.follows_parked_chunk(candidate.ordinal, owner)
             && cx
                 .consumers
@@ -133,13 +134,13 @@ impl Subscription {
     }
 
     /// A grant can arrive while earlier chunks are parked. Those go first.
-    fn follows_parked_chunk(&self, ordinal: u64, owner: u32) -> bool {
+    fn follows_parked_chunk(&self, ordinal: u64, owner: Port) -> bool {
         let first = self.dispatcher.chunks.first_of(owner);
         first.is_some_and(|first| first < ordinal)
     }
 
     #[cold]
-    pub(super) fn on_chunk_delivered(&mut self, chunk: Chunk, ordinal: u64, port: u32) {
+    pub(super) fn on_chunk_delivered(&mut self, chunk: Chunk, ordinal: u64, port: Port) {
         if chunk.id + 1 == chunk.count.get() {
             self.dispatcher.chunks.disown(chunk.message);
         } else if chunk.id == 0 {
@@ -164,7 +165,7 @@ impl Subscription {
         consumer.count_chunked(messages);
     }
 
-    pub(super) fn unpark_chunk(&mut self, port: u32) {
+    pub(super) fn unpark_chunk(&mut self, port: Port) {
         if let Some(ordinal) = self.dispatcher.chunks.first_of(port) {
             self.dispatcher.chunks.remove(ordinal);
             self.replay.insert(ordinal);
@@ -173,7 +174,7 @@ impl Subscription {
 
     /// Releases the messages of a closed consumer to whichever consumer next receives their first
     /// chunk.
-    pub(super) fn release_chunks(&mut self, port: u32) {
+    pub(super) fn release_chunks(&mut self, port: Port) {
         while self.dispatcher.chunks.first_of(port).is_some() {
             self.unpark_chunk(port);
         }

@@ -9,6 +9,7 @@ use super::Subscription;
 use super::seek::Start;
 use super::window::{State, Window};
 use crate::api::AckSet;
+use crate::ids::Port;
 
 /// The state of every entry from the mark-delete position on.
 ///
@@ -85,7 +86,7 @@ impl Cursor {
     pub(super) fn hold(
         &mut self,
         first: u64,
-        port: u32,
+        port: Port,
         messages: impl ExactSizeIterator<Item = u32>,
     ) {
         self.window.hold(first, port, messages);

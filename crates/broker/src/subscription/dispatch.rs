@@ -12,6 +12,7 @@ use super::timing::{Timing, Undeliverable};
 use super::window::State;
 use crate::api::{AckSet, Effect, Policy, Run};
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::Selector;
 
 /// The most undeliverable entries that one pass examines. The next turn continues.
@@ -52,7 +53,7 @@ pub(super) enum OfferOutcome {
     /// The entry waits for a read retry while others overtake it.
     Parked,
     /// The entry is a chunk that belongs to the consumer at this port.
-    ChunkOf(u32),
+    ChunkOf(Port),
     /// A rate limit has no tokens. The next token schedules a pass.
     Throttled,
 }
@@ -232,7 +233,7 @@ impl Subscription {
     pub(super) fn offer(
         &mut self,
         candidate: Candidate,
-        port: u32,
+        port: Port,
         entries_max: u64,
         pass: &mut Pass,
         cx: &mut Ctx,
@@ -320,7 +321,7 @@ impl Subscription {
         first_slot: u32,
         found: u32,
         mut budget: Budget,
-        port: u32,
+        port: Port,
     ) -> Taken {
         let part = self.cursor.partial(ordinal);
         let mut taken = Taken {

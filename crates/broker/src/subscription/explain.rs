@@ -8,6 +8,7 @@ use super::timing::Timing;
 use crate::api::{Explanation, Reason, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::selector::Selector;
 
@@ -165,10 +166,10 @@ impl Subscription {
             return None;
         };
         let wait = election.takeover()?;
-        let old = self.consumer_at(wait.old, cx);
+        let old = self.consumer_at(Port(wait.old), cx);
         let why = Why::FailoverWait {
             old: old.map(|consumer| consumer.name().to_owned()),
-            new: self.consumer_at(wait.new, cx)?.name().to_owned(),
+            new: self.consumer_at(Port(wait.new), cx)?.name().to_owned(),
             until_unix_ms: cx.now.wall_ms_at(wait.until_ns),
             old_unacked: old.map_or(0, |consumer| consumer.unacked()),
         };
@@ -178,7 +179,7 @@ impl Subscription {
     fn key_reasons(&self, order: &KeyOrder, cx: &Ctx) -> Vec<Reason> {
         let mut whys = Vec::new();
         let name = |slot| {
-            let consumer = self.consumer_at(slot, cx);
+            let consumer = self.consumer_at(Port(slot), cx);
             consumer.map_or_else(String::new, |consumer| consumer.name().to_owned())
         };
         let limit = self.look_ahead();
@@ -202,7 +203,7 @@ impl Subscription {
         let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
         whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
         for &slot in &self.dispatcher.consumers {
-            let ready = order.first_ready(slot);
+            let ready = order.first_ready(slot.0);
             let (Some(ordinal), Some(consumer)) = (ready, self.consumer_at(slot, cx)) else {
                 continue;
             };

@@ -13,6 +13,7 @@ use super::timing::Timing;
 use super::window::State;
 use crate::consumer::Consumer;
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::Selector;
 
 /// The most reads in one plan.
@@ -37,7 +38,7 @@ impl Subscription {
     pub(super) fn fetch(
         &mut self,
         next: Candidate,
-        port: u32,
+        port: Port,
         allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
@@ -110,7 +111,7 @@ impl Subscription {
             return true;
         };
         let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));
-        let owner = owner.and_then(|port| cx.consumers.get(port));
+        let owner = owner.and_then(|port| cx.consumers.get(Port(port)));
         owner.is_some_and(Consumer::is_eligible)
     }
 }

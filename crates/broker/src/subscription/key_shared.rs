@@ -11,6 +11,7 @@ use super::window::State;
 use crate::api::KeyStats;
 use crate::consumer::Consumers;
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::keys::{KeyOrder, Owners, look_ahead_limit};
 use crate::selector::Selector;
 
@@ -64,7 +65,7 @@ impl Subscription {
                 OfferOutcome::Delivered(_) => {
                     let messages = self.cursor.window().messages(next.ordinal);
                     if let Selector::KeyShared(order) = &mut self.dispatcher.selector {
-                        order.hold(hash, port, messages.into());
+                        order.hold(hash, port.0, messages.into());
                         order.remove(next.ordinal, hash);
                     }
                 }
@@ -157,14 +158,14 @@ pub(super) fn ready_owner(
     next: Candidate,
     hash: u16,
     consumers: &mut Consumers,
-) -> Option<u32> {
+) -> Option<Port> {
     let owner = match next.state {
         State::Unread => order.route(next.ordinal, hash).ok()?,
         _ => order.next_ready()?.2,
     };
-    let consumer = consumers.get_mut(owner)?;
+    let consumer = consumers.get_mut(Port(owner))?;
     if consumer.poll_ready() {
-        return Some(owner);
+        return Some(Port(owner));
     }
     consumer.set_listed(false);
     order.set_eligible(owner, false);
@@ -175,7 +176,7 @@ pub(super) fn ready_owner(
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     /// The start time and the holder's port, by hash.
-    active: BTreeMap<u16, (u64, u32)>,
+    active: BTreeMap<u16, (u64, Port)>,
     /// Drains that have ended and are not yet in `total`.
     finished: Vec<u16>,
     total: u64,
@@ -196,7 +197,7 @@ impl Drains {
         for drain in order.draining() {
             if ended.remove(&drain.hash).is_none() {
                 self.active
-                    .insert(drain.hash, (cx.now.mono_ns, drain.holder));
+                    .insert(drain.hash, (cx.now.mono_ns, Port(drain.holder)));
             }
         }
         self.finished.extend(ended.into_keys());

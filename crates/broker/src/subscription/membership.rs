@@ -5,6 +5,7 @@ use super::redelivery::Return;
 use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::{Selector, Step};
 
 impl Subscription {
@@ -53,7 +54,7 @@ impl Subscription {
         serial: u32,
         cx: &mut Ctx,
     ) -> Result<ConsumerId, RequestError> {
-        let (slot, is_first) = (request.slot, self.dispatcher.consumers.is_empty());
+        let (port, is_first) = (Port(request.slot), self.dispatcher.consumers.is_empty());
         if is_first {
             self.retry_unreadable(&cx.log);
             self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
@@ -69,8 +70,8 @@ impl Subscription {
             .assign_keys(&request, &self.info.topic.name)?;
         let mut consumer = Consumer::new(request, serial, self.info.id, cx.now.mono_ns);
         consumer.set_paused(self.backpressure.is_paused());
-        cx.consumers.insert(slot, consumer);
-        self.dispatcher.consumers.push(slot);
+        cx.consumers.insert(port, consumer);
+        self.dispatcher.consumers.push(port);
         self.seeks.end_grace();
         self.apply_caps(&mut cx.consumers);
         if is_first {
@@ -79,15 +80,15 @@ impl Subscription {
         let step = self
             .dispatcher
             .selector
-            .join(&cx.consumers[slot], cx.now.mono_ns);
-        self.wake_consumer(slot, cx);
+            .join(&cx.consumers[port], cx.now.mono_ns);
+        self.wake_consumer(port, cx);
         self.apply_election(step, cx);
         self.stats.drains.reconcile(&self.dispatcher.selector, cx);
-        Ok(ConsumerId { slot, serial })
+        Ok(cx.consumers[port].id())
     }
 
     /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
-    pub(crate) fn detach(&mut self, port: u32, cx: &mut Ctx) -> bool {
+    pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
         self.dispatcher.consumers.retain(|&other| other != port);
         let is_last = self.dispatcher.consumers.is_empty();
         if is_last {
@@ -101,7 +102,7 @@ impl Subscription {
             self.take_back_all(Some(port), Return::Ended, cx);
         }
         if let Selector::Failover(election) = &mut self.dispatcher.selector {
-            let step = election.leave(port, cx.now.mono_ns);
+            let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);
         }
         self.stats.drains.reconcile(&self.dispatcher.selector, cx);
@@ -114,7 +115,7 @@ impl Subscription {
     }
 
     /// Makes a consumer selectable again and schedules a pass.
-    pub(super) fn wake_consumer(&mut self, port: u32, cx: &mut Ctx) {
+    pub(super) fn wake_consumer(&mut self, port: Port, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.get_mut(port) {
             self.dispatcher.selector.list(port, consumer);
             if self.dispatcher.chunks.parked() > 0 {
@@ -138,7 +139,7 @@ impl Subscription {
     }
 
     /// Returns the consumer at `port`, unless the port now belongs to another subscription.
-    pub(super) fn consumer_at<'a>(&self, port: u32, cx: &'a Ctx) -> Option<&'a Consumer> {
+    pub(super) fn consumer_at<'a>(&self, port: Port, cx: &'a Ctx) -> Option<&'a Consumer> {
         cx.consumers.get(port).filter(|it| it.sub() == self.info.id)
     }
 
@@ -154,12 +155,15 @@ impl Subscription {
             self.stats
                 .on_active_changed(old.and(new).is_some(), cx.now.mono_ns);
             if let Some(old) = old {
-                let consumer = cx.consumers.get(old).filter(|it| it.sub() == self.info.id);
+                let consumer = cx
+                    .consumers
+                    .get(Port(old))
+                    .filter(|it| it.sub() == self.info.id);
                 election.report_unacked(old, consumer.map_or(0, Consumer::unacked));
             }
         }
         for (port, active) in notices {
-            let consumer = cx.consumers[port].id();
+            let consumer = cx.consumers[Port(port)].id();
             cx.effects.push_back(Effect::Active { consumer, active });
         }
         self.arm_timer(cx);
@@ -172,12 +176,12 @@ impl Subscription {
         if let Selector::Failover(election) = &self.dispatcher.selector
             && let Some(active) = election.may_start()
         {
-            self.take_over(active, cx);
+            self.take_over(Port(active), cx);
         }
     }
 
     #[inline(never)]
-    fn take_over(&mut self, active: u32, cx: &mut Ctx) {
+    fn take_over(&mut self, active: Port, cx: &mut Ctx) {
         for at in 0..self.dispatcher.consumers.len() {
             let port = self.dispatcher.consumers[at];
             if port != active && cx.consumers[port].unacked() > 0 {

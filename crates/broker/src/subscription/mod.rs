@@ -47,7 +47,7 @@ use self::stats::Stats;
 use self::throttle::RateState;
 use crate::api::{Policy, Subscribe, SubscriptionKind, SubscriptionRecord, TopicId, Wait};
 use crate::context::{Ctx, Serials};
-use crate::ids::SubId;
+use crate::ids::{Port, SubId};
 use crate::scheduler::{Deadline, Timer};
 use crate::selector::Selector;
 
@@ -115,7 +115,7 @@ pub(crate) struct Subscription {
 struct Dispatcher {
     kind: SubscriptionKind,
     /// Port slots in order of arrival.
-    consumers: Vec<u32>,
+    consumers: Vec<Port>,
     selector: Selector,
     chunks: Chunks,
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
@@ -215,7 +215,7 @@ impl Subscription {
     }
 
     /// Returns the port slots of the attached consumers.
-    pub(crate) fn ports(&self) -> &[u32] {
+    pub(crate) fn ports(&self) -> &[Port] {
         &self.dispatcher.consumers
     }
 

@@ -16,6 +16,7 @@ use super::stats::Removal;
 use super::window::State;
 use crate::api::{Effect, EntryFormat, Reason, Why};
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::keys::KeyOrder;
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
@@ -127,7 +128,7 @@ impl Subscription {
             self.reads.foreign = Some(ordinal);
             let position = block.meta(first_slot).position;
             let slots = self.dispatcher.consumers.iter();
-            effects.extend(slots.map(|&slot| Effect::ForeignEntry { slot, position }));
+            effects.extend(slots.map(|&Port(slot)| Effect::ForeignEntry { slot, position }));
         }
         decodable
     }

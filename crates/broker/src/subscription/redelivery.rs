@@ -11,6 +11,7 @@ use super::window::State;
 use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
+use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::scheduler::DueQueue;
 
@@ -134,7 +135,7 @@ impl Subscription {
     }
 
     /// Takes an entry back. Ignored unless the consumer at `port` holds it.
-    pub(super) fn nack(&mut self, port: u32, ordinal: u64, why: Return, cx: &mut Ctx) {
+    pub(super) fn nack(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
         }
@@ -148,7 +149,7 @@ impl Subscription {
 
     /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions preserve order
     /// by rewinding to the first unacked entry.
-    pub(super) fn nack_all(&mut self, port: u32, cx: &mut Ctx) {
+    pub(super) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
         if self.dispatcher.kind.is_single() {
             self.stats.next_read_epoch();
             self.take_back_all(None, Return::Rewound, cx);
@@ -160,7 +161,7 @@ impl Subscription {
     }
 
     /// Takes back the entries of one consumer, or of all.
-    pub(super) fn take_back_all(&mut self, port: Option<u32>, why: Return, cx: &mut Ctx) {
+    pub(super) fn take_back_all(&mut self, port: Option<Port>, why: Return, cx: &mut Ctx) {
         for ordinal in self.floor()..self.cursor.window().end() {
             if let State::Held(holder) = self.cursor.state(ordinal)
                 && port.is_none_or(|port| port == holder)
@@ -170,7 +171,7 @@ impl Subscription {
         }
     }
 
-    fn take_back(&mut self, port: u32, ordinal: u64, why: Return, cx: &mut Ctx) {
+    fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages, cx);
         self.stats.count_returned(messages);

@@ -10,7 +10,7 @@ use super::Subscription;
 use super::redelivery::Return;
 use crate::api::ConsumerId;
 use crate::context::Ctx;
-use crate::ids::SubId;
+use crate::ids::{Port, SubId};
 
 /// A slab in which every subscription is stored under its own id.
 #[derive(Debug, Default)]
@@ -146,14 +146,14 @@ impl Subscriptions {
     /// Handles a nack, release or reject.
     pub(crate) fn nack(&mut self, id: ConsumerId, position: Position, why: Return, cx: &mut Ctx) {
         if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
-            sub.nack(id.slot, ordinal, why, cx);
+            sub.nack(Port(id.slot), ordinal, why, cx);
         }
     }
 
     pub(crate) fn nack_all(&mut self, id: ConsumerId, cx: &mut Ctx) {
         // A standby consumer holds nothing, and must not rewind the active one.
         match cx.consumers.current(id).filter(|it| it.unacked() > 0) {
-            Some(consumer) => self[consumer.sub()].nack_all(id.slot, cx),
+            Some(consumer) => self[consumer.sub()].nack_all(Port(id.slot), cx),
             None => cx.metrics.count(Counter::NacksNotHeld),
         }
     }
@@ -162,7 +162,7 @@ impl Subscriptions {
         if let Some(consumer) = cx.consumers.attached(id)
             && consumer.unpark(cx.now.mono_ns)
         {
-            self[consumer.sub()].wake_consumer(id.slot, cx);
+            self[consumer.sub()].wake_consumer(Port(id.slot), cx);
         }
     }
 
@@ -173,7 +173,7 @@ impl Subscriptions {
         let sub = &mut self[consumer.sub()];
         consumer.set_writable(writable, sub.backpressure.is_paused(), cx.now.mono_ns);
         if writable {
-            sub.wake_consumer(id.slot, cx);
+            sub.wake_consumer(Port(id.slot), cx);
         }
     }
 

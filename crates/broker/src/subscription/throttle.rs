@@ -11,6 +11,7 @@ use super::key_shared::hash_of;
 use super::timing::Timing;
 use super::window::State;
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::Selector;
 
 #[derive(Debug, Default)]
@@ -118,7 +119,7 @@ impl Subscription {
             return Withheld::default();
         }
         let log = &cx.log;
-        let capacity = |slot: u32| {
+        let capacity = |slot: Port| {
             let consumer = cx.consumers.get(slot);
             consumer.map_or(0, |consumer| {
                 let headroom = self.backpressure.headroom(consumer.unacked());
@@ -140,7 +141,7 @@ impl Subscription {
             let owned = match &self.dispatcher.selector {
                 Selector::KeyShared(order) => {
                     let owner = order.owners().owner(hash_of(log, self.slot(), *ordinal));
-                    owner.is_some_and(|owner| capacity(owner) > 0)
+                    owner.is_some_and(|owner| capacity(Port(owner)) > 0)
                 }
                 _ => true,
             };

@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use crate::ids::Port;
+
 /// The state of an entry in one subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -21,7 +23,7 @@ pub(crate) enum State {
     /// Failed verification and was skipped.
     Damaged,
     /// Delivered to the consumer at this port, and not acked.
-    Held(u32),
+    Held(Port),
 }
 
 /// Each word has the state in its high half and, for held entries, the message count in its low
@@ -52,7 +54,7 @@ impl State {
             State::DeliveryDelay => DELIVERY_DELAY,
             State::DeadLettering => DEAD_LETTERING,
             State::Damaged => DAMAGED,
-            State::Held(slot) => HELD + u64::from(slot),
+            State::Held(Port(slot)) => HELD + u64::from(slot),
         }
     }
 
@@ -65,7 +67,7 @@ impl State {
             DELIVERY_DELAY => State::DeliveryDelay,
             DEAD_LETTERING => State::DeadLettering,
             DAMAGED => State::Damaged,
-            held => State::Held((held - HELD) as u32),
+            held => State::Held(Port((held - HELD) as u32)),
         }
     }
 }
@@ -132,10 +134,10 @@ impl Window {
     pub(crate) fn hold(
         &mut self,
         ordinal: u64,
-        slot: u32,
+        port: Port,
         messages: impl ExactSizeIterator<Item = u32>,
     ) {
-        let held = State::Held(slot).code() << STATE_SHIFT;
+        let held = State::Held(port).code() << STATE_SHIFT;
         let mut words = messages.map(|count| held | u64::from(count));
         let offset = (ordinal - self.floor) as usize;
         if words.len() == 1
@@ -248,10 +250,10 @@ mod tests {
     fn the_floor_moves_when_the_gap_is_filled() {
         let mut window = Window::new(1);
         for ordinal in 1..=5 {
-            window.set(ordinal, State::Held(0), 7);
+            window.set(ordinal, State::Held(Port(0)), 7);
         }
         for ordinal in [2, 3, 5] {
-            assert_eq!(window.ack(ordinal), (State::Held(0), 7));
+            assert_eq!(window.ack(ordinal), (State::Held(Port(0)), 7));
         }
         assert_eq!(window.floor(), 1);
         window.ack(1);
@@ -280,9 +282,9 @@ mod tests {
         ) {
             let (mut window, mut single) = (Window::new(0), Window::new(0));
             for (first, count, slot) in held {
-                window.hold(first, slot, vec![slot + 1; count as usize].into_iter());
+                window.hold(first, Port(slot), vec![slot + 1; count as usize].into_iter());
                 for ordinal in first..first + u64::from(count) {
-                    single.set(ordinal, State::Held(slot), slot + 1);
+                    single.set(ordinal, State::Held(Port(slot)), slot + 1);
                 }
                 for ordinal in 0..50 {
                     prop_assert_eq!(window.get(ordinal), single.get(ordinal));
@@ -302,7 +304,7 @@ mod tests {
                     let before = model.insert(ordinal, State::Acked).unwrap_or(State::Unread);
                     prop_assert_eq!(window.ack(ordinal).0, before);
                 } else if model.get(&ordinal) != Some(&State::Acked) {
-                    let state = [State::Unread, State::Replay, State::Held(7)][op as usize - 1];
+                    let state = [State::Unread, State::Replay, State::Held(Port(7))][op as usize - 1];
                     window.set(ordinal, state, 1);
                     model.insert(ordinal, state);
                 }

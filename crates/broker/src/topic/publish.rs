@@ -20,7 +20,7 @@ use crate::subscription::Subscriptions;
 /// receipt.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
-    by_port: IdMap<u32, Producer>,
+    by_port: IdMap<ProducerId, Producer>,
     receipts: ReceiptQueue,
     closed: bool,
 }
@@ -54,18 +54,18 @@ impl Producers {
     /// Adds a producer and binds it to `topic`.
     pub(crate) fn insert(&mut self, mut producer: Producer, topic: TopicId) {
         producer.rebind(topic);
-        self.by_port.insert(producer.id().slot, producer);
+        self.by_port.insert(producer.id(), producer);
     }
 
     pub(crate) fn remove(&mut self, id: ProducerId) -> Option<Producer> {
         self.get(id)?;
-        self.by_port.remove(id.slot)
+        self.by_port.remove(id)
     }
 
     #[inline(always)]
     fn get(&self, id: ProducerId) -> Option<&Producer> {
         self.by_port
-            .get(id.slot)
+            .get(id)
             .filter(|it| it.id().serial == id.serial)
     }
 
@@ -115,7 +115,7 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Handled {
-        let producer = &mut self.by_port[id.slot];
+        let producer = &mut self.by_port[id];
         let (topic, name_hash) = (&mut topics[producer.topic()], producer.name_hash());
         let chunk = match topic.check_publish(producer, entry, subs, cx) {
             Ok(chunk) => chunk,
@@ -190,7 +190,7 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Handled {
-        let topic = &topics[self.by_port[id.slot].topic()];
+        let topic = &topics[self.by_port[id].topic()];
         let why = match error {
             Refused::NoMemory if topic.info.durability == Durability::NonPersistent => {
                 for &sub in &topic.subs {
@@ -223,7 +223,7 @@ impl Producers {
         cx: &mut Ctx,
     ) -> Handled {
         if why != Refusal::Closed {
-            let producer = &mut self.by_port[id.slot];
+            let producer = &mut self.by_port[id];
             topics[producer.topic()].prepare_for_resend(producer, entry, why, cx);
         }
         cx.effects.push_back(Effect::Receipts(Receipts {

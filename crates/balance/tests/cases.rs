@@ -170,7 +170,7 @@ fn shed_stale_history_rebalances_only_once() {
     for lag in 0..6 {
         check(&format!("S7/{lag}"), "pair-fill", "2/8/40/0");
     }
-    // What must not happen: the repair is right, and the score still says 86 against 14.
+    // The failure mode: the load is balanced, but the score is still 86 against 14.
     let (mut state, policy) = (State::default(), policy("threshold"));
     let before = plan(&shards_of(&[90.0, 10.0], 1, 0), 1, &policy, &mut state);
     assert_eq!(before.scores, [90.0, 10.0]);

@@ -63,7 +63,7 @@ impl fmt::Display for ControlQuota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "more than {CONTROL_PER_S} control requests a second came from one source: ask again in {} ms",
+            "more than {CONTROL_PER_S} control requests per second from one source: retry in {} ms",
             self.retry_after.as_nanos().div_ceil(1_000_000)
         )
     }

@@ -131,7 +131,7 @@ impl DispatchRate {
     /// rate of all partitions.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.whole_topic && self.relative_to_publish_rate {
-            return Err("a dispatch rate has wholeTopic or relativeToPublishRate, not both");
+            return Err("a dispatch rate may set wholeTopic or relativeToPublishRate, not both");
         }
         Ok(())
     }

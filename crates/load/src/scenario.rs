@@ -275,13 +275,12 @@ impl Options {
                 "replay needs a file".into(),
                 "specify one with --input FILE",
             ),
-            () if !replay && self.input.is_some() => invalid(
-                not_applicable("--input"),
-                "use it with replay, or leave it out",
-            ),
+            () if !replay && self.input.is_some() => {
+                invalid(not_applicable("--input"), "use it with replay, or omit it")
+            }
             () if !replay && (self.key.is_some() || self.speed.is_some()) => invalid(
                 not_applicable("--key or --speed"),
-                "use it with replay, or leave it out",
+                "use it with replay, or omit it",
             ),
             () if self.rate.is_some() && !scenario.takes_rate() => invalid(
                 not_applicable("--rate"),
@@ -303,7 +302,7 @@ impl Options {
             ),
             () if scenario == Scenario::Rtt && self.shards > 1 => invalid(
                 not_applicable("--shards"),
-                "leave it out: rtt uses a single shard",
+                "omit it: rtt uses a single shard",
             ),
             () if !(1..=64).contains(&self.shards) => invalid(
                 format!("shard count {} is out of range", self.shards),
@@ -337,7 +336,7 @@ impl Options {
             ),
             () if memory && scenario.needs_disk() => invalid(
                 format!("{} requires topics on disk", scenario.name()),
-                "use --durability written or synced, or leave it out",
+                "use --durability written or synced, or omit it",
             ),
             () if !memory
                 && matches!(

@@ -84,7 +84,7 @@ counters! {
     RejectedControlFull = "pelton_lane_rejected_total", Count, Some(("reason", "control_full")), "Pushes rejected, by reason.";
     RejectedDataFull = "pelton_lane_rejected_total", Count, Some(("reason", "data_full")), "Pushes rejected, by reason.";
     RejectedQuota = "pelton_lane_rejected_total", Count, Some(("reason", "quota")), "Pushes rejected, by reason.";
-    QuotaNs = "pelton_lane_throttled_seconds_total", Nanos, None, "Time that sources over their quota of control requests were told to wait.";
+    QuotaNs = "pelton_lane_throttled_seconds_total", Nanos, None, "Backoff imposed on sources that exceeded their control request quota.";
     MeshFullControl = "pelton_mesh_full_total", Count, Some(("lane", "control")), "Items another shard's ring had no room for.";
     MeshFullData = "pelton_mesh_full_total", Count, Some(("lane", "data")), "Items another shard's ring had no room for.";
     ClaimedUnpublishedNs = "pelton_claimed_unpublished_seconds_total", Nanos, None, "Time a lane was blocked by a slot that was claimed and not published.";

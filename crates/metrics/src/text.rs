@@ -296,7 +296,7 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         ),
         (
             "pelton_failover_gap_seconds",
-            "From a change of the active consumer until the new one could start.",
+            "Time from a change of the active consumer until the new one could start.",
             |m| &m.lapses[Lapse::FailoverGap as usize],
         ),
         (
@@ -306,7 +306,7 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         ),
         (
             "pelton_end_to_end_seconds",
-            "Arrival of an entry to its ack; sampled.",
+            "Time from an entry's arrival to its ack; sampled.",
             |m| m.stages.end_to_end(),
         ),
         ("pelton_turn_seconds", "Duration of a busy turn.", |m| {
@@ -320,7 +320,7 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         }),
         (
             "pelton_lane_fenced_wait_seconds",
-            "Wait of a request for the data its source sent before it.",
+            "Time a request waited for earlier data from the same source.",
             |m| &m.fenced_wait,
         ),
     ];
@@ -336,7 +336,7 @@ fn histograms(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
     page.family(
         "pelton_lane_queue_time_seconds",
         Kind::Histogram,
-        "Wait of an item in its lane; of data, the first entry of each turn.",
+        "Time an item was queued in its lane; for data, the first entry of each turn.",
     );
     for (shard, metrics) in shards {
         for (lane, get) in LANES {

@@ -95,11 +95,11 @@ pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     const FAMILIES: [(&str, &str); 2] = [
         (
             "pulsar_subscription_dispatch_throttled_msg_events",
-            "Passes that ended because a limit on messages had no token, by its scope.",
+            "Dispatch passes stopped by a message rate limit, by scope.",
         ),
         (
             "pulsar_subscription_dispatch_throttled_bytes_events",
-            "Passes that ended because a limit on bytes had no token, by its scope.",
+            "Dispatch passes stopped by a byte rate limit, by scope.",
         ),
     ];
     for (unit, (name, help)) in FAMILIES.into_iter().enumerate() {

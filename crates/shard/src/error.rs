@@ -160,8 +160,8 @@ mod tests {
                     segments: vec![segment, SegmentId(31)],
                 }),
                 "recover /d/shard-0: segments with live entries are missing: \
-                 seg-0000000000000003.log, seg-000000000000001f.log; put them back, or open with \
-                 accept_loss and lose what they held",
+                 seg-0000000000000003.log, seg-000000000000001f.log; restore them, or open with \
+         accept_loss to discard their entries",
             ),
             (
                 recover(RecoverError::Damaged {
@@ -171,7 +171,8 @@ mod tests {
                     why: "a checksum is wrong".to_owned(),
                 }),
                 "recover /d/shard-0: seg-0000000000000003.log is damaged at byte 4096: a checksum is \
-                 wrong (ledgers [7]); put an intact copy of the directory in its place",
+                 wrong (ledgers [7]); restore the \
+         directory from a backup",
             ),
             (
                 recover(RecoverError::Read {

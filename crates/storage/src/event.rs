@@ -24,7 +24,7 @@ pub struct Appended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// Longer than `entry_bytes_max`, or than a segment can hold.
-    #[error("the entry is longer than this log can store")]
+    #[error("the entry exceeds the log's size limit")]
     TooLarge,
     /// The disk is full. [`LogEvent::DiskFull`] reports when space is available again.
     #[error("the disk is full")]
@@ -36,7 +36,7 @@ pub enum Refused {
     #[error("the log's memory limit is reached")]
     NoMemory,
     /// A durable topic in a log without a disk.
-    #[error("this log is in memory: a durable topic cannot be appended to")]
+    #[error("an in-memory log cannot store a durable topic")]
     NoDisk,
 }
 

@@ -39,13 +39,13 @@ impl<'a> Batch<'a> {
     }
 
     fn take(&mut self) -> Result<Single<'a>, ProtocolError> {
-        let (metadata, rest) = sized("metadata of a message", self.rest)?;
+        let (metadata, rest) = sized("message metadata", self.rest)?;
         let metadata = SingleMessageMetadata::read_fields(&mut Reader::new(metadata))?;
         let payload = usize::try_from(metadata.payload_size)
             .ok()
             .and_then(|bytes| rest.split_at_checked(bytes));
         let (payload, rest) = payload.ok_or(ProtocolError::Length {
-            part: "the payload of a message",
+            part: "message payload",
             claimed_bytes: i64::from(metadata.payload_size).cast_unsigned(),
             available_bytes: rest.len(),
         })?;

@@ -100,7 +100,7 @@ fn checksum_part(content: &[u8]) -> Result<(Option<u32>, &[u8]), ProtocolError> 
     let Some(rest) = content.strip_prefix(&MAGIC_CHECKSUM) else {
         return Ok((None, content));
     };
-    let (checksum, covered) = length(rest).ok_or(ProtocolError::CutOff("a checksum"))?;
+    let (checksum, covered) = length(rest).ok_or(ProtocolError::Truncated("a checksum"))?;
     Ok((Some(checksum), covered))
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn sized<'a>(
     part: &'static str,
     bytes: &'a [u8],
 ) -> Result<(&'a [u8], &'a [u8]), ProtocolError> {
-    let (claimed, rest) = length(bytes).ok_or(ProtocolError::CutOff(part))?;
+    let (claimed, rest) = length(bytes).ok_or(ProtocolError::Truncated(part))?;
     rest.split_at_checked(claimed as usize)
         .ok_or(ProtocolError::Length {
             part,

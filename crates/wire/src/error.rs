@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The frame exceeds the current size limit.
-    #[error("a frame of {frame_bytes} bytes, the limit is {frame_bytes_max}")]
+    #[error("frame too large: {frame_bytes} bytes, the limit is {frame_bytes_max}")]
     TooLarge {
         /// The declared size, excluding the length prefix.
         frame_bytes: u32,
@@ -12,10 +12,10 @@ pub enum ProtocolError {
         frame_bytes_max: u32,
     },
     /// The frame has no room for the size of its command.
-    #[error("a frame of {0} bytes, the least is 4")]
+    #[error("frame too short: {0} bytes, the minimum is 4")]
     TooShort(u32),
     /// A part's declared length exceeds the available bytes.
-    #[error("{part} claims {claimed_bytes} bytes of {available_bytes}")]
+    #[error("{part} declares {claimed_bytes} bytes, but only {available_bytes} remain")]
     Length {
         /// The command, the metadata of a message and so on.
         part: &'static str,
@@ -25,13 +25,13 @@ pub enum ProtocolError {
         available_bytes: usize,
     },
     /// A part is truncated.
-    #[error("{0} is cut off")]
-    CutOff(&'static str),
+    #[error("{0} is truncated")]
+    Truncated(&'static str),
     /// An unknown magic number precedes the metadata.
     #[error("unknown magic number {0:#06x}")]
     Magic(u16),
     /// The content does not match its checksum.
-    #[error("checksum {claimed:#010x}, the content has {computed:#010x}")]
+    #[error("checksum mismatch: expected {claimed:#010x}, computed {computed:#010x}")]
     Checksum {
         /// The checksum in the frame.
         claimed: u32,
@@ -39,7 +39,7 @@ pub enum ProtocolError {
         computed: u32,
     },
     /// Invalid protobuf.
-    #[error("bad protobuf: {0}")]
+    #[error("malformed protobuf: {0}")]
     Protobuf(#[from] Malformed),
     /// A required field is absent, or is an enum with an unknown number.
     #[error("{0} is missing")]
@@ -48,7 +48,7 @@ pub enum ProtocolError {
     #[error("unknown command {0}")]
     UnknownCommand(u32),
     /// A count of messages below 1.
-    #[error("a batch of {0} messages")]
+    #[error("invalid batch size: {0} messages")]
     MessageCount(i32),
 }
 
@@ -56,19 +56,19 @@ pub enum ProtocolError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// A truncated varint.
-    #[error("a varint is cut off")]
-    VarintCutOff,
+    #[error("truncated varint")]
+    VarintTruncated,
     /// A varint has more than 10 bytes.
-    #[error("a varint over 10 bytes")]
+    #[error("varint exceeds 10 bytes")]
     VarintTooLong,
     /// A truncated field value.
-    #[error("a field is cut off")]
-    FieldCutOff,
+    #[error("truncated field")]
+    FieldTruncated,
     /// A field number of 0 or above 2^29 - 1.
-    #[error("a field number out of range")]
+    #[error("field number out of range")]
     FieldNumber,
     /// An unknown or obsolete wire type.
-    #[error("an unknown layout of a field")]
+    #[error("unsupported wire type")]
     WireType,
     /// A known field with the wrong wire type.
     #[error("field has the wrong wire type")]

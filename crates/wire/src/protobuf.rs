@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
             }
         }
         Err(if self.rest.len() < VARINT_BYTES_MAX {
-            Malformed::VarintCutOff
+            Malformed::VarintTruncated
         } else {
             Malformed::VarintTooLong
         })
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         let taken = usize::try_from(bytes)
             .ok()
             .and_then(|bytes| self.rest.split_at_checked(bytes));
-        let (taken, rest) = taken.ok_or(Malformed::FieldCutOff)?;
+        let (taken, rest) = taken.ok_or(Malformed::FieldTruncated)?;
         self.rest = rest;
         Ok(taken)
     }

@@ -278,9 +278,9 @@ mod tests {
         let error = |malformed: Malformed| Err(malformed.into());
         assert_eq!(
             malformed(&[0x2a, 2, 1, 0x80]),
-            error(Malformed::VarintCutOff)
+            error(Malformed::VarintTruncated)
         );
-        assert_eq!(malformed(&[0x28]), error(Malformed::VarintCutOff));
+        assert_eq!(malformed(&[0x28]), error(Malformed::VarintTruncated));
         assert_eq!(malformed(&[0x2d, 1, 2, 3, 4]), error(Malformed::FieldType));
         // An id within the id that lacks its entry.
         let missing = Err(ProtocolError::Missing("MessageId.entry_id"));

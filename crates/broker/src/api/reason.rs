@@ -348,7 +348,7 @@ impl fmt::Display for Why {
             Why::NoPermits { consumer, owed, .. } => {
                 write!(
                     f,
-                    "consumer {consumer} must ask for {owed} more messages to get any"
+                    "consumer {consumer} must ask for {owed} more messages before dispatch resumes"
                 )
             }
             Why::UnackedCap {
@@ -364,7 +364,7 @@ impl fmt::Display for Why {
                 }
                 write!(
                     f,
-                    " {unacked} unacked messages of at most {limit}; dispatch resumes at {resume_at}"
+                    " {unacked} unacked messages (limit {limit}); dispatch resumes at {resume_at}"
                 )
             }
             Why::RateLimited {
@@ -402,7 +402,7 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "key hash {hash} has moved, and {old_owner} still holds {left} messages of it"
+                    "key hash {hash} has moved, and {old_owner} still holds {left} of its messages"
                 )
             }
             Why::KeyBlocked {
@@ -440,10 +440,10 @@ impl fmt::Display for Why {
                 write!(f, "{entries} entries cannot be read and were skipped")
             }
             Why::RedeliveryDelay { entries, .. } => {
-                write!(f, "{entries} nacked entries wait for their delay to pass")
+                write!(f, "{entries} nacked entries wait for their redelivery delay")
             }
             Why::Delayed { entries, .. } => {
-                write!(f, "{entries} entries are to be delivered later")
+                write!(f, "{entries} entries are scheduled for delayed delivery")
             }
             Why::HotTopic { load, gap } => {
                 write!(
@@ -493,7 +493,7 @@ impl fmt::Display for Why {
                     "its acks have {ranges} holes; dispatch resumes below {limit}"
                 )
             }
-            Why::Moving { to, phase, .. } => write!(f, "the topic moves to shard {to} ({phase})"),
+            Why::Moving { to, phase, .. } => write!(f, "the topic is moving to shard {to} ({phase})"),
             Why::ShardBehind {
                 turn_us,
                 lane_depth,

@@ -74,8 +74,9 @@ impl Report {
     fn verdict_line(&self, out: &mut String) {
         let violations = self.violations();
         if violations.is_empty() {
-            let text =
-                format!("{GREEN}nothing lost, doubled or out of order; no permit overrun{PLAIN}");
+            let text = format!(
+                "{GREEN}nothing lost, duplicated or out of order; no permit overrun{PLAIN}"
+            );
             line(out, "verdict", &text);
         }
         for violation in violations {
@@ -237,7 +238,7 @@ mod tests {
             "p50 800 ns = 2.00 x the ring round trip (400 ns; one round, lower is better)",
             "published 100 = delivered = acked for each of 2 subscriptions; 0 lost",
             "ring round trip 400 ns",
-            "nothing lost, doubled or out of order",
+            "nothing lost, duplicated or out of order",
         ] {
             assert!(table.contains(expected), "{expected:?} is not in\n{table}");
         }

@@ -323,7 +323,10 @@ fn a_truncated_log_opens_only_with_accept_loss() {
         let report = inspect::verify(dir).unwrap();
         assert!(!report.is_sound(), "corruption {i}: {report:?}");
         let error = Engine::builder(dir).open().unwrap_err().to_string();
-        assert!(error.contains("files were cut or removed"), "{i}: {error}");
+        assert!(
+            error.contains("files were truncated or removed"),
+            "{i}: {error}"
+        );
         drop(Engine::builder(dir).accept_loss(true).open().unwrap());
         drop(Engine::builder(dir).open().expect("the loss was accepted"));
         assert!(inspect::verify(dir).unwrap().is_sound(), "corruption {i}");

@@ -51,7 +51,7 @@ fn a_bench_prints_a_table_without_colours_and_writes_its_files() {
     let table = text(&out.stdout);
     assert_eq!(out.status.code(), Some(0), "{table}{}", text(&out.stderr));
     assert!(
-        table.contains("nothing lost, doubled or out of order"),
+        table.contains("nothing lost, duplicated or out of order"),
         "{table}"
     );
     assert!(!table.contains('\x1b'), "no terminal, no colours");
@@ -69,7 +69,7 @@ fn a_bench_prints_a_table_without_colours_and_writes_its_files() {
 fn usage_errors_exit_with_2_and_a_one_line_remedy() {
     for (args, remedy) in [
         (&["bench", "replay"][..], "--input FILE"),
-        (&["bench", "rtt", "--rate", "5"], "leave it out"),
+        (&["bench", "rtt", "--rate", "5"], "omit it"),
         (&["bench", "throughput", "--size", "3"], "--size 24"),
         (&["bench", "rtt", "--dir", "/nonexistent/x"], "--dir DIR"),
         (&["bench", "backlog", "--hgrm", "x"], "leave --hgrm out"),

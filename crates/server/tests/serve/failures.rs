@@ -273,8 +273,8 @@ fn pelton_disk_wins_and_foreign_values_of_disk_are_ignored() {
         line.expect(&out).to_owned()
     };
     assert!(!driver("", "50G").contains("50G"));
-    assert!(driver("", "pread").contains("it is chosen"));
-    assert!(driver("pread", "uring").contains("it is chosen"));
+    assert!(driver("", "pread").contains("selected explicitly"));
+    assert!(driver("pread", "uring").contains("selected explicitly"));
     assert!(driver("50G", "pread").contains("not \"50G\""));
 }
 

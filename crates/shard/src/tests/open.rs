@@ -245,5 +245,5 @@ fn blocks_are_detected_even_if_every_segment_header_is_lost() {
         fs::write(&path, bytes).unwrap();
     }
     let (_, text) = open_error(in_dir(dir.path()));
-    assert!(text.contains("its header is bad"), "{text}");
+    assert!(text.contains("its header is corrupt"), "{text}");
 }

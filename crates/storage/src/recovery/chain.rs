@@ -171,7 +171,7 @@ impl ScannedFiles {
                     _ => file.scan.order(),
                 };
                 if synced >= seq {
-                    return Err(file.damaged("its first block is bad and was known to be synced"));
+                    return Err(file.damaged("its first block was synced but is corrupt"));
                 }
                 return Ok(ChainEnd {
                     files: index,
@@ -184,7 +184,7 @@ impl ScannedFiles {
             {
                 // The successor lost all its blocks, so this file's are past the torn tail.
                 if synced > end.seq {
-                    return Err(empty.damaged("its blocks are missing and were known to be synced"));
+                    return Err(empty.damaged("synced blocks are missing"));
                 }
                 return Ok(ChainEnd {
                     files: index,
@@ -194,7 +194,7 @@ impl ScannedFiles {
             if let Some((sealed, end)) = next {
                 let follows = first.seq == end.seq + 1 && first.prev_crc == end.crc;
                 if sealed.next_segment == file.info.id.0 && !follows {
-                    return Err(file.damaged("its first block does not follow the one before"));
+                    return Err(file.damaged("its first block does not continue the log"));
                 }
                 if first.seq <= end.seq {
                     return Err(file.damaged("its blocks overlap those of another segment"));
@@ -204,10 +204,8 @@ impl ScannedFiles {
             if file.scan.sealed.is_none() {
                 let end = file.scan.last.map_or(0, |last| last.seq);
                 if synced > end {
-                    return Err(file.damaged(
-                        "a block is bad or missing that was known to be synced; later blocks are \
-                         intact",
-                    ));
+                    return Err(file
+                        .damaged("a synced block is corrupt or missing; later blocks are intact"));
                 }
                 return Ok(ChainEnd {
                     files: index + 1,
@@ -352,7 +350,7 @@ impl ScannedFile {
                 segment: self.info.id,
                 offset: 0,
                 ledgers: Vec::new(),
-                why: "its header is bad and blocks follow it".into(),
+                why: "its header is corrupt and blocks follow it".into(),
             });
         }
         Ok(())
@@ -369,7 +367,7 @@ impl ScannedFile {
         if same {
             Ok(())
         } else {
-            Err(self.damaged("a block of a sealed segment is bad"))
+            Err(self.damaged("a block of a sealed segment is corrupt"))
         }
     }
 

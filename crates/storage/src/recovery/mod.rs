@@ -66,8 +66,8 @@ pub struct RecoverReport {
 pub enum RecoverError {
     /// Synced data is damaged.
     #[error(
-        "{segment} is damaged at byte {offset}: {why} (ledgers {ledgers:?}); put an intact copy of the \
-         directory in its place"
+        "{segment} is damaged at byte {offset}: {why} (ledgers {ledgers:?}); restore the \
+         directory from a backup"
     )]
     Damaged {
         /// File.
@@ -81,8 +81,8 @@ pub enum RecoverError {
     },
     /// Segments with live entries are missing.
     #[error(
-        "segments with live entries are missing: {}; put them back, or open with accept_loss and lose \
-         what they held",
+        "segments with live entries are missing: {}; restore them, or open with \
+         accept_loss to discard their entries",
         names(segments)
     )]
     Missing {
@@ -91,9 +91,9 @@ pub enum RecoverError {
     },
     /// The log ends before a block that was synced.
     #[error(
-        "the log ends at block {found} and was at block {reached} when the engine was last opened or \
-         closed: files were cut or removed since; put them back from a copy, or see what is left \
-         with Builder::accept_loss"
+        "the log ends at block {found} but had reached {reached} when the engine was last opened or \
+         closed: files were truncated or removed; restore them from a backup, or open the \
+         remaining data with Builder::accept_loss"
     )]
     Short {
         /// Sequence of its last block, 0 if it has none.
@@ -115,7 +115,7 @@ pub enum RecoverError {
         expected: u128,
     },
     /// A file is named like a segment but is not one.
-    #[error("{segment} is not a segment of a log: move it out of the directory")]
+    #[error("{segment} is not a log segment: move it out of the directory")]
     NotASegment {
         /// File.
         segment: SegmentId,

@@ -137,7 +137,7 @@ impl DiskPlan {
         static PROBED: OnceLock<Result<Step, Unavailable>> = OnceLock::new();
         let probed = match choice {
             DiskChoice::Pread => Err(Unavailable {
-                why: "it is chosen".to_owned(),
+                why: "selected explicitly".to_owned(),
                 remedy: "choose auto (PELTON_DISK=auto) for io_uring".to_owned(),
             }),
             _ => PROBED.get_or_init(|| probe(Path::new("/proc"))).clone(),

@@ -239,7 +239,7 @@ fn explicit_pread_choice_is_reported() {
     let plan = DiskPlan::decide(DiskChoice::Pread, 1).expect("always available");
     assert_eq!(
         plan.report().to_string(),
-        "pread pool: it is chosen; choose auto (PELTON_DISK=auto) for io_uring"
+        "pread pool: selected explicitly; choose auto (PELTON_DISK=auto) for io_uring"
     );
     assert_eq!(DiskChoice::parse(" URING "), Ok(DiskChoice::Uring));
     assert!(DiskChoice::parse("mmap").is_err());

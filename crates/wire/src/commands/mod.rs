@@ -163,7 +163,7 @@ impl<'a> Command<'a> {
         if body.is_none() {
             body = find(number, Reader::new(envelope))?;
         }
-        let mut body = body.ok_or(ProtocolError::Missing("the body of a command"))?;
+        let mut body = body.ok_or(ProtocolError::Missing("command body"))?;
         Self::read_body(number, &mut body)
     }
 

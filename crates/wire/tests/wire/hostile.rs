@@ -90,7 +90,7 @@ fn producer_half_batch() {
         Err(ProtocolError::Missing("BaseCommand.type")),
     );
     for number in 0..=127 {
-        let body = Err(ProtocolError::Missing("the body of a command"));
+        let body = Err(ProtocolError::Missing("command body"));
         check(&framed(&[0x08, number]), body);
     }
     // An empty body: fine where nothing is required, else the first missing field is named.
@@ -180,9 +180,9 @@ fn invalid_protobuf_is_rejected() {
         0x08, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x00,
     ];
     check(&flow(&eleven_bytes), bad(Malformed::VarintTooLong));
-    check(&flow(&[0x08, 0x80]), bad(Malformed::VarintCutOff));
+    check(&flow(&[0x08, 0x80]), bad(Malformed::VarintTruncated));
     check(&flow(&[0x12, 5, 0]), bad(Malformed::FieldType));
-    check(&flow(&[0x7a, 5, 0]), bad(Malformed::FieldCutOff));
+    check(&flow(&[0x7a, 5, 0]), bad(Malformed::FieldTruncated));
     check(&flow(&[0x0b]), bad(Malformed::WireType));
     check(&flow(&[0x00, 1]), bad(Malformed::FieldNumber));
     let subscribe = framed(&[0x08, 4, 0x22, 3, 0x0a, 1, 0xff]);
@@ -234,7 +234,7 @@ fn any_changed_byte_of_an_entry_is_a_checksum_error_and_only_that_send_fails() {
     for at in 2..content.len() {
         let mut damaged = content.clone();
         damaged[at] ^= 0x40;
-        let error = Entry::received(&damaged).expect_err("one byte is another");
+        let error = Entry::received(&damaged).expect_err("one byte is corrupt");
         assert!(
             matches!(error, ProtocolError::Checksum { .. }),
             "{at}: {error}"
@@ -246,7 +246,7 @@ fn any_changed_byte_of_an_entry_is_a_checksum_error_and_only_that_send_fails() {
 fn an_entry_cut_anywhere_is_an_error() {
     let content = content();
     for cut in 0..content.len() {
-        let error = Entry::received(&content[..cut]).expect_err("something is missing");
+        let error = Entry::received(&content[..cut]).expect_err("the entry is truncated");
         let checksum = matches!(error, ProtocolError::Checksum { .. });
         assert_eq!(checksum, cut >= 6, "{cut}: {error}");
     }
@@ -265,15 +265,18 @@ fn entry_lengths_and_magic_numbers_are_checked() {
         available_bytes,
     };
     let table: [(Vec<u8>, ProtocolError); 9] = [
-        (vec![], ProtocolError::CutOff("metadata")),
-        (vec![0x0e, 0x01, 0, 0], ProtocolError::CutOff("a checksum")),
-        (sealed(&[0, 0, 0]), ProtocolError::CutOff("metadata")),
+        (vec![], ProtocolError::Truncated("metadata")),
+        (
+            vec![0x0e, 0x01, 0, 0],
+            ProtocolError::Truncated("a checksum"),
+        ),
+        (sealed(&[0, 0, 0]), ProtocolError::Truncated("metadata")),
         (sealed(&[0, 0, 0, 1]), length("metadata", 1, 0)),
         (sealed(&[255; 4]), length("metadata", 0xffff_ffff, 0)),
         (vec![0x0e, 0x03, 0, 0, 1], ProtocolError::Magic(0x0e03)),
         (
             vec![0x0e, 0x02, 0, 0],
-            ProtocolError::CutOff("broker entry metadata"),
+            ProtocolError::Truncated("broker entry metadata"),
         ),
         (
             vec![0x0e, 0x02, 0, 0, 0, 9, 1],

@@ -148,14 +148,14 @@ proptest! {
         encode_entry_before(&metadata, &batch, &mut content);
         content.extend_from_slice(&batch);
 
-        let entry = Entry::received(&content).expect("we made it");
+        let entry = Entry::received(&content).expect("the encoder's output is valid");
         prop_assert_eq!(entry.metadata, metadata);
         prop_assert_eq!(entry.server, Some(server));
         prop_assert_eq!(entry.stored, &content[start..]);
         prop_assert_eq!(entry.metadata.last_sequence_id(), times[0].max(index));
         let mut walked = Vec::new();
         for found in Batch::new(entry.payload, entry.metadata.message_count()) {
-            let found = found.expect("we made it");
+            let found = found.expect("the encoder's output is valid");
             prop_assert_eq!(found.metadata.properties, single.properties);
             walked.push(found.payload.to_vec());
         }

@@ -177,7 +177,7 @@ impl BenchLog {
             DiskOpKind::Sync { .. }
             | DiskOpKind::Prewrite { .. }
             | DiskOpKind::Unlink { .. }
-            | DiskOpKind::Forget { .. } => done(0, None),
+            | DiskOpKind::DropCache { .. } => done(0, None),
         }
     }
 }

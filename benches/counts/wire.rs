@@ -73,7 +73,7 @@ fn flows() -> Vec<u8> {
 /// Sums the results of `each` over the frames of a stream.
 fn walk(mut stream: &[u8], each: impl Fn(Command<'_>, &[u8]) -> u64) -> u64 {
     let mut sum = 0;
-    while let Ok(Split::Whole { frame, bytes }) = split(stream, FRAME_BYTES_MAX) {
+    while let Ok(Split::Complete { frame, bytes }) = split(stream, FRAME_BYTES_MAX) {
         sum += each(frame.command, frame.content);
         stream = &stream[bytes..];
     }
@@ -85,7 +85,7 @@ fn walk(mut stream: &[u8], each: impl Fn(Command<'_>, &[u8]) -> u64) -> u64 {
 fn wire_send_100(stream: Vec<u8>) -> Vec<u8> {
     let sum = walk(&stream, |command, content| match command {
         Command::Send(_) => {
-            let entry = Entry::received(content).expect("the input is valid");
+            let entry = Entry::decode(content).expect("the input is valid");
             u64::from(entry.metadata.message_count()) + entry.metadata.sequence_id
         }
         other => panic!("{other:?}"),

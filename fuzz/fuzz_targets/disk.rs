@@ -74,7 +74,7 @@ impl Files {
                 self.0.remove(&segment);
                 done(0, None)
             }
-            DiskOpKind::Sync { .. } | DiskOpKind::Forget { .. } => done(0, None),
+            DiskOpKind::Sync { .. } | DiskOpKind::DropCache { .. } => done(0, None),
         }
     }
 

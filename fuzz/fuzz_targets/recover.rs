@@ -257,7 +257,7 @@ impl World {
     /// Shuts down cleanly and reopens.
     fn stop(&mut self) {
         self.settle();
-        self.log.close_mark();
+        self.log.begin_close();
         self.settle();
         self.reopen(0);
     }

@@ -146,7 +146,7 @@ fn connect(address: &str) -> TcpStream {
 
 fn of_a_server(mut answers: &[u8]) {
     // Closing the connection may truncate the last frame.
-    while let Split::Whole { frame, bytes } = split(answers, u32::MAX).expect("frames") {
+    while let Split::Complete { frame, bytes } = split(answers, u32::MAX).expect("frames") {
         let sender = frame.command.sender();
         assert_ne!(sender, Sender::Client, "{:?}", frame.command);
         answers = &answers[bytes..];

@@ -76,7 +76,7 @@ fn mutated(changes: &[u8]) -> Vec<u8> {
 fn stream(mut received: &[u8]) {
     loop {
         match split(received, FRAME_BYTES_MAX) {
-            Ok(Split::Whole { frame, bytes }) => {
+            Ok(Split::Complete { frame, bytes }) => {
                 cut(&received[..bytes], None);
                 stable(frame.command, frame.content);
                 entry(frame.content);
@@ -104,7 +104,7 @@ fn cut(frame: &[u8], expected: Option<ProtocolError>) {
         frame.len().saturating_sub(1),
     ] {
         match frame.get(..length).map(|part| split(part, FRAME_BYTES_MAX)) {
-            Some(Ok(Split::Whole { .. })) => panic!("{length} of {} bytes", frame.len()),
+            Some(Ok(Split::Complete { .. })) => panic!("{length} of {} bytes", frame.len()),
             Some(Err(error)) => assert_eq!(Some(error), expected),
             Some(Ok(Split::Partial { .. })) | None => {}
         }
@@ -113,7 +113,7 @@ fn cut(frame: &[u8], expected: Option<ProtocolError>) {
 
 fn stable(command: Command<'_>, content: &[u8]) {
     let once = encoded(command, content);
-    let Ok(Split::Whole { frame, bytes }) = split(&once, u32::MAX) else {
+    let Ok(Split::Complete { frame, bytes }) = split(&once, u32::MAX) else {
         panic!("encoded an invalid frame: {command:?}");
     };
     assert_eq!((bytes, frame.content), (once.len(), content));
@@ -129,11 +129,11 @@ fn encoded(command: Command<'_>, content: &[u8]) -> Vec<u8> {
 }
 
 fn entry(content: &[u8]) {
-    let Ok(entry) = Entry::received(content) else {
+    let Ok(entry) = Entry::decode(content) else {
         return;
     };
     assert!(content.ends_with(entry.stored) && entry.stored.ends_with(entry.payload));
-    let again = Entry::trusted(entry.stored).expect("the input already parsed once");
+    let again = Entry::decode_trusted(entry.stored).expect("the input already parsed once");
     assert_eq!(
         (again.metadata, again.payload),
         (entry.metadata, entry.payload)
@@ -141,7 +141,7 @@ fn entry(content: &[u8]) {
     let mut built = Vec::new();
     encode_entry_before(&entry.metadata, entry.payload, &mut built);
     built.extend_from_slice(entry.payload);
-    let built = Entry::received(&built).expect("the encoder's output is valid");
+    let built = Entry::decode(&built).expect("the encoder's output is valid");
     assert_eq!(
         (built.metadata, built.payload),
         (entry.metadata, entry.payload)

@@ -159,7 +159,7 @@ fn highest_was_reported(run: &Run) -> bool {
 }
 
 #[test]
-fn fine_units_are_levelled_soon_with_little_moved_and_nothing_made_higher() {
+fn small_units_converge_quickly_without_raising_the_maximum() {
     let found = follow(Family::Fine);
     assert_eq!((found.large_gaps, found.last_round), (0, 8), "{found:?}");
     assert!(found.rise < 1e-6, "{found:?}");

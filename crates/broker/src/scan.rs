@@ -249,12 +249,12 @@ impl Scan {
         let publish_time = format.publish_time;
         let produced_ms = match log.locate(slot, ordinal) {
             Place::Memory(block, at) => publish_time.and_then(|read| read(block.body(at))),
-            Place::Failed | Place::Gone => None,
+            Place::Damaged | Place::Absent => None,
             Place::OnDisk | Place::Reading => {
                 log.fetch(slot, ordinal, 1, READ_AHEAD_BYTES);
                 return Ok(Progress::Blocked);
             }
-            Place::Resting => {
+            Place::Backoff => {
                 let failure = log.read_failure(slot, ordinal);
                 return Err(RequestError::ReadFailed {
                     topic: topic.info().name.to_string(),

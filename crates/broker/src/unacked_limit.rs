@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{CapScope, Effect, LimitNews, Options, Why};
+use crate::api::{CapScope, Effect, LimitMessage, Options, Why};
 use crate::context::Ctx;
 use crate::scheduler::Timer;
 use crate::subscription::{Subscription, Subscriptions};
@@ -89,8 +89,8 @@ impl UnackedLimit {
         };
         if self.by_shard.get(&self.shard).copied().unwrap_or(0) != unacked {
             for to in (0..self.shards).filter(|&to| to != self.shard) {
-                let news = LimitNews::Unacked(unacked);
-                cx.effects.push_back(Effect::Limit { to, news });
+                let message = LimitMessage::Unacked(unacked);
+                cx.effects.push_back(Effect::Limit { to, message });
             }
             self.arm(cx);
         }

@@ -47,7 +47,12 @@ impl Watchdog {
     }
 
     /// Checks the next batch of subscriptions.
-    pub(crate) fn patrol(&mut self, limits: &RateLimits, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn run_watchdog(
+        &mut self,
+        limits: &RateLimits,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         let (first, next_round_ns) = (self.next, cx.now.mono_ns + ROUND_NS);
         if first == 0 {
             if cx.now.mono_ns < self.next_round_ns {

@@ -11,7 +11,7 @@ use pelton_broker::storage::{
     DiskDone, DiskError, DiskOp, DiskOpKind, PAGE_BYTES, PageBuf, Repair, SegmentId, SegmentInfo,
 };
 
-use crate::Chance;
+use crate::Rng;
 
 const SECTOR: usize = 512;
 /// The log backs off after three failed reads of a range. Single faults stay below that.
@@ -70,9 +70,9 @@ pub struct Disk {
     /// Remaining reads of the current outage.
     outage: u64,
     /// A write or sync failed since the last restart, so the log may be poisoned.
-    pub harmed: bool,
+    pub write_failed: bool,
     /// A sync failed since the last restart, so unsynced data may be lost.
-    pub lied: bool,
+    pub sync_failed: bool,
     /// A read outage occurred since the last restart, so deliveries may be reordered.
     pub had_outage: bool,
     /// File creation failed since the last restart, so publishes may be rejected.
@@ -82,15 +82,15 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Injects a fault into the next applicable operation. `chance` seeds its details.
-    pub fn fault(&mut self, fault: Fault, chance: u64) {
+    /// Injects a fault into the next applicable operation. `rng` seeds its details.
+    pub fn fault(&mut self, fault: Fault, rng: u64) {
         // Bounded per kind, so that faults that find no operation do not displace the others.
         let queued = self.next.iter().filter(|next| next.0 == fault).count();
         match fault {
-            Fault::Full => self.files_max = Some(self.files.len() + (chance % 2) as usize),
-            Fault::ReadOutage => self.outage = 8 + chance % 8,
+            Fault::Full => self.files_max = Some(self.files.len() + (rng % 2) as usize),
+            Fault::ReadOutage => self.outage = 8 + rng % 8,
             Fault::Room => self.files_max = None,
-            fault if queued < 4 => self.next.push((fault, chance)),
+            fault if queued < 4 => self.next.push((fault, rng)),
             _ => {}
         }
     }
@@ -236,11 +236,11 @@ impl Disk {
             return done(op.id, Err(error(2, "no such file")), Some(buffer));
         };
         let len = match fault {
-            Some((_, chance)) => (chance as usize) % (buffer.len() + 1),
+            Some((_, rng)) => (rng as usize) % (buffer.len() + 1),
             None => buffer.len(),
         };
         file.write(offset as usize, &buffer.as_slice()[..len]);
-        self.harmed |= fault.is_some();
+        self.write_failed |= fault.is_some();
         let result = match fault {
             Some((Fault::Write, _)) => Err(error(DiskError::EIO, "write failed")),
             _ => Ok(len),
@@ -285,7 +285,7 @@ impl Disk {
                 if failed || self.files_max.is_some_and(|max| self.files.len() >= max) {
                     self.was_full = true;
                     // A new log has no other segment for the entries it has accepted.
-                    self.harmed |= self.files.is_empty();
+                    self.write_failed |= self.files.is_empty();
                     return done(id, Err(error(DiskError::ENOSPC, "no room")), None);
                 }
                 self.files.insert(segment, File::new(bytes, &header));
@@ -293,9 +293,9 @@ impl Disk {
             }
             DiskOpKind::Recycle { from, to, header } => {
                 let fault = self.take_fault(|fault| fault == Fault::Create);
-                if let Some((_, chance)) = fault {
+                if let Some((_, rng)) = fault {
                     self.was_full = true;
-                    self.rename(from, to, &header, chance % 3);
+                    self.rename(from, to, &header, rng % 3);
                     return done(id, Err(error(DiskError::EIO, "recycle failed")), None);
                 }
                 self.rename(from, to, &header, 2);
@@ -322,7 +322,7 @@ impl Disk {
                 self.files.remove(&segment);
                 done(id, Ok(0), None)
             }
-            DiskOpKind::Forget { .. } => done(id, Ok(0), None),
+            DiskOpKind::DropCache { .. } => done(id, Ok(0), None),
             DiskOpKind::Write { .. } => unreachable!("writes complete inline"),
         }
     }
@@ -334,19 +334,18 @@ impl Disk {
         pages: Vec<(usize, Vec<u8>)>,
     ) -> Result<usize, DiskError> {
         let fault = self.take_fault(|fault| matches!(fault, Fault::Write | Fault::ShortWrite));
-        let (Some((Fault::Write, chance)), Some(file)) = (fault, self.files.get_mut(&segment))
-        else {
+        let (Some((Fault::Write, rng)), Some(file)) = (fault, self.files.get_mut(&segment)) else {
             // The disk driver continues a short commit by itself.
             return self.end_sync(segment, pages);
         };
-        let mut sectors = chance as usize % (pages.len() * PAGE_BYTES / SECTOR + 1);
+        let mut sectors = rng as usize % (pages.len() * PAGE_BYTES / SECTOR + 1);
         for (page, bytes) in pages {
             let stored = sectors.min(bytes.len() / SECTOR);
             sectors -= stored;
             file.keep(page, &bytes[..stored * SECTOR]);
             file.dirty.remove(&page);
         }
-        self.harmed = true;
+        self.write_failed = true;
         Err(error(DiskError::EIO, "write failed"))
     }
 
@@ -359,24 +358,24 @@ impl Disk {
         let Some(file) = self.files.get_mut(&segment) else {
             return Err(error(2, "no such file"));
         };
-        let Some((_, chance)) = fault else {
+        let Some((_, rng)) = fault else {
             for (page, bytes) in pages {
                 file.keep(page, &bytes);
             }
             return Ok(0);
         };
         // Only some pages reach the device, but the kernel marks all of them clean.
-        let mut chance = Chance(chance);
+        let mut rng = Rng(rng);
         for (page, bytes) in pages {
-            if chance.one_in(2) {
+            if rng.one_in(2) {
                 file.keep(page, &bytes);
             }
             file.dirty.remove(&page);
         }
-        if chance.one_in(2) {
+        if rng.one_in(2) {
             file.drop_clean();
         }
-        (self.harmed, self.lied) = (true, true);
+        (self.write_failed, self.sync_failed) = (true, true);
         Err(error(DiskError::EIO, "sync failed"))
     }
 
@@ -402,8 +401,8 @@ impl Disk {
         *self.failures.entry((segment, offset)).or_default() += 1;
         match fault {
             Some((Fault::Interrupt, _)) => Err(error(DiskError::EINTR, "interrupted")),
-            Some((Fault::ShortRead, chance)) => {
-                let got = (chance as usize) % (read + 1);
+            Some((Fault::ShortRead, rng)) => {
+                let got = (rng as usize) % (read + 1);
                 buffer.as_mut_slice()[got..].fill(0xEE);
                 Ok(got)
             }
@@ -428,16 +427,16 @@ impl Disk {
     }
 
     /// Simulates a process crash, or a power cut if `power` is set.
-    pub fn crash(&mut self, power: bool, chance: &mut Chance) {
+    pub fn crash(&mut self, power: bool, rng: &mut Rng) {
         for in_flight in std::mem::take(&mut self.in_flight) {
-            self.crash_in_flight(in_flight, chance);
+            self.crash_in_flight(in_flight, rng);
         }
         // Favor keeping everything or nothing, the most likely outcomes in practice.
-        let mode = chance.below(4);
+        let mode = rng.below(4);
         for file in self.files.values_mut() {
             file.drop_clean();
             if power {
-                file.cut(mode, chance);
+                file.cut(mode, rng);
             }
         }
         *self = Disk {
@@ -447,7 +446,7 @@ impl Disk {
     }
 
     /// Applies a random part of an operation interrupted by a crash.
-    fn crash_in_flight(&mut self, in_flight: InFlight, chance: &mut Chance) {
+    fn crash_in_flight(&mut self, in_flight: InFlight, rng: &mut Rng) {
         match in_flight.op.kind {
             DiskOpKind::Create {
                 segment,
@@ -456,11 +455,11 @@ impl Disk {
                 ..
             } => {
                 let mut file = File::new(bytes, &header);
-                match chance.below(4) {
+                match rng.below(4) {
                     0 => return,
-                    1 => file.truncate(chance.below(bytes + 1) as usize),
+                    1 => file.truncate(rng.below(bytes + 1) as usize),
                     2 => {
-                        let sectors = chance.below((PAGE_BYTES / SECTOR) as u64 + 1);
+                        let sectors = rng.below((PAGE_BYTES / SECTOR) as u64 + 1);
                         file.truncate(sectors as usize * SECTOR);
                     }
                     _ => {}
@@ -468,12 +467,12 @@ impl Disk {
                 self.files.insert(segment, file);
             }
             DiskOpKind::Recycle { from, to, header } => {
-                self.rename(from, to, &header, chance.below(3));
+                self.rename(from, to, &header, rng.below(3));
             }
-            DiskOpKind::Unlink { segment } if chance.one_in(2) => {
+            DiskOpKind::Unlink { segment } if rng.one_in(2) => {
                 self.files.remove(&segment);
             }
-            DiskOpKind::Sync { segment } if chance.one_in(2) => {
+            DiskOpKind::Sync { segment } if rng.one_in(2) => {
                 if let Some(file) = self.files.get_mut(&segment) {
                     for (page, bytes) in in_flight.pages {
                         file.keep(page, &bytes);
@@ -483,9 +482,8 @@ impl Disk {
             DiskOpKind::Commit { segment, .. } => {
                 if let Some(file) = self.files.get_mut(&segment) {
                     for (page, bytes) in in_flight.pages {
-                        let torn =
-                            chance.below((bytes.len() / SECTOR) as u64 + 1) as usize * SECTOR;
-                        match chance.below(3) {
+                        let torn = rng.below((bytes.len() / SECTOR) as u64 + 1) as usize * SECTOR;
+                        match rng.below(3) {
                             0 => {}
                             1 => file.keep(page, &bytes[..torn]),
                             _ => file.keep(page, &bytes),
@@ -560,17 +558,17 @@ impl File {
     }
 
     /// Simulates a power cut, keeping or losing each unsynced sector.
-    fn cut(&mut self, mode: u64, chance: &mut Chance) {
+    fn cut(&mut self, mode: u64, rng: &mut Rng) {
         for page in std::mem::take(&mut self.dirty) {
             let end = self.cached.len().min((page + 1) * PAGE_BYTES);
-            let torn = chance.one_in(4);
-            let page_kept = chance.one_in(2);
+            let torn = rng.one_in(4);
+            let page_kept = rng.one_in(2);
             for from in (page * PAGE_BYTES..end).step_by(SECTOR) {
                 let range = from..end.min(from + SECTOR);
                 let kept = match mode {
                     0 => false,
                     1 => true,
-                    _ if torn => chance.one_in(2),
+                    _ if torn => rng.one_in(2),
                     _ => page_kept,
                 };
                 if kept {

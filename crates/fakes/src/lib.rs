@@ -4,10 +4,10 @@
 //! an arbitrary subset of unsynced data, and a failed sync may discard dirty pages.
 #![forbid(unsafe_code)]
 
-mod chance;
 mod disk;
 mod meta;
+mod rng;
 
-pub use chance::Chance;
 pub use disk::{Disk, Fault};
 pub use meta::Meta;
+pub use rng::Rng;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::{MetaDone, MetaOp};
 
-use crate::chance::Chance;
+use crate::rng::Rng;
 
 /// The store shared by all shards. Each shard has at most one transaction in flight.
 #[derive(Debug, Default)]
@@ -83,12 +83,12 @@ impl Meta {
 
     /// Simulates a crash: in-flight transactions commit or abort at random, and queued ones are
     /// dropped. Returns whether each shard's transaction committed.
-    pub fn crash(&mut self, chance: &mut Chance) -> Vec<bool> {
+    pub fn crash(&mut self, rng: &mut Rng) -> Vec<bool> {
         self.heal();
         let mut done = vec![false; self.queues.len()];
         for (shard, done) in done.iter_mut().enumerate() {
             if let Some(op) = self.queues[shard].pop_front()
-                && chance.one_in(2)
+                && rng.one_in(2)
             {
                 self.apply(op);
                 *done = true;

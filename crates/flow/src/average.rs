@@ -29,7 +29,7 @@ impl Average {
 
     /// Returns the average rounded half up, or 0 before the first sample.
     #[must_use]
-    pub fn shown(&self) -> u64 {
+    pub fn rounded(&self) -> u64 {
         self.0.map_or(0, |average| average.round() as u64)
     }
 }
@@ -75,9 +75,9 @@ mod tests {
     #[test]
     fn ema_estimate_is_shown_rounded_half_up() {
         let mut average = Average::default();
-        assert_eq!(average.shown(), 0);
+        assert_eq!(average.rounded(), 0);
         average.observe(Messages(5), Entries(2));
-        assert_eq!(average.shown(), 3);
+        assert_eq!(average.rounded(), 3);
     }
 
     #[test]

@@ -42,7 +42,7 @@ const UNUSED_MAX_NS: u64 = 100_000_000;
 
 /// A shard's lease request to the coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ask {
+pub struct LeaseRequest {
     /// Dispatchers that need tokens, which determines the shard's share. Zero requests no lease.
     pub claimants: u32,
     /// Tokens it spent beyond its leases, one entry at most.
@@ -51,7 +51,7 @@ pub struct Ask {
     pub returned: u64,
 }
 
-/// The reply to an [`Ask`].
+/// The reply to a [`LeaseRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     /// Tokens granted.
@@ -104,7 +104,7 @@ impl Coordinator {
     ///
     /// # Panics
     /// If there is no such shard.
-    pub fn on_ask(&mut self, now_ns: u64, shard: u32, ask: Ask) {
+    pub fn on_request(&mut self, now_ns: u64, shard: u32, ask: LeaseRequest) {
         self.bucket.refill(now_ns);
         self.bucket.refund(ask.returned);
         self.bucket.debit(ask.debt);
@@ -181,7 +181,12 @@ pub struct Lessee {
 impl Lessee {
     /// Returns a request if half of the lease is spent and more is needed, the bucket is in debt,
     /// or the lease is idle. At most one request is outstanding.
-    pub fn poll(&mut self, now_ns: u64, bucket: &mut TokenBucket, claimants: u32) -> Option<Ask> {
+    pub fn poll(
+        &mut self,
+        now_ns: u64,
+        bucket: &mut TokenBucket,
+        claimants: u32,
+    ) -> Option<LeaseRequest> {
         if self.asked || !bucket.is_on() {
             return None;
         }
@@ -194,7 +199,7 @@ impl Lessee {
         let half_left = tokens <= (self.last_lease / 2).cast_signed();
         if debt > 0 || (claimants > 0 && half_left) {
             self.asked = true;
-            return Some(Ask {
+            return Some(LeaseRequest {
                 claimants,
                 debt,
                 returned: 0,
@@ -204,7 +209,7 @@ impl Lessee {
             self.asked = true;
             let returned = tokens.unsigned_abs();
             bucket.debit(returned);
-            return Some(Ask {
+            return Some(LeaseRequest {
                 claimants: 0,
                 debt: 0,
                 returned,

@@ -24,8 +24,8 @@ mod units;
 
 pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
 pub use average::Average;
-pub use lease::{Ask, Coordinator, Lease, Lessee};
-pub use limiter::{Allowance, Closed, Limiter, Reservation, Terms};
+pub use lease::{Coordinator, Lease, LeaseRequest, Lessee};
+pub use limiter::{Allowance, Limiter, PassOutcome, Reservation, Terms};
 pub use permits::{AVAILABLE_MAX, Account, Grant, Granter, Permits};
 pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};
 pub use read_plan::{Budget, Stop};

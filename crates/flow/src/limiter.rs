@@ -81,7 +81,7 @@ pub struct Terms {
     pub per_entry: bool,
     /// Bypasses the wait queues, for messages that are dropped unless they are delivered
     /// immediately.
-    pub at_once: bool,
+    pub bypass_queue: bool,
 }
 
 /// The remaining and spent tokens of one pass. Starts at the minimum over all scopes. Balances
@@ -133,7 +133,7 @@ pub struct Reservation {
 /// The result of [`Limiter::close`].
 #[derive(Debug, Default)]
 #[must_use = "it holds a reservation"]
-pub struct Closed {
+pub struct PassOutcome {
     /// The tokens reserved for the plan.
     pub reservation: Reservation,
     /// The pass used up its step but need not wait, so the dispatcher must be rescheduled.
@@ -293,7 +293,7 @@ impl Limiter<'_> {
             }
             allowance.messages = allowance.messages.min(scope.messages.tokens());
             allowance.bytes = allowance.bytes.min(scope.bytes.tokens());
-            if terms.at_once {
+            if terms.bypass_queue {
                 continue;
             }
             if scope.claimants > u32::from(self.throttle.claimed.contains(kind)) {
@@ -327,9 +327,9 @@ impl Limiter<'_> {
         now_ns: u64,
         allowance: &Allowance,
         refused: Option<Withheld>,
-    ) -> Closed {
+    ) -> PassOutcome {
         if allowance.buckets.is_empty() && self.throttle.is_idle() {
-            return Closed::default();
+            return PassOutcome::default();
         }
         let reservation = self.reserve(allowance);
         let admitted = allowance.entries.0 > 0;
@@ -349,7 +349,7 @@ impl Limiter<'_> {
             self.leave();
         }
         let again = refused.is_some() && self.requeue(allowance);
-        Closed { reservation, again }
+        PassOutcome { reservation, again }
     }
 
     /// Settles a reservation against the amounts sent, refunding or debiting the difference.

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::port::{Answer, Control, NoReply, Ports, PushError, ReplyFrom, Request, ShardHandle};
+use crate::port::{
+    Control, NoReply, Ports, PushError, ReplyFrom, Request, RequestResult, ShardHandle,
+};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// The future result of a request, returned by the `begin` methods.
@@ -208,8 +210,12 @@ pub(crate) struct Call<A> {
     receiver: ReplyFrom<A>,
 }
 
-impl Call<Answer> {
-    pub(crate) fn request(shard: &ShardHandle, request: Request, ports: Ports) -> Call<Answer> {
+impl Call<RequestResult> {
+    pub(crate) fn request(
+        shard: &ShardHandle,
+        request: Request,
+        ports: Ports,
+    ) -> Call<RequestResult> {
         let (control, reply) = Control::request(request, ports);
         Call::new(shard.clone(), control, reply)
     }

@@ -2,17 +2,17 @@
 
 pub(crate) use pelton_shard::broker::flow::{Account, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
-pub(crate) use pelton_shard::broker::storage::{Block, EntryMeta, Options as LogOptions};
+pub(crate) use pelton_shard::broker::storage::{EntryBuf, EntryMeta, Options as LogOptions};
 pub(crate) use pelton_shard::broker::{
     AckSet, ConsumerId, EntryFormat, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
     OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, AckPart, Answer, CloseReason, ConsumerHandle, ConsumerSignal, Control, Data,
+    AckCoalescer, AckPart, CloseReason, ConsumerHandle, ConsumerSignal, Control, Data,
     ForwardError as ShardForwardError, ForwardTo, Handler, HandlerDelivery as ShardDelivery,
     MoveTopic, NoReply, Popped, Ports, ProducerHandle, ProducerSignal, ProducerState,
     PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
-    ReplyFrom, Route, ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer,
-    on_shard_thread, partition, reply,
+    ReplyFrom, RequestResult, Route, ShardHandle, ShardStats, UnattachedConsumer,
+    UnattachedProducer, on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -10,7 +10,7 @@ use crate::sync::{AtomicBool, AtomicUsize, CachePadded, Ordering};
 pub(crate) struct Positions {
     /// Next position to push. Written by the producer; Release pairs with `Reader::waiting`.
     tail: CachePadded<AtomicUsize>,
-    /// Next position to pop. Written by the consumer; Release pairs with `Writer::look`.
+    /// Next position to pop. Written by the consumer; Release pairs with `Writer::refresh`.
     head: CachePadded<AtomicUsize>,
     /// Set when either end is dropped.
     closed: CachePadded<AtomicBool>,
@@ -77,14 +77,14 @@ impl Writer {
     pub(crate) fn room(&mut self, positions: &Positions) -> usize {
         let room = self.cached_room();
         if room == 0 {
-            self.look(positions)
+            self.refresh(positions)
         } else {
             room
         }
     }
 
     /// Reloads head and returns the number of free slots.
-    pub(crate) fn look(&mut self, positions: &Positions) -> usize {
+    pub(crate) fn refresh(&mut self, positions: &Positions) -> usize {
         // Acquire: the consumer is done with the slots it gives back.
         self.cached_head = positions.head.load(Ordering::Acquire);
         self.cached_room()

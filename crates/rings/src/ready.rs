@@ -107,11 +107,11 @@ impl ReadyWords {
     ///
     /// If `word` is out of range.
     #[inline]
-    pub fn look(&self, word: usize) -> u64 {
+    pub fn peek(&self, word: usize) -> u64 {
         self.word(word).load(Ordering::Acquire)
     }
 
-    /// Clears bits of one word that were seen by [`look`](ReadyWords::look). Each of these sources
+    /// Clears bits of one word that were seen by [`peek`](ReadyWords::peek). Each of these sources
     /// must be polled once more afterwards.
     ///
     /// # Panics
@@ -179,7 +179,7 @@ mod tests {
                     ready.set(bit);
                     model.insert(bit);
                 } else if op == 1 {
-                    prop_assert_eq!(ready.look(bit / 64) >> (bit % 64) & 1 == 1, model.remove(&bit));
+                    prop_assert_eq!(ready.peek(bit / 64) >> (bit % 64) & 1 == 1, model.remove(&bit));
                     ready.clear(bit / 64, 1 << (bit % 64));
                 } else {
                     let word = number % ready.words();

@@ -108,7 +108,7 @@ impl<T> SlotSender<T> {
     /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
     /// batch.
     pub fn free(&mut self) -> usize {
-        self.writer.look(&self.ring.positions)
+        self.writer.refresh(&self.ring.positions)
     }
 
     /// Returns the number of slots in the ring.

@@ -106,7 +106,7 @@ impl<T> Sender<T> {
     ///
     /// If the iterator panics, the values it yielded are published by the next push or on drop.
     pub fn push_chunk(&mut self, values: &mut impl Iterator<Item = T>) -> usize {
-        let room = self.writer.look(&self.ring.positions);
+        let room = self.writer.refresh(&self.ring.positions);
         let mut count = 0;
         while count < room {
             let Some(value) = values.next() else { break };
@@ -120,7 +120,7 @@ impl<T> Sender<T> {
     /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
     /// batch.
     pub fn free(&mut self) -> usize {
-        self.writer.look(&self.ring.positions)
+        self.writer.refresh(&self.ring.positions)
     }
 
     /// Returns the number of values the ring can hold.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_broker::storage::{
-    Block, CursorState, DiskDone, DiskOpKind, Durability, EntryMeta, Fetch, Log, Options, Place,
+    CursorState, DiskDone, DiskOpKind, Durability, EntryBuf, EntryMeta, Fetch, Log, Options, Place,
     Position, RecoverError, RecoverReport, Recovered, Repair, TopicKey, TopicSlot,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
@@ -330,7 +330,7 @@ fn read_topic(
     slot: TopicSlot,
     files: &mut SegmentReader<'_>,
     topic: &mut TopicLog,
-    each: &mut dyn FnMut(&Block, u32) -> ControlFlow<()>,
+    each: &mut dyn FnMut(&EntryBuf, u32) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let (first, end) = (log.first(slot), log.end(slot));
     for ordinal in first..end {
@@ -351,11 +351,11 @@ fn read_topic(
                         break;
                     }
                 }
-                Place::Failed | Place::Resting => {
+                Place::Damaged | Place::Backoff => {
                     topic.bad.extend(log.position(slot, ordinal));
                     break;
                 }
-                Place::Gone => break,
+                Place::Absent => break,
             }
         }
     }

@@ -50,7 +50,6 @@ pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
 pub use port::*;
-pub use port::{Frontend as Resident, FrontendFactory as MakeResident};
 pub use turn::Work;
 
 // Re-exported so that the library and the server need not depend on these crates directly.

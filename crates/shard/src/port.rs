@@ -72,7 +72,7 @@ pub const BODY_KEPT_MAX: usize = 64 * 1024;
 const ALIVE_NS: u64 = 1_000_000_000;
 
 /// The result of a [`Request`].
-pub type Answer = Result<Reply, RequestError>;
+pub type RequestResult = Result<Reply, RequestError>;
 
 /// An item of the control lane.
 #[derive(Debug)]
@@ -84,13 +84,13 @@ pub enum Control {
         /// The shard's ends of the producer or consumer to attach.
         ports: Ports,
         /// The reply channel.
-        reply: ReplyTo<Answer>,
+        reply: ReplyTo<RequestResult>,
     },
     /// Installs a frontend on the shard's thread, replacing any previous one.
-    Settle {
+    InstallFrontend {
         /// Creates the frontend on that thread.
-        make: FrontendFactory,
-        /// Receives the result of `make`.
+        factory: FrontendFactory,
+        /// Receives the result of `factory`.
         reply: ReplyTo<io::Result<()>>,
     },
     /// Requests the shard's load since the previous such request.
@@ -123,7 +123,7 @@ pub enum Control {
 impl Control {
     /// Wraps a request for the broker, and returns the receiver of its reply.
     #[must_use]
-    pub fn request(request: Request, ports: Ports) -> (Control, ReplyFrom<Answer>) {
+    pub fn request(request: Request, ports: Ports) -> (Control, ReplyFrom<RequestResult>) {
         let (reply, receiver) = reply();
         (
             Control::Request {
@@ -413,14 +413,14 @@ impl ShardHandle {
         &self,
         request: Request,
         ports: Ports,
-    ) -> Result<ReplyFrom<Answer>, PushError<Control>> {
+    ) -> Result<ReplyFrom<RequestResult>, PushError<Control>> {
         let (control, receiver) = Control::request(request, ports);
         self.control(control).map(|()| receiver)
     }
 
     /// Sends a request, through the overflow queue if the lane is full. If the shard has stopped,
     /// the receiver reports [`NoReply`].
-    pub fn send_request(&self, request: Request, ports: Ports) -> ReplyFrom<Answer> {
+    pub fn send_request(&self, request: Request, ports: Ports) -> ReplyFrom<RequestResult> {
         let (control, receiver) = Control::request(request, ports);
         if let Err(PushError::Full(control)) = self.control(control) {
             let _stopped = self.keep_control(control);
@@ -721,8 +721,8 @@ impl ReadyBits {
     }
 
     /// Reads one word without clearing it.
-    pub(crate) fn look(&self, word: usize) -> u64 {
-        self.groups[word / GROUP_WORDS].look(word % GROUP_WORDS)
+    pub(crate) fn peek(&self, word: usize) -> u64 {
+        self.groups[word / GROUP_WORDS].peek(word % GROUP_WORDS)
     }
 
     /// Clears bits of one word; see [`ReadyWords::clear`].

@@ -176,7 +176,7 @@ impl Shard {
     fn run_maintenance(&mut self, mono_ns: u64) -> Now {
         let wall_ms = self.wall_clock.refresh(mono_ns, &self.clock);
         let now = Now { mono_ns, wall_ms };
-        self.broker.patrol(now);
+        self.broker.run_watchdog(now);
         now
     }
 
@@ -206,8 +206,8 @@ impl Shard {
     /// Ends the current latency stage of the sampled entry. About one is sampled per millisecond.
     #[inline]
     fn end_stage(&mut self) {
-        if self.broker.is_in_lap() {
-            self.broker.end_lap(self.clock.now_ns());
+        if self.broker.is_timing_stage() {
+            self.broker.record_stage_end(self.clock.now_ns());
         }
     }
 

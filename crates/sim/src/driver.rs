@@ -287,8 +287,8 @@ impl Driver {
         self.broker.close();
     }
 
-    pub(crate) fn quiet(&self) -> bool {
-        self.broker.quiet() && !self.broker.has_work()
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.broker.is_quiescent() && !self.broker.has_work()
     }
 
     pub(crate) fn has_work(&self) -> bool {

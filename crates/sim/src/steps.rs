@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use pelton_fakes::{Chance, Fault};
+use pelton_fakes::{Fault, Rng};
 
 use crate::check::Check;
 
@@ -100,15 +100,11 @@ pub(crate) enum Step {
     /// Steps the wall clock.
     SetWall { back: bool, seconds: u16 },
     /// Injects a disk fault.
-    Fault {
-        shard: u8,
-        fault: Fault,
-        chance: u16,
-    },
+    Fault { shard: u8, fault: Fault, rng: u16 },
     /// Fails a shard's next metadata transaction.
     MetaFault { shard: u8 },
     /// Ends the process and recovers.
-    Crash { end: End, chance: u16 },
+    Crash { end: End, rng: u16 },
 }
 
 /// How a process ends.
@@ -199,12 +195,12 @@ fn decode(kind: usize, [a, b, c, d, e, f]: [u8; DETAIL]) -> Step {
         20 => Step::Fault {
             shard: a,
             fault: fault_of(b),
-            chance: u16::from_le_bytes([c, d]),
+            rng: u16::from_le_bytes([c, d]),
         },
         21 => Step::MetaFault { shard: a },
         22 => Step::Crash {
             end: [End::Stop, End::Kill, End::PowerCut, End::PowerCut][usize::from(a % 4)],
-            chance: u16::from_le_bytes([c, d]),
+            rng: u16::from_le_bytes([c, d]),
         },
         23 => Step::AckBatch {
             consumer: a,
@@ -253,8 +249,8 @@ fn fault_of(b: u8) -> Fault {
 /// Generates steps from a seed. Each seed uses different weights, which finds more bugs than a
 /// fixed distribution (Groce et al., swarm testing, ISSTA 2012).
 pub(crate) fn from_seed(seed: u64, count: usize) -> Vec<Step> {
-    let mut chance = Chance(seed ^ 0x57EB_5EED);
-    let weights = WEIGHTS.map(|weight| weight * [0, 1, 1, 1, 3][chance.below(5) as usize]);
+    let mut rng = Rng(seed ^ 0x57EB_5EED);
+    let weights = WEIGHTS.map(|weight| weight * [0, 1, 1, 1, 3][rng.below(5) as usize]);
     // Steps needed for progress always stay enabled.
     let weights: Vec<u32> = (0..WEIGHTS.len())
         .map(|kind| match kind {
@@ -264,32 +260,32 @@ pub(crate) fn from_seed(seed: u64, count: usize) -> Vec<Step> {
         .collect();
     let sum = u64::from(weights.iter().sum::<u32>());
     let mut one = || {
-        let mut at = chance.below(sum) as u32;
+        let mut at = rng.below(sum) as u32;
         let kind = weights.iter().position(|&weight| {
             let here = at < weight;
             at = at.saturating_sub(weight);
             here
         });
-        let detail = [(); DETAIL].map(|()| chance.byte());
+        let detail = [(); DETAIL].map(|()| rng.byte());
         decode(kind.expect("below the sum"), detail)
     };
     let mut steps: Vec<Step> = (0..count).map(|_| one()).collect();
     if seed % 4 == 2 {
-        steps.extend(flush_then_power_cut(&mut chance));
+        steps.extend(flush_then_power_cut(&mut rng));
     }
     steps
 }
 
 /// Returns an ack flush followed by a power cut, which random steps produce only once in thousands
 /// of runs.
-fn flush_then_power_cut(chance: &mut Chance) -> Vec<Step> {
+fn flush_then_power_cut(rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
     for consumer in 0..4 {
-        let pick = chance.byte();
+        let pick = rng.byte();
         steps.extend([Step::Ack { consumer, pick }, Step::FlushAcks { consumer }]);
     }
-    let (end, chance) = (End::PowerCut, chance.byte().into());
-    steps.push(Step::Crash { end, chance });
+    let (end, rng) = (End::PowerCut, rng.byte().into());
+    steps.push(Step::Crash { end, rng });
     steps
 }
 

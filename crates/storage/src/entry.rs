@@ -115,7 +115,7 @@ impl Hints {
 pub struct EntryMeta {
     /// Position in the topic.
     pub position: Position,
-    /// Byte offset of the body in its buffer; see [`crate::Block::body`].
+    /// Byte offset of the body in its buffer; see [`crate::EntryBuf::body`].
     pub offset: u32,
     /// Length of the body in bytes.
     pub bytes: u32,
@@ -137,7 +137,7 @@ pub struct EntryMeta {
     pub deliver_at_ms: u64,
     /// Expiry time in Unix milliseconds, or 0.
     pub deadline_ms: u64,
-    /// Length of the properties, which precede the body; see [`crate::Block::properties`].
+    /// Length of the properties, which precede the body; see [`crate::EntryBuf::properties`].
     pub properties_bytes: u32,
     /// Whether the sequence is tracked for deduplication.
     pub is_numbered: bool,

@@ -35,10 +35,10 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use cache::buffer::EntryBuf as Block;
+pub use cache::buffer::EntryBuf;
 pub use entry::{Durability, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
 pub use event::{Appended, Fetch, LogEvent, Refused};
-pub use log::migration::{Carried, CopyStart, CopyState};
+pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Fill, SegmentId};

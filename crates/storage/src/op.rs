@@ -98,7 +98,7 @@ pub enum DiskOpKind {
         segment: SegmentId,
     },
     /// Drop the pages of a sealed segment from the page cache (advice only).
-    Forget {
+    DropCache {
         /// Sealed segment.
         segment: SegmentId,
     },

@@ -34,7 +34,7 @@ pub struct Options {
     /// Bound on the memory of memory topics' backlog, 64 KiB or more:
     /// [`Options::memory_entry_bytes_max`].
     pub memory_backlog_bytes: u64,
-    /// Limit on released memory that deliveries still hold; see [`crate::Log::is_crowded`].
+    /// Limit on released memory that deliveries still hold; see [`crate::Log::exceeds_lent_limit`].
     pub lent_bytes_max: u64,
     /// Maximum size of an entry's properties and body.
     pub entry_bytes_max: u32,

@@ -27,7 +27,7 @@ impl OpClass {
             DiskOpKind::Commit { .. } => OpClass::Commit,
             DiskOpKind::Sync { .. } => OpClass::Sync,
             DiskOpKind::Read { .. } => OpClass::Read,
-            DiskOpKind::Forget { .. } => OpClass::Advice,
+            DiskOpKind::DropCache { .. } => OpClass::Advice,
             DiskOpKind::Create { .. }
             | DiskOpKind::Recycle { .. }
             | DiskOpKind::Prewrite { .. }

@@ -41,8 +41,8 @@ impl<'a> Entry<'a> {
     /// Decodes the content of a SEND or MESSAGE and verifies its checksum.
     ///
     /// # Errors
-    /// On a checksum mismatch, and as for [`Entry::trusted`].
-    pub fn received(content: &'a [u8]) -> Result<Self, ProtocolError> {
+    /// On a checksum mismatch, and as for [`Entry::decode_trusted`].
+    pub fn decode(content: &'a [u8]) -> Result<Self, ProtocolError> {
         let (server, rest) = server_part(content)?;
         let (checksum, covered) = checksum_part(rest)?;
         if let Some(claimed) = checksum {
@@ -58,7 +58,7 @@ impl<'a> Entry<'a> {
     ///
     /// # Errors
     /// If the entry is truncated or has an invalid length or metadata.
-    pub fn trusted(stored: &'a [u8]) -> Result<Self, ProtocolError> {
+    pub fn decode_trusted(stored: &'a [u8]) -> Result<Self, ProtocolError> {
         let (checksum, covered) = checksum_part(stored)?;
         Self::covered(stored, checksum, covered, None)
     }

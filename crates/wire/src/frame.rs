@@ -34,7 +34,7 @@ pub enum Split<'a> {
         bytes_needed: usize,
     },
     /// A whole frame.
-    Whole {
+    Complete {
         /// The decoded frame.
         frame: Frame<'a>,
         /// The number of bytes consumed.
@@ -96,7 +96,7 @@ pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, Protoco
     let (command, content) = body.split_at(command_bytes as usize);
     let command = Command::decode(command)?;
     let frame = Frame { command, content };
-    Ok(Split::Whole { frame, bytes })
+    Ok(Split::Complete { frame, bytes })
 }
 
 /// Splits off a big-endian `u32`.

@@ -1,6 +1,6 @@
 //! A codec for Pulsar's binary protocol.
 //!
-//! [`split`] decodes a [`Command`] that borrows from the received bytes, and [`Entry::received`]
+//! [`split`] decodes a [`Command`] that borrows from the received bytes, and [`Entry::decode`]
 //! decodes the content of a SEND. [`encode`] and [`encode_before`] append frames to a buffer. Every
 //! command can be encoded and decoded, so the crate serves both servers and clients.
 //!

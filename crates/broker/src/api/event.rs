@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_metrics::StageTimes;
-use pelton_storage::{Block, DiskDone, DiskOp, Position};
+use pelton_storage::{DiskDone, DiskOp, EntryBuf, Position};
 
-use super::{Letter, LimitNews, Reason, Reply, Request, RequestError, Why};
+use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Why};
 
 /// The time of a turn, read once and used throughout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,7 +156,7 @@ pub enum Event<'a> {
         /// The target shard.
         from: u32,
         /// The message.
-        news: LimitNews,
+        message: LimitMessage,
     },
     /// Ends a turn: fires timers, dispatches, trims and commits.
     Tick,
@@ -310,7 +310,7 @@ pub enum Effect {
         /// The target shard.
         to: u32,
         /// The message.
-        news: LimitNews,
+        message: LimitMessage,
     },
     /// A Failover consumer became active or inactive.
     Active {
@@ -334,7 +334,7 @@ pub enum Effect {
 #[derive(Debug)]
 pub struct Run {
     /// The immutable block that contains the entries.
-    pub block: Arc<Block>,
+    pub block: Arc<EntryBuf>,
     /// The slot of the first entry in the block.
     pub first_slot: u32,
     /// The number of entries, at least 1.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use pelton_storage::{Block, CopyStart, CopyState, Durability, TopicKey, TopicSlot};
+use pelton_storage::{CopyStart, CopyState, Durability, EntryBuf, TopicKey, TopicSlot};
 
 use super::TopicRecord;
 
 /// The resources that migrate with a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaves {
+pub struct TopicResources {
     /// Port slots of its consumers.
     pub consumers: Vec<u32>,
     /// Port slots of its producers.
@@ -19,7 +19,7 @@ pub struct Leaves {
 
 /// Why a topic cannot be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stays {
+pub enum ReleaseError {
     /// There is no topic of that name here.
     #[error("there is no such topic")]
     NotFound,
@@ -60,9 +60,9 @@ pub struct CopyEnd {
 
 /// The next step of a copy.
 #[derive(Debug)]
-pub enum ToCopy {
+pub enum CopyStep {
     /// Consecutive entries: their block, first slot and count.
-    Run(Arc<Block>, u32, u32),
+    Run(Arc<EntryBuf>, u32, u32),
     /// The entries are being read. Retry in a later turn.
     Later,
     /// All durable entries have been copied.

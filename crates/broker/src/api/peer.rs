@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_flow::{Ask, DispatchRate, Lease, Limits, ScopeKind, Unit};
+use pelton_flow::{DispatchRate, Lease, LeaseRequest, Limits, ScopeKind, Unit};
 use pelton_storage::Durability;
 
 /// A copy of an entry for a dead-letter topic.
@@ -28,7 +28,7 @@ pub struct Letter {
 /// A message between shards about a limit, delivered in order. Without a [`LimitKey`] it refers to
 /// the engine's limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LimitNews {
+pub enum LimitMessage {
     /// From shard 0: the engine's new rate.
     Rate(DispatchRate),
     /// To shard 0: the strictest rate of the sender's partitions, or `None` if it has none left.
@@ -36,8 +36,8 @@ pub enum LimitNews {
     /// To shard 0: the token level of a partition that previously had its own bucket.
     Level(Arc<LimitKey>, Unit, i64),
     /// To shard 0: requests or returns tokens.
-    Ask(Option<Arc<LimitKey>>, Unit, Ask),
-    /// From shard 0: the reply to `Ask`.
+    LeaseRequest(Option<Arc<LimitKey>>, Unit, LeaseRequest),
+    /// From shard 0: the reply to `LeaseRequest`.
     Lease(Option<Arc<LimitKey>>, Unit, Lease),
     /// To all other shards: the sender's share of the engine's unacked messages.
     Unacked(i64),

@@ -1,6 +1,6 @@
 //! Moves a topic with its subscriptions, consumers and producers to another core.
 //!
-//! The holder of the [`CarriedTopic`] owns the topic. Consumers and producers keep their ports and
+//! The holder of the [`DetachedTopic`] owns the topic. Consumers and producers keep their ports and
 //! serials, so events and effects in transit stay valid; the caller ensures that no two shards use
 //! a port at once. All shards share one monotonic clock, so timers only have to be set again.
 //!
@@ -16,12 +16,12 @@
 //! forget_copy <--------------------------- reply
 //! ```
 
-use pelton_storage::{Block, Carried, Refused};
+use pelton_storage::{EntryBuf, ExportedTopic, Refused};
 
 use super::Broker;
 use crate::api::{
-    CopyEnd, CopyHead, CopyId, Explanation, Leaves, Now, Reason, RequestError, RequestId, Response,
-    Stays, ToCopy, TopicId, TopicRecord,
+    CopyEnd, CopyHead, CopyId, CopyStep, Explanation, Now, Reason, ReleaseError, RequestError,
+    RequestId, Response, TopicId, TopicRecord, TopicResources,
 };
 use crate::consumer::Consumer;
 use crate::context::Serials;
@@ -34,7 +34,7 @@ const PRODUCER_WAITING: &str = "a producer waits for exclusive access";
 
 /// A topic in transit between two cores.
 #[derive(Debug)]
-pub struct CarriedTopic {
+pub struct DetachedTopic {
     topic: Topic,
     subs: Vec<Subscription>,
     consumers: Vec<Consumer>,
@@ -47,12 +47,12 @@ pub struct CarriedTopic {
 #[derive(Debug)]
 enum Payload {
     /// The entries of an in-memory topic.
-    Memory(Carried),
+    Memory(ExportedTopic),
     /// The entries are in a log. Holds the state that completes the copy.
     Stored(Option<Box<CopyEnd>>),
 }
 
-impl CarriedTopic {
+impl DetachedTopic {
     /// Returns the topic's name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -100,7 +100,7 @@ impl CarriedTopic {
     }
 
     /// Switches a durable topic to its synced copy. Returns the original, for
-    /// [`Broker::forget_copy`].
+    /// [`Broker::discard_copy`].
     pub fn use_copy(&mut self, copy: CopyId) -> CopyId {
         self.subs
             .iter_mut()
@@ -134,11 +134,11 @@ impl Broker {
     /// Returns the resources that would migrate with a topic.
     ///
     /// # Errors
-    /// [`Stays::NotFound`].
-    pub fn leaves(&self, name: &str) -> Result<Leaves, Stays> {
-        let topic = self.topics.named(name).ok_or(Stays::NotFound)?;
+    /// [`ReleaseError::NotFound`].
+    pub fn resources(&self, name: &str) -> Result<TopicResources, ReleaseError> {
+        let topic = self.topics.named(name).ok_or(ReleaseError::NotFound)?;
         let consumers = topic.subs_in(&self.subs).flat_map(Subscription::ports);
-        Ok(Leaves {
+        Ok(TopicResources {
             consumers: consumers.map(|port| port.0).collect(),
             producers: self
                 .producers
@@ -155,7 +155,7 @@ impl Broker {
     /// Returns what prevents a migration indefinitely, so that the caller does not hold up clients
     /// for it.
     #[must_use]
-    pub fn obstacle(&self, name: &str) -> Option<&'static str> {
+    pub fn migration_blocker(&self, name: &str) -> Option<&'static str> {
         let topic = self.topics.named(name)?;
         let mut letters = topic
             .subs()
@@ -205,9 +205,11 @@ impl Broker {
     }
 
     /// Returns the entries to copy from ordinal `next` on. Earlier ones may then be trimmed.
-    pub fn to_copy(&mut self, name: &str, next: u64) -> ToCopy {
+    pub fn next_copy_step(&mut self, name: &str, next: u64) -> CopyStep {
         let topic = self.topics.named_mut(name);
-        topic.map_or(ToCopy::Damaged, |it| it.export_from(next, &mut self.cx.log))
+        topic.map_or(CopyStep::Damaged, |it| {
+            it.export_from(next, &mut self.cx.log)
+        })
     }
 
     /// Holds further publishes, so that the copy can catch up.
@@ -218,22 +220,22 @@ impl Broker {
     }
 
     /// Cancels the copy and resumes publishes and trimming.
-    pub fn give_up_copy(&mut self, name: &str) {
+    pub fn abort_copy(&mut self, name: &str) {
         if let Some(topic) = self.topics.named_mut(name) {
             topic.cancel_export(&mut self.cx);
         }
     }
 
     /// Removes a topic between two turns. A durable topic's entries stay in the log until
-    /// [`Broker::forget_copy`].
+    /// [`Broker::discard_copy`].
     ///
     /// # Errors
     /// Fails without changing anything if the topic is missing or busy.
-    pub fn release_topic(&mut self, name: &str) -> Result<Box<CarriedTopic>, Stays> {
-        let ports = self.leaves(name)?;
-        let topic = self.topics.named(name).ok_or(Stays::NotFound)?;
+    pub fn release_topic(&mut self, name: &str) -> Result<Box<DetachedTopic>, ReleaseError> {
+        let ports = self.resources(name)?;
+        let topic = self.topics.named(name).ok_or(ReleaseError::NotFound)?;
         if let Some(why) = self.unfinished_work(topic, &ports.producers) {
-            return Err(Stays::Busy(why));
+            return Err(ReleaseError::Busy(why));
         }
         let TopicInfo { id, slot, .. } = *topic.info();
         self.record_acks();
@@ -245,13 +247,13 @@ impl Broker {
                 record: topic.record(self.options.shard, subs),
                 state: cx.log.copy_state(slot),
             }))),
-            false => Payload::Memory(cx.log.take_out(slot)),
+            false => Payload::Memory(cx.log.export_topic(slot)),
         };
         let (topic, mut subs) = self.topics.release(id, subs, cx);
         subs.iter_mut().for_each(|sub| sub.suspend(cx.now.mono_ns));
         let consumers = ports.consumers.into_iter().map(Port);
         let producers = self.producers.of(id).collect::<Vec<_>>().into_iter();
-        Ok(Box::new(CarriedTopic {
+        Ok(Box::new(DetachedTopic {
             topic,
             subs,
             consumers: consumers
@@ -267,7 +269,7 @@ impl Broker {
     }
 
     /// Drops an abandoned copy, or the original of a completed one, from the log.
-    pub fn forget_copy(&mut self, copy: CopyId) {
+    pub fn discard_copy(&mut self, copy: CopyId) {
         self.cx.log.drop_topic(copy.slot);
     }
 }
@@ -292,7 +294,7 @@ impl Broker {
     pub fn copy(
         &mut self,
         copy: CopyId,
-        block: &Block,
+        block: &EntryBuf,
         (first, count): (u32, u32),
     ) -> Result<u32, Refused> {
         for copied in 0..count {
@@ -323,12 +325,12 @@ impl Broker {
     }
 
     /// Takes over a topic from another core. Returns its id on this one.
-    pub fn adopt(&mut self, carried: CarriedTopic, now: Now) -> TopicId {
+    pub fn adopt(&mut self, carried: DetachedTopic, now: Now) -> TopicId {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         cx.now = now;
         self.serials.advance_to(carried.serials);
         let slot = match carried.payload {
-            Payload::Memory(entries) => cx.log.put_in(entries),
+            Payload::Memory(entries) => cx.log.import_topic(entries),
             Payload::Stored(_) => carried.topic.info().slot,
         };
         let topic = self

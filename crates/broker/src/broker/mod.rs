@@ -12,7 +12,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
-use crate::api::{Effect, Event, Handled, LimitNews, Now, Options, RestoreError};
+use crate::api::{Effect, Event, Handled, LimitMessage, Now, Options, RestoreError};
 use crate::context::{Ctx, Serials};
 use crate::metadata::{Metadata, Restored};
 use crate::rate_limit::RateLimits;
@@ -22,7 +22,7 @@ use crate::topic::{Producers, Topics};
 use crate::unacked_limit::UnackedLimit;
 use crate::watchdog::Watchdog;
 
-pub use migration::CarriedTopic;
+pub use migration::DetachedTopic;
 
 /// The core of one shard, driven by a single thread.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ impl Broker {
             }
             Event::Meta(done) => self.on_metadata_done(done),
             Event::DeadLettered { token, stored } => subs.on_dead_lettered(token, stored, cx),
-            Event::Limit { from, news } => self.on_limit_message(from, news),
+            Event::Limit { from, message } => self.on_limit_message(from, message),
             Event::Tick => self.tick(),
         }
         Handled::Taken
@@ -194,13 +194,13 @@ impl Broker {
     /// A pending metadata change may still append, and nothing may follow the close mark.
     fn close_log_if_idle(&mut self) {
         if self.producers.is_closed() && self.metadata.is_idle() {
-            self.cx.log.close_mark();
+            self.cx.log.begin_close();
         }
     }
 
     /// Returns whether no receipt, metadata write, commit or read is pending.
     #[must_use]
-    pub fn quiet(&self) -> bool {
+    pub fn is_quiescent(&self) -> bool {
         self.producers.receipts().is_empty()
             && !self.commits.has_imports()
             && self.metadata.is_idle()
@@ -219,11 +219,11 @@ impl Broker {
         &self.cx.log
     }
 
-    fn on_limit_message(&mut self, from: u32, news: LimitNews) {
+    fn on_limit_message(&mut self, from: u32, message: LimitMessage) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
-        match news {
-            LimitNews::Unacked(unacked) => self.unacked_limit.update(from, unacked, subs, cx),
-            LimitNews::Rate(rate) => self.set_engine_rate(rate),
+        match message {
+            LimitMessage::Unacked(unacked) => self.unacked_limit.update(from, unacked, subs, cx),
+            LimitMessage::Rate(rate) => self.set_engine_rate(rate),
             lease => self.rate_limits.receive(from, lease, subs, cx),
         }
     }

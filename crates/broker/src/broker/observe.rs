@@ -67,11 +67,11 @@ impl Broker {
     /// Runs the watchdog on some subscriptions. Call it before a tick, about ten times a second
     /// while the shard is awake.
     #[cold]
-    pub fn patrol(&mut self, now: Now) {
+    pub fn run_watchdog(&mut self, now: Now) {
         self.cx.now = now;
         self.unacked_limit.arm(&mut self.cx);
         self.watchdog
-            .patrol(&self.rate_limits, &mut self.subs, &mut self.cx);
+            .run_watchdog(&self.rate_limits, &mut self.subs, &mut self.cx);
     }
 
     /// Returns `topic/subscription` for a subscription that has entries to deliver, no scheduled
@@ -87,7 +87,7 @@ impl Broker {
     }
 
     /// Adds the counters and timings since the last call to `into`.
-    pub fn take_tally(&mut self, into: &mut ShardMetrics) {
+    pub fn drain_metrics(&mut self, into: &mut ShardMetrics) {
         self.cx.metrics.drain_into(into);
     }
 
@@ -103,16 +103,16 @@ impl Broker {
         ))
     }
 
-    /// Returns whether a latency sample needs a clock reading through [`Broker::end_lap`].
+    /// Returns whether a latency sample needs a clock reading through [`Broker::record_stage_end`].
     #[inline]
     #[must_use]
-    pub fn is_in_lap(&self) -> bool {
+    pub fn is_timing_stage(&self) -> bool {
         self.cx.sampler.needs_clock()
     }
 
     /// Records the monotonic time at which this turn's appends, or its deliveries, finished.
     #[cold]
-    pub fn end_lap(&mut self, at_ns: u64) {
+    pub fn record_stage_end(&mut self, at_ns: u64) {
         for id in self.cx.sampler.drain() {
             if let Some(sub) = self.subs.get_mut(id) {
                 sub.time_samples(at_ns);
@@ -130,7 +130,7 @@ impl Broker {
     }
 
     /// Adds the time that a consumer's handler spent on the shard's thread to its topic's load.
-    pub fn note_handled(&mut self, consumer: ConsumerId, took_ns: u64) {
+    pub fn record_handler_time(&mut self, consumer: ConsumerId, took_ns: u64) {
         if let Some(consumer) = self.cx.consumers.attached(consumer) {
             let sub = &self.subs[consumer.sub()];
             self.topics[sub.info().topic.id].add_handler_time(took_ns);

@@ -5,7 +5,7 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    CopyId, Effect, LimitNews, MetaDone, Reply, Request, RequestError, RequestId, Response,
+    CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Response,
     TopicId, TopicRecord,
 };
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
@@ -289,8 +289,8 @@ impl Broker {
             Change::DispatchRate(rate) => {
                 self.set_engine_rate(rate);
                 for to in (1..self.options.shards).filter(|&to| to != self.options.shard) {
-                    let news = LimitNews::Rate(rate);
-                    self.cx.effects.push_back(Effect::Limit { to, news });
+                    let message = LimitMessage::Rate(rate);
+                    self.cx.effects.push_back(Effect::Limit { to, message });
                 }
             }
             Change::BeginImport(key, head) => {

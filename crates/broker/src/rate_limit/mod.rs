@@ -15,7 +15,7 @@ use pelton_flow::{
 use pelton_storage::Durability;
 
 use self::shared::SharedLimits;
-use crate::api::{LimitKey, LimitNews, Options, TopicId};
+use crate::api::{LimitKey, LimitMessage, Options, TopicId};
 use crate::context::Ctx;
 use crate::ids::{IdMap, LimitId, SubId};
 use crate::subscription::{Pass, Subscriptions};
@@ -207,7 +207,7 @@ impl RateLimits {
             // Carry the token level over, so that the switch grants no burst.
             for (unit, tokens) in levels {
                 self.shared
-                    .send(0, LimitNews::Level(Arc::clone(&name), unit, tokens), cx);
+                    .send(0, LimitMessage::Level(Arc::clone(&name), unit, tokens), cx);
             }
         }
     }
@@ -387,11 +387,11 @@ impl RateLimits {
     pub(crate) fn receive(
         &mut self,
         from: u32,
-        news: LimitNews,
+        message: LimitMessage,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        self.shared.receive(from, news, cx);
+        self.shared.receive(from, message, cx);
         self.wake_shared(subs, cx);
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use pelton_flow::{Coordinator, Lessee, Limits, Scope, ScopeKind, Unit, Wake};
 use slab::Slab;
 
-use crate::api::{Effect, LimitKey, LimitNews, Options, TopicId};
+use crate::api::{Effect, LimitKey, LimitMessage, Options, TopicId};
 use crate::context::Ctx;
 use crate::ids::LimitId;
 use crate::scheduler::{Deadline, Timer, WorkList};
@@ -262,31 +262,31 @@ impl SharedLimits {
         let limit = &self.all[id.0];
         let name = limit.name.clone().expect("the engine has no partitions");
         let limits = limit.partitions.values().copied().reduce(Limits::strictest);
-        self.send(0, LimitNews::Parts(name, limits.map(Box::new)), cx);
+        self.send(0, LimitMessage::Parts(name, limits.map(Box::new)), cx);
         if let Some(limits) = limits {
             self.set_local(id, limits, cx);
         }
         self.mark_dirty(id);
     }
 
-    pub(super) fn send(&mut self, to: u32, news: LimitNews, cx: &mut Ctx) {
+    pub(super) fn send(&mut self, to: u32, message: LimitMessage, cx: &mut Ctx) {
         if to == self.shard {
-            self.receive(to, news, cx);
+            self.receive(to, message, cx);
         } else {
-            cx.effects.push_back(Effect::Limit { to, news });
+            cx.effects.push_back(Effect::Limit { to, message });
         }
     }
 
     /// Handles a message of the lease protocol.
-    pub(super) fn receive(&mut self, from: u32, news: LimitNews, cx: &Ctx) {
-        let id = self.named(match &news {
-            LimitNews::Parts(name, _) | LimitNews::Level(name, ..) => Some(Arc::clone(name)),
-            LimitNews::Ask(name, ..) | LimitNews::Lease(name, ..) => name.clone(),
-            LimitNews::Rate(_) | LimitNews::Unacked(_) => return,
+    pub(super) fn receive(&mut self, from: u32, message: LimitMessage, cx: &Ctx) {
+        let id = self.named(match &message {
+            LimitMessage::Parts(name, _) | LimitMessage::Level(name, ..) => Some(Arc::clone(name)),
+            LimitMessage::LeaseRequest(name, ..) | LimitMessage::Lease(name, ..) => name.clone(),
+            LimitMessage::Rate(_) | LimitMessage::Unacked(_) => return,
         });
         let (limit, now_ns) = (&mut self.all[id.0], cx.now.mono_ns);
-        match news {
-            LimitNews::Parts(_, limits) => {
+        match message {
+            LimitMessage::Parts(_, limits) => {
                 match limits {
                     Some(limits) => limit.shards.insert(from, *limits),
                     None => limit.shards.remove(&from),
@@ -295,21 +295,21 @@ impl SharedLimits {
                     self.coordinate(id, limits, cx);
                 }
             }
-            LimitNews::Level(_, unit, tokens) => match &mut limit.leases {
+            LimitMessage::Level(_, unit, tokens) => match &mut limit.leases {
                 Some(leases) => leases.coordinators[unit as usize].lower_to(now_ns, tokens),
                 None => limit.scope.bucket_mut(unit).lower_to(now_ns, tokens),
             },
-            LimitNews::Ask(_, unit, ask) => {
-                limit.leases(self.shards).coordinators[unit as usize].on_ask(now_ns, from, ask);
+            LimitMessage::LeaseRequest(_, unit, ask) => {
+                limit.leases(self.shards).coordinators[unit as usize].on_request(now_ns, from, ask);
             }
-            LimitNews::Lease(_, unit, lease) => {
+            LimitMessage::Lease(_, unit, lease) => {
                 if let Some(leases) = &mut limit.leases {
                     leases.requested_ns[unit as usize] = None;
                     leases.lessees[unit as usize].on_lease(limit.scope.bucket_mut(unit), lease);
                 }
                 self.wakes.extend(limit.scope.wake());
             }
-            LimitNews::Rate(_) | LimitNews::Unacked(_) => {}
+            LimitMessage::Rate(_) | LimitMessage::Unacked(_) => {}
         }
         self.mark_dirty(id);
     }
@@ -342,13 +342,13 @@ impl SharedLimits {
         if let Some(ask) = lessee.poll(now_ns, limit.scope.bucket_mut(unit), claimants) {
             leases.requested_ns[unit as usize] = Some(now_ns);
             let name = limit.name.clone();
-            self.send(0, LimitNews::Ask(name, unit, ask), cx);
+            self.send(0, LimitMessage::LeaseRequest(name, unit, ask), cx);
         }
         while let Some(leases) = &mut self.all[id.0].leases
             && let Some((to, lease)) = leases.coordinators[unit as usize].poll(now_ns)
         {
             let name = self.all[id.0].name.clone();
-            self.send(to, LimitNews::Lease(name, unit, lease), cx);
+            self.send(to, LimitMessage::Lease(name, unit, lease), cx);
         }
     }
 

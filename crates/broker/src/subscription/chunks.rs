@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use pelton_metrics::Counter;
-use pelton_storage::{Block, Log};
+use pelton_storage::{EntryBuf, Log};
 
 use super::Subscription;
 use super::dispatch::{Candidate, OfferOutcome};
@@ -80,7 +80,7 @@ impl Chunks {
 impl Subscription {
     /// Returns an entry's chunk information, if it affects routing.
     #[inline]
-    pub(super) fn chunk_at(&self, block: &Block, slot: u32) -> Option<Chunk> {
+    pub(super) fn chunk_at(&self, block: &EntryBuf, slot: u32) -> Option<Chunk> {
         let has_properties = block.meta(slot).properties_bytes > 0;
         if !has_properties || self.dispatcher.kind != SubscriptionKind::Shared {
             return None;
@@ -154,7 +154,7 @@ impl Subscription {
     pub(super) fn count_chunked(
         &mut self,
         consumer: &mut Consumer,
-        block: &Block,
+        block: &EntryBuf,
         slots: Range<u32>,
     ) {
         let chunks = slots.filter_map(|slot| Chunk::read(block.properties(slot)));

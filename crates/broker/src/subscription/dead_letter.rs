@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_storage::{Block, Place};
+use pelton_storage::{EntryBuf, Place};
 
 use super::Subscription;
 use super::stats::Removal;
@@ -75,13 +75,13 @@ impl Subscription {
         }
         let Some((block, at, _)) = cx.log.run(self.slot(), ordinal, 1) else {
             match cx.log.locate(self.slot(), ordinal) {
-                Place::Gone => return SendOutcome::Obsolete,
-                Place::Failed => {
+                Place::Absent => return SendOutcome::Obsolete,
+                Place::Damaged => {
                     self.mark_damaged(ordinal, cx.now.mono_ns);
                     self.skip_damaged(cx);
                     return SendOutcome::Obsolete;
                 }
-                Place::Resting => {
+                Place::Backoff => {
                     let failure = cx.log.read_failure(self.slot(), ordinal);
                     return SendOutcome::RetryAt(failure.map_or(0, |failure| failure.retry_ns));
                 }
@@ -105,7 +105,7 @@ impl Subscription {
     }
 
     /// Builds the copy, with properties that identify its origin.
-    fn letter(&self, entry: &DeadEntry, block: &Block, at: u32) -> Letter {
+    fn letter(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
         let (ordinal, reason) = (entry.ordinal, entry.reason);
         let (origin_topic, meta) = (&self.info.topic, block.meta(at));
         let policy = self.dead_letter_policy(entry);

@@ -5,7 +5,7 @@
 //! pass. Permits are debited on delivery, by the exact message count of each entry.
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
-use pelton_storage::{Block, Durability, EntryMeta};
+use pelton_storage::{Durability, EntryBuf, EntryMeta};
 
 use super::Subscription;
 use super::timing::{Timing, Undeliverable};
@@ -317,7 +317,7 @@ impl Subscription {
     fn take(
         &mut self,
         Candidate { ordinal, state, .. }: Candidate,
-        block: &Block,
+        block: &EntryBuf,
         first_slot: u32,
         found: u32,
         mut budget: Budget,

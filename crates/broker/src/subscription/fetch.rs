@@ -94,7 +94,7 @@ impl Subscription {
                 break;
             }
             let (_, last) = &mut plan.ranges[plan.used - 1];
-            if ordinal <= *last + 1 || cx.log.lie_close(self.slot(), *last, ordinal) {
+            if ordinal <= *last + 1 || cx.log.can_merge_reads(self.slot(), *last, ordinal) {
                 *last = ordinal;
             } else if plan.used < RANGES_MAX {
                 plan.ranges[plan.used] = (ordinal, ordinal);

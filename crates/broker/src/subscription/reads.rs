@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use pelton_storage::{Block, Log, Place, Position};
+use pelton_storage::{EntryBuf, Log, Place, Position};
 
 use super::Subscription;
 use super::dispatch::{Candidate, OfferOutcome};
@@ -117,7 +117,7 @@ impl Subscription {
     pub(super) fn decodable(
         &mut self,
         ordinal: u64,
-        block: &Block,
+        block: &EntryBuf,
         first_slot: u32,
         count: u32,
         effects: &mut VecDeque<Effect>,
@@ -142,12 +142,12 @@ impl Subscription {
         now_ns: u64,
     ) -> OfferOutcome {
         match log.locate(self.slot(), candidate.ordinal) {
-            Place::Failed | Place::Gone => {
+            Place::Damaged | Place::Absent => {
                 self.mark_damaged(candidate.ordinal, now_ns);
                 self.pass_over(candidate);
                 OfferOutcome::Damaged
             }
-            Place::Resting => self.wait_for_retry(log, candidate.ordinal, now_ns),
+            Place::Backoff => self.wait_for_retry(log, candidate.ordinal, now_ns),
             Place::Reading => {
                 self.reads.begin_wait(now_ns);
                 OfferOutcome::Pending

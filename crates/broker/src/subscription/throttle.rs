@@ -88,7 +88,7 @@ impl Subscription {
                 .backlog_entries(cx.log.end(self.slot()), threshold.saturating_add(1))
         };
         Terms {
-            at_once: self.info.topic.durability == Durability::NonPersistent,
+            bypass_queue: self.info.topic.durability == Durability::NonPersistent,
             exempt: is_exempt(throttles_all, Entries(backlog), Entries(threshold)),
             per_entry: policy.dispatch_throttling_on_batch_message_enabled,
         }

@@ -6,7 +6,7 @@ use super::disk::FakeDisk;
 use super::reads::Rng;
 use super::world::World;
 use crate::{
-    EntryFormat, Event, InitialPosition, Options, Publish, Request, RequestError, Stays,
+    EntryFormat, Event, InitialPosition, Options, Publish, ReleaseError, Request, RequestError,
     SubscriptionKind, Why,
 };
 
@@ -24,7 +24,7 @@ fn open(disk: FakeDisk) -> World {
         ..Options::default()
     };
     let mut world = World::reopen_with(disk, Durability::Synced, options);
-    world.wish.capped = true;
+    world.config.capped = true;
     world
 }
 
@@ -120,7 +120,7 @@ fn later_seeks_and_moves_wait_for_a_scan() {
     assert!(world.replies.is_empty());
     assert!(matches!(
         world.broker.release_topic("t"),
-        Err(Stays::Busy(_))
+        Err(ReleaseError::Busy(_))
     ));
     world.disk.let_go(true);
     world.pass_ns(1_000);

@@ -8,7 +8,8 @@ use pelton_storage::{Log, Options as LogOptions, Position};
 use super::limits::{PER_S, SECOND, leave};
 use super::world::World;
 use crate::{
-    Backoff, Broker, ConsumerId, Event, Options, Outcome, Policy, Request, Stays, SubscriptionKind,
+    Backoff, Broker, ConsumerId, Event, Options, Outcome, Policy, ReleaseError, Request,
+    SubscriptionKind,
 };
 
 impl World {
@@ -28,9 +29,9 @@ impl World {
 }
 
 /// A seeded random number generator.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 = self
             .0
@@ -40,13 +41,17 @@ impl Dice {
     }
 }
 
-type Got = Vec<(ConsumerId, u64, u32, u32)>;
+type Deliveries = Vec<(ConsumerId, u64, u32, u32)>;
 
 /// Runs a few hundred random steps. Returns the deliveries, by entry number, and the notifications.
-fn run(seed: u64, kind: SubscriptionKind, carries: bool) -> (Got, Vec<(ConsumerId, bool)>, String) {
-    let mut dice = Dice(seed);
+fn run(
+    seed: u64,
+    kind: SubscriptionKind,
+    carries: bool,
+) -> (Deliveries, Vec<(ConsumerId, bool)>, String) {
+    let mut rng = Rng(seed);
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     // With several consumers, a throttled pass may advance the round-robin.
     let limited = kind == SubscriptionKind::Exclusive && seed.is_multiple_of(2);
     let policy = Box::new(Policy {
@@ -67,45 +72,45 @@ fn run(seed: u64, kind: SubscriptionKind, carries: bool) -> (Got, Vec<(ConsumerI
     let mut next_slot = 0;
     let mut consumers = Vec::new();
     for _ in 0..300 {
-        match dice.roll(8) {
+        match rng.roll(8) {
             0 if consumers.len() < 3 => {
                 if let Ok(id) = world.try_attach(next_slot, kind) {
                     consumers.push(id);
                     next_slot += 1;
                 }
             }
-            1 if consumers.len() > 1 && dice.roll(4) == 0 => {
-                let consumer = consumers.remove(dice.roll(consumers.len() as u64) as usize);
+            1 if consumers.len() > 1 && rng.roll(4) == 0 => {
+                let consumer = consumers.remove(rng.roll(consumers.len() as u64) as usize);
                 world.ask(Request::CloseConsumer { consumer }).unwrap();
             }
             2 | 3 => {
-                let (entries, messages) = (dice.roll(5) as usize, 1 + dice.roll(3) as u32);
-                (0..entries).for_each(|_| world.publish_keyed(dice.roll(6) as u32, messages));
+                let (entries, messages) = (rng.roll(5) as usize, 1 + rng.roll(3) as u32);
+                (0..entries).for_each(|_| world.publish_keyed(rng.roll(6) as u32, messages));
             }
             4 if !consumers.is_empty() => {
-                let consumer = consumers[dice.roll(consumers.len() as u64) as usize];
-                let messages = 1 + dice.roll(9) as u32;
+                let consumer = consumers[rng.roll(consumers.len() as u64) as usize];
+                let messages = 1 + rng.roll(9) as u32;
                 if world.granters.get_mut(&consumer).unwrap().grant(messages) == Grant::Ring {
                     world.send(Event::Granted { consumer });
                 }
             }
             5 | 6 if !world.got.is_empty() => {
-                let back = dice.roll(world.got.len().min(12) as u64) as usize;
+                let back = rng.roll(world.got.len().min(12) as u64) as usize;
                 let (consumer, position, ..) = world.got[world.got.len() - 1 - back];
-                match dice.roll(4) {
+                match rng.roll(4) {
                     0 => world.send(Event::Nack {
                         consumer,
                         position,
-                        delay_ns: Some(dice.roll(1_000)),
+                        delay_ns: Some(rng.roll(1_000)),
                     }),
                     _ => world.send(Event::Ack { consumer, position }),
                 }
             }
             _ => {}
         }
-        world.now.mono_ns += dice.roll(500);
+        world.now.mono_ns += rng.roll(500);
         world.settle();
-        if dice.roll(3) == 0 {
+        if rng.roll(3) == 0 {
             if carries {
                 world.carry();
             }
@@ -163,12 +168,12 @@ fn migration_waits_for_operations_in_flight() {
     let mut world = World::new();
     assert_eq!(
         world.broker.release_topic("u").unwrap_err(),
-        Stays::NotFound
+        ReleaseError::NotFound
     );
     world.publish(1, 1);
     assert!(matches!(
         world.broker.release_topic("t"),
-        Err(Stays::Busy(_))
+        Err(ReleaseError::Busy(_))
     ));
     world.settle();
     world.carry();
@@ -177,7 +182,7 @@ fn migration_waits_for_operations_in_flight() {
     stored.publish(1, 1);
     assert!(matches!(
         stored.broker.release_topic("t"),
-        Err(Stays::Busy(_))
+        Err(ReleaseError::Busy(_))
     ));
 }
 
@@ -185,7 +190,7 @@ fn migration_waits_for_operations_in_flight() {
 #[test]
 fn rate_limit_survives_migration() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         subscription_dispatch_rate: PER_S(10),
         ..Policy::default()

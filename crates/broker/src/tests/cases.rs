@@ -7,7 +7,7 @@ use crate::{CapScope, ConsumerId, Event, Policy, Why};
 
 fn capped(policy: Policy) -> World {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(policy);
     world
 }

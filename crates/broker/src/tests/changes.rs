@@ -68,7 +68,7 @@ fn answers(world: &mut World) -> Vec<&'static str> {
 /// writes stay in flight.
 fn world() -> World {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true; // entries are not delivered until stored
+    world.config.capped = true; // entries are not delivered until stored
     let consumer = world.attach(0);
     world.publish(10, 1);
     world.store();
@@ -198,7 +198,7 @@ fn stale_request_does_not_reach_a_recreated_topic() {
 #[test]
 fn data_path_continues_during_a_metadata_write() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let (a, b) = (world.attach(0), world.attach(1));
     world.disk.holds_meta = true;
     let (topic, policy) = (world.topic, Box::new(Policy::default()));
@@ -328,14 +328,14 @@ fn shutdown_waits_for_active_and_queued_changes() {
     world.settle();
     world.broker.close();
     world.settle();
-    assert!(!world.broker.quiet());
+    assert!(!world.broker.is_quiescent());
     world.disk.end_meta(true);
     assert_eq!(answers(&mut world), ["done"]);
-    assert!(!world.broker.quiet());
+    assert!(!world.broker.is_quiescent());
     world.disk.end_meta(true);
     assert_eq!(answers(&mut world), ["consumer"]);
     world.store();
-    assert!(world.broker.quiet());
+    assert!(world.broker.is_quiescent());
     let recovered = world.disk.reopened().recover();
     assert!(recovered.report.clean, "nothing lies behind the mark");
 }

@@ -11,7 +11,7 @@ use crate::{Chunk, ConsumerId};
 
 fn world(consumers: u32) -> (World, Vec<ConsumerId>) {
     let mut world = World::new();
-    world.wish.capped = true; // a backlog may wait for one consumer while another has permits
+    world.config.capped = true; // a backlog may wait for one consumer while another has permits
     let ids = (0..consumers).map(|slot| world.attach(slot)).collect();
     (world, ids)
 }
@@ -91,7 +91,7 @@ fn chunks_are_recognized_after_restart() {
     (0..4).for_each(|id| publish(&mut before, 7, id, 4));
     before.settle();
     let mut world = World::reopen(before.disk, Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = [0, 1].map(|slot| world.attach(slot));
     world.flow(c[0], 1);
     world.flow(c[1], 100);

@@ -4,7 +4,7 @@ use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
 use super::explain::{kinds, settle_all};
-use super::world::{Mail, World};
+use super::world::{DeadLetterMode, World};
 use crate::{
     Backoff, ConsumerId, DeadLetter, DeadlineAction, Event, Policy, Properties, Reply, Request,
     RequestError, SubscriptionKind,
@@ -16,7 +16,7 @@ const DLQ: &str = "t-s-DLQ";
 /// Creates a world with these delivery limits and one Shared consumer with permits.
 fn world(durability: Durability, max_redeliver_count: u32, max_deliveries: u32) -> World {
     let mut world = World::with(durability);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(policy(max_redeliver_count, max_deliveries));
     world
 }
@@ -108,7 +108,7 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
     let consumer = c;
     world.ask(Request::FlushAcks { consumer }).unwrap();
     let mut again = World::reopen(world.disk, Durability::Synced);
-    again.wish.capped = true;
+    again.config.capped = true;
     let c = again.attach(0);
     again.flow(c, 20_000);
     let back = again.take_entries().into_iter().map(|(_, entry)| entry);
@@ -180,7 +180,7 @@ fn repeated_redeliver_all_loses_nothing() {
 fn entry_is_dead_lettered_once_after_its_last_redelivery() {
     for kind in [SubscriptionKind::Shared, SubscriptionKind::KeyShared] {
         let mut world = world(Durability::Synced, 3, 0);
-        world.wish.kind = kind;
+        world.config.kind = kind;
         let c = world.attach(0);
         world.publish_keyed(9, 4);
         world.settle();
@@ -232,27 +232,37 @@ fn consumer_crashes_count_towards_max_deliveries() {
 
 #[test]
 fn crash_at_any_step_leaves_one_or_two_dead_letters() {
-    for mail in [Mail::Holds, Mail::Unanswered, Mail::Works] {
+    for dead_letter_mode in [
+        DeadLetterMode::Holds,
+        DeadLetterMode::Unanswered,
+        DeadLetterMode::Works,
+    ] {
         for holds_syncs in [false, true] {
             let mut world = world(Durability::Synced, 3, 0);
             let c = world.attach(0);
             world.publish(1, 1);
             world.settle();
             world.flow(c, 100);
-            world.mail = mail;
+            world.dead_letter_mode = dead_letter_mode;
             world.disk.holds_syncs = holds_syncs;
             nack_all(&mut world, c);
             let done = world.stats().dead_lettered_messages == 1;
-            assert_eq!(done, mail == Mail::Works && !holds_syncs);
+            assert_eq!(
+                done,
+                dead_letter_mode == DeadLetterMode::Works && !holds_syncs
+            );
             let mut again = World::reopen(world.disk, Durability::Synced);
-            again.wish.capped = true;
+            again.config.capped = true;
             let c = again.attach(0);
             again.flow(c, 100);
             nack_all(&mut again, c);
             again.pass_ns(SECOND_NS);
             assert_eq!(again.stats().backlog_messages, 0);
             let copies = read(&mut again, DLQ, Durability::Synced).len();
-            assert!((1..=2).contains(&copies), "{copies} with {mail:?}");
+            assert!(
+                (1..=2).contains(&copies),
+                "{copies} with {dead_letter_mode:?}"
+            );
         }
     }
 }
@@ -293,7 +303,7 @@ fn failed_dead_letter_append_retries_with_backoff() {
     world.publish(1, 1);
     world.flow(c, 10);
     let position = world.got[0].1;
-    world.mail = Mail::Fails;
+    world.dead_letter_mode = DeadLetterMode::Fails;
     reject(&mut world, c, position);
     let mut waits_ms = Vec::new();
     for _ in 0..9 {
@@ -306,7 +316,7 @@ fn failed_dead_letter_append_retries_with_backoff() {
         [100, 200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000]
     );
     assert_eq!(world.stats().dead_lettering_entries, 1);
-    world.mail = Mail::Works;
+    world.dead_letter_mode = DeadLetterMode::Works;
     world.pass_ns(10 * SECOND_NS);
     assert_eq!(world.stats().dead_lettered_messages, 1);
     assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
@@ -315,9 +325,9 @@ fn failed_dead_letter_append_retries_with_backoff() {
 #[test]
 fn a_rejected_entry_is_dead_at_once_and_its_key_is_free() {
     let mut world = world(Durability::Memory, 0, 0);
-    world.wish.kind = SubscriptionKind::KeyShared;
+    world.config.kind = SubscriptionKind::KeyShared;
     let (a, b) = (world.attach(0), world.attach(1));
-    world.mail = Mail::Holds;
+    world.dead_letter_mode = DeadLetterMode::Holds;
     world.publish_keyed(7, 1);
     world.publish_keyed(7, 1);
     world.flow(a, 1);
@@ -335,8 +345,8 @@ fn a_rejected_entry_is_dead_at_once_and_its_key_is_free() {
 fn without_a_policy_a_rejected_entry_is_acked_and_counted() {
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
         let mut world = World::new();
-        world.wish.capped = true;
-        world.wish.kind = kind;
+        world.config.capped = true;
+        world.config.kind = kind;
         let c = world.attach(0);
         world.publish(2, 3);
         world.flow(c, 10);
@@ -379,7 +389,7 @@ fn dead_letter_of_a_partly_acked_batch_carries_its_ack_set() {
 }
 
 #[test]
-fn a_late_entry_goes_to_the_dead_letter_topic_if_the_policy_says_so() {
+fn policy_can_dead_letter_late_entries() {
     let mut world = world(Durability::Memory, 0, 0);
     world.attach(0);
     world.policy(Policy {
@@ -408,7 +418,7 @@ fn uncached_entry_is_dead_lettered_and_retained_for_the_first_subscription() {
     world.publish(300, 1);
     world.settle();
     let mut again = World::reopen(world.disk, Durability::Synced);
-    again.wish.capped = true;
+    again.config.capped = true;
     let c = again.attach(0);
     again.flow(c, 1_000);
     assert_eq!(again.got.len(), 300);
@@ -417,7 +427,7 @@ fn uncached_entry_is_dead_lettered_and_retained_for_the_first_subscription() {
     again.pass_ns(SECOND_NS);
     assert_eq!(again.stats().dead_lettered_messages, 300);
     let mut last = World::reopen(again.disk, Durability::Synced);
-    last.wish.capped = true;
+    last.config.capped = true;
     assert_eq!(last.stats().backlog_messages, 0);
     let copies = read(&mut last, DLQ, Durability::Synced);
     let numbers = copies
@@ -466,8 +476,8 @@ proptest! {
         steps in prop::collection::vec((0u8..8, 0u64..4, 1u32..9), 1..100),
     ) {
         let mut world = World::new();
-        world.wish.capped = true;
-        world.wish.kind = match shared {
+        world.config.capped = true;
+        world.config.kind = match shared {
             true => SubscriptionKind::Shared,
             false => SubscriptionKind::KeyShared,
         };
@@ -537,7 +547,7 @@ fn holding(kind: SubscriptionKind) -> (World, ConsumerId, [Position; 3]) {
 fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Failover] {
         let (mut world, consumer, held) = holding(kind);
-        world.mail = Mail::Fails;
+        world.dead_letter_mode = DeadLetterMode::Fails;
         world.send(Event::Reject {
             consumer,
             position: held[0],
@@ -551,7 +561,7 @@ fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
             world.settle();
             assert_eq!(world.stats().backlog_messages, backlog);
         }
-        world.mail = Mail::Works;
+        world.dead_letter_mode = DeadLetterMode::Works;
         world.pass_ns(SECOND_NS);
         assert_eq!(world.stats().backlog_messages, 0);
         assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
@@ -561,11 +571,11 @@ fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
 #[test]
 fn pending_dead_letter_survives_policy_removal() {
     let (mut world, c, held) = holding(SubscriptionKind::Shared);
-    world.mail = Mail::Fails;
+    world.dead_letter_mode = DeadLetterMode::Fails;
     reject(&mut world, c, held[0]);
     world.policy(Policy::default());
     assert!(kinds(&mut world).contains(&"dead_letter_blocked".to_owned()));
-    world.mail = Mail::Works;
+    world.dead_letter_mode = DeadLetterMode::Works;
     world.pass_ns(SECOND_NS);
     assert_eq!(read(&mut world, DLQ, Durability::Memory).len(), 1);
 }

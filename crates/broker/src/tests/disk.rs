@@ -204,7 +204,9 @@ impl FakeDisk {
             DiskOpKind::Unlink { segment } => {
                 self.files.remove(&segment);
             }
-            DiskOpKind::Sync { .. } | DiskOpKind::Prewrite { .. } | DiskOpKind::Forget { .. } => {}
+            DiskOpKind::Sync { .. }
+            | DiskOpKind::Prewrite { .. }
+            | DiskOpKind::DropCache { .. } => {}
         }
         let bad = self.bad_bytes.zip(done.buffer.as_ref());
         let is_bad = bad.is_some_and(|(bad, read)| read.as_slice().windows(8).any(|it| it == bad));

@@ -119,7 +119,7 @@ fn non_persistent_dispatch_follows_subscription_kind() {
         SubscriptionKind::KeyShared,
     ] {
         let mut world = World::with(Durability::NonPersistent);
-        world.wish.kind = kind;
+        world.config.kind = kind;
         let ids = [world.attach(0), world.attach(1)];
         for id in ids {
             world.flow(id, 1_000);

@@ -8,7 +8,7 @@ use crate::{ConsumerId, Event, Reply, Request, RequestError, SubscriptionKind, W
 /// Attaches one consumer per (priority level, permits) pair.
 fn attach(world: &mut World, all: &[(i32, u32)]) -> Vec<ConsumerId> {
     let one = |(slot, &(level, permits))| {
-        world.wish.priority_level = level;
+        world.config.priority_level = level;
         let c = world.attach(slot);
         world.flow(c, permits);
         c
@@ -52,7 +52,7 @@ fn round_robin_resumes_after_a_read() {
 #[test]
 fn round_robin_resumes_after_throttling() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy_of(
         r#"{"dispatcherMaxRoundRobinBatchSize":1,"dispatchRate":{"dispatchThrottlingRateInMsg":1}}"#,
     );
@@ -125,7 +125,7 @@ fn lower_priority_consumers_share_the_overflow() {
 fn priority_round_robin_skips_unwritable_consumers() {
     let sequence = |batch: u32, writable| -> Vec<u32> {
         let mut world = World::new();
-        world.wish.capped = true;
+        world.config.capped = true;
         world.policy_of(&format!(
             r#"{{"dispatcherMaxRoundRobinBatchSize":{batch}}}"#
         ));
@@ -151,7 +151,7 @@ fn pending_read_is_not_delivered_to_the_former_active() {
         world.disk.holds_reads = true;
         assert_eq!(world.flow(a, 100), 0);
         assert_eq!(kinds(&mut world), ["await_disk"]);
-        world.wish.priority_level = 0;
+        world.config.priority_level = 0;
         let b = world.attach(1);
         assert_eq!(world.flow(b, 1_000), 0);
         if closes {
@@ -172,7 +172,7 @@ fn pending_read_is_not_delivered_to_the_former_active() {
 #[test]
 fn twenty_consumers_never_exceed_the_unacked_limit() {
     let (mut world, mut rng) = (World::new(), Rng(47));
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy_of(r#"{"maxUnackedMessagesPerSubscription":200}"#);
     attach(&mut world, &[(0, 10_000); 20]);
     world.publish(2_000, 1);

@@ -2,7 +2,7 @@
 
 use pelton_storage::Durability;
 
-use super::world::{Mail, World};
+use super::world::{DeadLetterMode, World};
 use crate::keys::KeyRange;
 use crate::{
     Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, Subscribe, SubscriptionKind, Why,
@@ -10,7 +10,7 @@ use crate::{
 
 fn world(kind: SubscriptionKind) -> World {
     let mut world = World::new();
-    world.wish.kind = kind;
+    world.config.kind = kind;
     world
 }
 
@@ -85,7 +85,7 @@ fn no_permits_reports_the_debt() {
 #[test]
 fn unacked_caps_of_a_consumer_and_of_the_subscription() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         max_unacked_messages_per_consumer: 10,
         max_unacked_messages_per_subscription: 15,
@@ -117,13 +117,13 @@ fn unacked_caps_of_a_consumer_and_of_the_subscription() {
 }
 
 #[test]
-fn a_new_active_waits_for_what_the_old_one_holds() {
+fn new_active_consumer_waits_for_outstanding_acks() {
     let mut world = world(SubscriptionKind::Failover);
-    (world.wish.name, world.wish.priority_level) = (Some("old".to_owned()), 1);
+    (world.config.name, world.config.priority_level) = (Some("old".to_owned()), 1);
     let old = world.attach(0);
     world.publish(5, 1);
     world.flow(old, 100);
-    (world.wish.name, world.wish.priority_level) = (Some("new".to_owned()), 0);
+    (world.config.name, world.config.priority_level) = (Some("new".to_owned()), 0);
     world.at_ms(20);
     let new = world.attach(1);
     world.flow(new, 100);
@@ -148,7 +148,7 @@ pub(super) fn settle_all(world: &mut World) {
 #[test]
 fn pending_sync_is_reported() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = world.attach(0);
     world.publish(1, 1);
     settle_all(&mut world);
@@ -179,7 +179,7 @@ fn cold(holds_reads: bool) -> World {
     world.publish(3, 1);
     settle_all(&mut world);
     let mut world = World::reopen(world.disk, Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.disk.holds_reads = holds_reads;
     let c = world.attach(0);
     world.at_ms(30);
@@ -232,7 +232,7 @@ fn nothing_is_delayed_since_before_it_was_published() {
 /// Publishes entries due at these Unix milliseconds, with a delay index of capacity two.
 fn delayed(due_ms: &[u64]) -> (World, crate::ConsumerId) {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         delayed_delivery_max_entries_per_subscription: 2,
         ..Policy::default()
@@ -279,7 +279,7 @@ fn an_ack_makes_room_in_a_full_index_of_delays() {
 #[test]
 fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         dead_letter: Some(crate::DeadLetter::default()),
         ..Policy::default()
@@ -287,7 +287,7 @@ fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
     let consumer = world.attach(0);
     world.publish(1, 1);
     world.flow(consumer, 10);
-    world.mail = Mail::Fails;
+    world.dead_letter_mode = DeadLetterMode::Fails;
     world.at_ms(20);
     let position = world.got[0].1;
     world.send(Event::Reject { consumer, position });
@@ -306,15 +306,15 @@ fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
             .map(|(since_ms, why)| (since_ms.abs_diff(20) <= 1, why)),
         Some((true, blocked))
     );
-    world.mail = Mail::Works;
+    world.dead_letter_mode = DeadLetterMode::Works;
     world.pass_ns(150_000_000);
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
 #[test]
-fn a_redelivery_delay_says_when_it_ends() {
+fn redelivery_delay_reports_its_end() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     let redelivery_backoff = Backoff {
         initial_ms: 50,
         ..Backoff::default()
@@ -342,7 +342,7 @@ fn a_redelivery_delay_says_when_it_ends() {
 #[test]
 fn a_seek_that_is_not_durable_and_a_log_that_failed() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = world.attach(0);
     world.publish(3, 1);
     world.flow(c, 10);
@@ -439,13 +439,13 @@ fn key_outside_all_ranges_has_no_owner() {
         ranges: vec![KeyRange { first, last }],
         ..KeyShared::default()
     };
-    world.wish.key_shared = range(0, 99);
+    world.config.key_shared = range(0, 99);
     let c = world.attach(0);
     world.flow(c, 10);
     world.publish_keyed(150, 1);
     world.settle();
     assert!(whys(&mut world).contains(&Why::KeyNoOwner { hash: 150 }));
-    world.wish.key_shared = range(100, 199);
+    world.config.key_shared = range(100, 199);
     let other = world.attach(1);
     world.flow(other, 10);
     assert_eq!(kinds(&mut world), ["caught_up"]);
@@ -529,7 +529,7 @@ fn a_running_producer_does_not_hide_no_consumer() {
 #[test]
 fn a_running_producer_does_not_hide_an_unacked_cap() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         max_unacked_messages_per_subscription: 2,
         ..Policy::default()

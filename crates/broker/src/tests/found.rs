@@ -144,7 +144,7 @@ fn a_run_of_acks_whose_start_is_trimmed_acks_the_rest() {
 #[test]
 fn redeliver_all_from_a_standby_does_not_rewind_the_active() {
     let mut world = World::new();
-    world.wish.kind = SubscriptionKind::Failover;
+    world.config.kind = SubscriptionKind::Failover;
     let ids = [world.attach(0), world.attach(1)];
     world.publish(3, 1);
     for id in ids {
@@ -165,7 +165,7 @@ fn a_cap_that_resumes_at_its_limit_lets_nothing_through_at_it() {
         max_unacked_messages_unblock_ratio: 1.0,
         ..Policy::default()
     });
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = world.attach(0);
     world.publish(5, 1);
     world.flow(c, 10);
@@ -209,7 +209,7 @@ fn failed_policy_write_does_not_affect_later_ones() {
 #[test]
 fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     let shared = world.attach(0);
     world.publish(3, 1);
     world.flow(shared, 10);
@@ -221,7 +221,7 @@ fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     });
     world.close(shared);
     world.got.clear();
-    world.wish.kind = SubscriptionKind::Exclusive;
+    world.config.kind = SubscriptionKind::Exclusive;
     let exclusive = world.attach(0);
     world.flow(exclusive, 10);
     let got: Vec<_> = world
@@ -280,7 +280,7 @@ fn reader_continues_after_its_deferred_entries_are_trimmed() {
         subscription_key_shared_use_consistent_hashing: false,
         ..Policy::default()
     });
-    world.wish.capped = true;
+    world.config.capped = true;
     let reader = |asked: &mut Subscribe| {
         (asked.durable, asked.kind) = (false, SubscriptionKind::KeyShared);
     };

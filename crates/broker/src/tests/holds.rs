@@ -11,15 +11,15 @@ use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, Subsc
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Runs the watchdog, advances one second and returns the number of deliveries.
-fn patrol(world: &mut World) -> usize {
-    world.broker.patrol(world.now);
+fn run_watchdog(world: &mut World) -> usize {
+    world.broker.run_watchdog(world.now);
     world.pass_ns(SECOND_NS)
 }
 
 /// Acks every second one of six entries, which reaches the ack range limit.
 fn with_holes(durability: Durability) -> (World, ConsumerId) {
     let mut world = World::with(durability);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         managed_ledger_max_unacked_ranges_to_persist: 3,
         ..Policy::default()
@@ -32,7 +32,7 @@ fn with_holes(durability: Durability) -> (World, ConsumerId) {
         world.ack(consumer, world.got[at].1);
     }
     world.ask(Request::FlushAcks { consumer }).unwrap();
-    patrol(&mut world);
+    run_watchdog(&mut world);
     (world, consumer)
 }
 
@@ -62,14 +62,14 @@ fn after_a_restart_the_cap_of_ack_ranges_does_not_keep_the_holes_back() {
     let (world, _) = with_holes(Durability::Synced);
     let mut world = World::reopen(world.disk, Durability::Synced);
     let c = world.attach(0);
-    patrol(&mut world);
+    run_watchdog(&mut world);
     assert_eq!((world.stats().ack_ranges, world.flow(c, 100)), (3, 3));
 }
 
 #[test]
 fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restart() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         managed_ledger_max_unacked_ranges_to_persist: 3,
         ..Policy::default()
@@ -87,17 +87,17 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
         });
     }
     world.ask(Request::FlushAcks { consumer }).unwrap();
-    patrol(&mut world);
+    run_watchdog(&mut world);
     world.publish(1, 1);
     settle_all(&mut world);
     let (ranges, limit) = (3, 3);
     assert_eq!(whys(&mut world), [Why::AckRangesFull { ranges, limit }]);
 
     let mut world = World::reopen(world.disk, Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let consumer = world.attach(0);
     for (permits, entries) in [(2, 1), (2, 2), (100, 0)] {
-        patrol(&mut world);
+        run_watchdog(&mut world);
         assert_eq!(world.flow(consumer, permits), entries);
     }
     world.ack(consumer, world.got[1].1);
@@ -115,12 +115,12 @@ fn migration_does_not_change_the_engine_unacked_block() {
                 max_unacked_messages: 100,
                 ..Options::default()
             });
-            world.wish.capped = true;
+            world.config.capped = true;
             world
         });
         let count = |worlds: &mut [World; 2]| {
             for shard in [first, 1 - first] {
-                patrol(&mut worlds[shard]);
+                run_watchdog(&mut worlds[shard]);
                 carry_news(worlds);
             }
         };
@@ -156,7 +156,7 @@ fn engine_unacked_limit_blocks_large_subscriptions_until_below_half() {
             max_unacked_messages: 100,
             ..Options::default()
         });
-        world.wish.capped = true;
+        world.config.capped = true;
         let c = world.attach(0);
         world.publish(entries, 1);
         world.flow(c, 1_000);
@@ -165,9 +165,9 @@ fn engine_unacked_limit_blocks_large_subscriptions_until_below_half() {
     // Advances one second, then reports which subscriptions receive a new entry.
     let goes_on = |worlds: &mut [World; 3]| {
         for from in 0..3 {
-            patrol(&mut worlds[from as usize]);
-            for (to, news) in std::mem::take(&mut worlds[from as usize].news) {
-                worlds[to as usize].send(Event::Limit { from, news });
+            run_watchdog(&mut worlds[from as usize]);
+            for (to, message) in std::mem::take(&mut worlds[from as usize].limit_messages) {
+                worlds[to as usize].send(Event::Limit { from, message });
             }
         }
         worlds.each_mut().map(|world| {
@@ -197,7 +197,7 @@ fn the_watchdog_wakes_and_counts_a_subscription_whose_doorbell_was_lost_and_no_o
     for kind in [Exclusive, Failover, Shared, KeyShared] {
         for enabled in [true, false] {
             let mut world = World::new();
-            (world.wish.kind, world.wish.capped) = (kind, true);
+            (world.config.kind, world.config.capped) = (kind, true);
             world.policy(Policy {
                 unblock_stuck_subscription_enabled: enabled,
                 ..Policy::default()
@@ -205,12 +205,12 @@ fn the_watchdog_wakes_and_counts_a_subscription_whose_doorbell_was_lost_and_no_o
             let c = world.attach(0);
             world.publish(3, 1);
             world.pass_ns(5 * SECOND_NS);
-            world.broker.patrol(world.now);
+            world.broker.run_watchdog(world.now);
             assert_eq!(world.broker.next_deadline(), None, "it has a reason");
             assert_eq!(world.granters.get_mut(&c).unwrap().grant(5), Grant::Ring);
             assert_eq!(world.pass_ns(60 * SECOND_NS), 0, "ticks hide nothing");
             assert_eq!(world.broker.unexplained().as_deref(), Some("t/s"));
-            assert_eq!(patrol(&mut world), if enabled { 3 } else { 0 });
+            assert_eq!(run_watchdog(&mut world), if enabled { 3 } else { 0 });
             assert_eq!(world.broker.take_faults().rescues, u64::from(enabled));
             assert_eq!(world.broker.next_deadline(), None);
         }
@@ -224,7 +224,7 @@ fn a_doorbell_that_is_only_late_is_no_rescue() {
     world.publish(3, 1);
     world.pass_ns(SECOND_NS);
     let _ring = world.granters.get_mut(&consumer).unwrap().grant(1);
-    world.broker.patrol(world.now);
+    world.broker.run_watchdog(world.now);
     world.send(Event::Granted { consumer });
     assert_eq!(world.pass_ns(2 * SECOND_NS), 1);
     assert_eq!(world.broker.take_faults(), Faults::default());
@@ -252,12 +252,12 @@ fn deliveries_just_before_sleep_are_counted() {
         ..Options::default()
     });
     let c = world.attach(0);
-    patrol(&mut world);
+    run_watchdog(&mut world);
     world.publish(7, 1);
     world.flow(c, 7);
     world.pass_ns(SECOND_NS);
     assert!(matches!(
-        world.news[..],
-        [(1, crate::LimitNews::Unacked(7))]
+        world.limit_messages[..],
+        [(1, crate::LimitMessage::Unacked(7))]
     ));
 }

@@ -138,7 +138,7 @@ fn retention_never_trims_unacked_entries() {
 fn size_retention_trims_the_oldest_entries() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
-        world.wish.capped = true; // by commits
+        world.config.capped = true; // by commits
         let consumer = world.attach(0);
         world.policy(keeps(-1, 1));
         world.publish_large(10);
@@ -249,7 +249,7 @@ fn incomplete_retention_policy_is_rejected() {
 #[test]
 fn size_quota_blocks_producers() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     let consumer = world.attach(0);
     world.policy(limits(4 * 65_536, -1, BacklogPolicy::ProducerRequestHold));
     world.publish_large(4);
@@ -291,7 +291,7 @@ fn size_quota_blocks_producers() {
 #[test]
 fn age_quota_is_reported_to_producers() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     let consumer = world.attach(0);
     world.policy(limits(-1, 60, BacklogPolicy::ProducerException));
     world.publish_large(1);
@@ -312,7 +312,7 @@ fn age_quota_is_reported_to_producers() {
 #[test]
 fn a_subscription_that_becomes_the_slowest_counts_at_once() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     let consumer = world.attach(0);
     let policy = Policy {
         retention: keeps(-1, -1).retention,
@@ -333,7 +333,7 @@ fn a_subscription_that_becomes_the_slowest_counts_at_once() {
 fn quota_evicts_the_oldest_entries_even_if_delivered() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
-        world.wish.capped = true;
+        world.config.capped = true;
         let consumer = world.attach(0);
         let quick = world.subscribe("quick", 1, |_| {}).unwrap();
         world.policy(limits(

@@ -12,13 +12,13 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 fn world(kind: SubscriptionKind) -> World {
     let mut world = World::new();
-    world.wish.kind = kind;
+    world.config.kind = kind;
     world
 }
 
 fn named(world: &mut World, slot: u32, name: &str, priority: i32) -> ConsumerId {
-    world.wish.name = Some(name.to_owned());
-    world.wish.priority_level = priority;
+    world.config.name = Some(name.to_owned());
+    world.config.priority_level = priority;
     world.attach(slot)
 }
 
@@ -196,7 +196,7 @@ fn higher_priority_consumers_are_served_first() {
 #[test]
 fn ack_blocked_never_cleared() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         max_unacked_messages_per_consumer: 50,
         ..Policy::default()
@@ -221,7 +221,7 @@ fn ack_blocked_never_cleared() {
 #[test]
 fn unacked_limit_of_one_delivers_one_at_a_time() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         max_unacked_messages_per_consumer: 1,
         ..Policy::default()
@@ -240,7 +240,7 @@ fn unacked_limit_of_one_delivers_one_at_a_time() {
 #[test]
 fn ack_unblocks_a_subscription_in_the_same_turn() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         max_unacked_messages_per_subscription: 200,
         ..Policy::default()
@@ -407,7 +407,7 @@ fn redeliver_count_disconnect() {
 #[test]
 fn nack_redelivery_follows_delay_and_backoff() {
     let mut world = world(SubscriptionKind::Shared);
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = world.attach(0);
     world.publish(2, 1);
     world.flow(c, 100);
@@ -551,21 +551,21 @@ fn sticky_ranges_are_disjoint_and_first_consumer_sets_the_mode() {
         ranges: vec![crate::keys::KeyRange { first, last }],
         ..KeyShared::default()
     };
-    world.wish.key_shared = range(0, 99);
+    world.config.key_shared = range(0, 99);
     let c0 = world.attach(0);
-    world.wish.key_shared = range(99, 200);
+    world.config.key_shared = range(99, 200);
     let refused = world.try_attach(1, SubscriptionKind::KeyShared);
     assert!(
         matches!(refused, Err(RequestError::KeyRanges { .. })),
         "{refused:?}"
     );
-    world.wish.key_shared = KeyShared::default();
+    world.config.key_shared = KeyShared::default();
     let refused = world.try_attach(1, SubscriptionKind::KeyShared);
     assert!(
         matches!(refused, Err(RequestError::KeySharedMode { .. })),
         "{refused:?}"
     );
-    world.wish.key_shared = range(200, 300);
+    world.config.key_shared = range(200, 300);
     let c1 = world.attach(1);
     world.flow(c0, 100);
     world.flow(c1, 100);
@@ -574,7 +574,7 @@ fn sticky_ranges_are_disjoint_and_first_consumer_sets_the_mode() {
     }
     world.settle();
     assert_eq!(world.take_entries(), [(0, 0), (1, 2)]);
-    world.wish.key_shared = range(100, 199);
+    world.config.key_shared = range(100, 199);
     let c2 = world.attach(2);
     world.flow(c2, 100);
     assert_eq!(
@@ -599,7 +599,7 @@ fn random_walk(
     ring: bool,
 ) -> Result<(), TestCaseError> {
     let mut world = world(kind);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         subscription_key_shared_use_consistent_hashing: ring,
         max_unacked_messages_per_consumer: 60,

@@ -88,7 +88,7 @@ fn two_shards(rate: DispatchRate) -> [World; 2] {
     shards[0].ask(Request::SetDispatchRate { rate }).unwrap();
     carry_news(&mut shards);
     for world in &mut shards {
-        world.wish.capped = true;
+        world.config.capped = true;
     }
     shards
 }
@@ -97,17 +97,19 @@ fn two_shards(rate: DispatchRate) -> [World; 2] {
 pub(super) fn carry_news(shards: &mut [World]) {
     loop {
         let take = |(from, world): (usize, &mut World)| {
-            let news = std::mem::take(&mut world.news);
-            news.into_iter().map(move |(to, news)| (from, to, news))
+            let messages = std::mem::take(&mut world.limit_messages);
+            messages
+                .into_iter()
+                .map(move |(to, message)| (from, to, message))
         };
-        let news: Vec<_> = shards.iter_mut().enumerate().flat_map(take).collect();
-        if news.is_empty() {
+        let messages: Vec<_> = shards.iter_mut().enumerate().flat_map(take).collect();
+        if messages.is_empty() {
             return;
         }
-        for (from, to, news) in news {
+        for (from, to, message) in messages {
             let world = &mut shards[to as usize];
             let from = from as u32;
-            world.send(Event::Limit { from, news });
+            world.send(Event::Limit { from, message });
             world.settle();
         }
     }

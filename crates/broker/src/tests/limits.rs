@@ -28,7 +28,7 @@ fn limit_of_each(subscription_dispatch_rate: DispatchRate) -> Policy {
 /// Creates a rate-limited world, in which backlog and permits may coexist.
 fn limited(policy: Policy) -> World {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(policy);
     world
 }
@@ -221,7 +221,7 @@ fn permits_nacks_and_a_higher_limit_do_not_wait_for_the_throttle_timer() {
 #[test]
 fn drained_key_uses_the_available_tokens() {
     let mut world = limited(topic_limit(PER_S(10)));
-    world.wish.kind = SubscriptionKind::KeyShared;
+    world.config.kind = SubscriptionKind::KeyShared;
     let c = world.attach(0);
     world.flow(c, AMPLE);
     (0..12).for_each(|_| world.publish_keyed(7, 1));
@@ -266,7 +266,7 @@ fn lowest_of_three_rate_limit_scopes_applies() {
 fn subscription_rate_override_applies_until_removed() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut world = World::with(durability);
-        world.wish.capped = true;
+        world.config.capped = true;
         world.policy(limit_of_each(PER_S(10)));
         let mut consumers = subscribe_all(&mut world, 2);
         let set = |world: &mut World, rate| {
@@ -283,7 +283,7 @@ fn subscription_rate_override_applies_until_removed() {
                 world.close(consumer);
             }
             world = World::reopen(world.disk, durability);
-            world.wish.capped = true;
+            world.config.capped = true;
             consumers = subscribe_all(&mut world, 2);
         }
         world.publish(100, 1);
@@ -359,7 +359,7 @@ fn policy_can_count_an_entry_as_one_message() {
 #[test]
 fn non_persistent_topic_drops_throttled_entries() {
     let mut world = World::with(Durability::NonPersistent);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(topic_limit(PER_S(10)));
     let c = world.attach(0);
     world.flow(c, AMPLE);
@@ -441,7 +441,7 @@ fn explain_names_the_limit_and_the_time_of_the_next_token() {
 #[test]
 fn subscriptions_that_read_from_disk_share_a_limit_as_equals() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     let consumers = subscribe_all(&mut world, 8);
     world.publish(5000, 1);
     world.settle();
@@ -449,7 +449,7 @@ fn subscriptions_that_read_from_disk_share_a_limit_as_equals() {
         world.close(consumer);
     }
     let mut world = World::reopen(world.disk, Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(topic_limit(PER_S(100)));
     let consumers = subscribe_all(&mut world, 8);
     assert_eq!(grant_all(&mut world, &consumers), 100);

@@ -86,7 +86,7 @@ fn debt_of_one_consumer_does_not_stop_another() {
 #[test]
 fn slow_socket_blocks_others_unwritable_consumer_is_skipped() {
     let mut world = World::new();
-    world.wish.capped = true; // it has permits and a backlog, and gets nothing
+    world.config.capped = true; // it has permits and a backlog, and gets nothing
     let ids: Vec<_> = (0..2).map(|slot| world.attach(slot)).collect();
     for &id in &ids {
         world.flow(id, 100);

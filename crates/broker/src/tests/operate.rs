@@ -58,7 +58,7 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
 #[test]
 fn skip_acks_whole_entries_including_delivered_ones() {
     let mut world = World::new();
-    world.wish.kind = SubscriptionKind::Shared;
+    world.config.kind = SubscriptionKind::Shared;
     let c = world.attach(0);
     world.publish(10, 3);
     world.flow(c, 3);

@@ -94,11 +94,11 @@ fn backoff_loads_from_legacy_field_names() {
 #[test]
 fn new_failover_delay_applies_to_a_pending_failover() {
     let mut world = World::new();
-    (world.wish.kind, world.wish.priority_level) = (SubscriptionKind::Failover, 1);
+    (world.config.kind, world.config.priority_level) = (SubscriptionKind::Failover, 1);
     let old = world.attach(0);
     world.publish(1, 1);
     world.flow(old, 1);
-    world.wish.priority_level = 0;
+    world.config.priority_level = 0;
     let new = world.attach(1);
     world.flow(new, 1);
     world.pass_ns(20 * MS);
@@ -116,7 +116,7 @@ fn new_quiet_time_applies_to_attached_consumers() {
     let Ok(Reply::Topic(topic)) = world.ask(Request::OpenTopic { name, durability }) else {
         panic!("no topic")
     };
-    (world.topic, world.wish.kind) = (topic, SubscriptionKind::Failover);
+    (world.topic, world.config.kind) = (topic, SubscriptionKind::Failover);
     world.attach(0);
     let elected = world.attach(1);
     world.policy_of(r#"{"failoverRebalanceQuietMillis":50}"#);

@@ -30,7 +30,7 @@ fn large(
         settle_all(&mut world);
     }
     let mut world = World::reopen(world.disk, Durability::Synced);
-    (world.wish.kind, world.wish.capped) = (kind, true);
+    (world.config.kind, world.config.capped) = (kind, true);
     world.policy_of(r#"{"subscriptionKeySharedUseConsistentHashing":false}"#);
     let c = world.attach(0);
     (world, c)

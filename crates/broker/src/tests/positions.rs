@@ -199,7 +199,7 @@ fn seek_to_earliest_clears_individual_acks() {
 #[test]
 fn seek_unblocks_a_consumer_at_its_unacked_limit() {
     let mut world = World::new();
-    world.wish.capped = true;
+    world.config.capped = true;
     let c = world.attach(0);
     world.subscribe("keeper", 9, |_| {}).unwrap();
     world.policy(Policy {
@@ -215,7 +215,7 @@ fn seek_unblocks_a_consumer_at_its_unacked_limit() {
 #[test]
 fn a_key_shared_subscription_begins_again_in_key_order() {
     let mut world = World::new();
-    world.wish.kind = SubscriptionKind::KeyShared;
+    world.config.kind = SubscriptionKind::KeyShared;
     let (a, _b) = (world.attach(0), world.attach(1));
     world
         .subscribe("keeper", 9, |asked| asked.kind = SubscriptionKind::Shared)
@@ -617,7 +617,7 @@ fn last_position_survives_trimming() {
     world.ack_all();
     assert_eq!(ask(&mut world), (Some(positions[2]), Some(positions[2])));
     world.disk.holds_syncs = true;
-    world.wish.capped = true; // by the disk
+    world.config.capped = true; // by the disk
     world.publish(1, 1);
     world.settle();
     assert_eq!(

@@ -10,7 +10,7 @@ use crate::{ConsumerId, SubscriptionKind};
 /// Creates an uncached backlog of single messages, keyed by `hash`, with no consumers.
 pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u32) -> World {
     let mut world = World::with(Durability::Synced);
-    world.wish.kind = kind;
+    world.config.kind = kind;
     let first = world.attach(0);
     for n in 0..entries {
         world.publish_keyed(hash(n), 1);
@@ -19,9 +19,9 @@ pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u
     world.close(first);
     let hashes = std::mem::take(&mut world.hashes);
     let mut world = World::reopen(world.disk, Durability::Synced);
-    world.wish.kind = kind;
+    world.config.kind = kind;
     // Backlog and permits may coexist while a read is held.
-    world.wish.capped = true;
+    world.config.capped = true;
     world.hashes = hashes;
     world
 }

@@ -17,7 +17,7 @@ fn publish_now(world: &mut World) {
 #[test]
 fn stage_latencies_add_up_exactly() {
     let mut world = World::with(Durability::Synced);
-    world.wish.capped = true;
+    world.config.capped = true;
     world.policy(Policy {
         dispatch_rate: PER_S(1),
         ..Policy::default()
@@ -63,17 +63,17 @@ fn append_and_handover_time_is_excluded_from_later_stages() {
     world.flow(consumer, 1);
     world.at_ms(2);
     world.publish_with(|entry| entry.arrived_ns = MS);
-    world.broker.end_lap(4 * MS);
+    world.broker.record_stage_end(4 * MS);
     world.settle();
-    assert!(world.broker.is_in_lap());
-    world.broker.end_lap(7 * MS);
+    assert!(world.broker.is_timing_stage());
+    world.broker.record_stage_end(7 * MS);
     world.now.mono_ns = 11 * MS - 1;
     world.ack_all();
     assert_eq!(
         world.stages[0].0,
         [1, 2, 0, 0, 0, 0, 0, 3, 4].map(|ms| ms * MS)
     );
-    assert!(!world.broker.is_in_lap());
+    assert!(!world.broker.is_timing_stage());
 }
 
 #[test]

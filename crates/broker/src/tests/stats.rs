@@ -12,14 +12,14 @@ const MS: u64 = 1_000_000;
 
 fn world(kind: SubscriptionKind, policy: Policy) -> World {
     let mut world = World::new();
-    (world.wish.kind, world.wish.capped) = (kind, true);
+    (world.config.kind, world.config.capped) = (kind, true);
     world.policy(policy);
     world
 }
 
 fn tally(world: &mut World) -> ShardMetrics {
     let mut metrics = ShardMetrics::new();
-    world.broker.take_tally(&mut metrics);
+    world.broker.drain_metrics(&mut metrics);
     metrics
 }
 
@@ -169,11 +169,11 @@ fn key_drain_is_reported_until_acked_or_reassigned_back() {
 #[test]
 fn a_failover_gap_lasts_until_the_old_one_has_acked() {
     let mut world = world(SubscriptionKind::Failover, Policy::default());
-    world.wish.priority_level = 1;
+    world.config.priority_level = 1;
     let old = world.attach(0);
     world.publish(1, 1);
     world.flow(old, 1);
-    world.wish.priority_level = 0;
+    world.config.priority_level = 0;
     world.attach(1);
     world.pass_ns(250 * MS);
     world.ack_all();
@@ -268,7 +268,7 @@ fn pause_policy_applies_to_new_consumers_and_survives_restart() {
         if is_reopened {
             world = World::reopen(world.disk, Durability::Synced);
         }
-        world.wish.capped = true;
+        world.config.capped = true;
         let c = world.attach(0);
         world.publish(1, 1);
         assert_eq!(world.flow(c, 1) + world.pass_ns(200 * MS), 0);

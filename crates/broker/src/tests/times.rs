@@ -10,8 +10,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// Creates a world in which limits, delays and deadlines may block a consumer that has permits.
 fn world(kind: SubscriptionKind, durability: Durability) -> World {
     let mut world = World::with(durability);
-    world.wish.kind = kind;
-    world.wish.capped = true;
+    world.config.kind = kind;
+    world.config.capped = true;
     world
 }
 
@@ -197,7 +197,7 @@ fn restart_restores_delayed_entries_without_reading_them() {
     world.publish_with(until(60_000));
     world.settle();
     let mut again = World::reopen(world.disk, Durability::Synced);
-    again.wish.capped = true;
+    again.config.capped = true;
     again.attach(0);
     again.pass_until_ms(49_999);
     assert_eq!(again.stats().delayed_entries, 500, "up to one that may go");

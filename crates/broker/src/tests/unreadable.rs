@@ -26,7 +26,7 @@ fn cold(kind: SubscriptionKind, change: impl FnOnce(&mut FakeDisk)) -> (World, C
     }
     change(&mut world.disk);
     let mut world = World::reopen(world.disk, Durability::Synced);
-    (world.wish.kind, world.wish.capped) = (kind, true);
+    (world.config.kind, world.config.capped) = (kind, true);
     let c = world.attach(0);
     (world, c)
 }

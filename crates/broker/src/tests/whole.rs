@@ -19,18 +19,18 @@ fn whole(per_s: i64) -> DispatchRate {
 }
 
 /// Topics assigned round-robin to the shards of an engine.
-struct Parted {
+struct Partitions {
     shards: Vec<World>,
     /// Name, shard and producer of each.
     topics: Vec<(String, usize, ProducerId)>,
     next_slot: u32,
 }
 
-impl Parted {
+impl Partitions {
     /// Partitions of "p", each with the subscription "s".
     fn new(shards: u32, partitions: usize) -> Self {
         let worlds = (0..shards).map(|shard| World::on_shard(shard, shards));
-        let mut parted = Parted {
+        let mut parted = Partitions {
             shards: worlds.collect(),
             topics: Vec::new(),
             next_slot: 0,
@@ -45,7 +45,7 @@ impl Parted {
         let at = self.topics.len();
         let shard = at % self.shards.len();
         let world = &mut self.shards[shard];
-        world.wish.capped = true;
+        world.config.capped = true;
         let open = Request::OpenTopic {
             name: name.to_owned(),
             durability,
@@ -147,7 +147,7 @@ fn assert_about(got: u64, expected: u64) {
 #[test]
 fn partitions_have_one_burst_one_rate_and_equal_shares() {
     for shards in [1, 2] {
-        let mut parted = Parted::new(shards, 3);
+        let mut parted = Partitions::new(shards, 3);
         parted.limit(whole(300));
         parted.publish(2_000);
         assert_about(parted.run(0), 300);
@@ -159,7 +159,7 @@ fn partitions_have_one_burst_one_rate_and_equal_shares() {
 
 #[test]
 fn limit_is_shared_only_when_enabled_and_within_one_topic() {
-    let mut parted = Parted::new(1, 3);
+    let mut parted = Partitions::new(1, 3);
     for name in ["q-partition-0", "p", "p-partition-x"] {
         parted.open(name, Durability::Memory);
     }
@@ -172,7 +172,7 @@ fn limit_is_shared_only_when_enabled_and_within_one_topic() {
 
 #[test]
 fn subscriptions_of_one_name_share_a_limit_within_that_of_the_topic() {
-    let mut parted = Parted::new(2, 2);
+    let mut parted = Partitions::new(2, 2);
     for at in 0..2 {
         parted.limit_one(at, PER_S(0), whole(100));
         parted.subscribe(at, "other");
@@ -187,7 +187,7 @@ fn subscriptions_of_one_name_share_a_limit_within_that_of_the_topic() {
 
 #[test]
 fn byte_limits_are_leased_and_waits_are_reported() {
-    let mut parted = Parted::new(2, 2);
+    let mut parted = Partitions::new(2, 2);
     parted.limit(DispatchRate {
         bytes: 800,
         ..whole(0)
@@ -213,7 +213,7 @@ fn byte_limits_are_leased_and_waits_are_reported() {
 #[test]
 fn where_partitions_differ_the_strictest_rate_holds() {
     for (shards, strict) in [(1, 0), (2, 0), (2, 1)] {
-        let mut parted = Parted::new(shards, 2);
+        let mut parted = Partitions::new(shards, 2);
         parted.limit(whole(100));
         parted.publish(1_000);
         parted.limit_one(1 - strict, whole(400), PER_S(0));
@@ -225,7 +225,7 @@ fn where_partitions_differ_the_strictest_rate_holds() {
 
 #[test]
 fn no_change_and_no_move_forgives_debt() {
-    type Change = fn(&mut Parted);
+    type Change = fn(&mut Partitions);
     let changes: [(DispatchRate, Change, u64); 5] = [
         (whole(100), |it| it.limit(whole(300)), 3),
         (whole(100), |it| it.limit(PER_S(100)), 9),
@@ -243,7 +243,7 @@ fn no_change_and_no_move_forgives_debt() {
     ];
     for (case, (rate, change, seconds)) in changes.into_iter().enumerate() {
         for shards in [1, 2] {
-            let mut parted = Parted::new(shards, 2);
+            let mut parted = Partitions::new(shards, 2);
             parted.limit(rate);
             parted.at(1).publish(1, 1_000);
             assert_eq!(parted.run(0), 1_000);
@@ -258,7 +258,7 @@ fn no_change_and_no_move_forgives_debt() {
 #[test]
 fn a_non_persistent_topic_far_below_a_leased_limit_drops_nothing() {
     for of_engine in [false, true] {
-        let mut parted = Parted::new(2, 1);
+        let mut parted = Partitions::new(2, 1);
         parted.open("p-partition-1", Durability::NonPersistent);
         let rate = whole(100);
         match of_engine {
@@ -278,7 +278,7 @@ fn a_non_persistent_topic_far_below_a_leased_limit_drops_nothing() {
 
 #[test]
 fn a_rate_of_all_partitions_cannot_follow_the_publishers() {
-    let mut parted = Parted::new(1, 1);
+    let mut parted = Partitions::new(1, 1);
     let world = parted.at(0);
     let rate = DispatchRate {
         relative_to_publish_rate: true,
@@ -322,7 +322,7 @@ proptest! {
         shards in 1u32..4,
         steps in prop::collection::vec((0usize..4, 1u32..=30, 0usize..4, 0u64..300), 1..30),
     ) {
-        let mut parted = Parted::new(shards, 4);
+        let mut parted = Partitions::new(shards, 4);
         parted.limit(whole(500));
         let most = 500 + if shards == 1 { 30 } else { u64::from(shards) * (10 + 30) };
         // Largest excess over the rate among the windows that end now.
@@ -340,7 +340,7 @@ proptest! {
         shards in 1u32..4,
         steps in prop::collection::vec((0..4, 0usize..3, any_rate(), any_rate(), 1u32..60), 1..40),
     ) {
-        let mut parted = Parted::new(shards, 3);
+        let mut parted = Partitions::new(shards, 3);
         (0..3).for_each(|at| parted.subscribe(at, "other"));
         let mut owed = 0;
         for (step, at, of_topic, of_each, amount) in steps {

@@ -8,14 +8,14 @@ use pelton_storage::{Durability, Log, Options as LogOptions, Position};
 
 use super::disk::FakeDisk;
 use crate::{
-    Broker, ConsumerId, Effect, Event, Handled, InitialPosition, KeyShared, Letter, LimitNews, Now,
-    OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply, Request, RequestError,
-    RequestId, Subscribe, SubscriptionKind, SubscriptionStats, TopicId, Why,
+    Broker, ConsumerId, Effect, Event, Handled, InitialPosition, KeyShared, Letter, LimitMessage,
+    Now, OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply, Request,
+    RequestError, RequestId, Subscribe, SubscriptionKind, SubscriptionStats, TopicId, Why,
 };
 
 /// How the harness forwards dead letters to their topic in the same broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mail {
+pub(super) enum DeadLetterMode {
     Works,
     /// Left in flight.
     Holds,
@@ -30,7 +30,7 @@ const LETTER: u64 = 1 << 32;
 
 /// How a consumer attaches.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct ConsumerConfig {
     pub(super) kind: SubscriptionKind,
     pub(super) name: Option<String>,
     pub(super) priority_level: i32,
@@ -39,7 +39,7 @@ pub(super) struct Wish {
     pub(super) capped: bool,
 }
 
-impl Default for Wish {
+impl Default for ConsumerConfig {
     fn default() -> Self {
         Self {
             kind: SubscriptionKind::Shared,
@@ -66,7 +66,7 @@ pub(super) struct World {
     pub(super) sequence: u64,
     pub(super) granters: BTreeMap<ConsumerId, Granter>,
     /// How the next consumers attach.
-    pub(super) wish: Wish,
+    pub(super) config: ConsumerConfig,
     /// Key hash of each entry published, by its number in the ledger.
     pub(super) hashes: Vec<u32>,
     /// Ack sets of partially acked deliveries, in order.
@@ -87,10 +87,10 @@ pub(super) struct World {
     /// Producers notified that they were fenced.
     pub(super) fenced: Vec<ProducerId>,
     /// Rate limit messages queued for other shards.
-    pub(super) news: Vec<(u32, LimitNews)>,
+    pub(super) limit_messages: Vec<(u32, LimitMessage)>,
     /// Stage times of sampled, acked entries, with their sample weights.
     pub(super) stages: Vec<(StageTimes, u32)>,
-    pub(super) mail: Mail,
+    pub(super) dead_letter_mode: DeadLetterMode,
     pub(super) letters: Vec<(u64, Box<Letter>)>,
     /// Properties and bodies of deliveries that have properties, in order.
     pub(super) read: Vec<(Vec<u8>, Vec<u8>)>,
@@ -152,7 +152,7 @@ impl World {
             producer: ProducerId { slot: 0, serial: 0 },
             sequence: 0,
             granters: BTreeMap::new(),
-            wish: Wish::default(),
+            config: ConsumerConfig::default(),
             hashes: Vec::new(),
             parts: Vec::new(),
             told: Vec::new(),
@@ -164,9 +164,9 @@ impl World {
             ended: Vec::new(),
             foreign: None,
             fenced: Vec::new(),
-            news: Vec::new(),
+            limit_messages: Vec::new(),
             stages: Vec::new(),
-            mail: Mail::Works,
+            dead_letter_mode: DeadLetterMode::Works,
             letters: Vec::new(),
             read: Vec::new(),
         };
@@ -228,13 +228,13 @@ impl World {
 
     /// Forwards the queued dead letters. Returns `true` if there were any.
     fn carry_mail(&mut self) -> bool {
-        if self.mail == Mail::Holds {
+        if self.dead_letter_mode == DeadLetterMode::Holds {
             return false;
         }
         let letters = std::mem::take(&mut self.letters);
         let any = !letters.is_empty();
         for (token, letter) in letters {
-            if self.mail == Mail::Fails {
+            if self.dead_letter_mode == DeadLetterMode::Fails {
                 let stored = Err("no room".to_owned());
                 self.send(Event::DeadLettered { token, stored });
                 continue;
@@ -266,7 +266,7 @@ impl World {
             Effect::Active { consumer, active } => self.told.push((consumer, active)),
             Effect::Receipts(receipts) => self.receipts.push(receipts),
             Effect::Reply { id, reply } if id.0 >= LETTER => {
-                if self.mail == Mail::Works {
+                if self.dead_letter_mode == DeadLetterMode::Works {
                     self.send(Event::DeadLettered {
                         token: id.0 - LETTER,
                         stored: reply.map(drop).map_err(|error| error.to_string()),
@@ -286,7 +286,7 @@ impl World {
             }
             Effect::EndOfTopic { consumer } => self.ended.push(consumer),
             Effect::ForeignEntry { position, .. } => self.foreign = Some(position),
-            Effect::Limit { to, news } => self.news.push((to, news)),
+            Effect::Limit { to, message } => self.limit_messages.push((to, message)),
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
             Effect::Terminated { .. } | Effect::LogState(_) => {}
@@ -357,16 +357,20 @@ impl World {
         ask: impl FnOnce(&mut Subscribe),
     ) -> Result<ConsumerId, RequestError> {
         let (granter, account) = Granter::pair();
-        let name = self.wish.name.clone().unwrap_or_else(|| format!("c{slot}"));
+        let name = self
+            .config
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("c{slot}"));
         let mut asked = Subscribe {
             topic: self.topic,
             subscription: subscription.to_owned(),
             kind: SubscriptionKind::Shared,
             initial: InitialPosition::Earliest,
             consumer: name,
-            priority_level: self.wish.priority_level,
+            priority_level: self.config.priority_level,
             durable: true,
-            key_shared: self.wish.key_shared.clone(),
+            key_shared: self.config.key_shared.clone(),
             account,
             slot,
         };
@@ -381,7 +385,7 @@ impl World {
     }
 
     pub(super) fn attach(&mut self, slot: u32) -> ConsumerId {
-        self.try_attach(slot, self.wish.kind).unwrap()
+        self.try_attach(slot, self.config.kind).unwrap()
     }
 
     pub(super) fn flow(&mut self, consumer: ConsumerId, permits: u32) -> usize {
@@ -476,7 +480,7 @@ impl World {
             assert_eq!(held, sub.unacked_messages);
             assert!(sub.unacked_messages <= sub.backlog_messages);
             let rotation = [SubscriptionKind::Exclusive, SubscriptionKind::Shared];
-            if !rotation.contains(&self.wish.kind) || self.wish.capped {
+            if !rotation.contains(&self.config.kind) || self.config.capped {
                 continue;
             }
             let waiting = sub.backlog_messages > sub.unacked_messages && !sub.seeking;

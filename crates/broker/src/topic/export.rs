@@ -3,7 +3,7 @@
 use pelton_storage::{Fetch, Log, Place};
 
 use super::Topic;
-use crate::api::{CopyHead, CopyId, ToCopy};
+use crate::api::{CopyHead, CopyId, CopyStep};
 use crate::context::Ctx;
 
 /// The size of one read.
@@ -42,24 +42,24 @@ impl Topic {
         }
     }
 
-    pub(crate) fn export_from(&mut self, next: u64, log: &mut Log) -> ToCopy {
+    pub(crate) fn export_from(&mut self, next: u64, log: &mut Log) -> CopyStep {
         let slot = self.info.slot;
         let Some(export) = &mut self.gate.export else {
-            return ToCopy::Damaged;
+            return CopyStep::Damaged;
         };
         export.next = next;
         if next >= log.ready_end(slot) {
-            return ToCopy::Nothing;
+            return CopyStep::Nothing;
         }
         if let Some((block, first, count)) = log.run(slot, next, READ_ENTRIES) {
-            return ToCopy::Run(block, first, count);
+            return CopyStep::Run(block, first, count);
         }
         match log.locate(slot, next) {
-            Place::Failed | Place::Resting | Place::Gone => ToCopy::Damaged,
-            Place::Memory(..) | Place::Reading => ToCopy::Later,
+            Place::Damaged | Place::Backoff | Place::Absent => CopyStep::Damaged,
+            Place::Memory(..) | Place::Reading => CopyStep::Later,
             Place::OnDisk => {
                 let _: Fetch = log.fetch(slot, next, READ_ENTRIES, READ_BYTES);
-                ToCopy::Later
+                CopyStep::Later
             }
         }
     }

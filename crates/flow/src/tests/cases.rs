@@ -221,7 +221,7 @@ fn rate_refill_overflow_a_lowered_limit_caps_the_level_and_underflows_nothing() 
 }
 
 #[test]
-fn rate_refill_overflow_limits_of_any_size_come_and_go_under_reservations() {
+fn rate_refill_overflow_limits_change_while_reserved() {
     let sizes = [i64::MAX, 0, -1, 1, i64::MIN, i64::MAX - 1, 100];
     for period_s in [1, 3, u32::MAX] {
         let mut bucket = TokenBucket::default();
@@ -251,7 +251,7 @@ fn rate_refill_overflow_limits_of_any_size_come_and_go_under_reservations() {
 
 /// Compares a refill before each use with one late refill.
 #[test]
-fn rate_cap_before_debit_the_cap_comes_after_what_was_consumed() {
+fn rate_cap_before_debit_cap_applies_after_consumption() {
     let full = || {
         let mut bucket = TokenBucket::default();
         bucket.set(0, Rate::per_second(100));

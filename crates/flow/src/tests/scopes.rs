@@ -341,7 +341,7 @@ fn interrupted_step_resumes_unless_the_dispatcher_leaves() {
 
 /// Tokens are checked before the byte, unacked and entry limits.
 #[test]
-fn the_first_limit_without_room_is_the_reason_and_withheld_is_what_the_others_admit() {
+fn reports_first_exhausted_limit_and_withheld_amount() {
     let mut world = World::default();
     let topic = world.topic(message_limit(2));
     world.sub(topic, NO_LIMIT, (1, 8), 0);

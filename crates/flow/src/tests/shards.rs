@@ -9,7 +9,7 @@ const LEASE_MS: u32 = 20;
 
 #[derive(Debug)]
 enum LeaseMessage {
-    Ask(u32, Ask),
+    LeaseRequest(u32, LeaseRequest),
     Lease(u32, Lease),
 }
 
@@ -66,7 +66,9 @@ impl Engine {
         let mail = due.map(|index| self.mail.remove(index).1);
         let mut busy = mail.is_some();
         match mail {
-            Some(LeaseMessage::Ask(shard, ask)) => self.coordinator.on_ask(now_ns, shard, ask),
+            Some(LeaseMessage::LeaseRequest(shard, ask)) => {
+                self.coordinator.on_request(now_ns, shard, ask)
+            }
             Some(LeaseMessage::Lease(shard, lease)) => {
                 self.largest_lease = self.largest_lease.max(lease.tokens);
                 let world = &mut self.shards[shard as usize];
@@ -86,8 +88,10 @@ impl Engine {
             let claimants = world.broker.claimants();
             let asks = self.lessees[index].poll(now_ns, &mut world.broker.messages, claimants);
             if let Some(ask) = asks {
-                self.mail
-                    .push((now_ns + self.delay_ns, LeaseMessage::Ask(index as u32, ask)));
+                self.mail.push((
+                    now_ns + self.delay_ns,
+                    LeaseMessage::LeaseRequest(index as u32, ask),
+                ));
                 self.asked += 1;
                 busy = true;
             }
@@ -117,7 +121,8 @@ impl Engine {
     /// Returns the coordinator's current balance.
     fn unleased(&mut self) -> i64 {
         assert_eq!(self.coordinator.poll(self.now_ns), None);
-        self.coordinator.on_ask(self.now_ns, 0, Ask::default());
+        self.coordinator
+            .on_request(self.now_ns, 0, LeaseRequest::default());
         self.coordinator.tokens()
     }
 
@@ -241,12 +246,12 @@ fn idle_lease_is_returned_after_100_ms() {
 fn returned_tokens_are_refunded_up_to_the_burst() {
     let mut coordinator = Coordinator::new(2, LEASE_MS);
     coordinator.set(0, Rate::new(1000, 1, Some(30)));
-    let ask = |claimants, returned| Ask {
+    let ask = |claimants, returned| LeaseRequest {
         claimants,
         debt: 0,
         returned,
     };
-    coordinator.on_ask(0, 0, ask(1, 0));
+    coordinator.on_request(0, 0, ask(1, 0));
     assert_eq!(
         coordinator.poll(0),
         Some((
@@ -257,9 +262,9 @@ fn returned_tokens_are_refunded_up_to_the_burst() {
             }
         ))
     );
-    coordinator.on_ask(0, 0, ask(0, 15));
+    coordinator.on_request(0, 0, ask(0, 15));
     assert_eq!(coordinator.tokens(), 25);
-    coordinator.on_ask(0, 0, ask(0, 15));
+    coordinator.on_request(0, 0, ask(0, 15));
     assert_eq!(coordinator.tokens(), 30);
 }
 

@@ -60,7 +60,7 @@ impl ReadBuffer {
     pub(crate) fn next_frame(&mut self) -> Result<Option<Frame<'_>>, String> {
         let rest = &self.bytes[self.start..self.end];
         match split(rest, frame_bytes_max(MESSAGE_BYTES_MAX)) {
-            Ok(Split::Whole { frame, bytes }) => {
+            Ok(Split::Complete { frame, bytes }) => {
                 self.start += bytes;
                 Ok(Some(frame))
             }

@@ -334,7 +334,7 @@ impl Remote {
         content: &[u8],
         now_ns: u64,
     ) -> Result<(), LoadError> {
-        let entry = Entry::received(content).map_err(|e| self.connection.error(&e.to_string()))?;
+        let entry = Entry::decode(content).map_err(|e| self.connection.error(&e.to_string()))?;
         let messages = entry.metadata.message_count();
         if entry.metadata.is_batch() {
             let singles = Batch::new(entry.payload, messages).map_while(Result::ok);

@@ -231,7 +231,7 @@ impl SubscribeBuilder {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
-        let signal = Arc::new(ConsumerSignal::that_follows());
+        let signal = Arc::new(ConsumerSignal::migratable());
         let (mut granter, account) = Granter::pair();
         let _no_shard_to_notify = granter.grant(self.window);
         let ports = Ports::Handler {

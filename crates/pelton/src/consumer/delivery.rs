@@ -8,7 +8,7 @@ use super::acks::Acker;
 use super::entry::Entry;
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, Block, Data};
+use crate::port::{AckSet, Data, EntryBuf};
 
 /// An entry received by a consumer.
 ///
@@ -20,7 +20,7 @@ use crate::port::{AckSet, Block, Data};
 /// from disk. Copy the payload if you need it for long.
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
-    block: Arc<Block>,
+    block: Arc<EntryBuf>,
     acker: Arc<Acker>,
     slot: u32,
     redeliveries: u32,
@@ -31,7 +31,7 @@ pub struct Delivery {
 
 impl Delivery {
     pub(super) fn new(
-        block: Arc<Block>,
+        block: Arc<EntryBuf>,
         slot: u32,
         redeliveries: u32,
         part: Option<AckSet>,

@@ -50,7 +50,7 @@ impl<'e> Balance<'e> {
 
     /// The non-blocking form of [`Balance::plan`].
     pub fn begin_plan(&self) -> Pending<Result<Outlook, BalanceError>> {
-        self.request(Balancer::look)
+        self.request(Balancer::preview)
     }
 
     /// Starts automatic balancing: samples the load every second, and migrates topics one at a

@@ -6,7 +6,7 @@ use pelton_shard::Router;
 
 use crate::error::StatsError;
 use crate::pending::{Call, Pending};
-use crate::port::{Answer, Control, Ports, Reply, Request, ShardHandle, ShardStats, reply};
+use crate::port::{Control, Ports, Reply, Request, RequestResult, ShardHandle, ShardStats, reply};
 use crate::wait::WaitPolicy;
 use crate::{Explanation, ShardMetrics, SubscriptionStats, TopicStats};
 
@@ -76,13 +76,16 @@ pub(super) fn begin_explain(
         |handle: &ShardHandle| Call::request(handle, Request::Explain { topic: None }, Ports::None);
     let handles = handles.to_vec();
     let start_round = move || {
-        join_all(handles.iter().map(call).collect(), |shards: Vec<Answer>| {
-            let explained = shards.into_iter().filter_map(|result| match result {
-                Ok(Reply::Explain(all)) => Some(all),
-                _ => None, // this request cannot fail
-            });
-            explained.flatten().collect::<Vec<_>>()
-        })
+        join_all(
+            handles.iter().map(call).collect(),
+            |shards: Vec<RequestResult>| {
+                let explained = shards.into_iter().filter_map(|result| match result {
+                    Ok(Reply::Explain(all)) => Some(all),
+                    _ => None, // this request cannot fail
+                });
+                explained.flatten().collect::<Vec<_>>()
+            },
+        )
     };
     let (mut moves, mut round, mut retries) =
         (router.moves(), start_round(), Router::EXPLAIN_RETRIES);

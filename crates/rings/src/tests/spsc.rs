@@ -11,7 +11,7 @@ use crate::spsc::starting_at;
 use crate::{Full, spsc};
 
 #[test]
-fn values_come_out_in_the_order_they_went_in() {
+fn values_are_popped_in_fifo_order() {
     let (mut sender, mut receiver) = spsc(4);
     for value in 0..4 {
         sender.push(value).unwrap();
@@ -53,7 +53,7 @@ fn a_long_chunk_frees_slots_while_it_is_being_handled() {
 }
 
 #[test]
-fn a_chunk_that_panics_loses_only_what_it_was_given() {
+fn panicking_chunk_loses_only_its_own_items() {
     let (mut sender, mut receiver) = spsc(8);
     let token = Rc::new(());
     sender.push_chunk(&mut (0..4).map(|_| Rc::clone(&token)));

@@ -184,7 +184,7 @@ fn no_wake_up_is_lost_when_polling_stops() {
         let (ready, doorbell) = &*shared;
         let (mut popped, mut watched) = (0, true);
         loop {
-            if ready.look(0) != 0 && !watched {
+            if ready.peek(0) != 0 && !watched {
                 ready.clear(0, 1);
             }
             while let Some(value) = receiver.pop() {
@@ -203,7 +203,7 @@ fn no_wake_up_is_lost_when_polling_stops() {
             let has_work = if watched {
                 !receiver.is_empty()
             } else {
-                ready.look(0) != 0
+                ready.peek(0) != 0
             };
             if !has_work {
                 thread::park();

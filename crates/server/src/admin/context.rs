@@ -102,7 +102,7 @@ impl Context {
         loop {
             let moves = self.shared.router.moves();
             let stats = self.scan().await?;
-            if self.shared.router.is_still_since(moves) || self.clock.now_ns() > deadline_ns {
+            if self.shared.router.is_stable_since(moves) || self.clock.now_ns() > deadline_ns {
                 return Ok(stats);
             }
             time::sleep(RETRY_DELAY).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError};
-use pelton_shard::{Answer, Clock, Ports, ReplyFrom, Router, Runtime, ShardHandle};
+use pelton_shard::{Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle};
 
 use crate::error::Refusal;
 use crate::topic::LISTING_TIMEOUT_NS;
@@ -58,7 +58,7 @@ impl Shards {
                     names.extend(stats.topics.into_iter().map(|topic| topic.name));
                 }
             }
-            if self.router.is_still_since(moves) {
+            if self.router.is_stable_since(moves) {
                 return Ok(names
                     .iter()
                     .flat_map(|name| TopicPath::parse(name))
@@ -160,7 +160,7 @@ impl Shards {
     }
 }
 
-fn wait(from: ReplyFrom<Answer>) -> Result<Option<Reply>, Refusal> {
+fn wait(from: ReplyFrom<RequestResult>) -> Result<Option<Reply>, Refusal> {
     match from.wait() {
         Ok(Err(RequestError::NotFound { .. })) => Ok(None),
         Ok(answer) => Ok(Some(answer?)),

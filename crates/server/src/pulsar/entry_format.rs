@@ -9,7 +9,7 @@ pub(crate) const PULSAR: EntryFormat = EntryFormat {
     // The protocol has no error for an attached consumer that reaches the application.
     check_on_subscribe: true,
     publish_time: Some(|body| {
-        let entry = Entry::trusted(body)
+        let entry = Entry::decode_trusted(body)
             .ok()
             .filter(|_| is_pulsar_entry(body))?;
         Some(entry.metadata.publish_time)
@@ -21,5 +21,5 @@ pub(crate) const PULSAR: EntryFormat = EntryFormat {
 fn is_pulsar_entry(body: &[u8]) -> bool {
     let mut messages = pelton::Messages::of(body);
     messages.by_ref().for_each(drop);
-    body.starts_with(&[0x0e, 0x01]) && (!messages.intact() || Entry::received(body).is_ok())
+    body.starts_with(&[0x0e, 0x01]) && (!messages.intact() || Entry::decode(body).is_ok())
 }

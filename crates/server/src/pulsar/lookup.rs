@@ -291,7 +291,7 @@ impl Listing {
             }
         }
         // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
-        if !shared.router.is_still_since(moves) {
+        if !shared.router.is_stable_since(moves) {
             return Ok(false);
         }
         // Declared partitions are listed even if no client has used them.

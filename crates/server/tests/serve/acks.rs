@@ -55,7 +55,7 @@ fn acks_after_a_close_apply_even_if_the_topic_has_moved() {
         let server = Server::start(&["--shards=2", "--balance=false", "--durability", durability]);
         let (mut client, ids) = with_unacked(&server, SubType::Exclusive);
         client.close_consumer(2);
-        server.ask("PUT", &format!("{TOPIC}/unload"), "");
+        server.update("PUT", &format!("{TOPIC}/unload"), "");
         client.send(Ack {
             consumer_id: 2,
             message_id: Values::new(&[MessageId::new(ids[3].0, ids[3].1)]),
@@ -63,7 +63,7 @@ fn acks_after_a_close_apply_even_if_the_topic_has_moved() {
         });
         assert_eq!(client.try_ack(2, Cumulative, &ids[1..2]), None);
         assert_eq!(server.stat("msgBacklog"), 1);
-        server.ask("PUT", &format!("{TOPIC}/unload"), "");
+        server.update("PUT", &format!("{TOPIC}/unload"), "");
         client.ack(2, ids[2]);
         assert_eq!(server.stat("msgBacklog"), 0);
     }
@@ -74,7 +74,7 @@ fn acks_from_before_a_seek_or_unsubscribe_are_dropped() {
     let server = Server::start(&[]);
     let (mut client, ids) = with_unacked(&server, SubType::Shared);
     let (path, earliest) = (format!("{TOPIC}/subscription/s"), r#""earliest""#);
-    server.ask("PUT", &format!("{TOPIC}/subscription/keeps"), earliest);
+    server.update("PUT", &format!("{TOPIC}/subscription/keeps"), earliest);
     let is_dropped = |client: &mut Client, id| {
         assert_eq!(client.try_ack(id, Individual, &ids), Some(ConsumerNotFound));
         assert_eq!(server.stat("msgBacklog"), 4);
@@ -97,8 +97,8 @@ fn acks_from_before_a_seek_or_unsubscribe_are_dropped() {
         request_id: 6,
         force: None,
     });
-    assert_eq!(client.answer(6), Ok(()));
-    server.ask("PUT", &path, earliest);
+    assert_eq!(client.response(6), Ok(()));
+    server.update("PUT", &path, earliest);
     is_dropped(&mut client, 4);
     is_dropped(&mut client, 5);
 }

@@ -55,7 +55,7 @@ impl Server {
         }
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         self.ask_as(method, path, body, &[])
     }
 
@@ -85,7 +85,7 @@ impl Server {
 
     #[track_caller]
     fn expect(&self, status: u16, method: &str, path: &str, body: &str) -> Value {
-        let (got, text) = self.ask(method, path, body);
+        let (got, text) = self.request(method, path, body);
         assert_eq!(got, status, "{method} {path}: {text}");
         match text.is_empty() {
             true => Value::Null,
@@ -122,7 +122,7 @@ fn topics_and_subscriptions_are_created_listed_and_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     assert_eq!(
-        server.ask("GET", "/metrics", "").0,
+        server.request("GET", "/metrics", "").0,
         200,
         "before the first topic"
     );
@@ -145,7 +145,7 @@ fn topics_and_subscriptions_are_created_listed_and_deleted() {
         (&json!(0), &json!(true))
     );
     assert_eq!(sub["pelton"]["reasons"][0]["kind"], "no_consumer");
-    let (_, page) = server.ask("GET", "/metrics", "");
+    let (_, page) = server.request("GET", "/metrics", "");
     let line = "pulsar_subscription_back_log{cluster=\"pelton\",namespace=\"public/default\",\
                 topic=\"persistent://public/default/orders\",subscription=\"a\"} 0\n";
     assert!(page.contains(line), "{page}");
@@ -417,7 +417,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     let sub = &stats["subscriptions"]["a"];
     assert_eq!(sub["dispatchThrottledMsgs"], 0);
     assert_eq!(sub["dispatchThrottledBytesEventsByBrokerLimit"], 0);
-    let (_, page) = server.ask("GET", "/metrics", "");
+    let (_, page) = server.request("GET", "/metrics", "");
     for (name, more) in [
         ("pulsar_subscription_dispatch_throttled_msgs", ""),
         (
@@ -533,7 +533,7 @@ fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
     let own = format!("http://{}", server.admin);
     let (code, _) = server.ask_as("GET", "/pelton/overview", "", &[("origin", &own)]);
     assert_eq!(code, 200);
-    let (code, text) = server.ask("POST", &format!("{TOPIC}/retention"), &"x".repeat(70_000));
+    let (code, text) = server.request("POST", &format!("{TOPIC}/retention"), &"x".repeat(70_000));
     assert_eq!(code, 412, "{text}");
     for path in [
         "/admin/v2/persistent/public/default/%ff",
@@ -541,7 +541,7 @@ fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
         "//",
         "/admin",
     ] {
-        let (code, _) = server.ask("GET", &path.replace(' ', "%20"), "");
+        let (code, _) = server.request("GET", &path.replace(' ', "%20"), "");
         assert!([200, 404, 412].contains(&code), "{path}: {code}");
     }
     server.runtime.block_on(async {
@@ -569,7 +569,7 @@ fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
         }
     });
     assert_eq!(
-        server.ask("GET", "/admin/v2/brokers/health", ""),
+        server.request("GET", "/admin/v2/brokers/health", ""),
         (200, "ok".to_owned())
     );
     server.stop();

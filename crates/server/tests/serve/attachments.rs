@@ -5,7 +5,7 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{MessageId, MessageMetadata, Values};
 
-use crate::client::{Client, published_as};
+use crate::client::{Client, send_frame_with};
 use crate::server::Server;
 
 fn subscribe(sub_type: SubType, consumer_id: u64) -> Command<'static> {
@@ -68,8 +68,8 @@ fn flow_for_an_unknown_consumer_is_logged_once_per_connection() {
         let mut client = Client::connected(&server);
         let peer = client.peer();
         client.send_all([flow(7, 1), flow(8, 1), Connect::default().into()]);
-        assert!(server.says(&[&peer]).contains("FLOW for consumer 7"));
-        assert!(server.says(&[&peer]).contains("a second CONNECT"));
+        assert!(server.expect_log(&[&peer]).contains("FLOW for consumer 7"));
+        assert!(server.expect_log(&[&peer]).contains("a second CONNECT"));
     }
 }
 
@@ -125,7 +125,7 @@ fn an_active_consumer_change_reaches_all_consumers_before_new_messages() {
 #[test]
 fn end_of_topic_is_sent_once_despite_repeated_subscribes() {
     let server = Server::start(&[]);
-    let mut client = Client::stranger(&server);
+    let mut client = Client::raw(&server);
     client.connect_as("Pulsar-Java-v4");
     assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
     server.post("/admin/v2/persistent/public/default/t/terminate", "");
@@ -165,7 +165,7 @@ fn a_seek_with_a_batch_index_resumes_at_that_message() {
         num_messages_in_batch: Some(4),
         ..MessageMetadata::default()
     };
-    client.write(&published_as(1, batch, b"four"));
+    client.write(&send_frame_with(1, batch, b"four"));
     client.flow(2, 1);
     let (ledger, entry) = client.receive_id();
     let to = MessageId {

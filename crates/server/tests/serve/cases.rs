@@ -83,7 +83,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
         }
         // There was only one consumer, so closing it leaves none.
         client.write(&frames([close(9)]));
-        assert_eq!(client.answer(9), Ok(()));
+        assert_eq!(client.response(9), Ok(()));
         let other = match kind {
             SubType::Shared => SubType::Exclusive,
             _ => SubType::Shared,
@@ -94,7 +94,7 @@ fn subscribe_duplicate_pending_leaves_one_consumer_and_answers_each_request_once
             request_id: 11,
             ..CloseConsumer::default()
         });
-        assert_eq!(client.answer(11), Ok(()));
+        assert_eq!(client.response(11), Ok(()));
 
         // A disconnect during a pending subscribe leaves no consumer.
         client.write(&frames([subscribe(&topic, kind, 12)]));
@@ -158,7 +158,7 @@ fn a_repeated_producer_request_is_idempotent_and_a_waiting_producer_can_leave() 
     let first = opened(&mut client, 1);
     assert_eq!(first, opened(&mut client, 2));
     client.write(&close_producer(3));
-    assert_eq!(client.answer(3), Ok(()));
+    assert_eq!(client.response(3), Ok(()));
 
     client.write(&produce("twice", Some("a"), AccessMode::Exclusive, 4));
     assert!(opened(&mut client, 4).1);
@@ -179,9 +179,9 @@ fn a_repeated_producer_request_is_idempotent_and_a_waiting_producer_can_leave() 
     wait(&mut waiting, 2);
     // A waiting producer that is closed blocks no other.
     waiting.write(&close_producer(3));
-    assert_eq!(waiting.answer(3), Ok(()));
+    assert_eq!(waiting.response(3), Ok(()));
     client.write(&close_producer(5));
-    assert_eq!(client.answer(5), Ok(()));
+    assert_eq!(client.response(5), Ok(()));
     client.write(&produce("twice", Some("b"), AccessMode::Shared, 6));
     assert!(opened(&mut client, 6).1);
 }
@@ -214,7 +214,7 @@ fn conn_half_open_closes_after_two_intervals_despite_outgoing_traffic() {
     let mut newcomer = Client::connected(&server);
     newcomer.write(&frames([subscribe("half", SubType::Exclusive, 2)]));
     let mut rounds = 0;
-    while !server.says_soon(&[&gone.peer(), "keep-alive timed out"]) {
+    while !server.poll_log(&[&gone.peer(), "keep-alive timed out"]) {
         publish(&mut producer); // Outgoing traffic must not keep it alive.
         answering.send(Pong {});
         asking.ping();
@@ -225,7 +225,7 @@ fn conn_half_open_closes_after_two_intervals_despite_outgoing_traffic() {
     let took = since.elapsed();
     println!("half open: ended after {took:?}");
     assert!(took.as_secs() >= 1, "closed before two intervals");
-    assert_eq!(newcomer.answer(2), Ok(()));
+    assert_eq!(newcomer.response(2), Ok(()));
     newcomer.flow(7, 1_000_000);
     for sequence in 0..UNACKED {
         assert_eq!(newcomer.receive(), sequence.to_be_bytes());
@@ -249,25 +249,25 @@ fn conn_limit_handshake_counts_silent_connections_and_frees_closed_ones() {
         ["--handshake-timeout-s", "2"],
     ];
     let server = Server::start(limits.as_flattened());
-    let mut silent: Vec<Client> = (0..10).map(|_| Client::stranger(&server)).collect();
+    let mut silent: Vec<Client> = (0..10).map(|_| Client::raw(&server)).collect();
     silent[9].ping(); // all were accepted
-    Client::stranger(&server).is_closed();
+    Client::raw(&server).wait_closed();
     for client in &mut silent {
-        client.is_closed();
+        client.wait_closed();
     }
     let peers = silent.iter().map(Client::peer).collect();
-    server.says_of_each(peers, "handshake timed out");
+    server.expect_log_for_each(peers, "handshake timed out");
     let ten = || -> Vec<Client> { (0..10).map(|_| Client::connected(&server)).collect() };
     let mut known = ten();
-    Client::stranger(&server).is_closed();
+    Client::raw(&server).wait_closed();
     known.iter_mut().for_each(Client::ping);
     // One slot is reused a thousand times by clients that disconnect abruptly.
     reset(known.remove(9));
     let mut ended = 0;
     let mut tries = 0;
     while ended < 1_000 {
-        let mut client = Client::stranger(&server);
-        if !client.is_answered() {
+        let mut client = Client::raw(&server);
+        if !client.try_ping() {
             tries += 1; // The server has not seen the previous disconnect yet.
             assert!(tries < 100_000, "the slot leaked");
             continue;
@@ -279,21 +279,21 @@ fn conn_limit_handshake_counts_silent_connections_and_frees_closed_ones() {
     let mut known = loop {
         tries += 1;
         assert!(tries < 100_000, "a slot leaked");
-        let mut all: Vec<Client> = (0..10).map(|_| Client::stranger(&server)).collect();
-        if all.iter_mut().all(Client::is_answered) {
+        let mut all: Vec<Client> = (0..10).map(|_| Client::raw(&server)).collect();
+        if all.iter_mut().all(Client::try_ping) {
             break all;
         }
     };
-    Client::stranger(&server).is_closed();
+    Client::raw(&server).wait_closed();
     known.iter_mut().for_each(Client::connect);
     drop(known);
-    while !Client::stranger(&server).is_answered() {}
+    while !Client::raw(&server).try_ping() {}
 
     // A new server, because the resets may have used up the log's rate limit.
     let server = Server::start(limits.as_flattened());
-    let mut early = Client::stranger(&server);
+    let mut early = Client::raw(&server);
     early.ping();
     early.write(&frames([subscribe("early", SubType::Shared, 1)]));
-    early.is_closed();
-    server.says(&[&early.peer(), "before CONNECT"]);
+    early.wait_closed();
+    server.expect_log(&[&early.peer(), "before CONNECT"]);
 }

@@ -3,7 +3,7 @@
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::SubType;
 
-use crate::client::{Client, published_as};
+use crate::client::{Client, send_frame_with};
 use crate::server::Server;
 
 const TOPIC: &str = "persistent://public/default/large";
@@ -17,7 +17,7 @@ fn publish_chunk(producer: &mut Client, id: i32) {
         total_chunk_msg_size: Some(3),
         ..MessageMetadata::default()
     };
-    producer.write(&published_as(1, metadata, &[id.to_le_bytes()[0]]));
+    producer.write(&send_frame_with(1, metadata, &[id.to_le_bytes()[0]]));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn resent_chunks_are_stored_once_across_moves_and_kills() {
                 client.receipt(7);
             }
             if life == 1 {
-                server.ask("PUT", "/admin/v2/persistent/public/default/t/unload", "");
+                server.update("PUT", "/admin/v2/persistent/public/default/t/unload", "");
             }
         }
         let server = start();

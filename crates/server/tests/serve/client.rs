@@ -14,7 +14,7 @@ use pelton_wire::{
 
 use rustls::ClientConnection;
 
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
@@ -24,14 +24,14 @@ pub(crate) struct Client {
 
 impl Client {
     /// Opens a connection without sending CONNECT.
-    pub(crate) fn stranger(server: &Server) -> Client {
+    pub(crate) fn raw(server: &Server) -> Client {
         Client::at(&server.address, None)
     }
 
     /// Opens a connection to any port, with TLS if a session is given.
     pub(crate) fn at(address: &str, tls: Option<ClientConnection>) -> Client {
         let stream = TcpStream::connect(address).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         stream.set_nodelay(true).expect("a socket");
         Client {
             stream,
@@ -41,7 +41,7 @@ impl Client {
     }
 
     pub(crate) fn connected(server: &Server) -> Client {
-        let mut client = Client::stranger(server);
+        let mut client = Client::raw(server);
         client.connect();
         client
     }
@@ -85,7 +85,7 @@ impl Client {
             consumer_id,
             ..CloseConsumer::default()
         });
-        assert_eq!(self.answer(0), Ok(()));
+        assert_eq!(self.response(0), Ok(()));
     }
 
     /// Writes bytes. Errors are ignored, because the server may have closed the connection.
@@ -120,7 +120,7 @@ impl Client {
         mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>,
     ) -> Option<T> {
         loop {
-            while let Split::Whole { frame, bytes } =
+            while let Split::Complete { frame, bytes } =
                 split(&self.received, frame_bytes_max(48 << 20)).expect("a valid frame")
             {
                 let found = wanted(frame.command, frame.content);
@@ -154,16 +154,16 @@ impl Client {
     }
 
     /// Waits until the server closes the connection.
-    pub(crate) fn is_closed(&mut self) {
+    pub(crate) fn wait_closed(&mut self) {
         while self.fill() {}
     }
 
     pub(crate) fn ping(&mut self) {
-        assert!(self.is_answered(), "closed instead of PONG");
+        assert!(self.try_ping(), "closed instead of PONG");
     }
 
     /// Sends PING. Returns `false` if the connection closes before the PONG.
-    pub(crate) fn is_answered(&mut self) -> bool {
+    pub(crate) fn try_ping(&mut self) -> bool {
         self.send(pelton_wire::commands::Ping {});
         let is_pong = |command: Command<'_>| matches!(command, Command::Pong(_)).then_some(());
         self.find(|command, _| is_pong(command)).is_some()
@@ -183,11 +183,11 @@ impl Client {
             producer_name: Some(name),
             ..Producer::default()
         });
-        self.answer(producer_id)
+        self.response(producer_id)
     }
 
     /// Waits for the response to a request.
-    pub(crate) fn answer(&mut self, id: u64) -> Result<(), String> {
+    pub(crate) fn response(&mut self, id: u64) -> Result<(), String> {
         self.expect("an answer", |command| match command {
             Command::ProducerSuccess(ProducerSuccess { request_id, .. }) if request_id == id => {
                 Some(Ok(()))
@@ -215,7 +215,7 @@ impl Client {
             request_id: consumer_id,
             ..Subscribe::default()
         });
-        self.answer(consumer_id)
+        self.response(consumer_id)
     }
 
     pub(crate) fn flow(&mut self, consumer_id: u64, message_permits: u32) {
@@ -226,7 +226,7 @@ impl Client {
     }
 
     pub(crate) fn publish(&mut self, producer_id: u64, sequence_id: u64, payload: &[u8]) {
-        self.write(&published(producer_id, sequence_id, payload));
+        self.write(&send_frame(producer_id, sequence_id, payload));
     }
 
     pub(crate) fn receipt(&mut self, id: u64) {
@@ -277,23 +277,23 @@ impl Client {
             let Command::Message(Message { .. }) = command else {
                 return None;
             };
-            let entry = pelton_wire::Entry::received(content).expect("an entry");
+            let entry = pelton_wire::Entry::decode(content).expect("an entry");
             Some(entry.payload.to_vec())
         })
     }
 }
 
 /// Encodes a SEND of one message.
-pub(crate) fn published(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn send_frame(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
     let metadata = MessageMetadata {
         sequence_id,
         ..MessageMetadata::default()
     };
-    published_as(producer_id, metadata, payload)
+    send_frame_with(producer_id, metadata, payload)
 }
 
 /// Encodes a SEND with the given metadata.
-pub(crate) fn published_as(
+pub(crate) fn send_frame_with(
     producer_id: u64,
     metadata: MessageMetadata<'_>,
     payload: &[u8],
@@ -306,11 +306,11 @@ pub(crate) fn published_as(
     let mut content = Vec::new();
     encode_entry_before(&metadata, payload, &mut content);
     content.extend_from_slice(payload);
-    sent(producer_id, metadata.sequence_id, &content)
+    raw_send_frame(producer_id, metadata.sequence_id, &content)
 }
 
 /// Encodes a SEND with raw content.
-pub(crate) fn sent(producer_id: u64, sequence_id: u64, content: &[u8]) -> Vec<u8> {
+pub(crate) fn raw_send_frame(producer_id: u64, sequence_id: u64, content: &[u8]) -> Vec<u8> {
     let send = Send {
         producer_id,
         sequence_id,

@@ -25,7 +25,7 @@ fn the_log_grows_while_clients_hold_all_the_connections_they_can() {
         client.publish(1, sequence, &large);
         client.receipt(sequence);
     }
-    server.says(&["the open file limit leaves room for"]);
-    server.says(&["the log needs its file descriptor"]);
+    server.expect_log(&["the open file limit leaves room for"]);
+    server.expect_log(&["the log needs its file descriptor"]);
     client.ping();
 }

@@ -11,7 +11,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 /// Starts a server from a shell that runs `setup` first.
 fn start_after(setup: &str, flags: &[&str]) -> Server {
@@ -50,7 +50,7 @@ fn metric(server: &Server, series: &str) -> u64 {
 fn reported(server: &Server, kind: &str) -> String {
     let series = format!("pelton_failures_total{{shard=\"0\",kind=\"{kind}\"}}");
     assert!(metric(server, &series) > 0, "{series}");
-    server.says(&[&format!("event=\"{kind}\"")])
+    server.expect_log(&[&format!("event=\"{kind}\"")])
 }
 
 #[track_caller]
@@ -61,7 +61,7 @@ fn wait_for_health(server: &Server, status: u16, reason: &str) {
         if answer.0 == status && answer.1.contains(reason) {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{answer:?}");
+        assert!(began.elapsed() < TIMEOUT, "{answer:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -121,7 +121,7 @@ fn a_poisoned_log_and_a_failed_metadata_write_are_reported() {
     assert!(Client::connected(&server).produce("new", 1, "q").is_err());
     assert!(!send(&mut client, 1, b"x"));
     assert!(metric(&server, "pelton_metadata_write_failures_total") > 0);
-    server.says(&["ERROR", "metadata_write_failed", ".redb"]);
+    server.expect_log(&["ERROR", "metadata_write_failed", ".redb"]);
     assert!(reported(&server, "log_poisoned").contains("shard-0/seg-"));
     wait_for_health(&server, 503, "shard 0: the log is poisoned");
     assert_eq!(metric(&server, "pelton_shard_healthy{shard=\"0\"}"), 0);
@@ -140,7 +140,7 @@ fn health_recovers_when_segments_can_be_created_again() {
     wait_for_health(&server, 503, "no segment file can be created");
     fs::rename(&away, &shard).unwrap();
     wait_for_health(&server, 200, "ok");
-    server.says(&["INFO", "log_resumed"]);
+    server.expect_log(&["INFO", "log_resumed"]);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn json_lines_have_time_and_level_and_escaped_text() {
     limit_file_size(&server, "1");
     assert!(Client::connected(&server).produce("t", 1, "p").is_err());
     // The first line, because the one about the start is below the level.
-    let line: Value = serde_json::from_str(&server.says(&[])).unwrap();
+    let line: Value = serde_json::from_str(&server.expect_log(&[])).unwrap();
     assert_eq!(line["level"], "ERROR");
     assert_eq!(line["event"], "metadata_write_failed");
     assert!(line["timestamp"].as_str().unwrap().ends_with('Z'));
@@ -221,17 +221,17 @@ fn a_full_stderr_blocks_neither_clients_nor_the_exit() {
     let mut server = start_after(&format!("mkfifo '{pipe}'; exec 2<>'{pipe}'; {fill}"), &[]);
     server.reload();
     for _ in 0..150 {
-        let mut client = Client::stranger(&server);
+        let mut client = Client::raw(&server);
         client.write(&[0xff; 8]);
-        client.is_closed();
+        client.wait_closed();
     }
     drop(server.backlog(SubType::Shared, 3));
     assert!(metric(&server, "pelton_log_lines_suppressed_total") >= 50);
     server.terminate();
     assert!(
         server
-            .out
-            .recv_timeout(PATIENCE)
+            .stdout
+            .recv_timeout(TIMEOUT)
             .unwrap()
             .starts_with("clean shutdown")
     );

@@ -9,7 +9,7 @@ use pelton_wire::commands::{Ack, AckType, Command, SubType};
 use pelton_wire::{MessageId, Values};
 
 use crate::client::Client;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 use crate::turns::serving;
 
 /// How long a draining server waits for acks.
@@ -28,7 +28,7 @@ fn accepting_resumes_after_descriptors_run_out() {
     let crowd: Vec<TcpStream> = (0..100)
         .map(|_| TcpStream::connect(&server.address).expect("connect"))
         .collect();
-    server.says(&["accepting a connection failed"]);
+    server.expect_log(&["accepting a connection failed"]);
     witness.ping();
     drop(crowd);
     let mut late = Client::connected(&server);
@@ -50,7 +50,7 @@ fn a_draining_server_accepts_acks_until_its_grace_period_ends() {
     client.connect();
     assert!(ack_after_close(&mut client, || server.drain()));
     hands.set_ns(GRACE_PERIOD.as_nanos() as u64);
-    client.is_closed();
+    client.wait_closed();
 }
 
 #[test]
@@ -67,8 +67,11 @@ fn sigterm_notifies_clients_waits_for_acks_and_exits_cleanly() {
         acked || since.elapsed() >= GRACE_PERIOD,
         "it did not wait for acks"
     );
-    client.is_closed();
-    let clean = server.out.recv_timeout(PATIENCE).expect("an exit message");
+    client.wait_closed();
+    let clean = server
+        .stdout
+        .recv_timeout(TIMEOUT)
+        .expect("an exit message");
     assert!(clean.starts_with("clean shutdown"), "{clean}");
     assert!(server.child.wait().expect("an exit status").success());
 }

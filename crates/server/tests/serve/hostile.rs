@@ -3,7 +3,7 @@
 use pelton_wire::commands::{Command, Ping, Seek, SendError, SubType, Success};
 use pelton_wire::{MessageId, MessageMetadata, ServerError, encode, encode_entry_before};
 
-use crate::client::{Client, published, sent};
+use crate::client::{Client, raw_send_frame, send_frame};
 use crate::server::Server;
 
 const TOPIC: &str = "hostile";
@@ -60,7 +60,7 @@ fn batch_of(messages: i32) -> Vec<u8> {
     let mut content = Vec::new();
     encode_entry_before(&metadata, b"x", &mut content);
     content.push(b'x');
-    sent(1, 1, &content)
+    raw_send_frame(1, 1, &content)
 }
 
 fn cases() -> Vec<Case> {
@@ -87,7 +87,12 @@ fn cases() -> Vec<Case> {
             vec![0x16, 3, 1, 2, 0, 1, 0, 1],
             "the limit is",
         ),
-        case("SEND first", false, published(1, 1, b"x"), "before CONNECT"),
+        case(
+            "SEND first",
+            false,
+            send_frame(1, 1, b"x"),
+            "before CONNECT",
+        ),
         case(
             "a command longer than its frame",
             false,
@@ -155,26 +160,31 @@ fn cases() -> Vec<Case> {
         case(
             "unknown producer",
             true,
-            published(77, 1, b"x"),
+            send_frame(77, 1, b"x"),
             "a producer that is not open",
         ),
-        case("no metadata", true, sent(1, 1, &[]), "is truncated"),
+        case(
+            "no metadata",
+            true,
+            raw_send_frame(1, 1, &[]),
+            "is truncated",
+        ),
         case(
             "metadata beyond the frame",
             true,
-            sent(1, 1, &[0, 0, 0, 9, 1]),
+            raw_send_frame(1, 1, &[0, 0, 0, 9, 1]),
             "metadata declares",
         ),
         case(
             "another magic",
             true,
-            sent(1, 1, &[0x0e, 0x07, 0, 0, 0, 0]),
+            raw_send_frame(1, 1, &[0x0e, 0x07, 0, 0, 0, 0]),
             "unknown magic",
         ),
         case(
             "a checksum cut off",
             true,
-            sent(1, 1, &[0x0e, 0x01, 0]),
+            raw_send_frame(1, 1, &[0x0e, 0x01, 0]),
             "is truncated",
         ),
     ]
@@ -195,7 +205,7 @@ fn malformed_input_closes_only_its_connection_and_logs_the_reason() {
             bytes,
             reason,
         } = case;
-        let mut client = Client::stranger(&server);
+        let mut client = Client::raw(&server);
         if is_connected {
             client.connect();
             let own = format!("of-{number}");
@@ -203,8 +213,8 @@ fn malformed_input_closes_only_its_connection_and_logs_the_reason() {
         }
         let peer = client.peer();
         client.write(&bytes);
-        client.is_closed();
-        let line = server.says(&[&format!("connection of {peer} closed:")]);
+        client.wait_closed();
+        let line = server.expect_log(&[&format!("connection of {peer} closed:")]);
         assert!(line.contains(reason), "{name}: {line}");
         witness.publish(2, number, name.as_bytes());
         witness.receipt(number);
@@ -220,7 +230,7 @@ fn a_wrong_checksum_fails_only_its_message() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     assert_eq!(client.produce(TOPIC, 1, "p"), Ok(()));
-    let mut frame = published(1, 7, b"payload");
+    let mut frame = send_frame(1, 7, b"payload");
     *frame.last_mut().expect("it has bytes") ^= 1;
     client.write(&frame);
     let (code, sequence) = client.expect("SEND_ERROR", |command| match command {
@@ -238,7 +248,10 @@ fn a_wrong_checksum_fails_only_its_message() {
 fn a_send_with_bad_metadata_or_a_bad_count_is_refused_and_not_stored() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 0);
-    let unreadable = [sent(1, 1, &[0, 0, 0, 1, 0x0b]), sent(1, 1, &[0; 4])];
+    let unreadable = [
+        raw_send_frame(1, 1, &[0, 0, 0, 1, 0x0b]),
+        raw_send_frame(1, 1, &[0; 4]),
+    ];
     for frame in unreadable.into_iter().chain([0, -5, 100_001].map(batch_of)) {
         client.write(&frame);
         let code = client.expect("SEND_ERROR", |command| match command {
@@ -257,7 +270,7 @@ fn frames_may_be_split_at_any_byte() {
     let server = Server::start(&[]);
     let mut client = Client::connected(&server);
     assert_eq!(client.produce(TOPIC, 1, "p"), Ok(()));
-    let frames = [published(1, 1, b"first"), published(1, 2, b"second")].concat();
+    let frames = [send_frame(1, 1, b"first"), send_frame(1, 2, b"second")].concat();
     for byte in &frames {
         client.write(std::slice::from_ref(byte));
     }
@@ -273,7 +286,7 @@ fn frames_may_be_split_at_any_byte() {
     });
     assert!(
         client
-            .answer(3)
+            .response(3)
             .is_err_and(|text| text.contains("ConsumerNotFound"))
     );
     client.ping();

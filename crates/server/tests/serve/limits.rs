@@ -14,18 +14,18 @@ use crate::server::Server;
 #[test]
 fn the_handshake_times_out_despite_pings() {
     let server = Server::start(&["--handshake-timeout-s", "1"]);
-    let mut silent = Client::stranger(&server);
-    let mut pinging = Client::stranger(&server);
-    let mut half = Client::stranger(&server);
+    let mut silent = Client::raw(&server);
+    let mut pinging = Client::raw(&server);
+    let mut half = Client::raw(&server);
     pinging.ping();
     half.write(&[0, 0, 0]);
     let mut known = Client::connected(&server);
     for client in [&mut silent, &mut half] {
-        client.is_closed();
+        client.wait_closed();
     }
-    server.says_of_each(vec![silent.peer(), half.peer()], "handshake timed out");
+    server.expect_log_for_each(vec![silent.peer(), half.peer()], "handshake timed out");
     // Its pings were answered until it was closed.
-    while pinging.is_answered() {}
+    while pinging.try_ping() {}
     known.ping();
 }
 
@@ -34,13 +34,13 @@ fn connections_over_the_limit_are_refused_until_a_slot_is_free() {
     let server = Server::start(&["--max-connections", "3"]);
     let mut clients: Vec<Client> = (0..3).map(|_| Client::connected(&server)).collect();
     for _ in 0..20 {
-        Client::stranger(&server).is_closed();
+        Client::raw(&server).wait_closed();
     }
     clients.iter_mut().for_each(Client::ping);
     let peer = clients.remove(0).peer();
     // The server may see the next connection before the disconnect, so retry.
     let mut tries = 0;
-    while !Client::stranger(&server).is_answered() {
+    while !Client::raw(&server).try_ping() {
         tries += 1;
         assert!(tries < 1_000, "the slot of {peer} leaked");
     }
@@ -52,11 +52,11 @@ fn a_handshake_flood_closes_only_the_oldest_handshakes() {
     pelton_shard::raise_open_files();
     let server = Server::start(&["--max-connections", "3000"]);
     let mut witness = Client::connected(&server);
-    let mut flood: Vec<Client> = (0..1_500).map(|_| Client::stranger(&server)).collect();
+    let mut flood: Vec<Client> = (0..1_500).map(|_| Client::raw(&server)).collect();
     // The flood exceeds the limit by 500, so the oldest 500 are closed.
-    flood[0].is_closed();
-    server.says(&[&flood[0].peer(), "too many pending handshakes"]);
-    flood[499].is_closed();
+    flood[0].wait_closed();
+    server.expect_log(&[&flood[0].peer(), "too many pending handshakes"]);
+    flood[499].wait_closed();
     flood[1_499].ping();
     witness.ping();
     let mut late = Client::connected(&server);
@@ -74,8 +74,8 @@ fn a_silent_client_is_pinged_and_then_closed() {
         polite.expect("PING", is_ping);
         polite.send(Pong {});
     }
-    silent.is_closed();
-    server.says(&[&silent.peer(), "keep-alive timed out"]);
+    silent.wait_closed();
+    server.expect_log(&[&silent.peer(), "keep-alive timed out"]);
     polite.ping();
 }
 

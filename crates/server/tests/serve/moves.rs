@@ -7,8 +7,8 @@ use pelton_wire::commands::{
     Command, GetTopicsOfNamespace, Pong, Seek, SubType, Subscribe, Unsubscribe,
 };
 
-use crate::client::{Client, published};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, send_frame};
+use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
@@ -75,7 +75,7 @@ fn redirect_of(command: Command<'_>) -> Option<String> {
 fn a_producer_is_redirected_and_its_unreceipted_messages_are_not_stored() {
     let (server, owner, _) = two_shards("synced");
     let (mut client, mut next) = (producer(&owner), 0_u64);
-    server.ask("PUT", &format!("{TOPIC}/subscription/s"), "");
+    server.update("PUT", &format!("{TOPIC}/subscription/s"), "");
     for _ in 0..6 {
         let mut sent = next;
         let to = std::thread::scope(|scope| {
@@ -184,7 +184,7 @@ fn reader(address: &str) -> Client {
         durable: Some(false),
         ..Subscribe::default()
     });
-    assert_eq!(client.answer(0), Ok(()));
+    assert_eq!(client.response(0), Ok(()));
     client.flow(0, 1_000);
     client
 }
@@ -201,7 +201,7 @@ fn a_seek_after_a_move_keeps_the_reader_position_at_the_new_owner() {
         message_publish_time: Some(0),
         ..Seek::default()
     });
-    assert_eq!(client.answer(7), Ok(()));
+    assert_eq!(client.response(7), Ok(()));
     assert_eq!(reader(&other).receive(), b"first");
     client.ping();
 }
@@ -229,7 +229,7 @@ fn any_port_serves_a_topic_and_names_are_held_across_ports() {
     });
     // This owner does not answer the ping.
     let _newcomer = consumer(&owner);
-    client.is_closed();
+    client.wait_closed();
 }
 
 #[test]
@@ -244,18 +244,18 @@ fn a_forced_delete_closes_clients_on_all_ports_including_blocked_producers() {
         request_id: 3,
         force: Some(true),
     });
-    assert_eq!(near.answer(3), Ok(()));
+    assert_eq!(near.response(3), Ok(()));
     assert_eq!(far.expect("the close", redirect_of), "");
 
     let mut client = consumer(&other);
-    server.ask("DELETE", &format!("{TOPIC}/subscription/s?force=true"), "");
+    server.update("DELETE", &format!("{TOPIC}/subscription/s?force=true"), "");
     assert_eq!(client.expect("the close", redirect_of), "");
 
     let (mut client, mut sender) = (consumer(&owner), producer(&other));
     (0..20).for_each(|number| sender.publish(1, number, &[0; 100_000]));
     sender.ping();
     assert_eq!(server.http("DELETE", TOPIC, "").0, 412);
-    server.ask("DELETE", &format!("{TOPIC}?force=true"), "");
+    server.update("DELETE", &format!("{TOPIC}?force=true"), "");
     assert_eq!(client.expect("the close", redirect_of), "");
     assert_eq!(sender.expect("the close", redirect_of), "");
     assert_eq!(server.http("GET", &format!("{TOPIC}/stats"), "").0, 404);
@@ -277,7 +277,7 @@ fn an_unload_with_one_shard_reconnects_clients_in_place() {
 #[test]
 fn a_topic_is_listed_and_counted_while_it_is_between_two_shards() {
     let (server, owner, _) = two_shards("synced");
-    server.ask("PUT", TOPIC, "");
+    server.update("PUT", TOPIC, "");
     let mut client = at(&owner);
     std::thread::scope(|scope| {
         let mover = scope.spawn(|| (0..30).for_each(|_| unload(&server)));
@@ -306,14 +306,14 @@ fn the_balancer_moves_a_topic_off_a_busy_shard_and_redirects_its_producer() {
         assert_eq!(client.produce(&name, id, "p"), Ok(()));
     }
     let flood: Vec<u8> = (0..1_000)
-        .flat_map(|id| published(id % 4, id, b"load"))
+        .flat_map(|id| send_frame(id % 4, id, b"load"))
         .collect();
     let mut socket = client.stream.try_clone().expect("a socket");
     // The thread exits when the server does.
     std::thread::spawn(move || while std::io::Write::write_all(&mut socket, &flood).is_ok() {});
     let began = Instant::now();
     let to = client.expect("the close", |command| {
-        assert!(began.elapsed() < 2 * PATIENCE, "nothing moves");
+        assert!(began.elapsed() < 2 * TIMEOUT, "nothing moves");
         redirect_of(command)
     });
     assert!(!to.is_empty() && to != server.address, "{to}");

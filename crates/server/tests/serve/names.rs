@@ -46,12 +46,12 @@ fn an_owner_keeps_its_name_only_if_it_answers_the_ping() {
     produce(&mut newcomer);
     owner.expect("PING", is_ping);
     owner.send(Pong {});
-    let busy = newcomer.answer(4).expect_err("the name is taken");
+    let busy = newcomer.response(4).expect_err("the name is taken");
     assert!(busy.contains("ProducerBusy"), "{busy}");
     subscribe(&mut newcomer);
     owner.expect("PING", is_ping);
     owner.send(Pong {});
-    let busy = newcomer.answer(5).expect_err("the name is taken");
+    let busy = newcomer.response(5).expect_err("the name is taken");
     assert!(busy.contains("ConsumerBusy"), "{busy}");
 
     // Now the owner stays silent and is closed. The newcomer is served meanwhile.
@@ -69,8 +69,8 @@ fn an_owner_keeps_its_name_only_if_it_answers_the_ping() {
     });
     granted.sort_unstable();
     assert_eq!(granted, [4, 5]);
-    owner.is_closed();
-    server.says(&[&owner.peer(), "another client wants its producer name"]);
+    owner.wait_closed();
+    server.expect_log(&[&owner.peer(), "another client wants its producer name"]);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn unsubscribing_with_other_consumers_requires_force() {
             request_id,
             force: Some(force),
         });
-        client.answer(request_id)
+        client.response(request_id)
     };
     let busy = unsubscribe(&mut client, 3, false).expect_err("the subscription is in use");
     assert!(busy.contains("ConsumerBusy"), "{busy}");
@@ -116,5 +116,5 @@ fn one_subscriber_waits_for_a_silent_owner_and_the_next_is_refused() {
     }));
     let first = newcomers.expect("an answer", |it| Some(format!("{it:?}")));
     assert!(first.contains("ConsumerBusy"), "{first}");
-    assert_eq!(newcomers.answer(2), Ok(()));
+    assert_eq!(newcomers.response(2), Ok(()));
 }

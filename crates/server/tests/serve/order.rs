@@ -8,8 +8,8 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{MessageId, Values, encode};
 
-use crate::client::{Client, published};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, send_frame};
+use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 
@@ -24,7 +24,7 @@ fn with_both(flags: &[&str]) -> (Server, Client, Client) {
 #[test]
 fn the_error_of_a_send_does_not_overtake_receipts() {
     let (_server, mut producer, _) = with_both(&[]);
-    let mut frames = [0, 1, 2].map(|sequence| published(1, sequence, b"body"));
+    let mut frames = [0, 1, 2].map(|sequence| send_frame(1, sequence, b"body"));
     *frames[1].last_mut().expect("a body") ^= 1;
     producer.write(&frames.concat());
     for expected in [Ok(0), Err(1), Ok(2)] {
@@ -59,7 +59,7 @@ fn a_producer_can_reopen_immediately_after_its_close() {
     encode(again, &mut frames);
     producer.write(&frames);
     for request_id in [5, 6, 7] {
-        assert_eq!(producer.answer(request_id), Ok(()));
+        assert_eq!(producer.response(request_id), Ok(()));
     }
     producer.publish(1, 0, b"body");
     producer.receipt(0);
@@ -87,7 +87,7 @@ fn commands_are_read_while_the_socket_is_full_of_messages() {
     });
     let began = Instant::now();
     while other.subscribe("t", "s", SubType::Shared, 1).is_err() {
-        assert!(began.elapsed() < PATIENCE / 2, "its close is not read");
+        assert!(began.elapsed() < TIMEOUT / 2, "its close is not read");
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use pelton_wire::commands::{Command, RedeliverUnacknowledgedMessages, SubType};
 use pelton_wire::{Entry, KeyValue, MessageId, MessageMetadata, Values};
 
-use crate::client::{Client, published, published_as};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, send_frame, send_frame_with};
+use crate::server::{Server, TIMEOUT};
 
 fn set(server: &Server, name: &str, value: &str) {
     server.post(
@@ -27,7 +27,7 @@ fn nack_next(client: &mut Client) {
 fn wait_for_reason(server: &Server, kind: &str) {
     let began = Instant::now();
     while !server.get("/pelton/explain").to_string().contains(kind) {
-        assert!(began.elapsed() < PATIENCE, "never {kind}");
+        assert!(began.elapsed() < TIMEOUT, "never {kind}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -65,7 +65,7 @@ fn the_server_unacked_limit_survives_a_restart_and_lifts_immediately() {
         client.publish(1, number + 1, b"more");
         client.receipt(number + 1);
         assert_eq!(server.stat("unackedMessages"), number);
-        server.ask(method, &format!("{path}{end}"), "");
+        server.update(method, &format!("{path}{end}"), "");
         assert_eq!(client.receive_id().1, number);
         server.post(&format!("{path}/2"), "");
     }
@@ -101,7 +101,7 @@ fn dead_letters_reach_a_client_with_their_reasons() {
     let mut expect = |payload: &[u8], properties: [(&str, &str); 2]| {
         reader.expect_entry("a dead letter", |command, content| {
             matches!(command, Command::Message(_)).then_some(())?;
-            let entry = Entry::received(content).expect("a valid checksum");
+            let entry = Entry::decode(content).expect("a valid checksum");
             assert_eq!(entry.payload, payload);
             for (key, value) in properties {
                 let mut all = entry.metadata.properties.into_iter();
@@ -129,7 +129,7 @@ fn dead_letters_reach_a_client_with_their_reasons() {
         properties: Values::new(&long_ago),
         ..MessageMetadata::default()
     };
-    client.write(&published_as(1, late, b"late"));
+    client.write(&send_frame_with(1, late, b"late"));
     expect(
         b"late",
         [("PELTON_REASON", "deadline"), ("PELTON_DEADLINE_MS", "5")],
@@ -149,7 +149,7 @@ fn the_backlog_quota_closes_and_refuses_producers_until_there_is_room() {
             "backlogQuota",
             &format!(r#"{{"limitSize":1,"policy":"{policy}"}}"#),
         );
-        let frames: Vec<_> = (0..400).map(|number| published(1, number, b"x")).collect();
+        let frames: Vec<_> = (0..400).map(|number| send_frame(1, number, b"x")).collect();
         client.write(&frames.concat());
         client.receipt(0);
         client.expect("the close", |command| match command {
@@ -176,13 +176,13 @@ fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
         "/admin/v2/namespaces/public/default",
         "/admin/v2/persistent/public/default",
     );
-    server.ask("PUT", &format!("{topics}/parts/partitions"), "2");
+    server.update("PUT", &format!("{topics}/parts/partitions"), "2");
     let path = format!("{namespace}/deadLetter");
     assert_eq!(server.http("POST", &path, r#"{"topic":"parts"}"#).0, 412);
     server.post(&path, r#"{"topic":"dead"}"#);
     server.post(&format!("{namespace}/maxDeliveryLagMillis"), "5");
     for (topic, lag_ms) in [("dead", 0), ("other", 5)] {
-        server.ask("PUT", &format!("{topics}/{topic}"), "");
+        server.update("PUT", &format!("{topics}/{topic}"), "");
         let applied = server.get(&format!("{topics}/{topic}/policies?applied=true"));
         assert_eq!(applied["maxDeliveryLagMillis"], lag_ms, "{applied}");
         assert_eq!(applied["deadLetter"].is_null(), lag_ms == 0);

@@ -143,7 +143,7 @@ fn a_namespace_rate_applies_to_new_topics_and_lifts_immediately() {
     let stats = server.get("/admin/v2/persistent/public/default/t/stats");
     let out = stats["msgOutCounter"].as_u64().expect("a number");
     assert!((2..=3).contains(&out), "the burst, and one of debt: {out}");
-    server.ask("DELETE", path, "");
+    server.update("DELETE", path, "");
     for number in 0..10_u64 {
         assert_eq!(consumer.receive(), number.to_le_bytes());
     }

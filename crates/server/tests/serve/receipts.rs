@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use pelton_wire::commands::{AccessMode, AuthResponse, CloseProducer, Command, Producer, SubType};
 use pelton_wire::encode;
 
-use crate::client::{Client, published};
+use crate::client::{Client, send_frame};
 use crate::server::Server;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
@@ -18,7 +18,7 @@ fn receipted(tail: &[u8], end: impl FnOnce(&Server, &Client)) -> u64 {
     let start = || Server::start(&["--shards", "2", "--durability", "synced", "--data", data]);
     let server = start();
     let mut client = server.backlog(SubType::Exclusive, 0);
-    let mut frames: Vec<_> = (0..SENT).flat_map(|it| published(1, it, b"m")).collect();
+    let mut frames: Vec<_> = (0..SENT).flat_map(|it| send_frame(1, it, b"m")).collect();
     frames.extend_from_slice(tail);
     client.write(&frames);
     end(&server, &client);
@@ -55,7 +55,7 @@ fn after_a_half_close() {
 fn before_a_protocol_error() {
     for tail in [
         vec![0xff; 1 << 20],
-        published(99, 0, b"no such producer"),
+        send_frame(99, 0, b"no such producer"),
         frame(AuthResponse::default()),
     ] {
         assert_eq!(receipted(&tail, |_, _| {}), SENT);
@@ -84,7 +84,7 @@ fn before_a_termination_an_unload_or_a_shutdown() {
         server.post(&format!("{TOPIC}/terminate"), "");
     });
     receipted(&[], |server, _| {
-        server.ask("PUT", &format!("{TOPIC}/unload"), "")
+        server.update("PUT", &format!("{TOPIC}/unload"), "")
     });
     receipted(&[], |server, _| server.terminate());
 }

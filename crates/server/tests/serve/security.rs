@@ -20,7 +20,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 /// A certificate authority, with a directory for the files it issues.
 struct Authority {
@@ -150,7 +150,7 @@ impl TokenServer {
     }
 
     fn client(&self, role: &str) -> Client {
-        let mut client = Client::stranger(&self.server);
+        let mut client = Client::raw(&self.server);
         client.send(connect_with("token", self.token(role).as_bytes()));
         client.expect_connected();
         client
@@ -207,7 +207,7 @@ fn http(
 fn admin_socket(server: &Server) -> TcpStream {
     let socket = TcpStream::connect(server.address_of("http")).expect("connect to the admin port");
     socket
-        .set_read_timeout(Some(PATIENCE))
+        .set_read_timeout(Some(TIMEOUT))
         .expect("set a timeout");
     socket
 }
@@ -260,7 +260,7 @@ impl Client {
             Command::Connected(_) => panic!("the client was accepted"),
             _ => None,
         });
-        self.is_closed();
+        self.wait_closed();
         reason
     }
 }
@@ -313,17 +313,17 @@ fn tls_carries_large_messages_and_reloads_certificates() {
     let (other_cert, other_key) = new.issue("server");
     std::fs::copy(&other_cert, &cert).expect("replace the file");
     server.reload();
-    server.says(&["nothing was changed", "belong together"]);
+    server.expect_log(&["nothing was changed", "belong together"]);
     std::fs::copy(&other_key, &key).expect("replace the file");
     server.reload();
-    server.says(&["were reloaded"]);
+    server.expect_log(&["were reloaded"]);
     let mut late = Client::at(address, Some(new.session(None)));
     late.connect();
     client.ping();
     // A plaintext client on the TLS port is disconnected without affecting others.
     let mut plain = Client::at(address, None);
     plain.send(Connect::default());
-    server.says(&[&plain.peer(), "closed"]);
+    server.expect_log(&[&plain.peer(), "closed"]);
     late.ping();
 }
 
@@ -380,15 +380,15 @@ fn connect_requires_valid_credentials() {
         ("tls", "", "certificate"),
         ("none", "", "authentication required"),
     ] {
-        let mut client = Client::stranger(&fixture.server);
+        let mut client = Client::raw(&fixture.server);
         client.send(connect_with(method, data.as_bytes()));
         let message = client.expect_auth_error();
         assert!(message.contains(reason), "{method}: {message}");
-        let line = fixture.server.says(&[&client.peer(), reason]);
+        let line = fixture.server.expect_log(&[&client.peer(), reason]);
         assert!(data.is_empty() || !line.contains(data), "{line}");
     }
     // Commands pipelined after CONNECT wait for authentication.
-    let mut eager = Client::stranger(&fixture.server);
+    let mut eager = Client::raw(&fixture.server);
     eager.send(connect_with("token", good.as_bytes()));
     eager.send(Producer {
         topic: "t",
@@ -397,7 +397,7 @@ fn connect_requires_valid_credentials() {
         ..Producer::default()
     });
     eager.expect_connected();
-    assert_eq!(eager.answer(1), Ok(()));
+    assert_eq!(eager.response(1), Ok(()));
 }
 
 #[test]
@@ -407,13 +407,13 @@ fn repeated_authentication_failures_are_throttled() {
     let mut rejected = 0;
     // The failure count resets every second, so failures are sent in bursts.
     for _ in 0..100 {
-        let mut wave: Vec<Client> = (0..40).map(|_| Client::stranger(&fixture.server)).collect();
+        let mut wave: Vec<Client> = (0..40).map(|_| Client::raw(&fixture.server)).collect();
         wave.iter_mut()
             .for_each(|client| client.send(connect_with("token", b"guess")));
-        wave.iter_mut().for_each(Client::is_closed);
+        wave.iter_mut().for_each(Client::wait_closed);
         rejected += wave.len();
-        let mut late = Client::stranger(&fixture.server);
-        if !late.is_answered() {
+        let mut late = Client::raw(&fixture.server);
+        if !late.try_ping() {
             println!("throttled after {rejected}");
             known.ping();
             return;
@@ -490,7 +490,7 @@ fn expired_credentials_are_refreshed_or_close_the_connection() {
         ..connect_with("token", short.as_bytes())
     };
     let mut clients = [true, true, false].map(|renews| {
-        let mut client = Client::stranger(&fixture.server);
+        let mut client = Client::raw(&fixture.server);
         client.send(connect(renews));
         client.expect_connected();
         client
@@ -519,8 +519,8 @@ fn expired_credentials_are_refreshed_or_close_the_connection() {
         });
     }
     assert!(other.expect_auth_error().contains("another role"));
-    silent.is_closed();
-    fixture.server.says(&[&silent.peer(), "expired"]);
+    silent.wait_closed();
+    fixture.server.expect_log(&[&silent.peer(), "expired"]);
     same.ping();
 }
 
@@ -549,7 +549,7 @@ fn client_certificates_authenticate_on_both_ports() {
     let without = Client::at(address, Some(authority.session(None)));
     let peer = without.peer();
     drop_after_handshake(without);
-    server.says(&[&peer, "closed"]);
+    server.expect_log(&[&peer, "closed"]);
 
     let status = |session: &mut ClientConnection, path| {
         let mut socket = admin_socket(&server);
@@ -620,7 +620,7 @@ fn audience_and_issuer_are_checked_only_when_configured() {
             let token = fixture.token_with("root", flags);
             let (status, _) = fixture.request("GET", "/metrics", &format!("Bearer {token}"), "");
             assert_eq!(status, bad_claim.map_or(200, |_| 401), "{flags:?}");
-            let mut client = Client::stranger(&fixture.server);
+            let mut client = Client::raw(&fixture.server);
             client.send(connect_with("token", token.as_bytes()));
             match bad_claim {
                 Some(claim) => assert!(client.expect_auth_error().contains(claim)),

@@ -6,8 +6,8 @@ use pelton::{Engine, InitialPosition, RecvError, Verdict};
 use pelton_wire::commands::{Command, GetLastMessageId, Seek, SubType, Subscribe};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, encode_entry_before};
 
-use crate::client::{Client, sent};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, raw_send_frame};
+use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 const CONSUMER: u64 = 2;
@@ -33,7 +33,7 @@ fn publish_at(client: &mut Client, times_ms: &[u64]) {
         let mut content = Vec::new();
         encode_entry_before(&metadata, &[index], &mut content);
         content.push(index);
-        client.write(&sent(1, sequence_id, &content));
+        client.write(&raw_send_frame(1, sequence_id, &content));
         client.receipt(sequence_id);
     }
 }
@@ -45,7 +45,7 @@ fn seek(client: &mut Client, message_id: Option<MessageId<'_>>, message_publish_
         message_id,
         message_publish_time,
     });
-    assert_eq!(client.answer(9), Ok(()));
+    assert_eq!(client.response(9), Ok(()));
     assert_eq!(
         client.subscribe("t", "s", SubType::Exclusive, CONSUMER),
         Ok(())
@@ -63,7 +63,7 @@ fn open_reader(client: &mut Client, rollback_s: Option<u64>) {
         start_message_rollback_duration_sec: rollback_s,
         ..Subscribe::default()
     });
-    assert_eq!(client.answer(READER), Ok(()));
+    assert_eq!(client.response(READER), Ok(()));
 }
 
 fn last_entry_id(client: &mut Client, consumer_id: u64) -> u64 {
@@ -133,7 +133,7 @@ fn seeks_use_publish_time_across_restarts_and_moves() {
     let server = start(dir.path(), &flags);
     check(&server);
     let owner = server.owner_of("t");
-    server.ask("PUT", &format!("{TOPIC}/unload"), "");
+    server.update("PUT", &format!("{TOPIC}/unload"), "");
     assert_ne!(server.owner_of("t"), owner);
     check(&server);
 }
@@ -216,7 +216,7 @@ fn no_message_is_available_once_all_are_expired_or_evicted() {
 fn wait_until(mut holds: impl FnMut() -> bool) {
     let started = std::time::Instant::now();
     while !holds() {
-        assert!(started.elapsed() < PATIENCE);
+        assert!(started.elapsed() < TIMEOUT);
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }
@@ -289,7 +289,7 @@ fn the_server_reports_entries_of_the_library() {
             _ => None,
         });
         assert!(error.contains("another format"), "{error}");
-        server.says(&["foreign_entry", "another format"]);
+        server.expect_log(&["foreign_entry", "another format"]);
         let refused = client.subscribe("t", "s", SubType::Shared, 7);
         assert_eq!(refused, Err(format!("NotAllowed: {error}")));
         assert_eq!(server.stat("msgBacklog"), backlog);

@@ -5,8 +5,8 @@ use std::time::Instant;
 use pelton_wire::commands::{AccessMode, Command, Producer, SubType};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
 
-use crate::client::{Client, published, published_as};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, send_frame, send_frame_with};
+use crate::server::{Server, TIMEOUT};
 
 /// Opens producer `id` with the name `p`, and returns its last stored sequence id.
 fn produce(client: &mut Client, id: u64) -> i64 {
@@ -93,12 +93,12 @@ fn delayed_too_long(sequence_id: u64) -> Vec<u8> {
         deliver_at_time: Some(i64::MAX),
         ..MessageMetadata::default()
     };
-    published_as(1, metadata, b"late")
+    send_frame_with(1, metadata, b"late")
 }
 
 #[test]
 fn nothing_overtakes_a_refused_message_on_either_shard() {
-    let mut corrupt = published(1, 1, b"1");
+    let mut corrupt = send_frame(1, 1, b"1");
     *corrupt.last_mut().expect("a payload") ^= 1;
     let batch = MessageMetadata {
         sequence_id: 1,
@@ -107,7 +107,7 @@ fn nothing_overtakes_a_refused_message_on_either_shard() {
     };
     let cases = [
         (corrupt, ServerError::Checksum),
-        (published_as(1, batch, b"1"), ServerError::NotAllowed),
+        (send_frame_with(1, batch, b"1"), ServerError::NotAllowed),
         (delayed_too_long(1), ServerError::NotAllowed),
     ];
     for (frame, code) in cases {
@@ -120,7 +120,14 @@ fn nothing_overtakes_a_refused_message_on_either_shard() {
             client.connect();
             assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 9), Ok(()));
             produce(&mut client, 1);
-            client.write(&[published(1, 0, b"0"), frame.clone(), published(1, 2, b"2")].concat());
+            client.write(
+                &[
+                    send_frame(1, 0, b"0"),
+                    frame.clone(),
+                    send_frame(1, 2, b"2"),
+                ]
+                .concat(),
+            );
             let expected = [
                 Response::Receipt(0),
                 Response::Error(1, code),
@@ -146,13 +153,13 @@ fn a_stopped_producer_stays_stopped_when_its_topic_moves() {
         producer_access_mode: Some(AccessMode::Exclusive),
         ..Producer::default()
     });
-    assert_eq!(client.answer(0), Ok(()));
+    assert_eq!(client.response(0), Ok(()));
     client.write(&delayed_too_long(0));
     assert_eq!(
         response(&mut client),
         Response::Error(0, ServerError::NotAllowed)
     );
-    server.ask("PUT", "/admin/v2/persistent/public/default/t/unload", "");
+    server.update("PUT", "/admin/v2/persistent/public/default/t/unload", "");
     client.publish(1, 1, b"1");
     assert_eq!(response(&mut client), Response::Closed);
 }
@@ -178,10 +185,10 @@ fn each_client_gets_a_refusal_that_it_recovers_from() {
             Response::Receipt(1),
         ),
     ] {
-        let mut client = Client::stranger(&server);
+        let mut client = Client::raw(&server);
         client.connect_as(version);
         assert_eq!(client.produce("t", 1, version), Ok(()));
-        client.write(&[delayed_too_long(0), published(1, 1, b"1")].concat());
+        client.write(&[delayed_too_long(0), send_frame(1, 1, b"1")].concat());
         assert_eq!(
             [(); 2].map(|()| response(&mut client)),
             [Response::Error(0, code), next]
@@ -207,8 +214,8 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
     let send_pair = |client: &mut Client, sequence| {
         client.write(
             &[
-                published(1, sequence, &large),
-                published(1, sequence + 1, b"small"),
+                send_frame(1, sequence, &large),
+                send_frame(1, sequence + 1, b"small"),
             ]
             .concat(),
         );
@@ -233,7 +240,7 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
     std::fs::rename(&away, &segments).expect("a directory");
     let since = Instant::now();
     while !send_pair(&mut client, sequence) {
-        assert!(since.elapsed() < PATIENCE, "the log never recovers");
+        assert!(since.elapsed() < TIMEOUT, "the log never recovers");
     }
     assert_eq!(server.stat("msgBacklog"), sequence + 2);
 }

@@ -12,7 +12,7 @@ use pelton_wire::commands::SubType;
 use crate::client::Client;
 
 /// The timeout of every wait in these tests.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Server {
     pub(crate) child: Child,
@@ -21,8 +21,8 @@ pub(crate) struct Server {
     /// The startup line, which lists all URLs.
     ready: String,
     /// The lines of standard error.
-    pub(crate) said: Receiver<String>,
-    pub(crate) out: Receiver<String>,
+    pub(crate) stderr: Receiver<String>,
+    pub(crate) stdout: Receiver<String>,
     _data: tempfile::TempDir,
 }
 
@@ -49,21 +49,21 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .expect("run the binary");
-        let out = lines(child.stdout.take().expect("a pipe"));
-        let said = lines(child.stderr.take().expect("a pipe"));
-        let ready = out.recv_timeout(PATIENCE).unwrap_or_default();
+        let stdout = lines(child.stdout.take().expect("a pipe"));
+        let stderr = lines(child.stderr.take().expect("a pipe"));
+        let ready = stdout.recv_timeout(TIMEOUT).unwrap_or_default();
         let url = ready.strip_prefix("ready: pulsar://").unwrap_or_else(|| {
             panic!(
                 "not ready: {ready:?} {:?}",
-                said.try_iter().collect::<Vec<_>>()
+                stderr.try_iter().collect::<Vec<_>>()
             )
         });
         Server {
             address: url.split(' ').next().unwrap_or_default().to_owned(),
             ready: ready.clone(),
             child,
-            said,
-            out,
+            stderr,
+            stdout,
             _data: data,
         }
     }
@@ -103,10 +103,10 @@ impl Server {
     }
 
     /// Waits for a log line that contains all of `parts`.
-    pub(crate) fn says(&self, parts: &[&str]) -> String {
+    pub(crate) fn expect_log(&self, parts: &[&str]) -> String {
         let mut passed = Vec::new();
         loop {
-            match self.said.recv_timeout(PATIENCE) {
+            match self.stderr.recv_timeout(TIMEOUT) {
                 Ok(line) if parts.iter().all(|part| line.contains(part)) => return line,
                 Ok(line) => passed.push(line),
                 Err(_) => panic!("no log line contains {parts:?}: {passed:?}"),
@@ -115,17 +115,17 @@ impl Server {
     }
 
     /// Waits for a log line with `text` for each peer, in any order.
-    pub(crate) fn says_of_each(&self, mut peers: Vec<String>, text: &str) {
+    pub(crate) fn expect_log_for_each(&self, mut peers: Vec<String>, text: &str) {
         while !peers.is_empty() {
-            let line = self.says(&[text]);
+            let line = self.expect_log(&[text]);
             peers.retain(|peer| !line.contains(peer));
         }
     }
 
     /// Waits briefly for one log line, and returns `true` if it contains all of `parts`.
-    pub(crate) fn says_soon(&self, parts: &[&str]) -> bool {
+    pub(crate) fn poll_log(&self, parts: &[&str]) -> bool {
         let mut lines = self
-            .said
+            .stderr
             .recv_timeout(Duration::from_millis(50))
             .into_iter();
         lines.any(|line| parts.iter().all(|part| line.contains(part)))
@@ -144,11 +144,11 @@ impl Server {
 
     /// Sends a POST to the admin API and asserts status 204.
     pub(crate) fn post(&self, path: &str, body: &str) {
-        self.ask("POST", path, body);
+        self.update("POST", path, body);
     }
 
     /// Sends an admin request and asserts status 204.
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) {
+    pub(crate) fn update(&self, method: &str, path: &str, body: &str) {
         assert_eq!(self.http(method, path, body), (204, String::new()));
     }
 

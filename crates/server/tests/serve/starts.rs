@@ -23,8 +23,11 @@ fn check_refused(data: &Path, flags: &[&str], expected: &str) {
         .args(flags)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success() && said.contains(expected), "{said}");
+    let stderr = String::from_utf8_lossy(&out.stderr);
+    assert!(
+        !out.status.success() && stderr.contains(expected),
+        "{stderr}"
+    );
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn a_subscription_is_explained_at_its_own_path_and_shows_its_cursor() {
 #[test]
 fn the_statistics_of_a_partitioned_topic_are_sums() {
     let server = Server::start(&[]);
-    server.ask("PUT", &format!("{PATH}/partitions"), "3");
+    server.update("PUT", &format!("{PATH}/partitions"), "3");
     let names = [0, 2].map(|number| format!("{TOPIC}-partition-{number}"));
     let _clients = names
         .each_ref()

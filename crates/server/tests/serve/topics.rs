@@ -48,7 +48,7 @@ fn subscribe_existing(client: &mut Client, topic: &str, id: u64) -> Result<(), S
         force_topic_creation: Some(false),
         ..Subscribe::default()
     });
-    let answer = client.answer(id);
+    let answer = client.response(id);
     answer.map_err(|text| text.split(':').next().unwrap_or_default().to_owned())
 }
 

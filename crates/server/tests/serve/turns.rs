@@ -8,7 +8,7 @@ use pelton_shard::{Clock, Driver, EngineOptions, Ports, Work, open_driven};
 use pelton_wire::commands::{Command, Connect, Ping};
 
 use crate::client::Client;
-use crate::server::PATIENCE;
+use crate::server::TIMEOUT;
 
 /// Options for an in-process server with in-memory topics.
 pub(crate) fn serving() -> ServerOptions {
@@ -37,7 +37,7 @@ fn run_until_idle(driver: &mut Driver) -> Work {
 /// frame.
 fn wait_for_frame(driver: &mut Driver, clock: &Clock, mut idle: Work) -> bool {
     loop {
-        driver.park(PATIENCE);
+        driver.park(TIMEOUT);
         let due_ns = idle.next_deadline_ns;
         if due_ns.is_none_or(|due_ns| clock.now_ns() < due_ns) {
             return true;

@@ -233,9 +233,9 @@ impl LocalDisk {
                 self.driver.close_file(FileId(segment.0));
                 (Kind::Task, task(FileTask::Unlink { path }))
             }
-            DiskOpKind::Forget { segment } => (
+            DiskOpKind::DropCache { segment } => (
                 Kind::Task,
-                task(FileTask::Forget {
+                task(FileTask::DropCache {
                     file: FileId(segment.0),
                 }),
             ),

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
-use pelton_fakes::{Chance, Disk, Fault, Meta};
+use pelton_fakes::{Disk, Fault, Meta, Rng};
 use pelton_sys::{Clock, ManualClock};
 
 use crate::SHARDS_MAX;
@@ -47,7 +47,7 @@ struct Inner {
     clock: Clock,
     manual_clock: ManualClock,
     now: Now,
-    rng: Chance,
+    rng: Rng,
     /// Indexed by shard.
     devices: Vec<ShardDevice>,
     meta: Meta,
@@ -73,7 +73,7 @@ impl World {
             clock,
             manual_clock,
             now: START,
-            rng: Chance(seed),
+            rng: Rng(seed),
             devices: vec![ShardDevice::default()],
             meta: Meta::new(SHARDS_MAX),
             epoch: 0,

@@ -60,7 +60,7 @@ impl Verdicts {
         now: Now,
     ) -> Result<(), HandlerPanicked> {
         if self.took_ns > 0 {
-            broker.note_handled(consumer, mem::take(&mut self.took_ns));
+            broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
         }
         for position in self.acked.drain(..) {
             let _ = broker.handle(Event::Ack { consumer, position }, now);

@@ -32,7 +32,7 @@ impl PolledProducers {
         self.bits.resize(ReadyBits::words_of(slot_bound), 0);
         let mut full = false;
         for (word, polled) in self.bits.iter_mut().enumerate() {
-            let mut fresh = ready.look(word) & !*polled;
+            let mut fresh = ready.peek(word) & !*polled;
             while fresh != 0 {
                 let bit = fresh & fresh.wrapping_neg();
                 let slot = word as u32 * 64 + bit.trailing_zeros();
@@ -84,7 +84,7 @@ impl PolledProducers {
         let mut polled = self.slots.iter();
         polled.any(|&slot| producers.has_published(slot))
             || (0..ReadyBits::words_of(producers.slot_bound()))
-                .any(|word| ready.look(word) & !self.bits.get(word).copied().unwrap_or(0) != 0)
+                .any(|word| ready.peek(word) & !self.bits.get(word).copied().unwrap_or(0) != 0)
     }
 
     /// Evicts one idle producer, round-robin, to make room for a busier one.

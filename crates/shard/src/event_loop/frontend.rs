@@ -31,13 +31,13 @@ impl FrontendHost {
     /// Lets the frontend read its ready sockets. Returns the number of items it processed.
     #[inline]
     pub(crate) fn poll(&mut self, parker: &mut Parker, now: Now) -> Result<u32, FrontendPanicked> {
-        self.call(|frontend| frontend.take_in(parker.ready(), now))
+        self.call(|frontend| frontend.poll(parker.ready(), now))
     }
 
     /// Lets the frontend write its output. Returns the number of items it processed.
     #[inline]
     pub(crate) fn flush(&mut self, now: Now) -> Result<u32, FrontendPanicked> {
-        self.call(|frontend| frontend.give_out(now))
+        self.call(|frontend| frontend.flush(now))
     }
 
     pub(crate) fn has_work(&self, parker: &Parker) -> bool {

@@ -7,7 +7,7 @@ use slab::Slab;
 use crate::endpoint::consumers::Consumers;
 use crate::endpoint::producers::Producers;
 use crate::mesh::message::MovePeer;
-use crate::port::{Answer, CloseReason, ReplyTo, ShardStats};
+use crate::port::{CloseReason, ReplyTo, RequestResult, ShardStats};
 
 /// Pending requests by id. An id is reused after its reply.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Requests {
 #[derive(Debug)]
 pub(crate) enum Pending {
     Request {
-        reply: ReplyTo<Answer>,
+        reply: ReplyTo<RequestResult>,
         change: PortChange,
     },
     Stats {
@@ -70,7 +70,7 @@ impl PortChange {
     /// Completes or rolls back the change. Must run before the caller sees `result`.
     pub(crate) fn apply(
         self,
-        result: &Answer,
+        result: &RequestResult,
         producers: &mut Producers,
         consumers: &mut Consumers,
     ) {

@@ -88,7 +88,9 @@ impl Shutdown {
                 broker.close();
             }
             Phase::Closing
-                if broker.quiet() && !broker.has_work() && !outbox.has_deliverable_data() =>
+                if broker.is_quiescent()
+                    && !broker.has_work()
+                    && !outbox.has_deliverable_data() =>
             {
                 self.phase = Phase::Stopped;
                 self.clean = !broker.is_poisoned();

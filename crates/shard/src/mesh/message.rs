@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use pelton_broker::storage::Block;
-use pelton_broker::{CarriedTopic, CopyEnd, CopyHead, CopyId, Letter, LimitNews, TopicId};
+use pelton_broker::storage::EntryBuf;
+use pelton_broker::{CopyEnd, CopyHead, CopyId, DetachedTopic, Letter, LimitMessage, TopicId};
 
 use crate::endpoint::consumers::ConsumerPort;
 use crate::endpoint::producer_port::ProducerPort;
@@ -19,7 +19,7 @@ pub(crate) enum PeerMessage {
         stored: Result<(), String>,
     },
     /// An update of a limit that spans shards.
-    Limit(LimitNews),
+    Limit(LimitMessage),
     Move(MoveId, MoveMessage),
 }
 
@@ -76,7 +76,7 @@ pub(crate) enum MoveMessage {
 /// Consecutive entries of one block.
 #[derive(Debug)]
 pub(crate) struct CopyBatch {
-    pub(crate) block: Arc<Block>,
+    pub(crate) block: Arc<EntryBuf>,
     pub(crate) first: u32,
     pub(crate) count: u32,
 }
@@ -86,7 +86,7 @@ pub(crate) struct CopyBatch {
 pub(crate) struct TopicTransfer {
     /// The global id, as known to handles.
     pub(crate) id: TopicId,
-    pub(crate) topic: CarriedTopic,
+    pub(crate) topic: DetachedTopic,
     pub(crate) producers: Vec<(u32, ProducerPort)>,
     pub(crate) consumers: Vec<(u32, ConsumerPort)>,
 }

@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, Request, ToCopy};
+use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, CopyStep, Request};
 
 use crate::event_loop::requests::Pending;
 use crate::mesh::Outbox;
@@ -67,8 +67,8 @@ impl Export {
         target: MovePeer,
     ) -> ExportProgress {
         while self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
-            match broker.to_copy(topic, self.next_ordinal) {
-                ToCopy::Run(block, first, count) => {
+            match broker.next_copy_step(topic, self.next_ordinal) {
+                CopyStep::Run(block, first, count) => {
                     let metas = &block.metas()[first as usize..(first + count) as usize];
                     self.bytes_sent += metas
                         .iter()
@@ -83,9 +83,9 @@ impl Export {
                     };
                     outbox.send_move(target, MoveMessage::Batch(batch));
                 }
-                ToCopy::Later => return ExportProgress::Pending,
-                ToCopy::Nothing => return ExportProgress::CaughtUp,
-                ToCopy::Damaged => return ExportProgress::Damaged,
+                CopyStep::Later => return ExportProgress::Pending,
+                CopyStep::Nothing => return ExportProgress::CaughtUp,
+                CopyStep::Damaged => return ExportProgress::Damaged,
             }
         }
         ExportProgress::Pending
@@ -171,7 +171,7 @@ impl Import {
 
     pub(super) fn discard(self, broker: &mut Broker) {
         if let Some(copy) = self.copy {
-            broker.forget_copy(copy);
+            broker.discard_copy(copy);
         }
     }
 }

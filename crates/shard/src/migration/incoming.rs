@@ -8,7 +8,7 @@ use crate::mesh::message::{
 use crate::migration::copy::Import;
 use crate::migration::locations::Locations;
 use crate::migration::transfer::MoveCtx;
-use crate::port::Answer;
+use crate::port::RequestResult;
 
 /// The topics moving to this shard, at most one per source.
 #[derive(Debug, Default)]
@@ -66,10 +66,15 @@ impl Incoming {
     }
 
     /// Handles the broker's reply to `BeginCopy` or `EndCopy`.
-    pub(super) fn on_reply(&mut self, cx: &mut MoveCtx<'_>, source: MovePeer, result: Answer) {
+    pub(super) fn on_reply(
+        &mut self,
+        cx: &mut MoveCtx<'_>,
+        source: MovePeer,
+        result: RequestResult,
+    ) {
         match (result, self.find(source)) {
             (Ok(Reply::Copy(copy)), Some(index)) => self.imports[index].accept(cx.outbox, copy),
-            (Ok(Reply::Copy(copy)), None) => cx.broker.forget_copy(copy),
+            (Ok(Reply::Copy(copy)), None) => cx.broker.discard_copy(copy),
             (Ok(_), Some(index)) => self.imports.swap_remove(index).confirm(cx.outbox),
             (Err(error), Some(index)) => {
                 self.refuse(cx, index, AbortReason::Broker(error.to_string()))

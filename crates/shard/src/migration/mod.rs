@@ -31,7 +31,7 @@ use crate::migration::incoming::Incoming;
 use crate::migration::locations::{Location, Locations};
 use crate::migration::outgoing::Outgoing;
 use crate::migration::transfer::MoveCtx;
-use crate::port::{Answer, Barrier, MoveTopic};
+use crate::port::{Barrier, MoveTopic, RequestResult};
 
 /// One shard's migrations in both directions, and the locations of everything that has moved.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl Migrations {
         &mut self,
         cx: &mut MoveCtx<'_>,
         source: MovePeer,
-        result: Answer,
+        result: RequestResult,
     ) {
         self.incoming.on_reply(cx, source, result);
     }

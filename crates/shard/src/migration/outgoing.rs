@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{CarriedTopic, CopyId, Now, Reason, TopicId, Why};
+use pelton_broker::{CopyId, DetachedTopic, Now, Reason, TopicId, Why};
 use pelton_metrics::Counter;
 
 use crate::mesh::message::{
@@ -83,7 +83,7 @@ impl Outgoing {
     }
 
     /// Returns the topic that has left the broker but may still be put back.
-    pub(crate) fn detached(&self) -> Option<&CarriedTopic> {
+    pub(crate) fn detached(&self) -> Option<&DetachedTopic> {
         Some(&self.active.as_ref()?.detached.as_ref()?.topic)
     }
 
@@ -231,7 +231,7 @@ impl Outgoing {
             return Vec::new();
         };
         let topic = transfer.id;
-        cx.broker.forget_copy(transfer.topic.use_copy(copy));
+        cx.broker.discard_copy(transfer.topic.use_copy(copy));
         let paused_ns = active.paused_ns.unwrap_or(cx.now.mono_ns);
         active.send(cx, locations, transfer, paused_ns);
         locations.settle(topic, Location::Remote(active.target.shard))
@@ -341,7 +341,7 @@ impl Migration {
     ) -> Result<(), MoveError> {
         let (topic, now) = (&self.record.topic, cx.now);
         cx.check_movable(topic)?;
-        if let Some(obstacle) = cx.broker.obstacle(topic) {
+        if let Some(obstacle) = cx.broker.migration_blocker(topic) {
             return Err(self.error(&AbortReason::Broker(obstacle.to_string())));
         }
         if locations.is_settling(topic) {
@@ -397,8 +397,8 @@ impl Migration {
         if handlers.is_empty() {
             return false;
         }
-        let leaves = cx.broker.leaves(&self.record.topic);
-        let mut slots = leaves.map(|it| it.consumers).unwrap_or_default();
+        let resources = cx.broker.resources(&self.record.topic);
+        let mut slots = resources.map(|it| it.consumers).unwrap_or_default();
         slots.retain(|slot| handlers.contains(slot));
         for &slot in &slots {
             if let Some(event) = cx.consumers.pause(slot) {
@@ -452,7 +452,7 @@ impl Migration {
             cx.shared.granted(slot); // the next turn resumes it
         }
         if self.export.is_some() {
-            cx.broker.give_up_copy(&self.record.topic);
+            cx.broker.abort_copy(&self.record.topic);
         }
         cx.outbox.send_move(self.target, MoveMessage::Cancel);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{Ordering, fence};
 
-use pelton_broker::{Broker, CarriedTopic, Now, TopicId};
+use pelton_broker::{Broker, DetachedTopic, Now, TopicId};
 use pelton_sys::Clock;
 
 use crate::endpoint::consumers::Consumers;
@@ -34,10 +34,10 @@ impl MoveCtx<'_> {
     /// Checks that every handle of a topic can move. Returns the memory its entries use, in bytes.
     pub(super) fn check_movable(&self, topic: &str) -> Result<u64, MoveError> {
         let name = || topic.to_owned();
-        let leaves = self.broker.leaves(topic);
-        let leaves = leaves.map_err(|_| MoveError::NotFound { topic: name() })?;
-        let producers = leaves.producers.iter();
-        let consumers = leaves.consumers.iter();
+        let resources = self.broker.resources(topic);
+        let resources = resources.map_err(|_| MoveError::NotFound { topic: name() })?;
+        let producers = resources.producers.iter();
+        let consumers = resources.consumers.iter();
         let immovable = producers
             .filter(|&&slot| !self.inbox.producers().is_movable(slot))
             .count()
@@ -45,7 +45,7 @@ impl MoveCtx<'_> {
                 .filter(|&&slot| !self.consumers.is_movable(slot))
                 .count();
         match immovable {
-            0 => Ok(leaves.memory_bytes),
+            0 => Ok(resources.memory_bytes),
             handles => Err(MoveError::HandlesStay {
                 topic: name(),
                 handles,
@@ -57,7 +57,7 @@ impl MoveCtx<'_> {
     pub(super) fn detach(
         &mut self,
         locations: &Locations,
-        topic: CarriedTopic,
+        topic: DetachedTopic,
     ) -> Box<TopicTransfer> {
         self.reset_load();
         self.routes.record_departure();

@@ -193,7 +193,7 @@ impl Observer {
 
     /// Adds the counts of the broker and its log since the last call.
     pub(crate) fn collect_broker(&mut self, broker: &mut Broker) {
-        broker.take_tally(&mut self.metrics);
+        broker.drain_metrics(&mut self.metrics);
         self.collect_log(broker.log().stats());
         let faults = broker.take_faults();
         let counters = self.counters();

@@ -122,7 +122,7 @@ impl Balancer {
     /// Previews the next moves without changing any state. Takes a second unless rounds are
     /// running.
     #[must_use]
-    pub fn look(&self) -> ReplyFrom<Outlook> {
+    pub fn preview(&self) -> ReplyFrom<Outlook> {
         let (to, from) = reply();
         self.send(Command::Preview(to));
         from
@@ -436,7 +436,7 @@ fn plan_damped(reports: &[Report], round: Round, policy: &Policy, state: &mut St
 #[cfg(test)]
 mod tests {
     use pelton_balance::UnitLoad;
-    use pelton_fakes::Chance;
+    use pelton_fakes::Rng;
 
     use super::*;
 
@@ -445,7 +445,7 @@ mod tests {
     /// Simulates `pelton bench balance`: 20 topics demand 130% of one of two shards, each of which
     /// serves round-robin. Returns the first round in which a topic moves back, and the final gap.
     fn simulate(planner: Planner, seed: u64) -> (Option<Round>, f64) {
-        let (mut rng, mut state) = (Chance(seed), State::default());
+        let (mut rng, mut state) = (Rng(seed), State::default());
         let (mut owners, mut again, mut gap) = ([ShardId(0); 20], None, 0.0);
         for round in 1..=60 {
             let reports = [0, 1].map(ShardId).map(|shard| {

@@ -43,7 +43,7 @@ impl Router {
     /// Returns true if no topic was in transit since [`Router::moves`] returned `moves`. Only then
     /// does querying the shards one by one see each topic exactly once.
     #[must_use]
-    pub fn is_still_since(&self, moves: u64) -> bool {
+    pub fn is_stable_since(&self, moves: u64) -> bool {
         self.0.departures.load(Ordering::Acquire) == moves
     }
 
@@ -64,7 +64,7 @@ impl Router {
         let topics = storing
             .map(|one| &one.topic)
             .collect::<std::collections::BTreeSet<_>>();
-        self.is_still_since(moves + topics.len() as u64) && self.moves() == moves
+        self.is_stable_since(moves + topics.len() as u64) && self.moves() == moves
     }
 }
 

@@ -23,7 +23,7 @@ impl UnattachedConsumer {
     #[must_use]
     pub fn new(runs: usize, permits: u32) -> (UnattachedConsumer, Account, Ports) {
         let (sender, ring) = spsc(runs.next_power_of_two().max(2));
-        let signal = Arc::new(ConsumerSignal::that_follows());
+        let signal = Arc::new(ConsumerSignal::migratable());
         let (mut granter, account) = Granter::pair();
         if permits > 0 {
             let _no_shard_to_notify = granter.grant(permits);
@@ -187,7 +187,7 @@ impl<R: Route> ConsumerHandle<R> {
         let saturate = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
         if self
             .signal
-            .set_clogged(saturate(queued_bytes), saturate(high_water_mark))
+            .record_backpressure(saturate(queued_bytes), saturate(high_water_mark))
         {
             self.notify();
         }

@@ -15,11 +15,11 @@ use super::catch_panic;
 pub trait Frontend {
     /// Reads from the sockets in `ready` and empties it, at the start of a turn. Returns the number
     /// of items processed.
-    fn take_in(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32;
+    fn poll(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32;
 
     /// Writes replies, receipts and deliveries, at the end of a turn. Returns the number of items
     /// processed.
-    fn give_out(&mut self, now: Now) -> u32;
+    fn flush(&mut self, now: Now) -> u32;
 
     /// Returns true if the frontend has work. Checked before the shard parks.
     fn has_work(&self) -> bool;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::fmt;
 
-use pelton_broker::storage::{Block, EntryMeta, Position};
+use pelton_broker::storage::{EntryBuf, EntryMeta, Position};
 use pelton_broker::{ProducerId, Run};
 
 use super::Forwards;
@@ -81,7 +81,7 @@ pub enum ForwardError {
 /// An entry passed to a handler.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
-    block: &'a Block,
+    block: &'a EntryBuf,
     slot: u32,
     redeliveries: u32,
     still: Option<&'a [u64]>,

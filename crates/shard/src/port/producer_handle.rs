@@ -27,7 +27,7 @@ impl UnattachedProducer {
     #[must_use]
     pub fn new(entries: usize) -> (UnattachedProducer, Ports) {
         let (ring, receiver) = slots(entries.next_power_of_two().max(2));
-        let signal = Arc::new(ProducerSignal::that_follows());
+        let signal = Arc::new(ProducerSignal::migratable());
         let ports = Ports::Producer {
             ring: receiver,
             signal: Arc::clone(&signal),

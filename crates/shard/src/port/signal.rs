@@ -89,7 +89,7 @@ impl ProducerSignal {
 
     /// Creates a signal for a handle that lets its topic migrate.
     #[must_use]
-    pub fn that_follows() -> ProducerSignal {
+    pub fn migratable() -> ProducerSignal {
         ProducerSignal {
             home: Home::followed(),
             ..ProducerSignal::default()
@@ -219,7 +219,7 @@ impl ConsumerSignal {
 
     /// Creates a signal for a handle that lets its topic migrate.
     #[must_use]
-    pub fn that_follows() -> ConsumerSignal {
+    pub fn migratable() -> ConsumerSignal {
         ConsumerSignal {
             home: Home::followed(),
             ..ConsumerSignal::default()
@@ -295,7 +295,7 @@ impl ConsumerSignal {
     /// Records socket backpressure, or clears it with 0 bytes. Returns `true` if the caller must
     /// notify the shard.
     #[must_use]
-    pub fn set_clogged(&self, queued_bytes: u32, high_water_mark: u32) -> bool {
+    pub fn record_backpressure(&self, queued_bytes: u32, high_water_mark: u32) -> bool {
         self.high_water_mark
             .store(high_water_mark, Ordering::Relaxed);
         (self.queued_bytes.swap(queued_bytes, Ordering::AcqRel) == 0) != (queued_bytes == 0)

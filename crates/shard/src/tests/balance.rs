@@ -58,7 +58,7 @@ fn outlook(runtime: &Runtime, ready: impl Fn(&Outlook) -> bool) -> Outlook {
     let (balancer, clock) = (runtime.balancer().unwrap(), runtime.clock());
     let start_ns = clock.now_ns();
     while u128::from(clock.now_ns() - start_ns) < TIMEOUT.as_nanos() {
-        let found = balancer.look().wait_timeout(TIMEOUT);
+        let found = balancer.preview().wait_timeout(TIMEOUT);
         let found = found.expect("an answer").expect("in time");
         match found.shards[..] {
             [Some(busy), Some(idle)] if busy > idle + 80.0 && ready(&found) => return found,

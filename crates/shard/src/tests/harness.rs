@@ -62,7 +62,7 @@ fn waker() -> (Bell<()>, Waker) {
 }
 
 /// Sends a request and waits for its reply.
-pub(super) fn call(handle: &ShardHandle, request: Request, ports: Ports) -> crate::Answer {
+pub(super) fn call(handle: &ShardHandle, request: Request, ports: Ports) -> crate::RequestResult {
     let from = handle
         .request(request, ports)
         .expect("the control lane has room");
@@ -177,7 +177,7 @@ impl TestProducer {
         })
     }
 
-    pub(super) fn close(&self) -> crate::ReplyFrom<crate::Answer> {
+    pub(super) fn close(&self) -> crate::ReplyFrom<crate::RequestResult> {
         let request = Request::CloseProducer { producer: self.id };
         self.handle
             .request(request, Ports::None)

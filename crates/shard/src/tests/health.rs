@@ -52,10 +52,10 @@ enum Panics {
 }
 
 impl Frontend for Panics {
-    fn take_in(&mut self, _: &mut Vec<Ready>, _: Now) -> u32 {
+    fn poll(&mut self, _: &mut Vec<Ready>, _: Now) -> u32 {
         0
     }
-    fn give_out(&mut self, _: Now) -> u32 {
+    fn flush(&mut self, _: Now) -> u32 {
         assert_ne!(*self, Panics::InTurn, "this panic is part of the test");
         0
     }
@@ -72,14 +72,16 @@ impl Frontend for Panics {
 fn a_lost_listener_and_a_dead_shard_are_unhealthy_and_counted() {
     let runtime = open(options()).unwrap();
     let handle = runtime.handle(0);
-    for (resident, problem) in [
+    for (frontend, problem) in [
         (Panics::InTurn, Some(Unhealthy::ListenerLost)),
         (Panics::Never, None),
         (Panics::InDeadline, Some(Unhealthy::Stopped)),
     ] {
-        let make = FrontendFactory::new(move |_| Ok(Box::new(resident)));
+        let factory = FrontendFactory::new(move |_| Ok(Box::new(frontend)));
         let (reply, _made) = reply();
-        handle.control(Control::Settle { make, reply }).unwrap();
+        handle
+            .control(Control::InstallFrontend { factory, reply })
+            .unwrap();
         wait_for(handle, problem);
     }
     assert_eq!(handle.health().failures(FailureKind::ListenerLost), 1);

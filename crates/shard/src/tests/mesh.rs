@@ -15,8 +15,8 @@ use crate::lifecycle::plan::Plan;
 use crate::lifecycle::runtime::Executor;
 use crate::turn::Shard;
 use crate::{
-    Answer, ConsumerSignal, EngineOptions, ForwardError, ForwardTo, Handler, Ports, ProducerSignal,
-    Publish, ReplyFrom, Runtime, ShardHandle, Verdict, open,
+    ConsumerSignal, EngineOptions, ForwardError, ForwardTo, Handler, Ports, ProducerSignal,
+    Publish, ReplyFrom, RequestResult, Runtime, ShardHandle, Verdict, open,
 };
 
 /// Returns a topic name that routes to `shard`.
@@ -226,7 +226,7 @@ impl Stepped {
     }
 
     fn call(&mut self, request: Request, ports: Ports) -> Reply {
-        let from: ReplyFrom<Answer> = self.handle().request(request, ports).unwrap();
+        let from: ReplyFrom<RequestResult> = self.handle().request(request, ports).unwrap();
         self.run_until_idle();
         from.try_take().unwrap().expect("a reply").unwrap()
     }

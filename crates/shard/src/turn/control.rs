@@ -8,7 +8,7 @@ use pelton_metrics::{Counter, ShardMetrics};
 use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
-use crate::port::{Answer, Control, PORTS_MAX, Ports, ReplyTo, ShardStats, Stamped};
+use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
 use crate::turn::Shard;
 
 impl Shard {
@@ -51,8 +51,8 @@ impl Shard {
                 self.broker.set_hot(&topic, hot);
                 self.observer.record_hot_topic(topic);
             }
-            Control::Settle { make, reply } => {
-                let result = self.frontend.install(make, &self.parker);
+            Control::InstallFrontend { factory, reply } => {
+                let result = self.frontend.install(factory, &self.parker);
                 reply.send(result.inspect(|()| self.shared.monitor.set_listener_lost(false)));
             }
             Control::Move(request) => self.migrations.request(request, item.pushed_ns),
@@ -88,7 +88,13 @@ impl Shard {
         (owner != self.shared.index).then_some(owner)
     }
 
-    fn on_request(&mut self, mut request: Request, ports: Ports, reply: ReplyTo<Answer>, now: Now) {
+    fn on_request(
+        &mut self,
+        mut request: Request,
+        ports: Ports,
+        reply: ReplyTo<RequestResult>,
+        now: Now,
+    ) {
         let opens = matches!(
             request,
             Request::OpenTopic { .. }
@@ -140,7 +146,7 @@ impl Shard {
         );
     }
 
-    pub(super) fn on_reply(&mut self, id: RequestId, mut result: Answer, now: Now) {
+    pub(super) fn on_reply(&mut self, id: RequestId, mut result: RequestResult, now: Now) {
         let locations = self.migrations.locations();
         match &mut result {
             Ok(Reply::Topic(topic)) => *topic = locations.global_id(*topic),

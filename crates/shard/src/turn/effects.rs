@@ -29,7 +29,7 @@ impl Shard {
             };
             self.on_completion(completion, now);
         }
-        let memory_is_short = self.broker.log().is_crowded();
+        let memory_is_short = self.broker.log().exceeds_lent_limit();
         if memory_is_short || self.consumers.any_spilled() {
             self.consumers.pause_slow(memory_is_short, |event| {
                 let _ = self.broker.handle(event, now);
@@ -103,7 +103,7 @@ impl Shard {
                 let owner = self.routes.shard_of(&letter.topic);
                 self.outbox.send_dead_letter(owner, token, letter);
             }
-            Effect::Limit { to, news } => self.outbox.send(to, PeerMessage::Limit(news)),
+            Effect::Limit { to, message } => self.outbox.send(to, PeerMessage::Limit(message)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),
             Effect::Stages { spent_ns, samples } => {
                 self.observer

@@ -160,8 +160,8 @@ impl Shard {
                 }
             }
             PeerMessage::Redirected(item) => self.on_redirected(item, now),
-            PeerMessage::Limit(news) => {
-                let _ = self.broker.handle(Event::Limit { from, news }, now);
+            PeerMessage::Limit(message) => {
+                let _ = self.broker.handle(Event::Limit { from, message }, now);
             }
             PeerMessage::DeadLetterReply { token, stored } => {
                 if let Err(error) = &stored {

@@ -5,7 +5,7 @@ use pelton_broker::keys::KeyRange;
 use pelton_broker::{
     BacklogPolicy, BacklogQuota, Backoff, KeyShared, Policy, Retention, SubscriptionKind,
 };
-use pelton_fakes::Chance;
+use pelton_fakes::Rng;
 
 use crate::client::SubscribeOptions;
 
@@ -60,8 +60,8 @@ fn ranges(seed: u8, odd: bool) -> Vec<KeyRange> {
 
 /// Returns a policy with limits small enough to be reached in a short run.
 pub(crate) fn policy(seed: u16) -> Policy {
-    let mut chance = Chance(u64::from(seed));
-    let mut one_of = |all: &[u64]| all[chance.below(all.len() as u64) as usize];
+    let mut rng = Rng(u64::from(seed));
+    let mut one_of = |all: &[u64]| all[rng.below(all.len() as u64) as usize];
     Policy {
         max_unacked_messages_per_consumer: one_of(&[50_000, 0, 1, 5, 50, 150]),
         max_unacked_messages_per_subscription: one_of(&[200_000, 0, 2, 20, 200]),

@@ -443,12 +443,12 @@ impl Oracle {
         topic: usize,
         ack: u64,
         reply: &Result<Reply, RequestError>,
-        harmed: bool,
+        write_failed: bool,
     ) -> Result<bool, Violation> {
         let life = self.topics[topic].life.as_mut();
         let of = |sub: &Subscription| sub.seeks.iter().position(|seek| seek.ack == ack);
         let mut subs = life.into_iter().flat_map(|life| &mut life.subs);
-        let poisoned = harmed && matches!(reply, Err(RequestError::Poisoned { .. }));
+        let poisoned = write_failed && matches!(reply, Err(RequestError::Poisoned { .. }));
         let Some((sub, at)) = subs.find_map(|sub| of(sub).map(|at| (sub, at))) else {
             return Ok(poisoned || matches!(reply, Err(RequestError::NotFound { .. })));
         };
@@ -523,7 +523,7 @@ impl Oracle {
         at: usize,
         consumers: &mut [Consumer],
         run: &Delivery,
-        lied: bool,
+        sync_failed: bool,
     ) -> Check {
         let consumer = &consumers[at];
         let Topic {
@@ -569,7 +569,7 @@ impl Oracle {
             })?;
             match sub.check_may_get((at, index), entries, consumers) {
                 // Entries lost by a failed sync are skipped.
-                Err(violation) if lied && violation.rule.ends_with("order") => {}
+                Err(violation) if sync_failed && violation.rule.ends_with("order") => {}
                 checked => checked?,
             }
             let redelivery_count = sub

@@ -15,12 +15,12 @@ impl Oracle {
         &mut self,
         shard: usize,
         stats: &BrokerStats,
-        (lied, now_ms): (bool, u64),
+        (sync_failed, now_ms): (bool, u64),
         consumers: &[Consumer],
     ) -> Check {
         self.last_ack += 1; // for entries that the broker acks itself
         let at = StatsContext {
-            lied,
+            sync_failed,
             now_ms,
             ack: self.last_ack,
         };
@@ -164,7 +164,7 @@ impl Oracle {
 #[derive(Clone, Copy, Debug)]
 struct StatsContext {
     /// True if a failed sync may have lost written data.
-    lied: bool,
+    sync_failed: bool,
     now_ms: u64,
     /// Ack number assigned to entries that the broker itself acked since the last check.
     ack: u64,
@@ -209,7 +209,7 @@ fn check_topic(
         })?;
         if let Some(sub) = sub {
             sub.record_deferred(reported_sub)?;
-            check_sub(&life.entries, sub, reported_sub, at.lied, consumers)?;
+            check_sub(&life.entries, sub, reported_sub, at.sync_failed, consumers)?;
         }
     }
     Ok(())
@@ -252,7 +252,7 @@ fn check_sub(
     entries: &[Entry],
     sub: &mut Subscription,
     reported: &SubscriptionStats,
-    lied: bool,
+    sync_failed: bool,
     consumers: &[Consumer],
 ) -> Check {
     let passed = sub.passed.as_mut().map(|passed| passed.counts(reported));
@@ -303,7 +303,7 @@ fn check_sub(
     };
     let mut reported = reported.clone();
     let reported_consumers = std::mem::take(&mut reported.consumers);
-    if lied {
+    if sync_failed {
         // Entries lost by a failed sync are skipped as corrupt.
         reported.replay_entries = reported.replay_entries.max(expected.replay_entries);
         reported.damaged_entries = 0;

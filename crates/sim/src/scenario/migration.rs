@@ -8,10 +8,10 @@ use std::cell::Cell;
 
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
-    CarriedTopic, CopyId, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Receipts,
-    Reply, RequestError, SubscriptionKind, ToCopy, TopicId,
+    CopyId, CopyStep, DetachedTopic, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish,
+    Receipts, Reply, RequestError, SubscriptionKind, TopicId,
 };
-use pelton_fakes::{Chance, Disk, Meta};
+use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions};
@@ -75,7 +75,7 @@ enum MigrationStage {
     Storing {
         request: u64,
         copy: CopyId,
-        carried: Box<CarriedTopic>,
+        carried: Box<DetachedTopic>,
     },
 }
 
@@ -209,19 +209,15 @@ impl World {
                 self.now.mono_ns += u64::from(micros) * 1_000;
                 self.turn(0)
             }
-            Step::Fault {
-                shard,
-                fault,
-                chance,
-            } => {
-                self.disks[usize::from(shard) % SHARDS].fault(fault, u64::from(chance));
+            Step::Fault { shard, fault, rng } => {
+                self.disks[usize::from(shard) % SHARDS].fault(fault, u64::from(rng));
                 Ok(())
             }
             Step::MetaFault { shard } => {
                 self.meta.fail_next(usize::from(shard) % SHARDS);
                 Ok(())
             }
-            Step::Crash { end, chance } => self.crash(end, u64::from(chance)),
+            Step::Crash { end, rng } => self.crash(end, u64::from(rng)),
             Step::Turn { shard } => self.turn(usize::from(shard) % SHARDS),
             _ => self.move_on(),
         }
@@ -348,21 +344,21 @@ impl World {
         let (from, to) = (self.owner, 1 - self.owner);
         let moving = |next, held| Some(MigrationStage::Copying { copy, next, held });
         self.moving = moving(next, held);
-        match self.cores[from].broker().to_copy(TOPIC, next) {
-            ToCopy::Run(block, first, count) => {
+        match self.cores[from].broker().next_copy_step(TOPIC, next) {
+            CopyStep::Run(block, first, count) => {
                 let run = (first, count);
                 match self.cores[to].broker().copy(copy, &block, run) {
                     Ok(copied) => self.moving = moving(next + u64::from(copied), held),
                     Err(_) => return self.abort_migration(),
                 }
             }
-            ToCopy::Later => {}
-            ToCopy::Damaged => return self.abort_migration(),
-            ToCopy::Nothing if !held => {
+            CopyStep::Later => {}
+            CopyStep::Damaged => return self.abort_migration(),
+            CopyStep::Nothing if !held => {
                 self.cores[from].broker().hold(TOPIC);
                 self.moving = moving(next, true);
             }
-            ToCopy::Nothing => {
+            CopyStep::Nothing => {
                 if let Ok(mut carried) = self.cores[from].broker().release_topic(TOPIC) {
                     let end = carried.take_end().expect("the topic is durable");
                     let request = self.begin(to, ClientRequest::EndCopy(copy, end));
@@ -381,8 +377,8 @@ impl World {
     fn abort_migration(&mut self) -> Check {
         match self.moving.take() {
             Some(MigrationStage::Copying { copy, .. }) => {
-                self.cores[1 - self.owner].broker().forget_copy(copy);
-                self.cores[self.owner].broker().give_up_copy(TOPIC);
+                self.cores[1 - self.owner].broker().discard_copy(copy);
+                self.cores[self.owner].broker().abort_copy(TOPIC);
             }
             other => self.moving = other,
         }
@@ -407,7 +403,7 @@ impl World {
                         let held = false;
                         self.moving = Some(MigrationStage::Copying { copy, next, held });
                     }
-                    _ => self.cores[self.owner].broker().give_up_copy(TOPIC),
+                    _ => self.cores[self.owner].broker().abort_copy(TOPIC),
                 }
             }
             (
@@ -420,11 +416,11 @@ impl World {
             ) if request == id => {
                 if reply.is_ok() {
                     let old = carried.use_copy(copy);
-                    self.cores[self.owner].broker().forget_copy(old);
+                    self.cores[self.owner].broker().discard_copy(old);
                     self.owner = 1 - self.owner;
                     self.totals.moves += 1;
                 } else {
-                    self.cores[1 - self.owner].broker().forget_copy(copy);
+                    self.cores[1 - self.owner].broker().discard_copy(copy);
                 }
                 self.topic = self.cores[self.owner].broker().adopt(*carried, self.now);
             }
@@ -566,18 +562,19 @@ impl World {
     }
 
     /// Simulates a process crash or power cut.
-    fn crash(&mut self, end: End, chance: u64) -> Check {
-        let mut chance = Chance(chance);
+    fn crash(&mut self, end: End, rng: u64) -> Check {
+        let mut rng = Rng(rng);
         let power = end != End::Kill && self.durability == Durability::Synced;
-        if self.durability == Durability::Written && self.disks.iter().any(|disk| disk.lied) {
+        if self.durability == Durability::Written && self.disks.iter().any(|disk| disk.sync_failed)
+        {
             // Unsynced entries and acks may be lost.
             for entry in &mut self.entries {
                 (entry.is_promised, entry.is_gone) = (false, false);
             }
         }
-        self.meta.crash(&mut chance);
+        self.meta.crash(&mut rng);
         for disk in &mut self.disks {
-            disk.crash(power, &mut chance);
+            disk.crash(power, &mut rng);
         }
         self.moving = None;
         self.consumer = None;
@@ -598,7 +595,10 @@ impl World {
             self.move_on()?;
             self.now.mono_ns += 1_000_000;
         }
-        let is_healthy = self.disks.iter().all(|disk| !disk.harmed && !disk.was_full);
+        let is_healthy = self
+            .disks
+            .iter()
+            .all(|disk| !disk.write_failed && !disk.was_full);
         if is_healthy {
             ensure("unfinished migration", self.moving.is_none(), || {
                 format!("{:?}", self.moving)

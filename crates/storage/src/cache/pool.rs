@@ -36,7 +36,7 @@ pub(crate) fn class_charge(class: u8) -> u64 {
 /// Free buffers by size class, and *lent* ones: released by the log but still held by a delivery.
 ///
 /// `free_bytes <= free_bytes_max` and `read_out <= read_buffers`. The caller limits lent memory;
-/// see [`crate::Log::is_crowded`].
+/// see [`crate::Log::exceeds_lent_limit`].
 #[derive(Debug)]
 pub(crate) struct BufPool {
     free: [Vec<Arc<EntryBuf>>; CLASSES],

@@ -16,13 +16,13 @@ use crate::topic::index::Totals;
 
 /// A memory topic in transit between two logs.
 #[derive(Debug)]
-pub struct Carried {
+pub struct ExportedTopic {
     key: TopicKey,
     durability: Durability,
     state: Box<TopicState>,
 }
 
-impl Carried {
+impl ExportedTopic {
     /// Returns the memory that its entries occupy, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
@@ -70,10 +70,10 @@ impl Log {
     ///
     /// # Panics
     /// If the topic is durable.
-    pub fn take_out(&mut self, slot: TopicSlot) -> Carried {
+    pub fn export_topic(&mut self, slot: TopicSlot) -> ExportedTopic {
         let durability = self.topics.durability(slot);
         assert!(!durability.is_stored(), "a durable topic must be copied");
-        Carried {
+        ExportedTopic {
             key: self.topics.key(slot),
             durability,
             state: self.topics.export(slot, &mut self.events),
@@ -82,7 +82,7 @@ impl Log {
 
     /// Imports a memory topic. If it exceeds the backlog limit, appends are refused until there is
     /// room.
-    pub fn put_in(&mut self, carried: Carried) -> TopicSlot {
+    pub fn import_topic(&mut self, carried: ExportedTopic) -> TopicSlot {
         let slot = self.open_topic(carried.key, carried.durability);
         self.topics.import(slot, carried.state);
         slot
@@ -211,9 +211,9 @@ mod tests {
             // A delivery holds one entry across the trim and the export.
             let held = logs[at].run(slot, round as u64, 1).unwrap().0;
             logs[at].trim(slot, round as u64 + 1);
-            let carried = logs[at].take_out(slot);
+            let carried = logs[at].export_topic(slot);
             assert!(carried.memory_bytes() > 0);
-            slot = logs[1 - at].put_in(carried);
+            slot = logs[1 - at].import_topic(carried);
             drop(held);
             for (ordinal, &position) in (0..).zip(&positions).skip(round + 1) {
                 assert_eq!(logs[1 - at].position(slot, ordinal), Some(position));

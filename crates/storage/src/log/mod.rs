@@ -237,7 +237,7 @@ impl Log {
 
     /// Starts a clean shutdown: commits everything, then writes a barrier. It is complete when
     /// [`Log::idle`] returns true. Nothing may be appended afterwards.
-    pub fn close_mark(&mut self) {
+    pub fn begin_close(&mut self) {
         if let Some(store) = &mut self.store {
             store.writer_mut().begin_close();
         }
@@ -259,7 +259,7 @@ impl Log {
     /// Consumers with unread deliveries should then get no more. Appends are not affected.
     #[must_use]
     #[inline]
-    pub fn is_crowded(&self) -> bool {
+    pub fn exceeds_lent_limit(&self) -> bool {
         self.topics.cache().pool().lent_bytes() > self.options.lent_bytes_max
     }
 

@@ -59,7 +59,7 @@ impl Log {
 
     /// Returns whether two entries are so close on disk that one read is cheaper than two.
     #[must_use]
-    pub fn lie_close(&self, slot: TopicSlot, earlier: u64, later: u64) -> bool {
+    pub fn can_merge_reads(&self, slot: TopicSlot, earlier: u64, later: u64) -> bool {
         let Some(index) = self.topics.get(slot).map(TopicState::index) else {
             return false;
         };

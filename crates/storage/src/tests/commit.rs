@@ -451,7 +451,7 @@ fn damage_before_the_shutdown_barrier_is_detected() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.append(slot, b"last").unwrap();
-    world.log.close_mark();
+    world.log.begin_close();
     assert!(!world.log.idle());
     world.settle();
     assert!(world.log.idle());

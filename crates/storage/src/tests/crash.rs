@@ -376,7 +376,7 @@ impl Model {
         let power = self.rng.one_in(2);
         let orderly = !power && self.rng.one_in(2);
         if orderly {
-            self.world.log.close_mark();
+            self.world.log.begin_close();
             self.world.disk.files_max = None;
             self.world.now_ns += 2_000_000_000;
             self.world.settle();

@@ -304,7 +304,7 @@ impl Disk {
                 self.trace.push(Trace::Unlinked(segment));
                 Ok(0)
             }
-            DiskOpKind::Forget { .. } => Ok(0),
+            DiskOpKind::DropCache { .. } => Ok(0),
         };
         DiskDone { id, result, buffer }
     }

@@ -197,7 +197,7 @@ fn neighbours_of_an_unreadable_entry_keep_their_properties() {
     file.durable.clone_from(&file.cached);
     world.log.fetch(slot, 0, 20, 0);
     world.settle();
-    assert!(matches!(world.log.locate(slot, 7), Place::Failed));
+    assert!(matches!(world.log.locate(slot, 7), Place::Damaged));
     for (ordinal, entry) in (0..).zip(&entries).filter(|&(ordinal, _)| ordinal != 7) {
         let Place::Memory(buf, at) = world.log.locate(slot, ordinal) else {
             panic!("{ordinal} is not there");

@@ -53,7 +53,7 @@ fn runs_return_every_entry_once_and_in_order() {
             assert_eq!(log.first(slot), next);
         }
     }
-    assert!(matches!(log.locate(slot, 0), Place::Gone));
+    assert!(matches!(log.locate(slot, 0), Place::Absent));
 }
 
 #[test]

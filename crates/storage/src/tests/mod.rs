@@ -171,7 +171,7 @@ impl World {
                 continue;
             }
             match self.log.locate(slot, next) {
-                Place::Failed | Place::Resting => {
+                Place::Damaged | Place::Backoff => {
                     bodies.push(b"FAILED".to_vec());
                     next += 1;
                 }

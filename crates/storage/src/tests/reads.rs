@@ -270,7 +270,7 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
     world.turn();
     world.log.trim(slot, 5);
     world.settle();
-    assert!(matches!(world.log.locate(slot, 4), Place::Gone));
+    assert!(matches!(world.log.locate(slot, 4), Place::Absent));
     let (buf, first, _) = world.log.run(slot, 5, 1).unwrap();
     assert_eq!(buf.body(first), body(5));
     drop(buf);

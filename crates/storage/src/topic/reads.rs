@@ -40,11 +40,11 @@ pub enum Place<'a> {
     /// Being read. [`crate::LogEvent::Fetched`] follows.
     Reading,
     /// In backoff after a failed read, until [`crate::Log::retry_read`].
-    Resting,
+    Backoff,
     /// Damaged: it failed verification three times. Its neighbours may be intact.
-    Failed,
+    Damaged,
     /// Trimmed, or never appended.
-    Gone,
+    Absent,
 }
 
 /// The read state of one topic, by ordinal.
@@ -96,11 +96,11 @@ impl ReadState {
     /// Returns the status of a live entry that is not in memory.
     pub(super) fn place(&self, ordinal: u64) -> Place<'static> {
         if self.damaged.contains(&ordinal) {
-            Place::Failed
+            Place::Damaged
         } else if self.is_reading(ordinal) {
             Place::Reading
         } else if self.failure(ordinal).is_some_and(|it| it.backing_off) {
-            Place::Resting
+            Place::Backoff
         } else {
             Place::OnDisk
         }

@@ -390,14 +390,14 @@ impl Topics {
     pub(crate) fn locate(&mut self, slot: TopicSlot, ordinal: u64) -> Place<'_> {
         let row = &mut self.rows[slot.0 as usize];
         let Some(state) = row.state.as_deref_mut().filter(|it| ordinal < it.end) else {
-            return Place::Gone;
+            return Place::Absent;
         };
         if state.buffers.is_open(ordinal) {
             let durable = row.durability.is_stored();
             state.buffers.freeze(slot, durable, false, &mut self.cache);
         }
         if ordinal < state.first {
-            return Place::Gone;
+            return Place::Absent;
         }
         let Some(buf) = state.buffers.get(ordinal) else {
             return state.reads.place(ordinal);

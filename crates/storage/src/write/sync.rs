@@ -113,7 +113,7 @@ impl SyncTracker {
             let Some(batch) = block.batch else {
                 io.segments.on_synced(block.segment);
                 let segment = io.segments.id(block.segment);
-                io.ops.push(DiskOpKind::Forget { segment });
+                io.ops.push(DiskOpKind::DropCache { segment });
                 continue;
             };
             self.synced = self.synced.max(batch.ticket());

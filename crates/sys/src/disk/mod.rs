@@ -219,7 +219,7 @@ impl Disk {
             }
             Op::Task(task) => {
                 let file = match &*task {
-                    FileTask::Forget { file } => self.files.get(file).cloned(),
+                    FileTask::DropCache { file } => self.files.get(file).cloned(),
                     _ => None,
                 };
                 let work = Box::new(TaskWork { task: *task, file });

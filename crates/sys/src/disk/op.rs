@@ -90,7 +90,7 @@ pub enum FileTask {
         path: PathBuf,
     },
     /// Evicts a file's clean pages from the page cache.
-    Forget {
+    DropCache {
         /// The file to evict.
         file: FileId,
     },

@@ -48,7 +48,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             (prewrite(&path, range, bytes_per_s, closing), None)
         }
         FileTask::Unlink { path } => (unlink(&path), None),
-        FileTask::Forget { .. } => (
+        FileTask::DropCache { .. } => (
             work.file.map_or(Ok(()), |file| file.forget()).map(|()| 0),
             None,
         ),

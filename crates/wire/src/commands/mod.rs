@@ -48,7 +48,7 @@ macro_rules! commands {
         pub enum Command<'a> {
             $(#[doc = concat!("Command ", $number, ", ", $wire_name, ".")] $name($name $(<$life>)?),)+
             /// A recognised but unsupported request.
-            Refused(Refused),
+            Unsupported(Unsupported),
         }
 
         $(impl<'a> From<$name $(<$life>)?> for Command<'a> {
@@ -64,7 +64,7 @@ macro_rules! commands {
             pub fn number(&self) -> u32 {
                 match self {
                     $(Self::$name(_) => $number,)+
-                    Self::Refused(refused) => refused.number,
+                    Self::Unsupported(unsupported) => unsupported.number,
                 }
             }
 
@@ -73,7 +73,7 @@ macro_rules! commands {
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$name(_) => $wire_name,)+
-                    Self::Refused(_) => "REFUSED",
+                    Self::Unsupported(_) => "REFUSED",
                 }
             }
 
@@ -82,21 +82,21 @@ macro_rules! commands {
             pub fn sender(&self) -> Sender {
                 match self {
                     $(Self::$name(_) => Sender::$sender,)+
-                    Self::Refused(_) => Sender::Client,
+                    Self::Unsupported(_) => Sender::Client,
                 }
             }
 
             fn read_body(number: u32, body: &mut Reader<'a>) -> Result<Self, ProtocolError> {
                 Ok(match number {
                     $($number => Self::$name($name::read_fields(body)?),)+
-                    _ => Self::Refused(Refused::read(number, body)?),
+                    _ => Self::Unsupported(Unsupported::read(number, body)?),
                 })
             }
 
             fn write_body(&self, out: &mut Vec<u8>) {
                 match self {
                     $(Self::$name(command) => command.write(out),)+
-                    Self::Refused(refused) => refused.request().write(out),
+                    Self::Unsupported(unsupported) => unsupported.request().write(out),
                 }
             }
         }
@@ -192,7 +192,7 @@ fn find(number: u32, mut fields: Reader<'_>) -> Result<Option<Reader<'_>>, Proto
 /// A request for an unsupported feature: transactions, topic watchers, scalable topics. The
 /// response is an ERROR with [`CODE`](Self::CODE) and [`text`](Self::text).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct Unsupported {
     /// The number of the command: 50 to 68, 70 to 81.
     pub number: u32,
     /// The request id to respond with.
@@ -206,7 +206,7 @@ message! {
     }
 }
 
-impl Refused {
+impl Unsupported {
     /// The error code to respond with. Clients retry on other codes and appear to hang.
     pub const CODE: ServerError = ServerError::NotAllowed;
 

@@ -57,7 +57,7 @@ fn decoding_is_independent_of_segmentation() {
             let mut next = expected.iter();
             for segment in recorded.bytes.chunks(segment_bytes) {
                 received.extend_from_slice(segment);
-                while let Ok(Split::Whole { frame, bytes }) = split(&received, FRAME_BYTES_MAX) {
+                while let Ok(Split::Complete { frame, bytes }) = split(&received, FRAME_BYTES_MAX) {
                     assert_eq!(Some(&frame), next.next(), "segments of {segment_bytes}");
                     received.drain(..bytes);
                 }
@@ -98,9 +98,9 @@ fn entries_of_real_clients_verify_and_can_be_built_again() {
             if !matches!(frame.command, Command::Send(_) | Command::Message(_)) {
                 continue;
             }
-            let entry = Entry::received(frame.content).expect("a client computed its checksum");
+            let entry = Entry::decode(frame.content).expect("a client computed its checksum");
             assert_eq!(entry.stored, frame.content);
-            assert_eq!(Entry::trusted(entry.stored), Ok(entry));
+            assert_eq!(Entry::decode_trusted(entry.stored), Ok(entry));
             assert_eq!(frame.content[..6], checksum_of(&entry.stored[6..]));
             assert_eq!(built(&entry), frame.content, "{:?}", entry.metadata);
             if matches!(frame.command, Command::Send(_)) {

@@ -45,7 +45,7 @@ fn from_hex(text: &str) -> Vec<u8> {
 /// Decodes `bytes`, which must be exactly one frame.
 pub(crate) fn whole(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, FRAME_BYTES_MAX) {
-        Ok(Split::Whole { frame, bytes: n }) if n == bytes.len() => frame,
+        Ok(Split::Complete { frame, bytes: n }) if n == bytes.len() => frame,
         other => panic!("{} bytes: {other:?}", bytes.len()),
     }
 }
@@ -54,7 +54,7 @@ pub(crate) fn frames(mut stream: &[u8]) -> Vec<Frame<'_>> {
     let mut frames = Vec::new();
     while !stream.is_empty() {
         match split(stream, FRAME_BYTES_MAX) {
-            Ok(Split::Whole { frame, bytes }) => {
+            Ok(Split::Complete { frame, bytes }) => {
                 frames.push(frame);
                 stream = &stream[bytes..];
             }

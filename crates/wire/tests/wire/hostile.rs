@@ -3,7 +3,7 @@
 use pelton_wire::{
     Batch, Command, Entry, Malformed, PRELOGIN_FRAME_BYTES_MAX, ProtocolError, ServerError, Split,
     TopicName, checksum_of,
-    commands::{Lookup, Ping, Refused, Send, Sender},
+    commands::{Lookup, Ping, Send, Sender, Unsupported},
     encode, split,
 };
 
@@ -131,14 +131,14 @@ fn unsupported_requests_keep_their_request_id() {
         (64, "Not supported"),
         (81, "Not supported"),
     ] {
-        let refused = Refused {
+        let unsupported = Unsupported {
             number,
             request_id: 7,
         };
-        let frame = encoded(Command::Refused(refused), &[]);
-        assert_eq!(whole(&frame).command, Command::Refused(refused));
+        let frame = encoded(Command::Unsupported(unsupported), &[]);
+        assert_eq!(whole(&frame).command, Command::Unsupported(unsupported));
         assert_eq!(
-            (Refused::CODE, refused.text()),
+            (Unsupported::CODE, unsupported.text()),
             (ServerError::NotAllowed, text)
         );
     }
@@ -234,7 +234,7 @@ fn any_changed_byte_of_an_entry_is_a_checksum_error_and_only_that_send_fails() {
     for at in 2..content.len() {
         let mut damaged = content.clone();
         damaged[at] ^= 0x40;
-        let error = Entry::received(&damaged).expect_err("one byte is corrupt");
+        let error = Entry::decode(&damaged).expect_err("one byte is corrupt");
         assert!(
             matches!(error, ProtocolError::Checksum { .. }),
             "{at}: {error}"
@@ -246,7 +246,7 @@ fn any_changed_byte_of_an_entry_is_a_checksum_error_and_only_that_send_fails() {
 fn an_entry_cut_anywhere_is_an_error() {
     let content = content();
     for cut in 0..content.len() {
-        let error = Entry::received(&content[..cut]).expect_err("the entry is truncated");
+        let error = Entry::decode(&content[..cut]).expect_err("the entry is truncated");
         let checksum = matches!(error, ProtocolError::Checksum { .. });
         assert_eq!(checksum, cut >= 6, "{cut}: {error}");
     }
@@ -288,7 +288,7 @@ fn entry_lengths_and_magic_numbers_are_checked() {
         ),
     ];
     for (content, expected) in table {
-        assert_eq!(Entry::received(&content), Err(expected), "{content:02x?}");
+        assert_eq!(Entry::decode(&content), Err(expected), "{content:02x?}");
     }
 }
 
@@ -337,7 +337,7 @@ fn every_recorded_frame_survives_100_mutations_without_a_panic() {
         state ^= state >> 27;
         (state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) as usize % below
     };
-    let (mut accepted, mut refused) = (0, 0);
+    let (mut accepted, mut unsupported) = (0, 0);
     for recorded in every_field().into_iter().chain(transcripts()) {
         for _ in 0..100 {
             let mut bytes = recorded.bytes.clone();
@@ -346,18 +346,21 @@ fn every_recorded_frame_survives_100_mutations_without_a_panic() {
                 bytes[at] = random(256) as u8;
             }
             match split(&bytes, FRAME_BYTES_MAX) {
-                Ok(Split::Whole { frame, .. }) => {
+                Ok(Split::Complete { frame, .. }) => {
                     accepted += 1;
-                    let _ = Entry::received(frame.content);
+                    let _ = Entry::decode(frame.content);
                     let again = encoded(frame.command, frame.content);
                     let twice = whole(&again);
                     assert_eq!(encoded(twice.command, twice.content), again);
                 }
-                Ok(Split::Partial { .. }) | Err(_) => refused += 1,
+                Ok(Split::Partial { .. }) | Err(_) => unsupported += 1,
             }
         }
     }
-    assert!(accepted > 1_000 && refused > 1_000, "{accepted} {refused}");
+    assert!(
+        accepted > 1_000 && unsupported > 1_000,
+        "{accepted} {unsupported}"
+    );
 }
 
 #[test]

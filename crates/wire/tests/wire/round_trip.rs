@@ -148,7 +148,7 @@ proptest! {
         encode_entry_before(&metadata, &batch, &mut content);
         content.extend_from_slice(&batch);
 
-        let entry = Entry::received(&content).expect("the encoder's output is valid");
+        let entry = Entry::decode(&content).expect("the encoder's output is valid");
         prop_assert_eq!(entry.metadata, metadata);
         prop_assert_eq!(entry.server, Some(server));
         prop_assert_eq!(entry.stored, &content[start..]);
@@ -162,15 +162,15 @@ proptest! {
         prop_assert_eq!(walked, payloads);
 
         // Without its checksum the same entry is accepted, and told apart.
-        let bare = Entry::received(&content[start + 6..]).expect("no checksum is needed");
+        let bare = Entry::decode(&content[start + 6..]).expect("no checksum is needed");
         prop_assert_eq!((bare.checksum, bare.metadata), (None, metadata));
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..400), count in any::<u32>()) {
         let _ = pelton_wire::split(&bytes, u32::MAX);
-        let _ = Entry::received(&bytes);
-        let _ = Entry::trusted(&bytes);
+        let _ = Entry::decode(&bytes);
+        let _ = Entry::decode_trusted(&bytes);
         prop_assert!(Batch::new(&bytes, count).count() <= bytes.len() + 1);
     }
 }

@@ -263,7 +263,7 @@ fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> 
 
 fn body_lines(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
     // The server always stores a checksum, which distinguishes its entries from the library's.
-    if let Ok(entry) = Entry::received(body)
+    if let Ok(entry) = Entry::decode(body)
         && entry.checksum.is_some()
     {
         return pulsar_entry_lines(out, &entry);

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::task::Waker;
 
 use pelton_shard::net::{Ready, Sockets};
-use pelton_wire::commands::{Command, Ping, Pong, Refused};
+use pelton_wire::commands::{Command, Ping, Pong, Unsupported};
 use pelton_wire::{NO_ID, ServerError, Split, frame_bytes_max, split};
 
 use super::close::CloseReason;
@@ -168,7 +168,7 @@ impl Connection {
                 true => frame_bytes_max(cx.shared.limits.message_bytes_max),
                 false => cx.shared.limits.prelogin_frame_bytes_max,
             };
-            let Split::Whole { frame, bytes } = split(&input[consumed..], max)? else {
+            let Split::Complete { frame, bytes } = split(&input[consumed..], max)? else {
                 break;
             };
             self.pause = Some(if !self.are_requests_below(1) {
@@ -235,8 +235,8 @@ impl Connection {
             Command::GetTopicsOfNamespace(it) => lookups.topics(it, session, cx),
             Command::GetSchema(it) => lookups.schema(it, session, cx),
             Command::GetOrCreateSchema(it) => lookups.register_schema(it, session, cx),
-            Command::Refused(it) => {
-                session.refuse(it.request_id, &Refusal::new(Refused::CODE, it.text()))
+            Command::Unsupported(it) => {
+                session.refuse(it.request_id, &Refusal::new(Unsupported::CODE, it.text()))
             }
             _ => return Err(CloseReason::ServerCommand),
         }

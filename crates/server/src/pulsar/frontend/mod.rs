@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::Now;
 use pelton_shard::net::{Ready, Sockets, TcpListener};
-use pelton_shard::{Control, DescriptorBudget, MakeResident, PushError, Resident, log, reply};
+use pelton_shard::{Control, DescriptorBudget, Frontend, FrontendFactory, PushError, log, reply};
 
 use super::close::CloseReason;
 use super::connection::{Connection, SHUTDOWN_GRACE_NS};
@@ -46,12 +46,14 @@ pub(crate) fn start(
 ) -> io::Result<()> {
     let handle = &shared.handles[shard as usize];
     let shared = Arc::clone(shared);
-    let make = MakeResident::new(move |sockets| {
+    let factory = FrontendFactory::new(move |sockets| {
         let frontend = PulsarFrontend::new(shared, shard, listeners, sockets)?;
-        Ok(Box::new(frontend) as Box<dyn Resident>)
+        Ok(Box::new(frontend) as Box<dyn Frontend>)
     });
     let (reply, started) = reply();
-    if let Err(PushError::Full(control)) = handle.control(Control::Settle { make, reply }) {
+    if let Err(PushError::Full(control)) =
+        handle.control(Control::InstallFrontend { factory, reply })
+    {
         let _stopped = handle.keep_control(control);
     }
     started.wait().map_err(io::Error::other)?
@@ -379,13 +381,13 @@ impl PulsarFrontend {
     }
 }
 
-impl Resident for PulsarFrontend {
-    fn take_in(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
+impl Frontend for PulsarFrontend {
+    fn poll(&mut self, ready: &mut Vec<Ready>, now: Now) -> u32 {
         self.cx.now = now;
         self.contain(|frontend| frontend.read(ready))
     }
 
-    fn give_out(&mut self, now: Now) -> u32 {
+    fn flush(&mut self, now: Now) -> u32 {
         self.cx.now = now;
         self.contain(Self::write)
     }

@@ -54,7 +54,7 @@ fn a_panic_closes_only_its_connection() {
             ..Producer::default()
         };
         let response = call(&victim, producer).unwrap();
-        let Ok(Split::Whole { frame, .. }) = split(&response, u32::MAX) else {
+        let Ok(Split::Complete { frame, .. }) = split(&response, u32::MAX) else {
             panic!("not a frame")
         };
         assert!(matches!(frame.command, Command::ProducerSuccess(_)));

@@ -23,7 +23,8 @@ impl Overflow {
     /// Removes SENDs for as long as `accept` returns `true`, and returns their number.
     pub(super) fn pop_while(&mut self, mut accept: impl FnMut(&Send<'_>, &[u8]) -> bool) -> usize {
         let mut count = 0;
-        while let Ok(Split::Whole { frame, bytes }) = split(&self.frames[self.consumed..], u32::MAX)
+        while let Ok(Split::Complete { frame, bytes }) =
+            split(&self.frames[self.consumed..], u32::MAX)
             && let Command::Send(send) = frame.command
             && accept(&send, frame.content)
         {

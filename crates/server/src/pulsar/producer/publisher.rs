@@ -21,7 +21,7 @@ pub(super) type Parsed<'a> = Result<Entry<'a>, InvalidSend>;
 
 /// Parses the content of a SEND. The outer error is a framing error, which closes the connection.
 pub(super) fn parse<'a>(send: &Send<'_>, content: &'a [u8]) -> Result<Parsed<'a>, ProtocolError> {
-    match Entry::received(content) {
+    match Entry::decode(content) {
         Ok(_) if send.txnid_most_bits.is_some() => Ok(Err(InvalidSend::Transaction)),
         Err(ProtocolError::Checksum { .. }) => Ok(Err(InvalidSend::Checksum)),
         Err(

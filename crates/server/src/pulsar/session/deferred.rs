@@ -21,7 +21,7 @@ impl OwnedCommand {
 
     pub(crate) fn get(&self) -> Command<'_> {
         match split(&self.0, u32::MAX) {
-            Ok(Split::Whole { frame, .. }) => frame.command,
+            Ok(Split::Complete { frame, .. }) => frame.command,
             _ => unreachable!("an encoded command decodes"),
         }
     }

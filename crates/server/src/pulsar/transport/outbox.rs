@@ -5,7 +5,7 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use pelton_shard::broker::Properties;
-use pelton_shard::broker::storage::Block;
+use pelton_shard::broker::storage::EntryBuf;
 use pelton_wire::{Command, Entry, KeyValue, MessageMetadata, Values, encode_entry_before};
 
 /// Delivery to a connection pauses while this many bytes wait to be written.
@@ -38,7 +38,7 @@ pub(crate) struct Outbox {
 enum Piece {
     Bytes(Vec<u8>),
     /// A body in the memory of the log.
-    Body(Arc<Block>, u32),
+    Body(Arc<EntryBuf>, u32),
 }
 
 impl Piece {
@@ -76,7 +76,7 @@ impl Outbox {
     pub(crate) fn push_entry<'a>(
         &mut self,
         command: impl Into<Command<'a>>,
-        block: &Arc<Block>,
+        block: &Arc<EntryBuf>,
         slot: u32,
     ) {
         let body = block.body(slot);
@@ -163,7 +163,7 @@ impl Outbox {
 #[cold]
 fn dead_letter(body: &[u8], annotations: &[u8]) -> Option<Vec<u8>> {
     Properties::of(annotations).get("PELTON_REASON")?;
-    let entry = Entry::trusted(body).ok()?;
+    let entry = Entry::decode_trusted(body).ok()?;
     let mut properties: Vec<KeyValue<'_>> = entry.metadata.properties.into_iter().collect();
     for (key, value) in Properties::of(annotations) {
         let (key, value) = (key.as_bytes(), value.as_bytes());

@@ -7,7 +7,7 @@ use pelton_wire::MessageMetadata;
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::client::published_as;
+use crate::client::send_frame_with;
 
 #[test]
 fn a_wrong_method_gets_405_with_allow() {
@@ -165,7 +165,7 @@ fn resetcursor_honours_excluded_and_batch_index() {
         num_messages_in_batch: Some(5),
         ..MessageMetadata::default()
     };
-    client.write(&published_as(1, batch, b"opaque to the server"));
+    client.write(&send_frame_with(1, batch, b"opaque to the server"));
     client.flow(2, 5);
     let (ledger, entry) = client.receive_id();
     client.close_consumer(2);

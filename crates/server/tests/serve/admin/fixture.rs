@@ -4,7 +4,7 @@ use pelton_shard::{Kv, KvWrite, SERVER_FILE};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::client::{Client, published};
+use crate::client::{Client, send_frame};
 use crate::server::Server;
 
 pub(super) const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
@@ -103,7 +103,7 @@ impl Fixture {
         let mut client = self.client();
         client.produce(topic, 1, "p").unwrap();
         let frames: Vec<_> = (0..count)
-            .flat_map(|n| published(1, n.into(), &[n]))
+            .flat_map(|n| send_frame(1, n.into(), &[n]))
             .collect();
         client.write(&frames);
         (0..count).for_each(|n| client.receipt(n.into()));
@@ -111,7 +111,7 @@ impl Fixture {
             producer_id: 1,
             ..Default::default()
         });
-        client.answer(0).unwrap();
+        client.response(0).unwrap();
     }
 }
 
@@ -120,7 +120,7 @@ impl Fixture {
 pub(super) fn wait_until(mut condition: impl FnMut() -> bool) {
     let start = std::time::Instant::now();
     while !condition() {
-        assert!(start.elapsed() < crate::server::PATIENCE, "timed out");
+        assert!(start.elapsed() < crate::server::TIMEOUT, "timed out");
         std::thread::sleep(std::time::Duration::from_millis(2));
     }
 }

@@ -167,7 +167,7 @@ fn a_skip_in_several_parts_is_exact_across_kills() {
     let mut client = it.consumer("t");
     client.produce("t", 1, "p").unwrap();
     for start in (0..12_000).step_by(1_000) {
-        let frames = (start..start + 1_000).flat_map(|n| crate::client::published(1, n, b"x"));
+        let frames = (start..start + 1_000).flat_map(|n| crate::client::send_frame(1, n, b"x"));
         client.write(&Vec::from_iter(frames));
         client.receipt(start + 999);
     }

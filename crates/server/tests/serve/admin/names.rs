@@ -78,7 +78,12 @@ fn an_invalid_initial_subscription_is_refused() {
         initial_subscription_name: Some("s "),
         ..Producer::default()
     });
-    assert!(client.answer(0).unwrap_err().contains("subscription name"));
+    assert!(
+        client
+            .response(0)
+            .unwrap_err()
+            .contains("subscription name")
+    );
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn produce(client: &mut Client, topic: &str, schema_type: SchemaType) -> Result<
         schema: schema(schema_type),
         ..Producer::default()
     });
-    client.answer(0)
+    client.response(0)
 }
 
 fn upload(kind: &str, definition: &str) -> String {
@@ -96,7 +96,7 @@ fn a_consume_only_role_cannot_set_a_schema() {
     );
     let server = crate::server::Server::start(&flags);
     let [mut consumer, mut producer] = ["consume:secret", "produce:secret"].map(|credentials| {
-        let mut client = Client::stranger(&server);
+        let mut client = Client::raw(&server);
         client.send(pelton_wire::commands::Connect {
             protocol_version: Some(20),
             auth_method_name: Some("basic"),
@@ -117,7 +117,7 @@ fn a_consume_only_role_cannot_set_a_schema() {
             schema: schema(SchemaType::Int32),
             ..Subscribe::default()
         });
-        consumer.answer(0)
+        consumer.response(0)
     };
     subscribe(1).unwrap();
     produce(&mut producer, "t", SchemaType::String).unwrap();

@@ -17,8 +17,8 @@ use pelton_wire::{
 
 use super::server_data::{SCHEMAS, settings};
 use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, serve, stop};
-use crate::client::{Client, published_as};
-use crate::server::{PATIENCE, Server};
+use crate::client::{Client, send_frame_with};
+use crate::server::{Server, TIMEOUT};
 
 #[test]
 #[ignore = "a generator, run once per release"]
@@ -187,7 +187,7 @@ fn write_library(data: &Path) {
         &subscribed(&engine, "segments"),
         payloads.iter().map(String::as_str),
     );
-    engine.shutdown(PATIENCE);
+    engine.shutdown(TIMEOUT);
 
     // The second run ends without a shutdown, so that its records are recovered from the log's tail.
     let engine = library(data).open().unwrap();
@@ -213,7 +213,7 @@ fn publish(client: &mut Client, first: u64, payloads: &[&str]) {
 }
 
 fn publish_with(client: &mut Client, metadata: MessageMetadata<'_>, payload: &[u8]) {
-    client.write(&published_as(1, metadata, payload));
+    client.write(&send_frame_with(1, metadata, payload));
     client.receipt(metadata.sequence_id);
 }
 
@@ -228,7 +228,7 @@ fn write_server(data: &Path) {
     let plain = MessageMetadata::default();
     let server = serve(data);
     let mut client = attach(&server, "holes");
-    server.ask("PUT", &format!("{TOPICS}/holes/subscription/all"), "");
+    server.update("PUT", &format!("{TOPICS}/holes/subscription/all"), "");
     publish(&mut client, 0, &["0", "1", "2", "3", "4", "5", "6", "7"]);
     ack_indexes(&mut client, 8, &[0, 2, 3]);
 
@@ -261,7 +261,7 @@ fn write_server(data: &Path) {
     client.ack(2, single);
 
     client = attach(&server, "delays");
-    server.ask("PUT", &format!("{TOPICS}/delays/subscription/all"), "");
+    server.update("PUT", &format!("{TOPICS}/delays/subscription/all"), "");
     for (at, payload) in [(YEAR_2200_MS as i64, "future"), (1_000, "due")] {
         publish_with(
             &mut client,
@@ -273,14 +273,14 @@ fn write_server(data: &Path) {
         );
     }
 
-    server.ask("PUT", &format!("{TOPICS}/parts/partitions"), "3");
+    server.update("PUT", &format!("{TOPICS}/parts/partitions"), "3");
     publish(&mut attach(&server, "parts-partition-1"), 0, &["one"]);
-    server.ask("PUT", &format!("{TOPICS}/unused/partitions"), "2");
+    server.update("PUT", &format!("{TOPICS}/unused/partitions"), "2");
     for topic in ["policies", "dedup", "retained", "deleted"] {
-        server.ask("PUT", &format!("{TOPICS}/{topic}"), "");
+        server.update("PUT", &format!("{TOPICS}/{topic}"), "");
     }
-    server.ask("DELETE", &format!("{TOPICS}/deleted"), "");
-    server.ask("PUT", &format!("{TOPICS}/policies/subscription/s"), "");
+    server.update("DELETE", &format!("{TOPICS}/deleted"), "");
+    server.update("PUT", &format!("{TOPICS}/policies/subscription/s"), "");
     for (path, value) in settings() {
         server.post(&path, &value.to_string());
     }
@@ -326,7 +326,7 @@ fn write_server(data: &Path) {
             schema: Some(schema),
             ..Producer::default()
         });
-        client.answer(id).unwrap();
+        client.response(id).unwrap();
     }
 
     client = attach(&server, "terminated");
@@ -337,7 +337,7 @@ fn write_server(data: &Path) {
     publish(&mut client, 0, &["before", "acked"]);
     ack_indexes(&mut client, 2, &[1]);
     drop(client);
-    server.ask("PUT", &format!("{TOPICS}/moved/unload"), "");
+    server.update("PUT", &format!("{TOPICS}/moved/unload"), "");
     stop(server);
 
     // The second run is killed, so that its records are recovered from the log's tail.
@@ -368,5 +368,5 @@ fn write_mixed(data: &Path) {
         &subscribed(&engine, "persistent://public/default/by-both"),
         ["library"],
     );
-    engine.shutdown(PATIENCE);
+    engine.shutdown(TIMEOUT);
 }

@@ -97,7 +97,7 @@ fn routes(facts: &mut Facts) {
     client.flow(2, 2);
     let ids = [(); 2].map(|()| client.receive_id());
     client.ack(2, ids[1]);
-    server.ask("PUT", &format!("{TOPICS}/p/partitions"), "1");
+    server.update("PUT", &format!("{TOPICS}/p/partitions"), "1");
     client
         .subscribe("p-partition-0", "s", SubType::Failover, 3)
         .unwrap();

@@ -4,10 +4,10 @@ use pelton::SubscriptionKind::Shared;
 use pelton::{Consumer, Delivery, Durability, Engine, InitialPosition, Message, ProducerAccess};
 
 use super::{YEAR_2200_MS, large, library, open, unpack};
-use crate::server::PATIENCE;
+use crate::server::TIMEOUT;
 
 fn next(consumer: &mut Consumer) -> Delivery {
-    consumer.recv_timeout(PATIENCE).unwrap().expect("an entry")
+    consumer.recv_timeout(TIMEOUT).unwrap().expect("an entry")
 }
 
 /// Returns the whole backlog of a subscription, without acking it.
@@ -54,7 +54,7 @@ fn backlogs_are_intact() {
         let stats = engine.stats().unwrap();
         assert!(stats.topic("deleted").is_none());
         assert!(stats.topic("parts-partition-2").is_some());
-        engine.shutdown(PATIENCE);
+        engine.shutdown(TIMEOUT);
     }
 }
 
@@ -78,7 +78,7 @@ fn keys_delays_and_settings_still_apply() {
 
     let policies = topic("policies");
     let mut reader = policies.reader(InitialPosition::Earliest).open().unwrap();
-    let retained = reader.read_timeout(PATIENCE).unwrap().unwrap();
+    let retained = reader.read_timeout(TIMEOUT).unwrap().unwrap();
     assert_eq!(retained.payload(), b"acked");
     let mut producer = policies.producer().name("p").open().unwrap();
     assert_eq!(producer.last_sequence(), Some(41));

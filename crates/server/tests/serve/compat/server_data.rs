@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPICS, library, library_data, serve, stop, unpack};
 use crate::client::Client;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 /// The versions of the schema of topic `typed`.
 pub(super) const SCHEMAS: [&str; 2] = [
@@ -70,7 +70,7 @@ fn unacked_payloads(command: Command<'_>, content: &[u8]) -> Option<Vec<String>>
         return None;
     };
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let entry = Entry::received(content).unwrap();
+    let entry = Entry::decode(content).unwrap();
     assert_eq!(entry.metadata.producer_name, "raw");
     if !entry.metadata.is_batch() {
         return Some(vec![text(entry.payload)]);
@@ -150,7 +150,7 @@ fn delays_and_policies_still_apply() {
     }
     assert_eq!(backlog(&server, "dedup", "s")[2..], ["41", "42"]);
 
-    server.ask(
+    server.update(
         "PUT",
         &format!("{TOPICS}/retained/subscription/new"),
         r#""earliest""#,
@@ -184,6 +184,6 @@ fn library_and_server_each_read_their_topics_in_a_shared_directory() {
         let of = |topic| library_data::backlog(&engine, topic, "s");
         assert_eq!(of("by-library"), ["l0", "l1"]);
         assert_eq!(of("persistent://public/default/by-library"), ["l2"]);
-        engine.shutdown(PATIENCE);
+        engine.shutdown(TIMEOUT);
     }
 }

@@ -117,7 +117,7 @@ impl Connection {
             .read_to_end(&mut input)
             .is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
         let mut offset = 0;
-        while let Split::Whole { frame, bytes } = split(&input[offset..], u32::MAX).unwrap() {
+        while let Split::Complete { frame, bytes } = split(&input[offset..], u32::MAX).unwrap() {
             offset += bytes;
             match frame.command {
                 Command::Ping(_) => self.send(Pong {}),

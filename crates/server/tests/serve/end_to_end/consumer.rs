@@ -74,7 +74,7 @@ impl Consumer {
             }
             Command::CloseConsumer(close) => connection.redirect(close.assigned_broker_service_url),
             Command::Message(message) => {
-                let entry = Entry::received(content).expect("an intact entry");
+                let entry = Entry::decode(content).expect("an intact entry");
                 connection.send(flow(entry.metadata.message_count()));
                 let position =
                     MessageId::new(message.message_id.ledger_id, message.message_id.entry_id);

@@ -21,5 +21,5 @@ fn a_forced_deletion_needs_no_space_for_an_intent() {
     let (status, body) = server.http("DELETE", &format!("{topics}/t?force=true"), "");
     assert_eq!(status, 204, "{body}");
     assert_eq!(server.get(topics), serde_json::json!([]));
-    server.says(&["metadata_write_failed", "server.redb"]);
+    server.expect_log(&["metadata_write_failed", "server.redb"]);
 }

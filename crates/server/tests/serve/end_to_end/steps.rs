@@ -245,10 +245,10 @@ impl Step<'_> {
             let large = self.rng.usize(SIZES.large_message / 2..SIZES.large_message);
             self.queue(producer, Layout::Single, large);
             self.queue(producer, Layout::Single, 10);
-            let is_answered = self
+            let try_ping = self
                 .world
                 .try_wait(|world| is_refused(world) || world.topics[index].is_flushed());
-            if !is_answered || is_refused(self.world) {
+            if !try_ping || is_refused(self.world) {
                 break;
             }
         }

@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::disk::Disk;
 use super::oracle::History;
 use super::topic::Topic;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 /// Polls after which a wait is taken to be blocked by the full disk.
 const BLOCKED_POLLS: u32 = 100;
@@ -117,7 +117,7 @@ impl World {
 
     /// Adds a line to what is printed if the run fails.
     pub(super) fn trace(&mut self, line: &str) {
-        let log = self.server.said.try_iter();
+        let log = self.server.stderr.try_iter();
         self.trace
             .extend(log.map(|line| format!("    server: {line}")));
         self.trace
@@ -149,7 +149,7 @@ impl World {
 
     /// Polls until `done`. Frees disk space if that takes long.
     pub(super) fn wait(&mut self, what: &str, mut done: impl FnMut(&mut World) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.try_wait(&mut done) {
             self.free_disk();
             if Instant::now() > deadline {

@@ -53,7 +53,7 @@ fn stdout(args: &[&str], path: &TempPath) -> String {
 }
 
 fn log_in(server: &Server, method: &str, data: impl AsRef<[u8]>) {
-    let mut client = Client::stranger(server);
+    let mut client = Client::raw(server);
     client.send(connect_with(method, data.as_ref()));
     client.expect_connected();
 }

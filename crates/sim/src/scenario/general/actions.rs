@@ -3,7 +3,7 @@
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{InitialPosition, Publish, SeekTo};
-use pelton_fakes::Chance;
+use pelton_fakes::Rng;
 
 use crate::check::{Check, ensure};
 use crate::client::options::{delay_ns, policy, subscribe_options};
@@ -502,18 +502,18 @@ pub(crate) fn free_slot<T>(all: &[T], used: impl Fn(&T) -> Option<u32>) -> u32 {
 
 /// One in four entries has no key.
 fn key_of(number: u64) -> u32 {
-    let of_all = Chance(number).below(KEYS.len() as u64 * 4 / 3);
+    let of_all = Rng(number).below(KEYS.len() as u64 * 4 / 3);
     KEYS.get(of_all as usize).copied().unwrap_or(0).into()
 }
 
 /// Returns a random ack set, occasionally with too many or too few words.
 fn still(seed: u16) -> AckSet {
-    let mut chance = Chance(u64::from(seed));
-    let words = [1, 1, 1, 2, 16, 17][chance.below(6) as usize];
-    let mut word = || match chance.below(4) {
+    let mut rng = Rng(u64::from(seed));
+    let words = [1, 1, 1, 2, 16, 17][rng.below(6) as usize];
+    let mut word = || match rng.below(4) {
         0 => u64::MAX,
-        1 => chance.draw() | chance.draw(),
-        _ => chance.draw(),
+        1 => rng.draw() | rng.draw(),
+        _ => rng.draw(),
     };
     (0..words).map(|_| word()).collect()
 }

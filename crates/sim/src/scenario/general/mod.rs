@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Options as LogOptions};
 use pelton_broker::{ConsumerId, InitialPosition, Now};
-use pelton_fakes::{Chance, Disk, Meta};
+use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::options::subscribe_options;
@@ -67,10 +67,10 @@ pub(crate) struct Shard {
 
 impl World {
     pub(crate) fn new(seed: u64) -> Result<World, Violation> {
-        let mut chance = Chance(seed ^ 0x0B5E_55ED);
-        let shards = 1 + chance.below(3) as usize;
-        let topics = 2 + chance.below(4) as usize;
-        let first = chance.below(4) as usize;
+        let mut rng = Rng(seed ^ 0x0B5E_55ED);
+        let shards = 1 + rng.below(3) as usize;
+        let topics = 2 + rng.below(4) as usize;
+        let first = rng.below(4) as usize;
         let topic = |at: usize| Topic {
             name: match at % 2 {
                 0 => format!("t{at}"),
@@ -104,7 +104,7 @@ impl World {
             totals: Totals::default(),
         };
         for at in 0..shards {
-            let options = log_options(&mut chance, at);
+            let options = log_options(&mut rng, at);
             let shard = world.open(at, Disk::default(), options)?.0;
             world.shards.push(shard);
         }
@@ -159,13 +159,9 @@ impl World {
                 };
                 Ok(())
             }
-            Step::Fault {
-                shard,
-                fault,
-                chance,
-            } => {
+            Step::Fault { shard, fault, rng } => {
                 let shard = self.shard(shard);
-                self.shards[shard].disk.fault(fault, u64::from(chance));
+                self.shards[shard].disk.fault(fault, u64::from(rng));
                 Ok(())
             }
             Step::MetaFault { shard } => {
@@ -173,7 +169,7 @@ impl World {
                 self.meta.fail_next(shard);
                 Ok(())
             }
-            Step::Crash { end, chance } => self.crash(end, u64::from(chance)),
+            Step::Crash { end, rng } => self.crash(end, u64::from(rng)),
             of_client => self.client_step(of_client),
         }
     }
@@ -207,7 +203,7 @@ impl World {
         // A deadline within a millisecond may indicate a wait for a buffer.
         let soon = |at: u64| at <= now.mono_ns + 1_000_000;
         let waits = shard.core.next_deadline().is_some_and(soon);
-        if !self.in_flight(at) && !waits && !shard.core.has_work() && !shard.disk.lied {
+        if !self.in_flight(at) && !waits && !shard.core.has_work() && !shard.disk.sync_failed {
             let rest = (shard.poisoned, shard.core.next_deadline());
             let at_rest = self.oracle.check_idle(at, rest, &self.consumers);
             if at_rest.is_err() && !self.shards[at].core.waits_for_retry(now) {
@@ -281,7 +277,7 @@ impl World {
 
     fn check_settled(&mut self, at: usize) -> Check {
         let shard = &self.shards[at];
-        if !shard.disk.lied {
+        if !shard.disk.sync_failed {
             let rest = (shard.poisoned, shard.core.next_deadline());
             self.oracle.check_idle(at, rest, &self.consumers)?;
         }
@@ -322,8 +318,8 @@ impl World {
             rule: "statistics",
             what,
         })?;
-        let (lied, next_ns) = (shard.disk.lied, shard.core.next_deadline());
-        let look = (lied, self.now.wall_ms);
+        let (sync_failed, next_ns) = (shard.disk.sync_failed, shard.core.next_deadline());
+        let look = (sync_failed, self.now.wall_ms);
         self.oracle.check_stats(at, &stats, look, &self.consumers)?;
         self.oracle.check_owed(at, next_ns)?;
         for reported in std::mem::take(&mut self.end_notified) {
@@ -341,9 +337,9 @@ impl World {
             Output::Delivery(run) => {
                 let found = self.attached(at, run.consumer)?;
                 self.totals.delivered += run.entries.len() as u64;
-                let lied = self.shards[at].disk.lied;
+                let sync_failed = self.shards[at].disk.sync_failed;
                 self.oracle
-                    .delivered(found, &mut self.consumers, &run, lied)
+                    .delivered(found, &mut self.consumers, &run, sync_failed)
             }
             Output::Reset(id, becomes, granter) => {
                 let found = self.attached(at, id)?;
@@ -403,7 +399,7 @@ impl World {
             Output::Write(name, record) => self.write_issued(at, &name, record.as_deref()),
             Output::Poisoned => {
                 self.shards[at].poisoned = true;
-                ensure("poisoned", self.shards[at].disk.harmed, || {
+                ensure("poisoned", self.shards[at].disk.write_failed, || {
                     "nothing failed on the disk".to_owned()
                 })
             }
@@ -440,9 +436,9 @@ impl World {
     }
 
     /// Stops or crashes the process, then recovers.
-    fn crash(&mut self, end: End, chance: u64) -> Check {
+    fn crash(&mut self, end: End, rng: u64) -> Check {
         self.totals.lives += 1;
-        let mut chance = Chance(chance);
+        let mut rng = Rng(rng);
         let mut orderly = vec![false; self.shards.len()];
         if end == End::Stop {
             self.meta.heal();
@@ -452,14 +448,14 @@ impl World {
                 self.pump(at)?;
                 self.settle_stop(at)?;
                 *orderly = !self.shards[at].poisoned;
-                let quiet = self.shards[at].core.quiet();
+                let quiet = self.shards[at].core.is_quiescent();
                 ensure("stop", quiet, || {
                     format!("shard {at} is not idle after shutdown")
                 })?;
             }
         }
-        let power = end == End::PowerCut || end == End::Stop && chance.one_in(2);
-        for (at, is_stored) in self.meta.crash(&mut chance).into_iter().enumerate() {
+        let power = end == End::PowerCut || end == End::Stop && rng.one_in(2);
+        for (at, is_stored) in self.meta.crash(&mut rng).into_iter().enumerate() {
             self.interrupt_write(at, is_stored);
         }
         (self.producers, self.consumers) = (Vec::new(), Vec::new());
@@ -468,9 +464,9 @@ impl World {
             let shard = &mut self.shards[at];
             let ending = Guarantees {
                 orderly,
-                loses_written: power || shard.disk.lied,
+                loses_written: power || shard.disk.sync_failed,
             };
-            shard.disk.crash(power, &mut chance);
+            shard.disk.crash(power, &mut rng);
             let disk = std::mem::take(&mut shard.disk);
             let options = shard.options.clone();
             let (shard, found, clean) = self.open(at, disk, options)?;
@@ -492,7 +488,7 @@ impl World {
                 self.complete(at, 0)?;
                 self.pump(at)?;
             }
-            if self.shards[at].core.quiet() {
+            if self.shards[at].core.is_quiescent() {
                 break;
             }
             let due = self.shards[at].core.next_deadline().unwrap_or(0);
@@ -594,18 +590,18 @@ impl World {
 }
 
 /// Returns sizes small enough for a short run to roll segments, evict pages and fill buffers.
-fn log_options(chance: &mut Chance, shard: usize) -> LogOptions {
+fn log_options(rng: &mut Rng, shard: usize) -> LogOptions {
     LogOptions {
         segment_bytes: 64 << 10,
-        tail_bytes: 8 << 10 << chance.below(4),
-        read_buffers: 1 + chance.below(6) as u32,
-        read_buffer_bytes: 16 << 10 << chance.below(2),
-        gather_bytes_max: 32 << 10 << chance.below(4),
-        slice_bytes: 4_096 << chance.below(5),
-        spares_max: 2 + chance.below(3) as u32,
-        memory_backlog_bytes: 64 << 10 << chance.below(5),
+        tail_bytes: 8 << 10 << rng.below(4),
+        read_buffers: 1 + rng.below(6) as u32,
+        read_buffer_bytes: 16 << 10 << rng.below(2),
+        gather_bytes_max: 32 << 10 << rng.below(4),
+        slice_bytes: 4_096 << rng.below(5),
+        spares_max: 2 + rng.below(3) as u32,
+        memory_backlog_bytes: 64 << 10 << rng.below(5),
         entry_bytes_max: 24 << 10,
-        ack_delay_ns: [20_000, 5_000_000, 100_000_000][chance.below(3) as usize],
+        ack_delay_ns: [20_000, 5_000_000, 100_000_000][rng.below(3) as usize],
         log_id: 0x51E9 + shard as u128,
         ..LogOptions::default()
     }

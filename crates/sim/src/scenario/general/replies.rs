@@ -70,7 +70,7 @@ impl World {
             let refused = match receipts.outcome {
                 Outcome::Refused(Refusal::Closed) => !producer.open,
                 Outcome::Refused(Refusal::DiskFull) => disk.was_full,
-                Outcome::Refused(Refusal::Poisoned) | Outcome::Unknown => disk.harmed,
+                Outcome::Refused(Refusal::Poisoned) | Outcome::Unknown => disk.write_failed,
                 Outcome::Refused(Refusal::Terminated) => life.ended,
                 Outcome::Refused(Refusal::BacklogQuota) => {
                     let before = match owed {
@@ -163,10 +163,12 @@ impl World {
             (&Expected::FlushAcks { consumer, .. }, Err(RequestError::NotFound { .. })) => {
                 !self.consumers[consumer].attached
             }
-            (Expected::FlushAcks { .. }, Err(RequestError::Poisoned { .. })) => shard.disk.harmed,
+            (Expected::FlushAcks { .. }, Err(RequestError::Poisoned { .. })) => {
+                shard.disk.write_failed
+            }
             (&Expected::Seek { topic, ack }, reply) => {
-                let harmed = shard.disk.harmed;
-                self.oracle.complete_seek(topic, ack, reply, harmed)?
+                let write_failed = shard.disk.write_failed;
+                self.oracle.complete_seek(topic, ack, reply, write_failed)?
             }
             (
                 Expected::LastPosition(expected),

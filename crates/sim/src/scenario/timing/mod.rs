@@ -13,7 +13,7 @@ use pelton_broker::{
     Backoff, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now, Outcome, Policy,
     ProducerId, Publish, Reply, RequestError, SubscriptionKind, TopicId,
 };
-use pelton_fakes::{Chance, Disk, Meta};
+use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions};
@@ -75,8 +75,8 @@ fn log_options() -> LogOptions {
 }
 
 /// Returns a policy with timeouts short enough to expire during a run.
-fn policy(chance: &mut Chance) -> Policy {
-    let mut one_of = |all: &[u64]| all[chance.below(all.len() as u64) as usize];
+fn policy(rng: &mut Rng) -> Policy {
+    let mut one_of = |all: &[u64]| all[rng.below(all.len() as u64) as usize];
     let dead_letter = DeadLetter {
         max_redeliver_count: one_of(&[0, 0, 1, 3]) as u32,
         max_deliveries: one_of(&[0, 0, 2, 5]) as u32,
@@ -104,14 +104,14 @@ fn policy(chance: &mut Chance) -> Policy {
 
 impl World {
     fn new(seed: u64) -> Result<World, Violation> {
-        let mut chance = Chance(seed ^ 0x71E5_71E5);
+        let mut rng = Rng(seed ^ 0x71E5_71E5);
         let now = Now {
             mono_ns: 1_000_000_000,
             wall_ms: 1_700_000_000_000,
         };
         let (mut disk, meta) = (Disk::default(), Meta::new(1));
         let opened = Driver::open(0, &log_options(), &mut disk, &meta.records(), now);
-        let policy = policy(&mut chance);
+        let policy = policy(&mut rng);
         let mut world = World {
             now,
             core: opened.map_err(recovery)?.core,
@@ -119,7 +119,7 @@ impl World {
             meta,
             rules: TimingModel::new(policy.clone()),
             policy,
-            durability: [Durability::Synced, Durability::Memory][chance.below(2) as usize],
+            durability: [Durability::Synced, Durability::Memory][rng.below(2) as usize],
             topic: TopicId(0),
             producer: ProducerId { slot: 0, serial: 0 },
             next_sequence: 0,
@@ -191,7 +191,7 @@ impl World {
                 self.now.wall_ms += u64::from(seconds % 2_000);
                 self.turn()
             }
-            Step::Crash { end, chance } => self.crash(end, u64::from(chance)),
+            Step::Crash { end, rng } => self.crash(end, u64::from(rng)),
             _ => self.turn(),
         }
     }
@@ -441,13 +441,13 @@ impl World {
     }
 
     /// Simulates a process crash or power cut, then recovers.
-    fn crash(&mut self, end: End, chance: u64) -> Check {
+    fn crash(&mut self, end: End, rng: u64) -> Check {
         if self.durability == Durability::Memory {
             return self.settle();
         }
-        let mut chance = Chance(chance);
-        self.meta.crash(&mut chance);
-        self.disk.crash(end != End::Kill, &mut chance);
+        let mut rng = Rng(rng);
+        self.meta.crash(&mut rng);
+        self.disk.crash(end != End::Kill, &mut rng);
         let records = self.meta.records();
         let opened = Driver::open(0, &log_options(), &mut self.disk, &records, self.now);
         self.core = opened.map_err(recovery)?.core;

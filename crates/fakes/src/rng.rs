@@ -2,9 +2,9 @@
 
 /// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). Every seed is valid, including 0.
 #[derive(Clone, Copy, Debug)]
-pub struct Chance(pub u64);
+pub struct Rng(pub u64);
 
-impl Chance {
+impl Rng {
     /// Returns the next random number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);

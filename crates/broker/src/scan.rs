@@ -8,7 +8,9 @@ use std::collections::VecDeque;
 
 use pelton_storage::{Fetch, Log, Place};
 
-use crate::api::{EntryFormat, InitialPosition, Request, RequestError, RequestId, SeekTo, TopicId};
+use crate::api::{
+    EntryFormat, InitialPosition, Request, RequestError, RequestId, Resource, SeekTo, TopicId,
+};
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
 use crate::topic::{Topic, Topics};
@@ -180,7 +182,7 @@ impl Scans {
 
     /// Refuses the deferred requests of a topic that is being deleted.
     pub(crate) fn cancel_topic(&mut self, topic: &Topic, cx: &mut Ctx) {
-        let error = RequestError::not_found("topic", &*topic.info().name);
+        let error = RequestError::not_found(Resource::Topic, &*topic.info().name);
         self.fail(|scan| scan.topic == topic.info().id, &error, cx);
     }
 

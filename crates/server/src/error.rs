@@ -1,7 +1,7 @@
 //! The error that a refused request returns to its client.
 
 use pelton_shard::NoReply;
-use pelton_shard::broker::{BacklogPolicy, RequestError};
+use pelton_shard::broker::{BacklogPolicy, RequestError, Resource};
 use pelton_wire::ServerError;
 
 /// A protocol error code, which decides whether the client retries, and a message.
@@ -35,10 +35,16 @@ impl Refusal {
 impl From<RequestError> for Refusal {
     fn from(error: RequestError) -> Refusal {
         let code = match &error {
-            RequestError::InvalidName { what: "topic", .. } => ServerError::InvalidTopicName,
-            RequestError::NotFound { what: "topic", .. } => ServerError::TopicNotFound,
+            RequestError::InvalidName {
+                what: Resource::Topic,
+                ..
+            } => ServerError::InvalidTopicName,
             RequestError::NotFound {
-                what: "subscription",
+                what: Resource::Topic,
+                ..
+            } => ServerError::TopicNotFound,
+            RequestError::NotFound {
+                what: Resource::Subscription,
                 ..
             } => ServerError::SubscriptionNotFound,
             RequestError::NotFound { .. } => ServerError::ConsumerNotFound,

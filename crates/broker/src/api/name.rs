@@ -1,6 +1,6 @@
 //! Validates and hashes names.
 
-use super::RequestError;
+use super::{RequestError, Resource};
 
 /// Names are limited because they are used as metadata keys and metric labels.
 pub(crate) const NAME_BYTES_MAX: usize = 512;
@@ -10,7 +10,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 512;
 ///
 /// # Errors
 /// [`RequestError::InvalidName`].
-pub fn check_name(what: &'static str, name: &str) -> Result<(), RequestError> {
+pub fn check_name(what: Resource, name: &str) -> Result<(), RequestError> {
     let why = if name.is_empty() {
         "is empty: use 1 to 512 bytes"
     } else if name.len() > NAME_BYTES_MAX {
@@ -43,7 +43,7 @@ pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::check_name;
+    use super::{Resource, check_name};
 
     #[test]
     fn accepts_pulsar_names_and_rejects_invalid_ones() {
@@ -52,10 +52,10 @@ mod tests {
             "persistent://public/default/orders",
             "Bestellungen für Köln",
         ] {
-            assert_eq!(check_name("topic", good), Ok(()));
+            assert_eq!(check_name(Resource::Topic, good), Ok(()));
         }
         for bad in ["", " a", "a\n", "a\u{0}b", &"x".repeat(513)] {
-            assert!(check_name("topic", bad).is_err(), "{bad:?} passed");
+            assert!(check_name(Resource::Topic, bad).is_err(), "{bad:?} passed");
         }
     }
 }

@@ -449,8 +449,8 @@ pub enum RequestError {
     /// The name is not valid.
     #[error("{what} name {name:?} {why}")]
     InvalidName {
-        /// "topic" or "subscription".
-        what: &'static str,
+        /// The kind of resource.
+        what: Resource,
         /// The name, truncated to 64 characters.
         name: String,
         /// The violated constraint.
@@ -481,8 +481,8 @@ pub enum RequestError {
     /// No such topic, subscription, producer or consumer.
     #[error("no {what} {name:?}")]
     NotFound {
-        /// The kind of resource, such as "topic".
-        what: &'static str,
+        /// The kind of resource.
+        what: Resource,
         /// The requested name.
         name: String,
     },
@@ -535,8 +535,8 @@ pub enum RequestError {
     /// Producers or consumers are still attached.
     #[error("{what} {name:?} is in use by {users} producer(s) or consumer(s): close them first")]
     InUse {
-        /// "topic" or "subscription".
-        what: &'static str,
+        /// The kind of resource.
+        what: Resource,
         /// The requested name.
         name: String,
         /// Their number.
@@ -583,8 +583,8 @@ pub enum RequestError {
     /// The topic or subscription does not support the operation, or not in its current state.
     #[error("{what} {name:?} {why}")]
     NotPossible {
-        /// "topic" or "subscription".
-        what: &'static str,
+        /// The kind of resource.
+        what: Resource,
         /// The requested name.
         name: String,
         /// The cause, and any alternative.
@@ -730,18 +730,45 @@ pub struct FoundTopic {
 /// commit.
 pub(crate) type Response = Result<Option<Reply>, RequestError>;
 
+/// The kind of resource that a [`RequestError`] refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    /// A topic.
+    Topic,
+    /// A subscription.
+    Subscription,
+    /// A producer.
+    Producer,
+    /// A consumer.
+    Consumer,
+    /// A shard's table of producer or consumer slots.
+    SlotTable,
+}
+
+impl std::fmt::Display for Resource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Topic => "topic",
+            Self::Subscription => "subscription",
+            Self::Producer => "producer",
+            Self::Consumer => "consumer",
+            Self::SlotTable => "the shard's table of",
+        })
+    }
+}
+
 impl RequestError {
-    pub(crate) fn not_found(what: &'static str, name: impl Into<String>) -> Self {
+    pub(crate) fn not_found(what: Resource, name: impl Into<String>) -> Self {
         let name = name.into();
         Self::NotFound { what, name }
     }
 
-    pub(crate) fn not_possible(what: &'static str, name: &str, why: &'static str) -> Self {
+    pub(crate) fn not_possible(what: Resource, name: &str, why: &'static str) -> Self {
         let name = name.to_owned();
         Self::NotPossible { what, name, why }
     }
 
     pub(crate) fn no_consumer(id: ConsumerId) -> Self {
-        Self::not_found("consumer", format!("{id:?}"))
+        Self::not_found(Resource::Consumer, format!("{id:?}"))
     }
 }

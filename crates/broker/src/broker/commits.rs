@@ -2,7 +2,7 @@
 
 use pelton_storage::{Durability, Log, SubKey, Ticket};
 
-use crate::api::{Effect, Reply, RequestError, RequestId, Response, TopicRecord};
+use crate::api::{Effect, Reply, RequestError, RequestId, Resource, Response, TopicRecord};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::metadata::{Change, Metadata};
@@ -141,7 +141,11 @@ impl CommitWaiters {
                 let why = "cannot be copied: no room on the disk";
                 cx.respond(
                     id,
-                    Err(RequestError::not_possible("topic", &record.name, why)),
+                    Err(RequestError::not_possible(
+                        Resource::Topic,
+                        &record.name,
+                        why,
+                    )),
                 );
             } else {
                 self.imports.push(import);
@@ -154,7 +158,10 @@ impl CommitWaiters {
         let done = self.seeks.extract_if(.., |seek| seek.is_done(&cx.log));
         for Waiter { id, then: seek, .. } in done.collect::<Vec<_>>() {
             let Some(topic) = seek.end(subs).map(|sub| sub.info().topic.id) else {
-                cx.respond(id, Err(RequestError::not_found("subscription", seek.name)));
+                cx.respond(
+                    id,
+                    Err(RequestError::not_found(Resource::Subscription, seek.name)),
+                );
                 continue;
             };
             topics[topic].move_cursor(seek.sub, seek.start, subs, cx);

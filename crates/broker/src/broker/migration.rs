@@ -21,7 +21,7 @@ use pelton_storage::{EntryBuf, ExportedTopic, Refused};
 use super::Broker;
 use crate::api::{
     CopyEnd, CopyHead, CopyId, CopyStep, Explanation, Now, Reason, ReleaseError, RequestError,
-    RequestId, Response, TopicId, TopicRecord, TopicResources,
+    RequestId, Resource, Response, TopicId, TopicRecord, TopicResources,
 };
 use crate::consumer::Consumer;
 use crate::context::Serials;
@@ -279,7 +279,7 @@ impl Broker {
     pub(super) fn begin_import(&mut self, id: RequestId, head: Box<CopyHead>) -> Response {
         if self.producers.is_closed() || !self.options.durable {
             let why = "cannot be copied to a shard that is shutting down or has no directory";
-            return Err(RequestError::not_possible("topic", &head.name, why));
+            return Err(RequestError::not_possible(Resource::Topic, &head.name, why));
         }
         self.cx
             .effects
@@ -312,7 +312,11 @@ impl Broker {
         self.cx.check_log()?;
         if self.producers.is_closed() {
             let why = "cannot be copied: the engine is shutting down";
-            return Err(RequestError::not_possible("topic", &end.record.name, why));
+            return Err(RequestError::not_possible(
+                Resource::Topic,
+                &end.record.name,
+                why,
+            ));
         }
         let ticket = self.cx.log.end_copy(copy.slot, &end.state);
         let record = TopicRecord {

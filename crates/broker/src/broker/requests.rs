@@ -5,8 +5,8 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Response,
-    TopicId, TopicRecord,
+    CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Resource,
+    Response, TopicId, TopicRecord,
 };
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
 use crate::scan::STEPS_PER_TURN;
@@ -60,7 +60,7 @@ impl Broker {
             } => self.open_topic(id, name, durability, subscriptions),
             Request::FindTopic { name } => match self.topics.named(&name) {
                 Some(topic) => Ok(Some(Reply::Found(Box::new(topic.describe(subs))))),
-                None => Err(RequestError::not_found("topic", name)),
+                None => Err(RequestError::not_found(Resource::Topic, name)),
             },
             Request::DeleteTopic { name } => self.delete_topic(id, name),
             Request::Terminate { topic } => self.terminate(id, topic),

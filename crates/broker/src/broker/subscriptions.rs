@@ -5,7 +5,7 @@ use pelton_storage::{Durability, SubKey};
 
 use super::Broker;
 use crate::api::{
-    Acks, ConsumerId, Reply, RequestError, RequestId, Response, SeekTo, Subscribe,
+    Acks, ConsumerId, Reply, RequestError, RequestId, Resource, Response, SeekTo, Subscribe,
     SubscriptionRecord, TopicId, check_name,
 };
 use crate::ids::{Port, SubId};
@@ -16,7 +16,7 @@ use crate::topic::NewSub;
 impl Broker {
     pub(super) fn find_sub(&self, topic: TopicId, name: &str) -> Result<SubId, RequestError> {
         let found = self.topics.find(topic)?.find_sub(name, &self.subs);
-        found.ok_or_else(|| RequestError::not_found("subscription", name))
+        found.ok_or_else(|| RequestError::not_found(Resource::Subscription, name))
     }
 
     pub(super) fn sub_of(&mut self, id: ConsumerId) -> Result<SubId, RequestError> {
@@ -25,7 +25,7 @@ impl Broker {
     }
 
     pub(super) fn subscribe(&mut self, id: RequestId, request: Box<Subscribe>) -> Response {
-        check_name("subscription", &request.subscription)?;
+        check_name(Resource::Subscription, &request.subscription)?;
         let (topic, log) = (self.topics.find(request.topic)?, &self.cx.log);
         if let Some(sub) = topic.find_sub(&request.subscription, &self.subs) {
             self.subs[sub].check_subscribe(&request)?;
@@ -85,7 +85,7 @@ impl Broker {
         let sub = &self.subs[sub];
         let (key, users) = (sub.info().key, sub.ports().len());
         if users > 0 {
-            let (what, name) = ("subscription", sub.info().name.to_string());
+            let (what, name) = (Resource::Subscription, sub.info().name.to_string());
             return Err(RequestError::InUse { what, name, users });
         }
         let change = Change::Unsubscribe(sub.info().id);

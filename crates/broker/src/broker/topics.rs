@@ -6,7 +6,7 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId, Response,
+    Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId, Resource, Response,
     SubscriptionRecord, TopicId, TopicRecord, check_name,
 };
 use crate::metadata::Change;
@@ -20,7 +20,7 @@ impl Broker {
         durability: Durability,
         subscriptions: impl IntoIterator<Item = String>,
     ) -> Response {
-        check_name("topic", &name)?;
+        check_name(Resource::Topic, &name)?;
         if durability.is_stored() && !self.options.durable {
             return Err(RequestError::NoDirectory {
                 name,
@@ -40,7 +40,7 @@ impl Broker {
         }
         let mut record = self.new_record(&name, durability);
         for name in subscriptions {
-            check_name("subscription", &name)?;
+            check_name(Resource::Subscription, &name)?;
             let key = SubKey(self.metadata.new_key());
             record
                 .subscriptions
@@ -56,7 +56,7 @@ impl Broker {
     }
 
     pub(super) fn delete_topic(&mut self, id: RequestId, name: String) -> Response {
-        let what = "topic";
+        let what = Resource::Topic;
         let Some(topic) = self.topics.named(&name) else {
             return Err(RequestError::NotFound { what, name });
         };
@@ -80,11 +80,11 @@ impl Broker {
             return Err(RequestError::InvalidPolicy { topic, why });
         }
         if let Some(dead_letter) = &policy.dead_letter {
-            check_name("subscription", &dead_letter.initial_subscription)?;
+            check_name(Resource::Subscription, &dead_letter.initial_subscription)?;
             dead_letter
                 .topic
                 .as_deref()
-                .map_or(Ok(()), |name| check_name("topic", name))?;
+                .map_or(Ok(()), |name| check_name(Resource::Topic, name))?;
         }
         let change = Change::Policy(topic, Arc::new(policy.clone()));
         self.change(id, topic, is_stored, change, |record| {
@@ -96,7 +96,11 @@ impl Broker {
         let topic = self.topics.find(topic_id)?;
         if topic.info().durability == Durability::NonPersistent {
             let why = "is non-persistent: it has no backlog to serve; close its producers instead";
-            return Err(RequestError::not_possible("topic", &topic.info().name, why));
+            return Err(RequestError::not_possible(
+                Resource::Topic,
+                &topic.info().name,
+                why,
+            ));
         }
         if topic.is_terminated() {
             return Ok(Some(Reply::Done));
@@ -154,13 +158,19 @@ impl Broker {
 
     /// Appends a dead letter, first creating its topic and initial subscription if necessary.
     pub(super) fn receive_letter(&mut self, id: RequestId, letter: Box<Letter>) -> Response {
-        let refuse = |why| Err(RequestError::not_possible("topic", &letter.topic, why));
+        let refuse = |why| {
+            Err(RequestError::not_possible(
+                Resource::Topic,
+                &letter.topic,
+                why,
+            ))
+        };
         if self.producers.is_closed() {
             return refuse("is closed: the engine is shutting down");
         }
         let initial = &letter.initial_subscription;
-        check_name("topic", &letter.topic)?;
-        check_name("subscription", initial)?;
+        check_name(Resource::Topic, &letter.topic)?;
+        check_name(Resource::Subscription, initial)?;
         let existing = self.topics.named(&letter.topic);
         let durability = existing.map_or(letter.durability, |topic| topic.info().durability);
         if durability == Durability::NonPersistent {

@@ -8,7 +8,7 @@ use pelton_storage::{Durability, Log, Position};
 use super::Subscription;
 use super::stats::Removal;
 use super::window::State;
-use crate::api::{AckSet, Acks, Reply, RequestError, SkipTo};
+use crate::api::{AckSet, Acks, Reply, RequestError, Resource, SkipTo};
 use crate::context::Ctx;
 
 /// The most entries that one skip request acks, to keep the turn short.
@@ -132,7 +132,7 @@ impl Subscription {
     }
 
     pub(super) fn not_possible(&self, why: &'static str) -> RequestError {
-        RequestError::not_possible("subscription", &self.info.name, why)
+        RequestError::not_possible(Resource::Subscription, &self.info.name, why)
     }
 
     /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave

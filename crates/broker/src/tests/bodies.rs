@@ -7,7 +7,7 @@ use super::reads::Rng;
 use super::world::World;
 use crate::{
     EntryFormat, Event, InitialPosition, Options, Publish, ReleaseError, Request, RequestError,
-    SubscriptionKind, Why,
+    Resource, SubscriptionKind, Why,
 };
 
 const FOREIGN: u64 = u64::MAX;
@@ -190,5 +190,8 @@ fn deleting_a_topic_fails_its_scans_with_its_name() {
     world.begin(Request::DeleteTopic { name: "t".into() });
     world.pass_ns(1_000);
     let errors: Vec<_> = world.replies.drain(..).filter_map(Result::err).collect();
-    assert_eq!(errors, vec![RequestError::not_found("topic", "t"); 2]);
+    assert_eq!(
+        errors,
+        vec![RequestError::not_found(Resource::Topic, "t"); 2]
+    );
 }

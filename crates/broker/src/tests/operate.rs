@@ -3,7 +3,7 @@
 use pelton_storage::Durability;
 
 use super::world::World;
-use crate::{Policy, Reply, Request, RequestError, SkipTo, SubscriptionKind};
+use crate::{Policy, Reply, Request, RequestError, Resource, SkipTo, SubscriptionKind};
 
 impl World {
     /// Returns the number of skipped messages and whether the request must be repeated.
@@ -42,7 +42,13 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
     let name = "other".to_owned();
     let found = world.ask(Request::FindTopic { name });
     assert!(
-        matches!(found, Err(RequestError::NotFound { what: "topic", .. })),
+        matches!(
+            found,
+            Err(RequestError::NotFound {
+                what: Resource::Topic,
+                ..
+            })
+        ),
         "{found:?}"
     );
     assert!(

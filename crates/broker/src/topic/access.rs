@@ -9,7 +9,7 @@ use super::publish::Producers;
 use super::refusals::Barrier;
 use crate::api::{
     Effect, Numbered, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks,
-    Refusal, RequestError, RequestId, StopOn, TopicId, producer_number,
+    Refusal, RequestError, RequestId, Resource, StopOn, TopicId, producer_number,
 };
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -179,7 +179,10 @@ impl Topic {
         self.access.waiting.retain(|(id, request)| {
             if request.name == name {
                 let why = "was closed while it waited for its topic";
-                cx.respond(*id, Err(RequestError::not_possible("producer", name, why)));
+                cx.respond(
+                    *id,
+                    Err(RequestError::not_possible(Resource::Producer, name, why)),
+                );
             }
             request.name != name
         });

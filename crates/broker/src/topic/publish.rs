@@ -10,7 +10,7 @@ use super::table::Topics;
 use crate::api::{
     BacklogPolicy, Chunk, ChunkAction, Effect, EntryFormat, Handled, Letter,
     MESSAGES_PER_ENTRY_MAX, Now, Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks,
-    Refusal, RequestError, StopOn, TopicId,
+    Refusal, RequestError, Resource, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -370,7 +370,13 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<Ticket, RequestError> {
-        let refuse = |why| Err(RequestError::not_possible("topic", &letter.topic, why));
+        let refuse = |why| {
+            Err(RequestError::not_possible(
+                Resource::Topic,
+                &letter.topic,
+                why,
+            ))
+        };
         self.check_open()?;
         if self.check_quota(subs, cx).is_some() {
             return refuse("is at its backlog quota: the append will be retried");

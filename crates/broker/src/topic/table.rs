@@ -8,7 +8,7 @@ use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 
 use super::Topic;
 use super::retention::Trimmer;
-use crate::api::{Options, Policy, RequestError, TopicId};
+use crate::api::{Options, Policy, RequestError, Resource, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::WallTimer;
@@ -57,7 +57,7 @@ impl Topics {
     }
 
     fn not_found(id: TopicId) -> RequestError {
-        RequestError::not_found("topic", format!("#{}", id.0))
+        RequestError::not_found(Resource::Topic, format!("#{}", id.0))
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Topic> {

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
-use pelton_shard::broker::check_name;
 use pelton_shard::broker::storage::Durability;
+use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::{ReplyFrom, Runtime, reply, spawn_named};
 use serde_json::Value;
 
@@ -90,7 +90,7 @@ impl Catalog {
     pub(crate) fn register_schema(&self, topic: TopicPath, schema: StoredSchema) -> Pending<u64> {
         self.call(move |worker| {
             if worker.partitions.count(&topic.name) == 0 {
-                check_name("topic", &topic.name)?;
+                check_name(Resource::Topic, &topic.name)?;
             }
             worker.schemas.register(&worker.store, &topic, schema)
         })

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::broker::{InitialPosition, SkipTo, check_name};
+use pelton_shard::broker::{InitialPosition, Resource, SkipTo, check_name};
 use pelton_shard::log;
 use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
@@ -135,7 +135,7 @@ impl Worker {
                 )
             }
             Operation::Subscribe { name, earliest } => {
-                check_name("subscription", &name)?;
+                check_name(Resource::Subscription, &name)?;
                 self.repair(&topic.name)?;
                 let partitions = topic.partitions(0..count);
                 let found = self.shards.find(&partitions)?;
@@ -174,7 +174,7 @@ impl Worker {
 
     /// Checks that clients may attach to `topic`, which exists or may be created if `exists` is set.
     pub(super) fn admit(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
-        check_name("topic", &topic.name)?;
+        check_name(Resource::Topic, &topic.name)?;
         for name in [&topic.name, &topic.parent] {
             let is_blocked = match self.intents.get(name) {
                 Some(Intent::Delete { .. }) => true,
@@ -240,7 +240,7 @@ impl Worker {
         let (count, topic) = (self.partitions.count(topic), TopicPath::parse(topic)?);
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
-        partitions.retain(|it| check_name("topic", &it.name).is_ok());
+        partitions.retain(|it| check_name(Resource::Topic, &it.name).is_ok());
         self.create_missing(&partitions, &self.inherited(&topic, count)?)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use pelton_shard::broker::check_name;
+use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::partition::{self, CountError};
 use pelton_wire::ServerError;
 
@@ -50,7 +50,7 @@ impl Partitions {
         self.0
             .iter()
             .flat_map(|(topic, &count)| (0..count).map(|index| partition::name(topic, index)))
-            .filter(|name| check_name("topic", name).is_ok())
+            .filter(|name| check_name(Resource::Topic, name).is_ok())
     }
 
     /// Checks that clients may attach to a topic.

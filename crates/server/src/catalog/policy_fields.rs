@@ -3,7 +3,7 @@
 //! To add one, add it to [`Policy`] and to [`POLICY_FIELDS`]. That gives it routes on namespaces and
 //! topics, persistence and inheritance.
 
-use pelton_shard::broker::{DeadLetter, Policy, check_name};
+use pelton_shard::broker::{DeadLetter, Policy, Resource, check_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -148,7 +148,7 @@ impl PolicyField {
 /// Expands the dead-letter topic to its full name. It must be in `namespace`, whose administrator may
 /// have no right to write to any other.
 fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> Result<(), Refusal> {
-    check_name("subscription", &dead_letter.initial_subscription)?;
+    check_name(Resource::Subscription, &dead_letter.initial_subscription)?;
     if let Some(topic) = &mut dead_letter.topic {
         let path = TopicPath::parse(topic)?;
         if !path.persistent || path.namespace() != namespace {
@@ -156,7 +156,7 @@ fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> R
                 "the topic must be persistent://{namespace}/NAME"
             )));
         }
-        check_name("topic", &path.name)?;
+        check_name(Resource::Topic, &path.name)?;
         *topic = path.name;
     }
     Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{FoundTopic, Request, RequestError, check_name};
+use pelton_broker::{FoundTopic, Request, RequestError, Resource, check_name};
 
 /// Returns the name of a partition of `topic`.
 #[must_use]
@@ -30,7 +30,7 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
         return Err(CountError::TooFew);
     }
     // The last name is the longest.
-    check_name("topic", &name(topic, count - 1)).map_err(CountError::InvalidName)
+    check_name(Resource::Topic, &name(topic, count - 1)).map_err(CountError::InvalidName)
 }
 
 /// The durable subscriptions that new partitions inherit, collected from the existing ones.

@@ -1,7 +1,8 @@
 //! Handles control requests and completes them with the broker's replies.
 
 use pelton_broker::{
-    BrokerStats, Explanation, Now, Reason, Reply, Request, RequestError, RequestId, TopicId, Why,
+    BrokerStats, Explanation, Now, Reason, Reply, Request, RequestError, RequestId, Resource,
+    TopicId, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
@@ -246,7 +247,7 @@ impl Shard {
 fn slots_exhausted(what: &str) -> RequestError {
     let name = what.to_owned();
     RequestError::InUse {
-        what: "the shard's table of",
+        what: Resource::SlotTable,
         name,
         users: PORTS_MAX,
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_shard::broker::{Request, RequestError};
+use pelton_shard::broker::{Request, RequestError, Resource};
 
 use crate::admin::context::{Context, receive};
 use crate::admin::response::Result;
@@ -110,8 +110,9 @@ async fn exclude_clients(
     for topic in topics {
         let users = clients(&topic.name).len();
         if users > 0 {
-            let (what, name) =
-                subscription.map_or(("topic", &*topic.name), |it| ("subscription", it));
+            let (what, name) = subscription.map_or((Resource::Topic, &*topic.name), |it| {
+                (Resource::Subscription, it)
+            });
             return Err(RequestError::InUse {
                 what,
                 name: name.to_owned(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::keys::KeyRange;
 use pelton_shard::broker::{
-    self, InitialPosition, KeyShared, Request, SubscriptionKind, TopicId, check_name,
+    self, InitialPosition, KeyShared, Request, Resource, SubscriptionKind, TopicId, check_name,
 };
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
@@ -63,7 +63,7 @@ impl Opening {
             SubType::Failover => SubscriptionKind::Failover,
             SubType::KeyShared => SubscriptionKind::KeyShared,
         };
-        check_name("subscription", command.subscription)?;
+        check_name(Resource::Subscription, command.subscription)?;
         check_name_length("consumer", command.name())?;
         if command.read_compacted() && !(path.persistent && kind.is_single()) {
             return Err(Refusal::not_allowed(

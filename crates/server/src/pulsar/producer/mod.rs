@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::{
-    InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, check_name,
+    InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, Resource, check_name,
 };
 use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
 use pelton_wire::ServerError;
@@ -237,7 +237,7 @@ impl Producers {
     ) -> Result<(), Refusal> {
         let path = session.authorize_topic(command.topic, &[Right::Produce], cx)?;
         if let Some(subscription) = command.initial_subscription() {
-            check_name("subscription", subscription)?;
+            check_name(Resource::Subscription, subscription)?;
             session.authorize(path.namespace(), &[Right::Consume], cx)?;
         }
         if self.open.len() >= PRODUCERS_MAX {

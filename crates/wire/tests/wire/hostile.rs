@@ -337,7 +337,7 @@ fn every_recorded_frame_survives_100_mutations_without_a_panic() {
         state ^= state >> 27;
         (state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) as usize % below
     };
-    let (mut accepted, mut unsupported) = (0, 0);
+    let (mut accepted, mut rejected) = (0, 0);
     for recorded in every_field().into_iter().chain(transcripts()) {
         for _ in 0..100 {
             let mut bytes = recorded.bytes.clone();
@@ -353,13 +353,13 @@ fn every_recorded_frame_survives_100_mutations_without_a_panic() {
                     let twice = whole(&again);
                     assert_eq!(encoded(twice.command, twice.content), again);
                 }
-                Ok(Split::Partial { .. }) | Err(_) => unsupported += 1,
+                Ok(Split::Partial { .. }) | Err(_) => rejected += 1,
             }
         }
     }
     assert!(
-        accepted > 1_000 && unsupported > 1_000,
-        "{accepted} {unsupported}"
+        accepted > 1_000 && rejected > 1_000,
+        "{accepted} {rejected}"
     );
 }
 

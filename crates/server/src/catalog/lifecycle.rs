@@ -95,7 +95,10 @@ impl Worker {
                 Ok(Outcome::Exists)
             }
             Operation::Create => {
-                self.admit(topic, true)?;
+                // A tombstone stops automatic creation only.
+                if !self.partitions.is_orphan(topic) {
+                    self.admit(topic, true)?;
+                }
                 self.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
                 Ok(Outcome::Done)
             }

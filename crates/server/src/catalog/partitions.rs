@@ -16,7 +16,10 @@ const TABLE: &str = "partitions";
 /// The largest partition count. Clients open a producer or consumer for each partition.
 pub const PARTITIONS_MAX: u32 = 1_000;
 
-/// Partition counts by full topic name. A count is at least 1 and never decreases.
+/// Partition counts by full topic name. A count never decreases until its topic is deleted.
+///
+/// A count of 0 is the tombstone of a deleted topic. Without it, a producer that still has the old
+/// count would recreate partitions that no subscriber of the topic reads.
 #[derive(Debug, Default)]
 pub(super) struct Partitions(BTreeMap<String, u32>);
 
@@ -36,7 +39,12 @@ impl Partitions {
 
     /// The names of all partitioned topics.
     pub(super) fn topics(&self) -> impl Iterator<Item = &String> {
-        self.0.keys()
+        self.0.keys().filter(|topic| self.count(topic) > 0)
+    }
+
+    /// Whether `path` is a partition of a deleted topic.
+    pub(super) fn is_orphan(&self, path: &TopicPath) -> bool {
+        path.partition.is_some() && self.0.get(&path.parent) == Some(&0)
     }
 
     /// Whether `path` is a declared partition.
@@ -67,7 +75,7 @@ impl Partitions {
             Some(_) => self.count(&path.parent),
             None => 0,
         };
-        match self.contains(path) || (exists && partitions == 0) {
+        match self.contains(path) || (exists && partitions == 0 && !self.is_orphan(path)) {
             true => Ok(()),
             false => {
                 let text = match partitions {
@@ -117,10 +125,10 @@ impl Partitions {
         Ok(partitions)
     }
 
-    /// Removes the count of a topic whose partitions have been deleted.
+    /// Leaves a tombstone for a topic whose partitions have been deleted.
     pub(super) fn remove(&mut self, store: &Store, path: &TopicPath) -> Result<(), Refusal> {
-        store.remove(TABLE, [&path.name])?;
-        self.0.remove(&path.name);
+        store.put(TABLE, &path.name, &0)?;
+        self.0.insert(path.name.clone(), 0);
         Ok(())
     }
 }
@@ -157,8 +165,9 @@ mod tests {
         assert_eq!(names.len(), 5);
         assert_eq!(names[4], format!("{topic}-partition-4"));
         partitions.remove(&store, &path("t")).unwrap();
-        assert!(!partitions.any());
-        assert!(store.snapshot().unwrap().is_empty());
+        let stored = Partitions::load(&store.snapshot().unwrap()).unwrap();
+        assert_eq!((stored.count(topic), stored.topics().count()), (0, 0));
+        assert!(stored.is_orphan(&path("t-partition-1")));
     }
 
     #[test]

@@ -104,3 +104,21 @@ fn dead_letter_topics_never_get_partitions() {
         assert_eq!(server.get(&path)["partitions"], count);
     }
 }
+
+#[test]
+fn a_producer_cannot_recreate_partitions_of_a_deleted_topic() {
+    let it = Fixture::start();
+    let is_refused = |it: &Fixture| it.client().produce("t-partition-3", 1, "p").is_err();
+    it.run("PUT t/partitions 4");
+    it.run("DELETE t/partitions?force=true");
+    assert!(is_refused(&it));
+    let it = it.restart(&[]);
+    assert!(is_refused(&it));
+    assert_eq!(it.topic_count(), 0);
+    it.run("PUT t-partition-0");
+    it.publish("t-partition-0", 1);
+    it.run("PUT t/partitions 2");
+    assert!(is_refused(&it));
+    it.run("POST t/partitions 4");
+    it.publish("t-partition-3", 1);
+}

@@ -3,6 +3,7 @@
 
 mod arrows;
 mod cases;
+mod cycles;
 mod lex;
 mod mutants;
 mod skips;

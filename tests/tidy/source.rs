@@ -162,7 +162,7 @@ fn impure(text: &str) -> impl Iterator<Item = (usize, String)> {
 }
 
 /// Strips the trailing unit test module, but not individual `#[cfg(test)]` items.
-fn without_tests(code: &str) -> &str {
+pub(crate) fn without_tests(code: &str) -> &str {
     let tests = code.match_indices("#[cfg(test)]\nmod ").find(|(at, _)| {
         let line = code[*at..].lines().nth(1).unwrap_or_default();
         line.contains('{')

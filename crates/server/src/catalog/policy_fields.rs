@@ -1,7 +1,7 @@
 //! The policy fields that operators can set.
 //!
-//! To add one, add it to [`Policy`] and to [`POLICY_FIELDS`]. That gives it routes on namespaces and
-//! topics, persistence and inheritance.
+//! An entry in [`POLICY_FIELDS`] gives a field of [`Policy`] its routes on namespaces and topics,
+//! persistence and inheritance.
 
 use pelton_shard::broker::{DeadLetter, Policy, Resource, check_name};
 use serde::Deserialize;

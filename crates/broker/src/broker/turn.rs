@@ -52,7 +52,8 @@ impl Broker {
         self.drain_log();
     }
 
-    #[inline(always)]
+    // Inlined into `tick`, the delivery loop spills registers.
+    #[inline(never)]
     fn dispatch(&mut self, id: SubId) {
         let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
         let Some(sub) = subs.get_mut(id) else {

@@ -107,15 +107,21 @@ fn a_topic_is_moving_until_its_new_owner_has_it() {
     let (topic, _consumer) = subscribed(&engine, "t", "s");
     let mut others = (0..).map(|n| engine.topic(format!("other-{n}")).open().unwrap());
     let other = others.find(|other| other.shard() != topic.shard()).unwrap();
-    let ((entered, is_in), (go, wait)) = (mpsc::channel(), mpsc::channel::<()>());
-    let stands = other.subscribe("s").handler(move |_| {
-        entered.send(()).unwrap();
-        let _ = wait.recv_timeout(LONG);
-        Verdict::Ack
-    });
-    let (_stands, mut producer) = (stands.unwrap(), other.producer().open().unwrap());
-    producer.send("x").unwrap();
-    is_in.recv_timeout(LONG).unwrap();
+    let neighbor = others.find(|other| other.shard() == topic.shard()).unwrap();
+    // Blocks a topic's shard until the result is dropped.
+    let stall = |topic: &pelton::Topic| {
+        let ((entered, is_in), (go, wait)) = (mpsc::channel(), mpsc::channel::<()>());
+        let handler = topic.subscribe("s").handler(move |_| {
+            entered.send(()).unwrap();
+            let _ = wait.recv();
+            Verdict::Ack
+        });
+        let (handler, mut producer) = (handler.unwrap(), topic.producer().open().unwrap());
+        producer.send("x").unwrap();
+        is_in.recv_timeout(LONG).unwrap();
+        (go, handler, producer)
+    };
+    let target = stall(&other);
     let to = other.shard() as u32;
     let mut moved = engine.begin_move_topic("t", to, "a test");
     assert!(moved.try_take().is_none());
@@ -124,8 +130,11 @@ fn a_topic_is_moving_until_its_new_owner_has_it() {
     let mut asked = engine.begin_explain();
     assert!(asked.try_take().is_none());
     topic.last_position("s").unwrap();
-    drop(go);
+    // If the move completed now, `explain` would start over and see the topic at rest.
+    let source = stall(&neighbor);
+    drop(target);
     let all = asked.wait_timeout(LONG).unwrap().unwrap();
+    drop(source);
     let moving = Why::Moving {
         to,
         phase: "asking",

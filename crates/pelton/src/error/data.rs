@@ -351,8 +351,8 @@ pub enum AckError {
     },
     /// The log has failed, so earlier acks may be lost.
     #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; reopen the \
-         engine; entries with lost acks are redelivered"
+        "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; open the \
+         engine again; entries with lost acks are redelivered"
     )]
     NotDurable {
         /// The topic.

@@ -15,7 +15,7 @@
 //! let claimants = scope.claimants() + 1;
 //! let bucket = scope.bucket_mut(Unit::Messages);
 //! if let Some(ask) = lessee.poll(now_ns, bucket, claimants) {
-//!     coordinator.on_ask(now_ns, 1, ask); // by way of the mesh, if that is another shard
+//!     coordinator.on_request(now_ns, 1, ask); // by way of the mesh, if that is another shard
 //! }
 //! // The shard with the coordinator, which also wakes at `coordinator.next_deadline_ns()`:
 //! while let Some((shard, lease)) = coordinator.poll(now_ns) {

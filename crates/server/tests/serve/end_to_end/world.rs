@@ -249,7 +249,12 @@ impl World {
         if was_full && !accepted.contains(&response.0) {
             self.cx.counts.add("admin requests failed on a full disk");
             self.free_disk();
+            let is_committed = response.1.contains("committed but unfinished");
             response = self.request(method, path, body);
+            // The server finishes a committed creation itself, so the retry finds the topic.
+            if is_committed && method == "PUT" && response.0 == 409 {
+                return response.1;
+            }
         }
         assert!(
             accepted.contains(&response.0),

@@ -228,12 +228,19 @@ impl World {
         let (mut stream, mut response) = (self.begin_request(method, path, body), Vec::new());
         self.wait(path, |_| stream.read_to_end(&mut response).is_ok());
         let response = String::from_utf8(response).unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
+        let (head, reason) = response.split_once("\r\n\r\n").expect("an HTTP response");
         let status = head[9..12].parse().unwrap();
         if status != 204 {
-            self.trace(&format!("  {status} {body}"));
+            self.trace(&format!("  {status} {reason}"));
         }
-        (status, body.to_owned())
+        if reason.contains("committed but unfinished") && self.disk.is_full() {
+            // A committed operation must take effect. Repeating it waits for its remaining steps.
+            self.free_disk();
+            let (status, reason) = self.request(method, path, body);
+            assert!(status < 500, "{method} {path} did not finish: {reason}");
+            return (204, String::new());
+        }
+        (status, reason.to_owned())
     }
 
     /// Requires one of the `accepted` statuses. A request that meets a full disk gets a second try.
@@ -249,12 +256,7 @@ impl World {
         if was_full && !accepted.contains(&response.0) {
             self.cx.counts.add("admin requests failed on a full disk");
             self.free_disk();
-            let is_committed = response.1.contains("committed but unfinished");
             response = self.request(method, path, body);
-            // The server finishes a committed creation itself, so the retry finds the topic.
-            if is_committed && method == "PUT" && response.0 == 409 {
-                return response.1;
-            }
         }
         assert!(
             accepted.contains(&response.0),

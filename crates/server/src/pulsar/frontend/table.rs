@@ -24,7 +24,8 @@ pub(super) struct ConnectionTable {
 }
 
 struct Slot {
-    connection: Connection,
+    /// Boxed, so that growing the slab copies little and a closed connection frees its memory.
+    connection: Box<Connection>,
     /// True while in the run queue, so that repeated events cause one turn.
     is_scheduled: bool,
 }
@@ -47,7 +48,7 @@ impl ConnectionTable {
         let id = connection.id();
         debug_assert_eq!(id, self.next_id(id.shard));
         self.slots.insert(Slot {
-            connection,
+            connection: Box::new(connection),
             is_scheduled: false,
         });
         self.last_serial = id.serial;
@@ -56,7 +57,7 @@ impl ConnectionTable {
     }
 
     pub(super) fn remove(&mut self, key: ConnectionKey) -> Connection {
-        self.slots.remove(key.0).connection
+        *self.slots.remove(key.0).connection
     }
 
     pub(super) fn get_mut(&mut self, key: ConnectionKey) -> Option<&mut Connection> {
@@ -70,7 +71,7 @@ impl ConnectionTable {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.slots.iter().map(|(_, slot)| &slot.connection)
+        self.slots.iter().map(|(_, slot)| &*slot.connection)
     }
 
     /// Returns all keys that may be in use, without borrowing the table.

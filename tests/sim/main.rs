@@ -89,8 +89,10 @@ mod tests {
 
     #[test]
     fn regression_seeds_pass() {
-        for seed in [3_568, 4_966, 4_991, 47_321] {
-            if let Err(failure) = run_seed(seed, STEPS as usize) {
+        let general = [3_568, 4_966, 4_991, 47_321].map(|seed| (run_seed as Run, seed));
+        let others: [(Run, u64); 2] = [(run_times, 7_756), (run_moves, 3_601)];
+        for (run, seed) in general.into_iter().chain(others) {
+            if let Err(failure) = run(seed, STEPS as usize) {
                 panic!("{}", failure.shrink());
             }
         }

@@ -344,6 +344,10 @@ impl World {
         let (from, to) = (self.owner, 1 - self.owner);
         let moving = |next, held| Some(MigrationStage::Copying { copy, next, held });
         self.moving = moving(next, held);
+        // As the shard does: a poisoned log no longer records acks, so its cursors are stale.
+        if self.cores[from].broker().migration_blocker(TOPIC).is_some() {
+            return self.abort_migration();
+        }
         match self.cores[from].broker().next_copy_step(TOPIC, next) {
             CopyStep::Run(block, first, count) => {
                 let run = (first, count);

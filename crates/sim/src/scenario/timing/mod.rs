@@ -418,7 +418,7 @@ impl World {
                 Output::Receipts(receipts) => {
                     let stored = matches!(receipts.outcome, Outcome::Stored(_));
                     ensure("refused", stored, || format!("{receipts:?}"))?;
-                    self.rules.stored(u64::from(receipts.count));
+                    self.rules.stored(u64::from(receipts.count), self.now);
                 }
                 Output::Reply(id, reply) => self.replies.push((id, reply)),
                 Output::Letter(token, letter) => {

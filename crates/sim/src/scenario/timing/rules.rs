@@ -27,6 +27,8 @@ pub(super) struct TimingModel {
 #[derive(Debug)]
 struct Entry {
     publish_ms: u64,
+    /// Time of the receipt, or 0. The sweep covers stored entries only.
+    stored_ms: u64,
     deliver_at_ms: u64,
     deadline_ms: u64,
     messages: u32,
@@ -80,6 +82,7 @@ impl TimingModel {
     ) -> u64 {
         self.entries.push(Entry {
             publish_ms,
+            stored_ms: 0,
             deliver_at_ms,
             deadline_ms,
             messages,
@@ -99,7 +102,15 @@ impl TimingModel {
     }
 
     /// Records `count` receipts, which arrive in publish order.
-    pub(super) fn stored(&mut self, count: u64) {
+    pub(super) fn stored(&mut self, count: u64, now: Now) {
+        for entry in self
+            .entries
+            .iter_mut()
+            .skip(self.stored)
+            .take(count as usize)
+        {
+            entry.stored_ms = now.wall_ms;
+        }
         self.stored += count as usize;
     }
 
@@ -297,7 +308,10 @@ impl TimingModel {
         consumers: &[Option<Consumer>],
         (now, next_ns): (Now, Option<u64>),
     ) -> Check {
-        let expired = |number| self.expires_ms(number).saturating_add(SWEEP_MS) <= now.wall_ms;
+        let expired = |number: usize| {
+            let since_ms = self.expires_ms(number).max(self.entries[number].stored_ms);
+            since_ms.saturating_add(SWEEP_MS) <= now.wall_ms
+        };
         let left = (0..self.entries.len())
             .filter(|&number| self.entries[number].state != State::Done && !expired(number))
             .count();

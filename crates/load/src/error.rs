@@ -55,6 +55,9 @@ pub enum LoadError {
         /// The cause.
         why: String,
     },
+    /// The busy threads could not be started.
+    #[error("starting a busy thread on each CPU failed: {0}; omit --busy")]
+    Busy(String),
     /// Stopped before anything was measured.
     #[error("interrupted before anything was measured; temporary files were removed")]
     Interrupted,

@@ -18,7 +18,8 @@ pub enum Scenario {
     Throughput,
     /// Entries of 100 messages, at maximum rate.
     Batch,
-    /// Durable receipts: one in flight, then saturated with 256 B, then with 4 KiB.
+    /// Durable receipts: one in flight, then saturated with 256 B, then with 4 KiB. Against a
+    /// server: one blocking client at a fixed rate.
     Synced,
     /// Writes several times the tail memory, drops it from the page cache, drains it from disk.
     Backlog,
@@ -96,7 +97,9 @@ impl Scenario {
             Scenario::Rtt => "latency to a consumer and to a handler, one message in flight",
             Scenario::Throughput => "single-message entries, at maximum rate",
             Scenario::Batch => "entries of 100 messages, at maximum rate",
-            Scenario::Synced => "durable publish latency, and throughput at 256 B and 4 KiB",
+            Scenario::Synced => {
+                "durable publish latency, and throughput at 256 B and 4 KiB; with --target, a blocking client at 1,000 msg/s"
+            }
             Scenario::Backlog => "drain a large uncached backlog from disk",
             Scenario::Shared => "one Shared subscription with 100 consumers",
             Scenario::Fanout => "ten subscriptions on one topic",
@@ -121,8 +124,8 @@ impl Scenario {
     }
 
     fn supports_server(self) -> bool {
-        use Scenario::{Batch, Mix, Rtt, Throughput};
-        matches!(self, Mix | Rtt | Throughput | Batch)
+        use Scenario::{Batch, Mix, Rtt, Synced, Throughput};
+        matches!(self, Mix | Rtt | Throughput | Batch | Synced)
     }
 
     fn takes_rate(self) -> bool {
@@ -153,6 +156,7 @@ impl Scenario {
     fn message_bytes(self) -> usize {
         match self {
             Scenario::Backlog => 4_096,
+            Scenario::Synced => 256,
             _ => 64,
         }
     }
@@ -198,6 +202,8 @@ pub struct Options {
     pub dir: Option<PathBuf>,
     /// The disk driver. Defaults to the value of `PELTON_DISK`.
     pub disk: Option<DiskDriver>,
+    /// Whether to run a busy thread on each CPU, during the baselines too.
+    pub busy: bool,
 }
 
 impl Options {
@@ -218,6 +224,7 @@ impl Options {
             batch: None,
             dir: None,
             disk: None,
+            busy: false,
         }
     }
 
@@ -259,13 +266,14 @@ impl Options {
     pub fn check(&self) -> Result<(), LoadError> {
         let scenario = self.scenario;
         let replay = scenario == Scenario::Replay;
+        let blocking = scenario == Scenario::Synced && self.server.is_some();
         let invalid = |why: String, remedy| Err(LoadError::Options { why, remedy });
         let not_applicable =
             |option: &str| format!("{option} does not apply to scenario {}", scenario.name());
         match () {
             () if self.server.is_some() && !scenario.supports_server() => invalid(
                 format!("{} requires an in-process engine", scenario.name()),
-                "benchmark a server with mix, rtt, throughput or batch",
+                "benchmark a server with mix, rtt, throughput, batch or synced",
             ),
             () if self.server.is_some() && (self.shards > 1 || self.disk.is_some()) => invalid(
                 "a server has its own shards and disk driver".into(),
@@ -282,9 +290,9 @@ impl Options {
                 not_applicable("--key or --speed"),
                 "use it with replay, or omit it",
             ),
-            () if self.rate.is_some() && !scenario.takes_rate() => invalid(
+            () if self.rate.is_some() && !scenario.takes_rate() && !blocking => invalid(
                 not_applicable("--rate"),
-                "use it with throughput, batch, shared, fanout or replay",
+                "use it with throughput, batch, shared, fanout, replay or synced --target",
             ),
             () if self.batch.is_some() && (replay || !scenario.takes_rate()) => invalid(
                 not_applicable("--batch"),

@@ -148,12 +148,21 @@ impl Connection {
                         return Ok(response);
                     }
                 }
-                Ok(None) => {
-                    let filled = self.received.fill(&mut self.stream);
-                    filled.map_err(|e| self.io_error(&e))?;
-                }
+                Ok(None) => self.read_blocking()?,
                 Err(why) => return Err(self.error(&why)),
             }
+        }
+    }
+
+    /// Waits for more bytes. Requires blocking mode.
+    pub(crate) fn read_blocking(&mut self) -> Result<(), LoadError> {
+        match self.received.fill(&mut self.stream) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                Err(self.error(&format!("no response within {RESPONSE_TIMEOUT:?}")))
+            }
+            // A socket with a timeout is interrupted even by a signal that restarts other calls.
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
+            filled => filled.map_err(|error| self.io_error(&error)),
         }
     }
 

@@ -2,7 +2,6 @@
 //! verifies and acks between sends.
 
 use std::{
-    hint::spin_loop,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +19,7 @@ use crate::client::waker::ThreadWaker;
 use crate::error::LoadError;
 use crate::verify::Verifier;
 use crate::workload::schedule::{Lag, Schedule};
+use crate::workload::wait::Waiter;
 
 /// Maximum entries per burst before switching between sending and receiving.
 pub(crate) const BURST: usize = 64;
@@ -29,15 +29,6 @@ const BURST_BYTES: usize = 16 << 10;
 
 /// Deliveries that share a clock read: 16 take well below a microsecond.
 const PER_CLOCK_READ: usize = 16;
-
-/// Idle time before parking. Longer than a wake-up, so that a busy engine never pays for one.
-const SPIN_NS: u64 = 30_000;
-
-/// Maximum park time, because setting the stop flag does not wake the thread.
-const STOP_POLL_NS: u64 = 50_000_000;
-
-/// Spin instead of parking this close to a scheduled send, to absorb timer slack.
-const EARLY_NS: u64 = 120_000;
 
 /// Outstanding messages count as lost after this long without progress.
 pub(crate) const STALL_NS: u64 = 10_000_000_000;
@@ -75,7 +66,7 @@ pub(crate) struct Client {
     backpressured: bool,
     /// Whether outstanding messages timed out.
     pub(crate) stalled: bool,
-    idle_since_ns: Option<u64>,
+    waiter: Waiter,
 }
 
 impl Client {
@@ -99,7 +90,7 @@ impl Client {
             send_in_bursts: false,
             backpressured: false,
             stalled: false,
-            idle_since_ns: None,
+            waiter: Waiter::default(),
         }
     }
 
@@ -282,7 +273,7 @@ impl Client {
         }
         let mut sent = 0;
         while sent < self.burst {
-            let Some(due_ns) = schedule.next_ns(now_ns).filter(|&due_ns| due_ns <= now_ns) else {
+            let Some(due_ns) = schedule.due_ns(now_ns) else {
                 break;
             };
             if !send(self, schedule.sent(), due_ns)? {
@@ -426,17 +417,13 @@ impl Client {
     /// If `worked` is 0, spins and eventually parks until an event or shortly before `until_ns`.
     pub(crate) fn idle(&mut self, worked: usize, until_ns: u64) -> Result<(), LoadError> {
         if worked > 0 {
-            self.idle_since_ns = None;
+            self.waiter.worked();
             return Ok(());
         }
-        let now_ns = self.clock.now_ns();
-        let since_ns = *self.idle_since_ns.get_or_insert(now_ns);
-        let left_ns = until_ns.saturating_sub(now_ns);
-        if now_ns - since_ns < SPIN_NS || left_ns < EARLY_NS {
-            spin_loop();
-            return Ok(());
+        match self.waiter.idle(&self.clock, until_ns) {
+            Some(ns) => self.park(ns),
+            None => Ok(()),
         }
-        self.park(left_ns - EARLY_NS / 2)
     }
 
     fn park(&mut self, ns: u64) -> Result<(), LoadError> {
@@ -447,7 +434,7 @@ impl Client {
                 let now_ns = self.clock.now_ns();
                 self.recorder.entry(slot.index, delivery.entry(), now_ns);
                 delivery.ack();
-                self.idle_since_ns = None;
+                self.waiter.worked();
                 return self.grant(i);
             }
         }
@@ -459,7 +446,7 @@ impl Client {
         {
             return Ok(());
         }
-        self.waker.park(ns.min(STOP_POLL_NS));
+        self.waker.park(ns);
         Ok(())
     }
 }

@@ -52,6 +52,8 @@ pub(crate) struct Remote {
     head: Vec<u8>,
     /// Intended send times of entries awaiting a receipt, oldest first.
     in_flight: VecDeque<u64>,
+    /// Whether permits are granted as they are used, and not by [`Remote::receive_backlog`] only.
+    window_open: bool,
     used_permits: u32,
     to_ack: Vec<MessageId<'static>>,
     ack_ns: u64,
@@ -64,7 +66,7 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Connects to the owner of `topic` and attaches a consumer and a producer. Each entry has
-    /// `batch` messages of `message_bytes` bytes.
+    /// `batch` messages of `message_bytes` bytes. The consumer has no permits yet.
     pub(crate) fn open(
         server: &str,
         topic: &str,
@@ -85,6 +87,7 @@ impl Remote {
             payload: Vec::new(),
             head: Vec::new(),
             in_flight: VecDeque::new(),
+            window_open: false,
             used_permits: 0,
             to_ack: Vec::new(),
             ack_ns: 0,
@@ -95,8 +98,42 @@ impl Remote {
             lag: Lag::new(),
         };
         remote.attach(topic)?;
-        remote.connection.set_blocking(false)?;
         Ok(remote)
+    }
+
+    /// Starts deliveries and non-blocking I/O, which [`Remote::run`] and [`Remote::round_trip`]
+    /// need.
+    pub(crate) fn open_window(&mut self) -> Result<(), LoadError> {
+        self.window_open = true;
+        self.grant(WINDOW);
+        self.connection.set_blocking(false)
+    }
+
+    /// Sends one entry and blocks until its receipt. Requires a closed window.
+    pub(crate) fn send_and_wait(&mut self) -> Result<(), LoadError> {
+        self.send(self.clock.now_ns());
+        self.wait_until(|remote| remote.in_flight.is_empty())
+    }
+
+    /// Receives and acks everything sent so far, leaving no permits. Requires a closed window.
+    pub(crate) fn receive_backlog(&mut self) -> Result<(), LoadError> {
+        while let backlog @ 1.. = self.recorder.verifier.outstanding() {
+            let permits = backlog.min(ACKS_MAX as u64);
+            let until = self.recorder.messages + permits;
+            self.grant(permits as u32);
+            self.wait_until(|remote| remote.recorder.messages >= until)?;
+            self.ack();
+        }
+        self.connection.write()
+    }
+
+    fn wait_until(&mut self, done: impl Fn(&Remote) -> bool) -> Result<(), LoadError> {
+        while !done(self) {
+            self.connection.write()?;
+            self.connection.read_blocking()?;
+            self.handle_frames()?;
+        }
+        Ok(())
     }
 
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
@@ -127,7 +164,6 @@ impl Remote {
             Command::ProducerSuccess(created) => Some(created.producer_name.to_owned()),
             _ => None,
         })?;
-        self.grant(WINDOW);
         Ok(())
     }
 
@@ -204,7 +240,7 @@ impl Remote {
     fn send_due(&mut self, schedule: &mut Schedule, now_ns: u64) {
         let open_loop = schedule.is_open_loop();
         for _ in 0..BURST {
-            let due_ns = schedule.next_ns(now_ns).filter(|&due_ns| due_ns <= now_ns);
+            let due_ns = schedule.due_ns(now_ns);
             let Some(due_ns) = due_ns.filter(|_| open_loop || self.in_flight.len() < IN_FLIGHT_MAX)
             else {
                 return;
@@ -286,6 +322,10 @@ impl Remote {
         if !self.connection.read()? {
             return Ok(0);
         }
+        self.handle_frames()
+    }
+
+    fn handle_frames(&mut self) -> Result<usize, LoadError> {
         let now_ns = self.clock.now_ns();
         let mut received = std::mem::take(&mut self.connection.received);
         let mut frames = 0;
@@ -353,7 +393,9 @@ impl Remote {
             ..
         } = message.message_id;
         self.to_ack.push(MessageId::new(ledger_id, entry_id));
-        self.used_permits += messages;
+        if self.window_open {
+            self.used_permits += messages;
+        }
         if self.used_permits >= WINDOW / 2 {
             self.grant(self.used_permits);
             self.used_permits = 0;

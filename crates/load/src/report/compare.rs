@@ -87,6 +87,31 @@ impl Comparison {
         figure: Figure,
         rounds: &[Round],
     ) -> Option<Comparison> {
+        Comparison::summarize((name, what, against), figure, rounds, SPREAD_MAX)
+    }
+
+    /// Like [`Comparison::from_rounds`], for a high percentile of latency. Its baseline varies
+    /// between rounds even on a quiet host, so that does not exclude a round.
+    pub(crate) fn from_tails(
+        name: &'static str,
+        what: &'static str,
+        against: &'static str,
+        rounds: &[Round],
+    ) -> Option<Comparison> {
+        Comparison::summarize(
+            (name, what, against),
+            Figure::LatencyNs,
+            rounds,
+            f64::INFINITY,
+        )
+    }
+
+    fn summarize(
+        (name, what, against): (&'static str, &'static str, &'static str),
+        figure: Figure,
+        rounds: &[Round],
+        spread_max: f64,
+    ) -> Option<Comparison> {
         let usable: Vec<Round> = rounds
             .iter()
             .copied()
@@ -94,7 +119,7 @@ impl Comparison {
             .collect();
         let baseline = median(usable.iter().map(|round| round.baseline))?;
         let is_quiet = |round: &&Round| {
-            (round.baseline - baseline).abs() <= SPREAD_MAX * baseline && round.others <= OTHERS_MAX
+            (round.baseline - baseline).abs() <= spread_max * baseline && round.others <= OTHERS_MAX
         };
         let quiet: Vec<Round> = usable.iter().filter(is_quiet).copied().collect();
         // With an even count, even the two rounds next to the median can be outliers.

@@ -36,6 +36,9 @@ impl Report {
             if self.shards == 1 { "" } else { "s" }
         );
         let _ = write!(body, "<p class=soft>{}</p>", escape(&facts));
+        if let Some(text) = self.busy_text() {
+            let _ = write!(body, "<p class=soft>{text}</p>");
+        }
         let violations = self.violations();
         if violations.is_empty() {
             body.push_str("<p>Nothing lost, duplicated or out of order; no permit overrun.</p>");

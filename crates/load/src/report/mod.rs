@@ -185,6 +185,8 @@ pub struct Report {
     pub shards: usize,
     /// The file that was replayed.
     pub input: Option<String>,
+    /// Threads that kept the CPUs busy during the run, one per CPU; 0 without `--busy`.
+    pub busy_threads: usize,
     /// Whether the run was stopped early. Parts without measurements are omitted.
     pub interrupted: bool,
     /// The parts in execution order; never empty.
@@ -212,6 +214,14 @@ impl Report {
         let mut all = Verdict::default();
         self.parts.iter().for_each(|part| all.merge(&part.verdict));
         all
+    }
+
+    /// Describes the busy threads, if there were any.
+    fn busy_text(&self) -> Option<String> {
+        let threads = self.busy_threads;
+        (threads > 0).then(|| {
+            format!("a busy thread ran on each CPU ({threads} in all), during the baselines too")
+        })
     }
 
     /// Returns the run's primary latency histogram and its label.
@@ -264,6 +274,7 @@ impl Report {
             shards: self.shards,
             durability: part.durability,
             input: self.input.as_deref(),
+            busy_threads: (self.busy_threads > 0).then_some(self.busy_threads),
             interrupted: false,
             seconds: part.seconds,
             messages: Messages::of(&part.verdict),
@@ -321,6 +332,8 @@ struct Object<'a> {
     shards: usize,
     durability: &'a str,
     input: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    busy_threads: Option<usize>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     interrupted: bool,
     seconds: f64,
@@ -471,6 +484,7 @@ pub(crate) mod tests {
             target: "embedded".into(),
             shards: 1,
             input: None,
+            busy_threads: 0,
             interrupted: false,
             parts: (0..parts).map(part).collect(),
             headline: parts - 1,

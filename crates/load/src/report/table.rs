@@ -30,6 +30,9 @@ impl Report {
             out.push('\n');
         }
         self.limits_line(&mut out);
+        if let Some(text) = self.busy_text() {
+            line(&mut out, "busy host", &text);
+        }
         if self.interrupted {
             let text = "stopped early; results are partial";
             line(&mut out, "interrupted", &format!("{YELLOW}{text}{PLAIN}"));

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod balance;
+mod blocking;
 mod churn;
 mod consumers;
 mod control;
@@ -9,9 +10,11 @@ mod flood;
 mod holes;
 mod idle;
 mod moves;
+mod paced;
 mod remote;
 mod replay;
 mod rtt;
 pub(crate) mod runner;
 mod stream;
 mod synced;
+mod target;

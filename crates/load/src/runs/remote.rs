@@ -4,14 +4,14 @@ use pelton::Durability;
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::baseline::neighbours::Neighbours;
-use crate::baseline::server_cpu::ServerCpu;
-use crate::bench::{Bench, ROUNDS, part_from, warm_up_ns};
+use crate::bench::{Bench, ROUNDS, warm_up_ns};
 use crate::client::remote::Remote;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};
-use crate::scenario::{Options, Scenario, durability_name};
+use crate::runs::blocking;
+use crate::runs::target::Target;
+use crate::scenario::{Options, Scenario};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
 
@@ -43,75 +43,12 @@ pub(crate) fn run(bench: &mut Bench<'_>, server: &str) -> Result<(Vec<Part>, usi
         };
         parts.push(match scenario {
             Scenario::Rtt => latency(bench, server, &options, seconds)?,
+            Scenario::Synced => blocking::run(bench, server, seconds)?,
             _ => stream(bench, server, &options, seconds)?,
         });
     }
     let headline = parts.len().saturating_sub(1).min(1);
     Ok((parts, headline))
-}
-
-/// A client and the server's CPU counter.
-struct Target {
-    remote: Remote,
-    cpu: Option<ServerCpu>,
-    /// The server's CPU time at the start of the measurement.
-    cpu_ns: Option<u64>,
-}
-
-impl Target {
-    fn open(bench: &Bench<'_>, server: &str, options: &Options) -> Result<Target, LoadError> {
-        let topic = format!(
-            "persistent://public/default/bench-{}",
-            bench.clock.wall_ms()
-        );
-        let shape = (options.message_bytes(), options.batch());
-        let remote = Remote::open(server, &topic, shape, bench.stop())?;
-        let cpu = remote.peer().and_then(ServerCpu::of);
-        let cpu_ns = None;
-        Ok(Target {
-            remote,
-            cpu,
-            cpu_ns,
-        })
-    }
-
-    /// Starts a new measurement.
-    fn reset(&mut self) {
-        self.remote.reset();
-        self.cpu_ns = self.used_ns();
-    }
-
-    fn used_ns(&self) -> Option<u64> {
-        self.cpu.as_ref()?.ns()
-    }
-
-    /// Returns the server's CPU time since an earlier [`Target::used_ns`].
-    fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
-        Some(self.used_ns()?.saturating_sub(before_ns?))
-    }
-
-    /// Finishes the run and builds its part, including the server's CPU time.
-    fn part(
-        mut self,
-        name: &'static str,
-        options: &Options,
-        seconds: f64,
-    ) -> Result<Part, LoadError> {
-        let used_ns = self.used_since_ns(self.cpu_ns);
-        self.remote.finish()?;
-        let remote = &mut self.remote;
-        let messages = remote.recorder.messages;
-        let figures = (&mut remote.recorder, &remote.publish_receipt, &remote.lag);
-        let durability = durability_name(options.durability());
-        let mut part = part_from(name, durability, figures, seconds);
-        if let Some(cpu_ns) = used_ns
-            && messages > 0
-        {
-            part.cpu.server_ns_per_message = Some(cpu_ns as f64 / messages as f64);
-        }
-        part.verdict = self.remote.recorder.verifier.verdict();
-        Ok(part)
-    }
 }
 
 /// Compares latency at a low rate with a loopback round trip or, for synced topics, latency with
@@ -125,6 +62,7 @@ fn latency(
     let synced = options.durability() == Durability::Synced;
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut target = Target::open(bench, server, options)?;
+    target.remote.open_window()?;
     bench.progress("latency: warming up");
     run_for(&mut target.remote, synced, warm_up_ns(WARM_UP_NS, seconds))?;
     target.reset();
@@ -135,8 +73,7 @@ fn latency(
             break;
         }
         bench.progress(&format!("latency: round {n} of {ROUNDS}"));
-        let (neighbours, used_ns) = (Neighbours::now(), target.used_ns());
-        let since_ns = bench.clock.now_ns();
+        let others = target.neighbours();
         let baseline = match synced {
             true => bench.fdatasync_ns(round_ns / 4)?,
             false => {
@@ -146,21 +83,16 @@ fn latency(
         };
         let start_ns = bench.clock.now_ns();
         run_for(&mut target.remote, synced, round_ns * 3 / 4)?;
-        let end_ns = bench.clock.now_ns();
-        busy_ns += end_ns - start_ns;
+        busy_ns += bench.clock.now_ns() - start_ns;
         let remote = &mut target.remote;
         let arrived = std::mem::replace(&mut remote.recorder.end_to_end, Histogram::new(DIGITS));
         let receipted = std::mem::replace(&mut remote.publish_receipt, Histogram::new(DIGITS));
         let compared = if synced { &receipted } else { &arrived };
         if let Some(measured) = compared.quantile(5_000) {
-            // The server's CPU usage is not background load.
-            let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-            let used_ns = target.used_since_ns(used_ns).unwrap_or(0);
-            let server = used_ns as f64 / (end_ns - since_ns) as f64 / cpus;
             rounds.push(Round {
                 measured: measured as f64,
                 baseline,
-                others: (neighbours.share() - server).max(0.0),
+                others: target.others_share(&others),
             });
         }
         all.merge(&arrived);
@@ -219,6 +151,7 @@ fn stream(
 ) -> Result<Part, LoadError> {
     let name = options.scenario.name();
     let mut target = Target::open(bench, server, options)?;
+    target.remote.open_window()?;
     let pace = |rate: Option<u64>| match rate {
         None => Pace::Saturated,
         Some(messages_per_s) => Pace::Rate {

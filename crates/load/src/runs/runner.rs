@@ -7,6 +7,7 @@ use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
 use crate::scenario::{Options, Scenario};
+use crate::workload::busy::BusyThreads;
 
 /// Runs the scenario selected by `options` and removes its working directory afterwards.
 ///
@@ -17,7 +18,9 @@ use crate::scenario::{Options, Scenario};
 pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
     options.check()?;
     let mut bench = Bench::new(options, watch);
+    let busy = options.busy.then(BusyThreads::start).transpose()?;
     let (mut parts, headline) = parts(&mut bench)?;
+    let busy_threads = busy.map_or(0, |busy| busy.count());
     let interrupted = bench.stopped();
     if interrupted {
         // Keep a part without measurements only if it found a violation.
@@ -35,6 +38,7 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
             .input
             .as_ref()
             .map(|path| path.display().to_string()),
+        busy_threads,
         interrupted,
         parts,
         headline: headline.min(last),
@@ -284,6 +288,66 @@ mod tests {
         assert_eq!(sum_ns, part.stages.end_to_end().sum_ns());
         assert_eq!(part.publish_receipt.count() * 4, part.end_to_end.count());
         assert_eq!(part.offered_per_s, Some(200.0));
+    }
+
+    #[test]
+    fn a_rate_is_compared_with_the_raw_limit_paced_alike() {
+        let parent = temp_dir("paced");
+        for (durability, ratio) in [
+            (Durability::Memory, "p50_vs_paced"),
+            (Durability::Synced, "receipt_p50_vs_paced"),
+        ] {
+            let options = Options {
+                rate: Some(500),
+                durability: Some(durability),
+                seconds: Some(1.0),
+                dir: Some(parent.clone()),
+                ..Options::new(Scenario::Throughput)
+            };
+            let json = run_verified(&options).json();
+            let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+            assert!(json["ratio"][ratio].as_f64() > Some(0.0), "{json}");
+            let raw = &json["latency_ns"]["others"]["paced raw limit"];
+            assert!((1..=500).contains(&raw["count"].as_u64().unwrap()), "{raw}");
+        }
+        std::fs::remove_dir_all(&parent).unwrap();
+    }
+
+    #[test]
+    fn busy_threads_run_on_every_cpu_and_are_reported() {
+        let options = Options {
+            busy: true,
+            ..short(Scenario::Throughput)
+        };
+        let cpus = core_affinity::get_core_ids().unwrap();
+        let pinned = || -> Vec<String> {
+            let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+            let statuses =
+                tasks.flat_map(|task| std::fs::read_to_string(task.path().join("status")));
+            statuses
+                .filter(|status| status.contains("pelton-busy"))
+                .collect()
+        };
+        let progress = |_: &str| {
+            let statuses = pinned();
+            for cpu in &cpus {
+                let line = format!("Cpus_allowed_list:\t{}\n", cpu.id);
+                assert!(
+                    statuses.iter().any(|status| status.contains(&line)),
+                    "{line}"
+                );
+            }
+        };
+        let report = run(&options, &Watch::new(&progress)).unwrap();
+        assert_eq!(report.violations(), Vec::<String>::new());
+        assert!(
+            report
+                .json()
+                .contains(&format!("\"busy_threads\": {}", cpus.len()))
+        );
+        for text in [report.table(), report.html()] {
+            assert!(text.contains("a busy thread ran on each CPU"), "{text}");
+        }
     }
 
     #[test]

@@ -1,13 +1,18 @@
 //! The `throughput`, `batch`, `shared` and `fanout` scenarios.
 
-use pelton::Engine;
+use pelton::{Durability, Engine};
+use pelton_metrics::Histogram;
 
+use crate::DIGITS;
+use crate::baseline::commit::RawLog;
+use crate::baseline::echo;
 use crate::baseline::neighbours::Neighbours;
 use crate::bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns};
 use crate::client::embedded::Client;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};
+use crate::runs::paced::{Limit, Paced, move_into};
 use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
@@ -150,7 +155,8 @@ fn saturated(
     Ok(part)
 }
 
-/// Runs an open loop at `rate`, measuring latency from the intended send times.
+/// Runs open-loop rounds at `rate`, alternating with the raw limit on the same schedule. Latency
+/// is measured from the intended send times.
 fn at_rate(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -158,31 +164,73 @@ fn at_rate(
     client: &mut Client,
     rate: u64,
 ) -> Result<Part, LoadError> {
-    let baseline_before = bench.latency_limit(stream.shape.durability)?;
+    let Shape {
+        durability,
+        message_bytes,
+        batch,
+        ..
+    } = stream.shape;
+    let (limit, mut log) = match durability {
+        Durability::Synced => (
+            Limit::GroupCommit,
+            Some(RawLog::create(bench.work()?.path())?),
+        ),
+        _ => (Limit::Echo, None),
+    };
+    let mut paced = Paced::new(limit, rate, batch as u64, stream.seconds);
+    let baseline_before = bench.latency_limit(durability)?;
     let neighbours = Neighbours::now();
     let meter = Meter::start(engine)?;
-    bench.progress(&format!(
-        "{}: {} for {} s",
-        stream.name,
-        units::rate(rate as f64, "msg"),
-        stream.seconds
-    ));
-    let start_ns = client.now_ns();
-    let pace = Pace::Rate {
-        messages_per_s: rate,
-        batch: stream.shape.batch as u64,
-    };
-    let end_ns = start_ns + (stream.seconds * 1e9) as u64;
-    client.run(&mut Schedule::new(pace, start_ns), end_ns)?;
-    client.drain()?;
-    let seconds = (client.now_ns() - start_ns) as f64 / 1e9;
-    let mut part = part_of(stream.name, &stream.shape, client, seconds);
+    let (mut deliveries, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
+    let mut measured_ns = 0;
+    for n in 1..=paced.rounds() {
+        if bench.stopped() {
+            break;
+        }
+        let rate = units::rate(rate as f64, "msg");
+        bench.progress(&format!(
+            "{}: {rate}, round {n} of {}",
+            stream.name,
+            paced.rounds()
+        ));
+        let (neighbours, clock) = (Neighbours::now(), &bench.clock);
+        let start_ns = client.now_ns();
+        client.run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
+        client.drain()?;
+        let took_ns = client.now_ns() - start_ns;
+        // A round lasts beyond its last send, or a low rate would appear to be exceeded.
+        measured_ns += if bench.stopped() {
+            took_ns
+        } else {
+            took_ns.max(paced.round_ns())
+        };
+        let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
+        let over = |now_ns| now_ns >= end_ns || bench.stopped();
+        let (measured, raw) = match &mut log {
+            Some(log) => (
+                &client.publish_receipt,
+                log.group_commits(clock, schedule, message_bytes * batch, over)?,
+            ),
+            None => (
+                &client.recorder.end_to_end,
+                echo::round_trips(clock, schedule, over),
+            ),
+        };
+        paced.record(measured, &raw, neighbours.share());
+        move_into(&mut deliveries, &mut client.recorder.end_to_end);
+        move_into(&mut receipts, &mut client.publish_receipt);
+    }
+    let mut part = part_of(stream.name, &stream.shape, client, measured_ns as f64 / 1e9);
     meter.stop(client, &mut part)?;
+    (part.end_to_end, part.publish_receipt) = (deliveries, receipts);
+    part.others
+        .push(("generator lag", part.lag.histogram().clone()));
+    paced.report(&mut part);
     part.offered_per_s = Some(rate as f64);
-    let baseline_after = bench.latency_limit(stream.shape.durability)?;
+    let baseline_after = bench.latency_limit(durability)?;
     part.comparisons.extend(p50_over_limit(
         &part,
-        stream.shape.durability,
+        durability,
         ([baseline_before, baseline_after], neighbours.share()),
     ));
     Ok(part)

@@ -97,6 +97,12 @@ impl Schedule {
         }
     }
 
+    /// Returns the next send time if it is not after `now_ns`.
+    #[inline]
+    pub(crate) fn due_ns(&self, now_ns: u64) -> Option<u64> {
+        self.next_ns(now_ns).filter(|&due_ns| due_ns <= now_ns)
+    }
+
     /// Marks the next entry as sent.
     #[inline]
     pub(crate) fn advance(&mut self) {
@@ -149,6 +155,11 @@ impl Lag {
     pub fn merge(&mut self, other: &Lag) {
         self.late.merge(&other.late);
         self.backpressured += other.backpressured;
+    }
+
+    /// Returns how late each send was.
+    pub(crate) fn histogram(&self) -> &Histogram {
+        &self.late
     }
 
     /// Returns the number of sends more than 1 ms late.

@@ -6,13 +6,16 @@ use serde_json::Value;
 
 use crate::server::Server;
 
-#[test]
-fn bench_drives_the_server_and_verifies_every_message() {
+/// Runs a benchmark against a new server, checks that nothing was lost and returns the report.
+fn bench(args: &[&str]) -> Value {
     let server = Server::start(&["--shards", "2"]);
     let url = format!("pulsar://{}", server.address);
-    let args = ["bench", "--duration", "4", "--json", "-", "--target"];
     let mut command = Command::new(crate::binary());
-    let out = command.args(args).arg(&url).output();
+    let out = command
+        .arg("bench")
+        .args(args)
+        .args(["--json", "-", "--target", &url])
+        .output();
     let out = out.expect("run the binary");
     let error = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success(), "{error}");
@@ -23,4 +26,25 @@ fn bench_drives_the_server_and_verifies_every_message() {
     assert!(count("published") > 0, "{messages}");
     assert_eq!(count("delivered"), count("published"));
     assert_eq!((count("lost"), count("duplicated")), (0, 0));
+    report
+}
+
+#[test]
+fn bench_drives_the_server_and_verifies_every_message() {
+    bench(&["--duration", "4"]);
+}
+
+#[test]
+fn a_blocking_client_is_compared_with_the_disk_paced_alike() {
+    let report = bench(&["synced", "--rate", "200", "--duration", "2"]);
+    assert_eq!(report["rate"]["offered_per_s"], 200.0);
+    let receipts = &report["latency_ns"]["publish_receipt"]["count"];
+    assert!(
+        (1..=400).contains(&receipts.as_u64().expect("a number")),
+        "{report}"
+    );
+    assert!(
+        report["ratio"]["receipt_p50_vs_paced"].as_f64() > Some(0.0),
+        "{report}"
+    );
 }

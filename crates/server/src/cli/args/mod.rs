@@ -128,6 +128,10 @@ pub(crate) struct Bench {
     #[arg(long, value_enum)]
     pub(crate) disk: Option<Disk>,
 
+    /// Runs a busy thread on each CPU, during the baselines too
+    #[arg(long)]
+    pub(crate) busy: bool,
+
     /// Writes the results as JSON; with - or no file, prints them in place of the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
@@ -153,6 +157,7 @@ Examples:
   pelton bench rtt
   pelton bench throughput --rate 200000 --html page.html
   pelton bench --target pulsar://127.0.0.1:6650
+  pelton bench synced --target pulsar://127.0.0.1:6650 --busy
   pelton bench synced --dir /var/lib/somewhere
   pelton bench replay --input flights.ndjson --key origin --shards 2";
 

@@ -32,6 +32,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
         batch: bench.batch.map(saturating_usize),
         dir: bench.dir.clone(),
         disk: bench.disk.map(Into::into),
+        busy: bench.busy,
     };
     let only_json = "only --json can go to standard output; name a file";
     if [&bench.hgrm, &bench.html]

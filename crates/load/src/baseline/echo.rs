@@ -1,0 +1,118 @@
+//! The hops of a publish and a delivery without an engine, paced as the engine's load is.
+
+use std::hint::spin_loop;
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use pelton::Clock;
+use pelton_metrics::Histogram;
+
+use crate::DIGITS;
+use crate::client::embedded::BURST;
+use crate::client::sender::CAPACITY;
+use crate::workload::schedule::Schedule;
+use crate::workload::wait::Waiter;
+
+/// How long the echo thread spins before it parks: the longest that a shard does by default.
+const SPIN_NS: u64 = 20_000;
+
+/// Sends each intended time of `schedule` to a second thread and back, until the schedule ends or
+/// `over` accepts the time. Returns the latencies from those times.
+///
+/// # Panics
+/// If the thread cannot be spawned.
+pub(crate) fn round_trips(
+    clock: &Clock,
+    schedule: Schedule,
+    over: impl Fn(u64) -> bool,
+) -> Histogram {
+    let (to_echo, from_client) = bounded(CAPACITY);
+    let (to_client, from_echo) = bounded(CAPACITY);
+    let client = thread::current();
+    thread::scope(|scope| {
+        let echo = thread::Builder::new()
+            .name("pelton-load-mid".into())
+            .spawn_scoped(scope, move || {
+                echo(clock, &from_client, &to_client, &client)
+            })
+            .expect("failed to spawn the baseline thread");
+        let latency = send(clock, schedule, (&to_echo, &from_echo), echo.thread(), over);
+        drop(to_echo);
+        echo.thread().unpark();
+        latency
+    })
+}
+
+fn send(
+    clock: &Clock,
+    mut schedule: Schedule,
+    (to_echo, from_echo): (&Sender<u64>, &Receiver<u64>),
+    echo: &Thread,
+    over: impl Fn(u64) -> bool,
+) -> Histogram {
+    let (mut latency, mut waiter) = (Histogram::new(DIGITS), Waiter::default());
+    let mut in_flight = 0;
+    while let now_ns = clock.now_ns()
+        && !over(now_ns)
+    {
+        let (mut sent, mut received) = (0, 0);
+        // With this bound neither channel is ever full.
+        while sent < BURST.min(CAPACITY - in_flight)
+            && let Some(due_ns) = schedule.due_ns(now_ns)
+        {
+            to_echo.send(due_ns).expect("the echo thread is running");
+            schedule.advance();
+            sent += 1;
+        }
+        if sent > 0 {
+            echo.unpark();
+        }
+        let mut received_ns = None;
+        for due_ns in from_echo.try_iter().take(BURST) {
+            let received_ns = received_ns.get_or_insert_with(|| clock.now_ns());
+            latency.record(received_ns.saturating_sub(due_ns));
+            received += 1;
+        }
+        in_flight = in_flight + sent - received;
+        let next_ns = schedule.next_ns(now_ns);
+        if next_ns.is_none() && in_flight == 0 {
+            break;
+        }
+        let until_ns = next_ns.filter(|&ns| ns > now_ns).unwrap_or(u64::MAX);
+        if sent + received > 0 {
+            waiter.worked();
+        } else if let Some(ns) = waiter.idle(clock, until_ns) {
+            thread::park_timeout(Duration::from_nanos(ns));
+        }
+    }
+    latency
+}
+
+fn echo(clock: &Clock, from_client: &Receiver<u64>, to_client: &Sender<u64>, client: &Thread) {
+    let mut idle_since_ns = None;
+    loop {
+        match from_client.try_recv() {
+            Ok(first) => {
+                for due_ns in [first]
+                    .into_iter()
+                    .chain(from_client.try_iter().take(BURST))
+                {
+                    to_client
+                        .send(due_ns)
+                        .expect("the receiver outlives this thread");
+                }
+                client.unpark();
+                idle_since_ns = None;
+            }
+            Err(TryRecvError::Empty) => {
+                let now_ns = clock.now_ns();
+                match now_ns - *idle_since_ns.get_or_insert(now_ns) < SPIN_NS {
+                    true => spin_loop(),
+                    false => thread::park(),
+                }
+            }
+            Err(TryRecvError::Disconnected) => return,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The `synced` scenario against a server: one client that sleeps between sends and blocks for each
+//! receipt, as most applications do.
+
+use std::{thread, time::Duration};
+
+use pelton_metrics::Histogram;
+
+use crate::DIGITS;
+use crate::baseline::commit::RawLog;
+use crate::bench::{Bench, warm_up_ns};
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::runs::paced::{Limit, Paced};
+use crate::runs::target::Target;
+use crate::units;
+use crate::workload::schedule::Schedule;
+use crate::workload::wait::STOP_POLL_NS;
+
+const RATE_PER_S: u64 = 1_000;
+
+/// Short, so that the first seconds of a new data directory are measured too.
+const WARM_UP_NS: u64 = 50_000_000;
+
+/// Compares the time from send to receipt with a raw write and fdatasync on the same schedule.
+pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<Part, LoadError> {
+    let options = bench.options;
+    let (rate, bytes) = (options.rate.unwrap_or(RATE_PER_S), options.message_bytes());
+    let mut log = RawLog::create(bench.work()?.path())?;
+    let mut target = Target::open(bench, server, options)?;
+    let mut paced = Paced::new(Limit::Commit, rate, 1, seconds);
+    bench.progress("synced: warming up");
+    let now_ns = bench.clock.now_ns();
+    let warm_up = (
+        paced.schedule(now_ns),
+        now_ns + warm_up_ns(WARM_UP_NS, seconds),
+    );
+    time_calls(bench, warm_up, || target.remote.send_and_wait())?;
+    target.remote.receive_backlog()?;
+    target.reset();
+    let (mut receipts, mut measured_ns) = (Histogram::new(DIGITS), 0);
+    for n in 1..=paced.rounds() {
+        if bench.stopped() {
+            break;
+        }
+        bench.progress(&format!("synced: round {n} of {}", paced.rounds()));
+        let (others, start_ns) = (target.neighbours(), bench.clock.now_ns());
+        let round = |now_ns| (paced.schedule(now_ns), paced.end_ns(now_ns));
+        let measured = time_calls(bench, round(start_ns), || target.remote.send_and_wait())?;
+        let took_ns = bench.clock.now_ns() - start_ns;
+        measured_ns += if bench.stopped() {
+            took_ns
+        } else {
+            took_ns.max(paced.round_ns())
+        };
+        // Receiving between rounds checks every message and keeps deliveries out of the timing.
+        target.remote.receive_backlog()?;
+        let raw = time_calls(bench, round(bench.clock.now_ns()), || log.commit(bytes))?;
+        paced.record(&measured, &raw, target.others_share(&others));
+        receipts.merge(&measured);
+    }
+    let mut part = target.part("synced, blocking", options, measured_ns as f64 / 1e9)?;
+    // Deliveries were held back, so their latency says nothing about the server.
+    part.end_to_end.clear();
+    part.publish_receipt = receipts;
+    part.offered_per_s = Some(rate as f64);
+    part.title = format!(
+        "one blocking client, messages of {bytes} B at {}",
+        units::rate(rate as f64, "msg")
+    );
+    part.description = "time from each send to its receipt; --dir must be on the server's disk";
+    paced.report(&mut part);
+    Ok(part)
+}
+
+/// Sleeps until each time of `schedule` before `end_ns` and returns the durations of `call`.
+fn time_calls(
+    bench: &Bench<'_>,
+    (mut schedule, end_ns): (Schedule, u64),
+    mut call: impl FnMut() -> Result<(), LoadError>,
+) -> Result<Histogram, LoadError> {
+    let mut durations = Histogram::new(DIGITS);
+    while let now_ns = bench.clock.now_ns()
+        && let Some(due_ns) = schedule.next_ns(now_ns)
+        && now_ns.max(due_ns) < end_ns
+        && !bench.stopped()
+    {
+        if due_ns > now_ns {
+            thread::park_timeout(Duration::from_nanos((due_ns - now_ns).min(STOP_POLL_NS)));
+            continue;
+        }
+        call()?;
+        durations.record(bench.clock.now_ns() - now_ns);
+        schedule.advance();
+    }
+    Ok(durations)
+}

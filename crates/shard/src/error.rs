@@ -14,6 +14,9 @@ pub enum OpenError {
     /// The options are invalid.
     #[error("bad options: {0}")]
     Options(String),
+    /// The CPU list is invalid or has too few free CPUs.
+    #[error("cannot pin: {0}")]
+    Cpus(String),
     /// The directory cannot be created or read.
     #[error("open directory {}: {source}: check the path and its permissions", path.display())]
     Directory {

@@ -44,7 +44,7 @@ pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
 pub use lifecycle::driver::Driver;
-pub use lifecycle::options::EngineOptions;
+pub use lifecycle::options::{EngineOptions, auto_shards};
 pub use lifecycle::runtime::{Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
@@ -59,7 +59,8 @@ pub use pelton_fakes::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
-    Verdict as FactVerdict, host_report, log, logging, nanos, raise_open_files, spawn_named,
+    Verdict as FactVerdict, format_cpu_list, host_report, log, logging, nanos, parse_cpu_list,
+    raise_open_files, spawn_named,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pelton_shard::{EngineOptions, World};
+use pelton_shard::{EngineOptions, World, auto_shards};
 
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
@@ -14,6 +14,7 @@ use crate::{Clock, Disk, DispatchRate, Idle, OpenError};
 #[must_use = "a builder does nothing until it is opened"]
 pub struct Builder {
     options: EngineOptions,
+    has_auto_shards: bool,
     /// `None` uses `PELTON_DISK`.
     disk: Option<Disk>,
     waiting: Option<Idle>,
@@ -27,6 +28,7 @@ impl Builder {
                 format: crate::message::FORMAT,
                 ..EngineOptions::default()
             },
+            has_auto_shards: false,
             disk: None,
             waiting: None,
         }
@@ -38,6 +40,18 @@ impl Builder {
     /// more shards, but not with fewer.
     pub fn shards(mut self, shards: usize) -> Builder {
         self.options.shards = shards;
+        self.has_auto_shards = false;
+        self
+    }
+
+    /// Uses one shard for each CPU in [`Builder::cpus`], or else for each that the process may use.
+    ///
+    /// CPUs that another engine in this process is pinned to, or that exceed the cgroup's CPU
+    /// quota, do not count. There is at least one shard, and a directory keeps those it has. A
+    /// [driven](Builder::open_driven) engine has one.
+    pub fn auto_shards(mut self) -> Builder {
+        self.options.shards = 1;
+        self.has_auto_shards = true;
         self
     }
 
@@ -65,9 +79,30 @@ impl Builder {
         self
     }
 
-    /// Pins each shard to its own CPU, if there are enough. Disabled by default.
+    /// Pins each shard to its own CPU. Disabled by default.
+    ///
+    /// Shards take the lowest CPUs that no other engine in this process holds, until the engine
+    /// has shut down. If too few are free, no shard is pinned, and this is reported as
+    /// [`FailureKind::PinFailed`](crate::FailureKind::PinFailed) and in [`Engine::notes`].
     pub fn pin(mut self, pin: bool) -> Builder {
         self.options.pin = pin;
+        self
+    }
+
+    /// Pins the shards to CPUs of this list, in its order. This overrides [`Builder::pin`].
+    ///
+    /// CPUs that another engine in this process holds are skipped, so engines can share a list.
+    /// Opening fails with [`OpenError::Cpus`] if too few are left, or if a CPU is repeated or
+    /// unavailable. A [driven](Builder::open_driven) engine pins the calling thread for good.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// let engine = pelton::Engine::in_memory().cpus([2, 3]).auto_shards().open()?;
+    /// assert_eq!(engine.cpus(), [2, 3]);
+    /// # Ok::<(), pelton::OpenError>(())
+    /// ```
+    pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Builder {
+        self.options.cpus = Some(cpus.into_iter().collect());
         self
     }
 
@@ -170,7 +205,11 @@ impl Builder {
     /// # Errors
     /// Fails if the options are invalid, or the directory is locked, inaccessible or corrupt.
     /// Recovery can safely be retried, and keeps the repairs already made.
-    pub fn open(self) -> Result<Engine, OpenError> {
+    pub fn open(mut self) -> Result<Engine, OpenError> {
+        if self.has_auto_shards {
+            let EngineOptions { cpus, dir, .. } = &self.options;
+            self.options.shards = auto_shards(cpus.as_deref(), dir.as_deref());
+        }
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
         let runtime = pelton_shard::open(options)?;

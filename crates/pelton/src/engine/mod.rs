@@ -232,6 +232,12 @@ impl Engine {
         self.runtime.shards()
     }
 
+    /// Returns the CPU that was reserved for each shard, or nothing if they are not pinned.
+    #[must_use]
+    pub fn cpus(&self) -> &[usize] {
+        self.runtime.cpus()
+    }
+
     /// Returns the data directory, or `None` for an in-memory engine.
     #[must_use]
     pub fn dir(&self) -> Option<&Path> {

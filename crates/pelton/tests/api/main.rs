@@ -11,6 +11,7 @@ mod skip;
 
 mod asynchronous;
 mod balance;
+mod cpus;
 mod dead_letters;
 mod driven;
 mod durable;

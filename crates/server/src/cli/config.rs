@@ -126,12 +126,12 @@ fn to_argument(key: &str, value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Integer(_) | Value::Boolean(_) => Ok(value.to_string()),
-        Value::Array(items) if items.iter().all(Value::is_str) => {
-            let items: Vec<&str> = items.iter().filter_map(Value::as_str).collect();
-            Ok(items.join(","))
+        Value::Array(items) if items.iter().all(|it| it.is_str() || it.is_integer()) => {
+            let items = items.iter().map(|item| to_argument(key, item));
+            Ok(items.collect::<Result<Vec<_>, _>>()?.join(","))
         }
         other => Err(format!(
-            "key {key}: a value of type {} is not supported; expected a string, an integer, a boolean or a list of strings",
+            "key {key}: a value of type {} is not supported; expected a string, an integer, a boolean or a list of strings or integers",
             other.type_str()
         )),
     }
@@ -140,6 +140,7 @@ fn to_argument(key: &str, value: &Value) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::args::{Cpus, Idle, Shards};
 
     fn flags(args: &[&str]) -> Vec<OsString> {
         args.iter().map(Into::into).collect()
@@ -149,9 +150,22 @@ mod tests {
     fn flags_override_the_file_and_the_file_overrides_defaults() {
         let file = "shards = 2\npin = true\nlisten = \"127.0.0.1:7000\"";
         let serve = merge(file, flags(&["--shards", "3"])).unwrap();
-        assert_eq!((serve.shards, serve.pin), (3, true));
+        assert_eq!((serve.shards, serve.pin), (Shards::Exactly(3), true));
         assert_eq!(serve.listen, "127.0.0.1:7000".parse().unwrap());
         assert_eq!(serve.shard_port_base, 6_700);
+    }
+
+    #[test]
+    fn cpus_are_a_string_or_a_list_and_round_trip() {
+        for cpus in ["\"4,1-2\"", "[4, 1, 2]", "[4, \"1-2\"]"] {
+            let file = format!("shards = \"auto\"\nidle = \"busy\"\ncpus = {cpus}");
+            let printed = to_toml(&merge(&file, Vec::new()).unwrap()).unwrap();
+            let serve = merge(&printed, Vec::new()).unwrap();
+            assert_eq!((serve.shards, serve.idle), (Shards::Auto, Idle::Busy));
+            assert_eq!(serve.cpus, Some(Cpus(vec![4, 1, 2])));
+            let serve = merge(&file, flags(&["--cpus", "3"])).unwrap();
+            assert_eq!(serve.cpus, Some(Cpus(vec![3])));
+        }
     }
 
     #[test]
@@ -194,6 +208,9 @@ mod tests {
                 "key shards: a value of type float is not supported",
             ),
             ("pin = \"perhaps\"", "key pin: invalid value"),
+            ("cpus = \"2-1\"", "key cpus: invalid value '2-1'"),
+            ("cpus = [0, 0]", "CPU 0 is listed twice"),
+            ("idle = \"spin\"", "key idle: invalid value 'spin'"),
             ("shards = ", "TOML parse error"),
         ] {
             let error = merge(bad, Vec::new()).unwrap_err();

@@ -172,6 +172,22 @@ fn a_failed_write_to_standard_output_is_an_error() {
 }
 
 #[test]
+fn check_names_the_disk_interrupts_in_text_and_json() {
+    let out = pelton(&["check", "--no-probe", "--shards", "auto", "--json"]);
+    let report: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    assert_eq!(out.status.success(), report["verdict"] != "fail");
+    let mut facts = report["facts"].as_array().expect("a list").iter();
+    let fact = facts.find(|fact| fact["name"] == "disk interrupts");
+    let value = fact.expect("a fact")["value"].as_str().expect("text");
+    assert!(value.starts_with("CPU") || value.starts_with("unknown: "));
+    let table = text(&pelton(&["check", "--no-probe"]).stdout);
+    assert!(
+        table.contains(&format!("disk interrupts  {value}")),
+        "{table}"
+    );
+}
+
+#[test]
 fn failures_exit_with_1_and_one_line() {
     let dir = scratch("empty");
     let empty = dir.display().to_string();

@@ -12,6 +12,7 @@ mod cases;
 mod chunks;
 mod client;
 mod compat;
+mod cpus;
 mod descriptors;
 mod driven;
 mod end_to_end;

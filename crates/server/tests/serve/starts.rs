@@ -6,14 +6,14 @@ use std::process::Command;
 
 use crate::server::Server;
 
-fn serve_once(data: &Path, shards: &str) {
+pub(crate) fn serve_once(data: &Path, shards: &str) {
     let data = data.to_str().expect("UTF-8");
     let mut server = Server::start(&["--data", data, "--shards", shards]);
     server.terminate();
     assert!(server.child.wait().unwrap().success());
 }
 
-fn check_refused(data: &Path, flags: &[&str], expected: &str) {
+pub(crate) fn check_refused(data: &Path, flags: &[&str], expected: &str) {
     // The timeout stops a server that starts unexpectedly.
     let out = Command::new("timeout")
         .args(["60", crate::binary()])

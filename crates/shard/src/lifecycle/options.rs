@@ -1,14 +1,15 @@
 //! Engine configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::Options as LogOptions;
 use pelton_broker::{EntryFormat, Retention};
 use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
-use pelton_sys::{Clock, DiskChoice};
+use pelton_sys::{Clock, DiskChoice, cpus_free};
 
 use crate::SHARDS_MAX;
+use crate::backend::layout::count_shards;
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
 
@@ -23,8 +24,10 @@ pub struct EngineOptions {
     pub disk: DiskChoice,
     /// The idle strategy.
     pub idle: Idle,
-    /// Pins each shard to its own CPU if there are enough. A failure is reported but not fatal.
+    /// Pins each shard to its own CPU if enough are free. A failure is reported but not fatal.
     pub pin: bool,
+    /// Pins the shards to the first free CPUs of this list, or fails to open. Overrides `pin`.
+    pub cpus: Option<Vec<usize>>,
     /// The source of all time in the engine.
     pub clock: Clock,
     /// Options of each shard's log. A `log_id` of 0 is replaced by a random one.
@@ -53,6 +56,7 @@ impl Default for EngineOptions {
             disk: DiskChoice::Auto,
             idle: Idle::default(),
             pin: false,
+            cpus: None,
             clock: Clock::new(),
             log: LogOptions::default(),
             dispatch_rate: None,
@@ -64,6 +68,15 @@ impl Default for EngineOptions {
             data_slots: DATA_LANE_SLOTS,
         }
     }
+}
+
+/// Returns one shard for each CPU of `cpus`, or of the allowed ones, that no other engine holds
+/// and the CPU quota covers. Returns at least 1, and at least as many as `dir` already has.
+#[must_use]
+pub fn auto_shards(cpus: Option<&[usize]>, dir: Option<&Path>) -> usize {
+    // Opening reports a directory that cannot be read.
+    let stored = dir.and_then(|dir| count_shards(dir).ok()).unwrap_or(0);
+    cpus_free(cpus).max(stored).clamp(1, SHARDS_MAX)
 }
 
 impl EngineOptions {

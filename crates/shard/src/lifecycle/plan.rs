@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{
-    Clock, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, quota, raise_open_files, spin_verdict,
+    Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
+    raise_open_files, spin_verdict,
 };
 
 use crate::backend::high_water;
@@ -15,6 +16,7 @@ use crate::backend::layout::Records;
 use crate::backend::simulated::World;
 use crate::endpoint::slots::SlotAllocator;
 use crate::error::OpenError;
+use crate::event_loop::idle::Idle;
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::runtime::{EngineInfo, Executor, ExitWatch, Runtime};
 use crate::lifecycle::start::{Resources, ShardConfig};
@@ -54,6 +56,23 @@ impl Plan {
         if let Some(world) = world {
             options.clock = world.clock();
         }
+        let (mut notes, mut failures) = (Vec::new(), Vec::new());
+        // Before the directory is touched, because adding shards to it cannot be undone.
+        let cpus = match (options.cpus.as_deref(), options.pin) {
+            (None, false) => CpuClaim::default(),
+            (None, true) => CpuClaim::take(options.shards, None).unwrap_or_else(|why| {
+                notes.push(format!("not pinned: {why}"));
+                failures.push((FailureKind::PinFailed, format!("not pinned: {why}")));
+                CpuClaim::default()
+            }),
+            (list, _) => CpuClaim::take(options.shards, list).map_err(OpenError::Cpus)?,
+        };
+        let spin = decide_spin(&options, cpus.cpus());
+        notes.insert(0, format!("spinning: {spin}"));
+        if !cpus.cpus().is_empty() {
+            let list = format_cpu_list(cpus.cpus().iter().copied());
+            notes.push(format!("pinned to CPUs: {list}"));
+        }
         let (resources, all_records) = match &options.dir {
             None => (
                 Resources::default(),
@@ -63,32 +82,15 @@ impl Plan {
         };
         let high_water = high_water::load(&all_records, options.shards);
         let (routes, records) = partition_records(all_records, options.shards)?;
-        let allowed = cpus_allowed().len();
-        let spin = spin_verdict(&SpinInput {
-            shards: options.shards,
-            polling_consumers: 0,
-            consumer_shares_cpu: false,
-            cpus_allowed: allowed,
-            quota_milli_cpus: quota().map(|quota| quota.milli_cpus),
-        });
-        let mut notes = vec![format!("spinning: {spin}")];
-        let mut failures = Vec::new();
         if let Some(plan) = resources.disk_plan()
             && (options.disk, plan.backend()) == (DiskChoice::Auto, pelton_sys::Backend::Pread)
         {
             let message = format!("io_uring is unavailable, using the {}", plan.report());
             failures.push((FailureKind::IoUringFallback, message));
         }
-        if options.pin && allowed < options.shards {
-            let shards = options.shards;
-            let note = format!("not pinned: {shards} shards on {allowed} allowed CPUs");
-            failures.push((FailureKind::PinFailed, note.clone()));
-            notes.push(note);
-            options.pin = false;
-        }
         Ok(Plan {
             options,
-            resources: Arc::new(resources),
+            resources: Arc::new(resources.with_cpus(cpus)),
             routes: Arc::new(routes),
             records,
             high_water,
@@ -117,11 +119,6 @@ impl Plan {
             self.shards.push(shared);
             lanes.push(receiver);
         }
-        let cpus: Vec<usize> = if options.pin {
-            cpus_allowed().iter().collect()
-        } else {
-            Vec::new()
-        };
         let producer_slots = SlotAllocator::default();
         let consumer_slots = SlotAllocator::default();
         let mesh = connect(&self.shards).into_iter().zip(lanes);
@@ -143,7 +140,7 @@ impl Plan {
                 options,
                 records: mem::take(&mut self.records[index]),
                 spin: self.spin,
-                cpu: cpus.get(index).copied(),
+                cpu: self.resources.cpus().get(index).copied(),
                 notes: self.notes.clone(),
             });
         }
@@ -155,6 +152,7 @@ impl Plan {
             durable: self.is_simulated || self.options.dir.is_some(),
             dir: self.options.dir,
             disk: self.resources.disk_plan().map(|plan| plan.report().clone()),
+            cpus: self.resources.cpus().to_vec(),
             notes: self.notes,
         };
         Runtime::new(
@@ -167,6 +165,32 @@ impl Plan {
             executor,
         )
     }
+}
+
+/// Decides whether idle shards may spin, and warns if they are told to where that does harm.
+fn decide_spin(options: &EngineOptions, pinned: &[usize]) -> SpinVerdict {
+    let allowed = cpus_allowed();
+    // Isolated CPUs can be listed although they are not in the process's mask.
+    let isolated = pinned.iter().filter(|&&cpu| !allowed.contains(cpu)).count();
+    let cpus_allowed = allowed.len() + isolated;
+    let quota_milli_cpus = quota().map(|quota| quota.milli_cpus);
+    let (shards, milli_cpus) = (options.shards, cpus_allowed * 1000);
+    let milli_cpus = quota_milli_cpus.map_or(milli_cpus, |quota| milli_cpus.min(quota as usize));
+    if options.idle == Idle::Busy && shards * 1000 > milli_cpus {
+        let cpus = milli_cpus as f64 / 1000.0;
+        log!(
+            WARN,
+            "too_few_cpus",
+            "busy shards need a CPU each, but this process has {cpus} for {shards}: expect stalls"
+        );
+    }
+    spin_verdict(&SpinInput {
+        shards,
+        polling_consumers: 0,
+        consumer_shares_cpu: false,
+        cpus_allowed,
+        quota_milli_cpus,
+    })
 }
 
 /// Assigns topic records to their owning shards and copies all other records to every shard.

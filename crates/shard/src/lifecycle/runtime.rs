@@ -45,6 +45,7 @@ pub(super) struct EngineInfo {
     pub(super) dir: Option<PathBuf>,
     pub(super) durable: bool,
     pub(super) disk: Option<DiskReport>,
+    pub(super) cpus: Vec<usize>,
     pub(super) notes: Vec<String>,
 }
 
@@ -280,6 +281,12 @@ impl Runtime {
     #[must_use]
     pub fn disk_report(&self) -> Option<&DiskReport> {
         self.info.disk.as_ref()
+    }
+
+    /// Returns the CPU reserved for each shard, or none if they are not pinned.
+    #[must_use]
+    pub fn cpus(&self) -> &[usize] {
+        &self.info.cpus
     }
 
     /// Returns the decisions made at startup, one line each.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use pelton_broker::storage::{Log, RecoverReport, Recovered};
 use pelton_broker::{Broker, Now, Options as BrokerOptions};
-use pelton_sys::{DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads};
+use pelton_sys::{
+    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads,
+};
 
 use crate::backend::layout::{META_FILE, Records, lacks_metadata, lock_dir, shard_dir};
 use crate::backend::local::LocalDisk;
@@ -35,6 +37,7 @@ pub(crate) struct ShardConfig {
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     data_dir: Option<DataDir>,
+    cpus: CpuClaim,
 }
 
 #[derive(Debug)]
@@ -69,7 +72,17 @@ impl Resources {
             pool,
             _lock: lock,
         });
-        Ok((Resources { data_dir }, records))
+        let cpus = CpuClaim::default();
+        Ok((Resources { data_dir, cpus }, records))
+    }
+
+    pub(super) fn with_cpus(self, cpus: CpuClaim) -> Resources {
+        Resources { cpus, ..self }
+    }
+
+    /// Returns the CPU of each shard, or none if they are not pinned.
+    pub(super) fn cpus(&self) -> &[usize] {
+        self.cpus.cpus()
     }
 
     pub(super) fn disk_plan(&self) -> Option<&DiskPlan> {

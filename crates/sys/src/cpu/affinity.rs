@@ -5,6 +5,7 @@ use std::io;
 use std::mem;
 use std::sync::OnceLock;
 
+use crate::cpu::list::{CPUS_MAX, format_cpu_list};
 use crate::syscall::check;
 
 /// An affinity mask of CPUs 0 to 1,023.
@@ -27,9 +28,12 @@ pub fn cpus_allowed() -> &'static CpuSet {
 /// continue unpinned.
 pub fn pin(cpu: usize) -> io::Result<()> {
     let _ = cpus_allowed();
-    let mut set = CpuSet::empty();
-    set.add(cpu)?;
-    set.apply()
+    // `core_affinity` panics on a number that does not fit a mask.
+    CpuSet::empty().add(cpu)?;
+    match core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
+        true => Ok(()),
+        false => Err(io::Error::last_os_error()),
+    }
 }
 
 impl CpuSet {
@@ -57,8 +61,8 @@ impl CpuSet {
     /// # Errors
     /// `InvalidInput` if `cpu` is 1,024 or greater.
     pub fn add(&mut self, cpu: usize) -> io::Result<()> {
-        if cpu >= max_cpus() {
-            let text = format!("CPU {cpu} exceeds the set's capacity of {}", max_cpus());
+        if cpu >= CPUS_MAX {
+            let text = format!("CPU {cpu} exceeds the set's capacity of {CPUS_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         // SAFETY: `cpu` is below the capacity of the set, checked above.
@@ -69,7 +73,7 @@ impl CpuSet {
     /// Returns whether the set contains `cpu`.
     #[must_use]
     pub fn contains(&self, cpu: usize) -> bool {
-        if cpu >= max_cpus() {
+        if cpu >= CPUS_MAX {
             return false;
         }
         // SAFETY: `cpu` is below the capacity of the set, checked above.
@@ -78,7 +82,7 @@ impl CpuSet {
 
     /// Iterates over the CPUs in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..max_cpus()).filter(|cpu| self.contains(*cpu))
+        (0..CPUS_MAX).filter(|cpu| self.contains(*cpu))
     }
 
     /// Returns the number of CPUs.
@@ -109,10 +113,6 @@ impl CpuSet {
     }
 }
 
-fn max_cpus() -> usize {
-    8 * mem::size_of::<libc::cpu_set_t>()
-}
-
 impl PartialEq for CpuSet {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -130,20 +130,7 @@ impl fmt::Debug for CpuSet {
 /// Uses the kernel's list format: `0-3,8`.
 impl fmt::Display for CpuSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut cpus = self.iter().peekable();
-        let mut separator = "";
-        while let Some(first) = cpus.next() {
-            let mut last = first;
-            while let Some(next) = cpus.next_if_eq(&(last + 1)) {
-                last = next;
-            }
-            write!(f, "{separator}{first}")?;
-            if last > first {
-                write!(f, "-{last}")?;
-            }
-            separator = ",";
-        }
-        Ok(())
+        f.write_str(&format_cpu_list(self.iter()))
     }
 }
 
@@ -186,6 +173,7 @@ mod tests {
 
     #[test]
     fn pinning_to_missing_cpu_fails() {
+        assert!(pin(1024).is_err());
         assert!(pin(1023).is_err() || cpus_allowed().contains(1023));
     }
 }

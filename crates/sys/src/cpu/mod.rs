@@ -1,6 +1,8 @@
-//! Threads and CPUs: affinity, cgroup quotas and the spin policy.
+//! Threads and CPUs: affinity, reservations, cgroup quotas and the spin policy.
 
 pub(crate) mod affinity;
 pub(crate) mod cgroup;
+pub(crate) mod claim;
+pub(crate) mod list;
 pub(crate) mod spawn;
 pub(crate) mod spin;

@@ -1,6 +1,7 @@
 //! Checks whether the host is suitable for running an engine.
 
 mod facts;
+mod interrupts;
 pub(crate) mod limits;
 pub(crate) mod loopback;
 
@@ -103,6 +104,7 @@ pub fn host_report(dir: Option<&Path>, shards: usize, probe: Option<Duration>) -
     facts.push(facts::clock_source());
     if let Some(dir) = dir {
         facts.extend(facts::data_dir(dir));
+        facts.push(interrupts::disk_interrupts(dir));
         if let Some(time) = probe {
             facts.extend(facts::measure(dir, time));
         }
@@ -180,6 +182,7 @@ mod tests {
             "clock",
             "data directory",
             "O_DIRECT",
+            "disk interrupts",
             "durable 4 KiB",
             "read 4 KiB",
         ] {

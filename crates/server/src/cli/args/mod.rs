@@ -1,5 +1,6 @@
 //! The command line.
 
+pub(crate) mod cpus;
 pub(crate) mod flow;
 pub(crate) mod serve;
 pub(crate) mod simulate;
@@ -14,6 +15,7 @@ use clap::{
 use pelton::SHARDS_MAX;
 use pelton_load::{DiskDriver, Scenario};
 
+pub(crate) use cpus::{Cpus, Idle, Shards};
 pub(crate) use flow::Flow;
 pub(crate) use serve::Serve;
 pub(crate) use simulate::Simulate;
@@ -54,7 +56,7 @@ pub(crate) enum Command {
     /// Reads a data directory without changing it
     Log(Log),
     /// Serves Apache Pulsar clients until SIGTERM or Ctrl-C
-    Serve(Serve),
+    Serve(Box<Serve>),
     /// Simulates a load-balancing strategy and shows its moves
     ///
     /// Load is measured in points; one point is one percent of a shard. A unit is the smallest thing
@@ -248,13 +250,17 @@ pub(crate) struct Check {
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
-    /// Planned number of shards
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
-    pub(crate) shards: usize,
+    /// Planned number of shards, or auto
+    #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
+    pub(crate) shards: Shards,
 
     /// Skips the disk measurement, which takes 2 s
     #[arg(long)]
     pub(crate) no_probe: bool,
+
+    /// Prints the results as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 /// Lists each waiting subscription or consumer, with every reason and how long it has applied.

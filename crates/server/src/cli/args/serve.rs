@@ -8,7 +8,7 @@ use std::{
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 
-use super::{Disk, Durability, at_least_1, shards};
+use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
 use crate::cli::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on its own port. Clients need only the --listen address and find the others by
@@ -75,13 +75,21 @@ pub(crate) struct Serve {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
 
-    /// Number of shards, one thread each
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
-    pub(crate) shards: usize,
+    /// Number of shards, one thread each; auto is one per usable CPU, but no fewer than --data has
+    #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
+    pub(crate) shards: Shards,
 
     /// Pins each shard to a CPU of its own, if there are enough
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) pin: bool,
+
+    /// Pins the shards to these CPUs in order, e.g. 0,2-3; overrides --pin
+    #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
+    pub(crate) cpus: Option<Cpus>,
+
+    /// How a shard waits for work
+    #[arg(long, value_enum, default_value_t = Idle::Adaptive)]
+    pub(crate) idle: Idle,
 
     /// Moves topics from busy shards to less loaded ones
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]

@@ -7,8 +7,9 @@ use std::{
     time::Duration,
 };
 
-use pelton::{Fact, FactVerdict};
+use pelton::{Fact, FactVerdict, HostReport};
 use pelton_load::units;
+use serde_json::json;
 
 use crate::cli::{
     args::Check,
@@ -29,7 +30,33 @@ pub(crate) fn run(check: &Check) -> Result<(), CliError> {
         check_writable(&check.dir)?;
     }
     let probe = (!check.no_probe).then_some(PROBE);
-    let report = pelton::host_report(Some(&check.dir), check.shards, probe);
+    let shards = check.shards.count(None, Some(&check.dir));
+    let report = pelton::host_report(Some(&check.dir), shards, probe);
+    print(&match check.json {
+        true => to_json(&report),
+        false => to_text(&report),
+    })?;
+    match report.verdict() {
+        FactVerdict::Fail => Err(CliError::Reported),
+        _ => Ok(()),
+    }
+}
+
+fn to_json(report: &HostReport) -> String {
+    let fact = |fact: &Fact| {
+        json!({
+            "name": fact.name,
+            "value": fact.value,
+            "verdict": fact.verdict.to_string(),
+            "remedy": (!fact.remedy.is_empty()).then_some(&fact.remedy),
+        })
+    };
+    let facts = Vec::from_iter(report.facts.iter().map(fact));
+    let verdict = report.verdict().to_string();
+    format!("{:#}\n", json!({ "verdict": verdict, "facts": facts }))
+}
+
+fn to_text(report: &HostReport) -> String {
     let width = report
         .facts
         .iter()
@@ -58,11 +85,7 @@ pub(crate) fn run(check: &Check) -> Result<(), CliError> {
         ),
         (n, _) => writeln!(out, "\n{} failed.", units::many(n, "check")),
     };
-    print(&out)?;
-    match failed {
-        0 => Ok(()),
-        _ => Err(CliError::Reported),
-    }
+    out
 }
 
 /// Fails once for a read-only directory, which would otherwise fail every measurement separately.

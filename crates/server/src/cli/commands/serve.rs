@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
-use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, log};
+use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, format_cpu_list, log};
 
 use crate::auth::SecurityOptions;
-use crate::cli::args::Serve;
+use crate::cli::args::{Serve, Shards};
 use crate::cli::config;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::outcome::{CliError, print};
@@ -38,11 +38,12 @@ pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
 
 fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
     let mut signals = Signals::register()?;
-    let options = server_options(serve);
+    let shards = serve.shards.count(serve.cpus.as_ref(), Some(&serve.data));
+    let options = server_options(serve, shards);
     let limits = options.limits;
     let mut bound = BoundServer::bind(options, Clock::new())?;
     let admin = bound.bind_admin(serve.admin)?;
-    let runtime = open_engine(serve, &limits)?;
+    let runtime = open_engine(serve, shards, &limits)?;
     let server = bound.start(&runtime)?;
     if runtime.shards() > 1 {
         let rounds = match serve.balance {
@@ -55,10 +56,14 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
     warn_of_insecure_ports(serve, &server);
     let urls = [server.urls(), server.tls_urls()].concat().join(" ");
     let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
+    let cpus = match runtime.cpus() {
+        [] => "not pinned".to_owned(),
+        cpus => format!("on CPUs {}", format_cpu_list(cpus.iter().copied())),
+    };
     log!(
         INFO,
         "started",
-        "pelton {version} is serving {data} at {urls}"
+        "pelton {version} is serving {data} at {urls} (shards: {shards}, {cpus})"
     );
     for note in runtime.notes() {
         log!(DEBUG, "engine_note", "{note}");
@@ -83,12 +88,14 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
     }
 }
 
-fn open_engine(serve: &Serve, limits: &Limits) -> Result<Runtime, CliError> {
+fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime, CliError> {
     let options = EngineOptions {
         dir: Some(serve.data.clone()),
-        shards: serve.shards,
+        shards,
         disk: serve.disk.into(),
         pin: serve.pin,
+        cpus: serve.cpus.clone().map(|cpus| cpus.0),
+        idle: serve.idle.into(),
         acked_tail_entries: serve.acked_tail_entries.into(),
         log: LogOptions {
             segment_bytes: serve.segment_bytes.into(),
@@ -103,8 +110,18 @@ fn open_engine(serve: &Serve, limits: &Limits) -> Result<Runtime, CliError> {
             error.min_bytes, serve.max_message_bytes
         ))
     })?;
-    pelton_shard::open(options)
-        .map_err(|error| CliError::Failed(describe_open_error(&error, &serve.data)))
+    pelton_shard::open(options).map_err(|error| {
+        let mut line = describe_open_error(&error, &serve.data);
+        if let (OpenError::Cpus(_), Some(cpus)) = (&error, &serve.cpus)
+            && cpus.0.len() < shards
+        {
+            line += match serve.shards {
+                Shards::Auto => "; the data directory already has that many, so add CPUs to --cpus",
+                Shards::Exactly(_) => "; add CPUs to --cpus, or lower --shards",
+            };
+        }
+        CliError::Failed(line)
+    })
 }
 
 impl From<StartError> for CliError {
@@ -178,10 +195,10 @@ fn warn_of_insecure_ports(serve: &Serve, server: &Server) {
     }
 }
 
-fn server_options(serve: &Serve) -> ServerOptions {
+fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
     ServerOptions {
-        addresses: addresses(serve, serve.listen, 0),
-        tls_addresses: addresses(serve, serve.listen_tls, TLS_PORT_OFFSET),
+        addresses: addresses(serve, shards, serve.listen, 0),
+        tls_addresses: addresses(serve, shards, serve.listen_tls, TLS_PORT_OFFSET),
         security: SecurityOptions {
             tls_cert: serve.tls_cert.clone(),
             tls_key: serve.tls_key.clone(),
@@ -216,7 +233,7 @@ fn server_options(serve: &Serve) -> ServerOptions {
 const TLS_PORT_OFFSET: u16 = 100;
 
 /// Returns each shard's address: `first`, then ports counted from `--shard-port-base` plus `offset`.
-fn addresses(serve: &Serve, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
+fn addresses(serve: &Serve, shards: usize, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
     let port = |shard: usize| match serve.shard_port_base {
         0 => 0,
         base => base.saturating_add(offset).saturating_add(shard as u16),
@@ -225,7 +242,7 @@ fn addresses(serve: &Serve, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
         0 => first,
         _ => SocketAddr::new(first.ip(), port(shard)),
     };
-    (0..serve.shards).map(address).collect()
+    (0..shards).map(address).collect()
 }
 
 #[cfg(test)]

@@ -68,7 +68,9 @@ pub const SHARDS_MAX: usize = 64;
 
 /// Socket types for a [`Frontend`].
 pub mod net {
-    pub use pelton_sys::{Ready, Sockets, TcpListener, TcpStream};
+    pub use pelton_sys::{
+        Ready, Sockets, TcpListener, TcpStream, check_writable, limit_unsent, send,
+    };
 }
 
 /// The rings that handles and shards share.

@@ -26,6 +26,7 @@ mod fs;
 #[cfg(test)]
 mod hooks;
 mod host;
+mod send;
 mod syscall;
 #[cfg(test)]
 mod tests;
@@ -59,3 +60,4 @@ pub use host::limits::{
 };
 pub use host::loopback::loopback_rtt_ns;
 pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};
+pub use send::{check_writable, limit_unsent, send};

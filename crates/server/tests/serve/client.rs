@@ -153,6 +153,14 @@ impl Client {
         }
     }
 
+    /// Returns the bytes that have arrived but are not yet parsed, including those in the kernel.
+    pub(crate) fn unread_bytes(&mut self) -> usize {
+        let state = self.tls.as_mut().map(|tls| tls.process_new_packets());
+        let decrypted = state.map_or(0, |it| it.expect("valid TLS").plaintext_bytes_to_read());
+        let in_kernel = self.stream.peek(&mut vec![0; 32 << 20]).expect("a socket");
+        self.received.len() + decrypted + in_kernel
+    }
+
     /// Waits until the server closes the connection.
     pub(crate) fn wait_closed(&mut self) {
         while self.fill() {}

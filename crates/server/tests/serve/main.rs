@@ -23,6 +23,7 @@ mod limits;
 mod moves;
 mod names;
 mod order;
+mod overtaking;
 mod policies;
 mod rates;
 mod receipts;

@@ -328,6 +328,20 @@ fn tls_carries_large_messages_and_reloads_certificates() {
 }
 
 #[test]
+fn replies_overtake_messages_with_tls() {
+    let authority = Authority::new();
+    let (cert, key) = authority.issue("server");
+    let files = ["--tls-cert", text(&cert), "--tls-key", text(&key)];
+    for bytes in [1_000, 40_000, 500_000] {
+        let server = Server::start(&[&files[..], &["--listen-tls", "127.0.0.1:0"]].concat());
+        let session = authority.session(None);
+        let mut client = Client::at(server.address_of("pulsar+ssl"), Some(session));
+        client.connect();
+        crate::overtaking::check_replies_overtake(&server, client, bytes);
+    }
+}
+
+#[test]
 fn stalled_tls_consumer_uses_bounded_memory() {
     const MESSAGES: u64 = 400;
     let authority = Authority::new();

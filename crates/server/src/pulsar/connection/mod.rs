@@ -251,7 +251,7 @@ impl Connection {
             + self.lookups.pending()
             + self.session.deferred().len();
         requests < REQUESTS_MAX / divisor
-            && self.session.out().response_bytes() < HIGH_WATER_BYTES / divisor
+            && self.session.out().reply_bytes() < HIGH_WATER_BYTES / divisor
             && !self.consumers.is_lane_full()
     }
 

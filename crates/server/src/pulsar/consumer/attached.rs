@@ -191,7 +191,7 @@ impl Consumer {
                 consumer_epoch,
             };
             bytes += run.block.body(slot).len() as u64;
-            out.push_entry(message, &run.block, slot);
+            out.push_entry(self.key, message, &run.block, slot);
         }
         self.delivered += messages;
         self.meter.record(messages, bytes, is_redelivery);
@@ -261,6 +261,7 @@ impl Consumer {
         self.drain.cancel();
         // The seek has revoked all messages of the old epoch.
         self.epoch.advance(u64::MAX);
+        session.out().revoke(self.key);
         if self.parked_ns.replace(now_ns).is_none() {
             session.send_close(self.key.into());
         }
@@ -343,6 +344,8 @@ impl Consumer {
         closing: Closing,
         session: &mut Session,
     ) -> impl Future<Output = Detach> + use<> {
+        // No message may follow the close, and the shard takes back what is not acked.
+        session.out().revoke(self.key);
         let detach = Detach {
             endpoint: self.key.into(),
             topic: self.subscription.topic,

@@ -3,11 +3,10 @@
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{RequestError, SubscriptionKind};
 use pelton_shard::{ConsumerHandle, log};
-use pelton_wire::NO_ID;
-use pelton_wire::commands::{ActiveConsumerChange, ReachedEndOfTopic};
+use pelton_wire::commands::{ActiveConsumerChange, Error, ReachedEndOfTopic};
+use pelton_wire::{NO_ID, ServerError};
 
 use super::subscribe::Subscription;
-use crate::error::Refusal;
 use crate::pulsar::session::Session;
 use crate::registry::ConsumerKey;
 
@@ -60,7 +59,7 @@ impl Notices {
             && self.foreign_entry.replace(position) != Some(position)
         {
             count += 1;
-            report_foreign_entry(position, subscription, session);
+            report_foreign_entry(key, position, subscription, session);
         }
         count
     }
@@ -75,7 +74,8 @@ impl Notices {
         let is_new = handle.signal().at_end() && !self.is_at_end;
         if is_new {
             self.is_at_end = true;
-            session.send(ReachedEndOfTopic { consumer_id: key.0 });
+            let notice = ReachedEndOfTopic { consumer_id: key.0 };
+            session.out().push_notice(key, notice);
         }
         is_new
     }
@@ -92,20 +92,31 @@ impl Notices {
             && session.client().supports_active_consumer()
             && !session.is_shutting_down()
         {
-            session.send(ActiveConsumerChange {
+            let notice = ActiveConsumerChange {
                 consumer_id: key.0,
                 is_active: Some(is_active),
-            });
+            };
+            session.out().push_notice(key, notice);
         }
     }
 }
 
 /// Sends an error but keeps the consumer attached: after a close, its client would reconnect forever.
 #[cold]
-fn report_foreign_entry(position: Position, subscription: &Subscription, session: &mut Session) {
+fn report_foreign_entry(
+    key: ConsumerKey,
+    position: Position,
+    subscription: &Subscription,
+    session: &mut Session,
+) {
     let topic = subscription.topic.name().to_owned();
     let message = RequestError::ForeignEntry { topic, position }.to_string();
     let name = &subscription.name;
     log!(ERROR, "foreign_entry", "subscription {name:?}: {message}");
-    session.refuse(NO_ID, &Refusal::not_allowed(message));
+    let notice = Error {
+        request_id: NO_ID,
+        error: ServerError::NotAllowed,
+        message: &message,
+    };
+    session.out().push_notice(key, notice);
 }

@@ -1,9 +1,10 @@
 //! Non-blocking socket I/O.
 
+mod batch;
 mod outbox;
 mod socket;
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 
 use pelton_shard::net::Ready;
 
@@ -68,7 +69,7 @@ impl Transport {
             return Ok(());
         }
         let before = out.len();
-        let result = out.write_to(&mut self.socket);
+        let result = out.write_to(|slices, ends_batch| self.socket.send(slices, ends_batch));
         let result = result.and_then(|()| self.socket.flush());
         if out.len() < before || result.is_ok() {
             self.stalled_ns = None;

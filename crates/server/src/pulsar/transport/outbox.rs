@@ -1,12 +1,15 @@
-//! A connection's output queue.
+//! A connection's output queues, in which replies overtake messages.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use pelton_shard::broker::Properties;
 use pelton_shard::broker::storage::EntryBuf;
 use pelton_wire::{Command, Entry, KeyValue, MessageMetadata, Values, encode_entry_before};
+
+use super::batch::{BATCH_BYTES_MAX, Batch, Body};
+use crate::registry::ConsumerKey;
 
 /// Delivery to a connection pauses while this many bytes wait to be written.
 pub(crate) const HIGH_WATER_BYTES: usize = 1 << 20;
@@ -15,144 +18,180 @@ pub(crate) const HIGH_WATER_BYTES: usize = 1 << 20;
 /// than another slice in the vectored write.
 const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
 
-/// Slices per vectored write.
-const SLICES_MAX: usize = 64;
+/// Slices per vectored write: the replies, a batch's bodies and the bytes around them.
+const SLICES_MAX: usize = 2 + 2 * (BATCH_BYTES_MAX / ZERO_COPY_BYTES_MIN);
 
 /// A larger buffer is freed instead of reused.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
 
-/// Encoded frames, written in the order in which they were pushed.
+/// Encoded frames in two queues: replies, and the messages and notices of consumers.
+///
+/// Each queue keeps its order, and replies go before every batch that is not yet begun. No reply
+/// has to follow messages: where a client must not get a message after a reply, as after a close or
+/// a seek, the messages are [revoked](Outbox::revoke) first.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    pieces: VecDeque<Piece>,
-    /// Bytes of the first piece that are written.
+    replies: Vec<u8>,
+    replies_written: usize,
+    batches: VecDeque<Batch>,
+    /// Bytes of the first batch that are written. While this is not 0, no reply is partly written.
     front_written: usize,
-    /// Bytes not yet written.
-    bytes: usize,
-    /// Bytes of commands without content, less all that was written since.
-    response_bytes: usize,
-    spare: Vec<u8>,
-}
-
-#[derive(Debug)]
-enum Piece {
-    Bytes(Vec<u8>),
-    /// A body in the memory of the log.
-    Body(Arc<EntryBuf>, u32),
-}
-
-impl Piece {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Body(block, slot) => block.body(*slot),
-        }
-    }
+    /// Bytes of all batches that are not yet written.
+    batch_bytes: usize,
+    spare: Option<Batch>,
+    /// The command of the frame being added, whose size decides which batch takes it.
+    head: Vec<u8>,
 }
 
 impl Outbox {
     /// Returns the number of bytes not yet written.
     pub(crate) fn len(&self) -> usize {
-        self.bytes
+        self.batch_bytes + self.reply_bytes()
     }
 
-    /// Returns how far responses are ahead of the client's reads. Messages are bounded separately.
-    pub(crate) fn response_bytes(&self) -> usize {
-        self.response_bytes
+    /// Returns how far replies are ahead of the client's reads. Messages are bounded separately.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.replies.len() - self.replies_written
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.len() == 0
     }
 
-    /// Adds a command without content.
+    /// Adds a command that may overtake messages.
     pub(crate) fn push<'a>(&mut self, command: impl Into<Command<'a>>) {
-        let before = self.bytes;
-        self.append(|out| pelton_wire::encode(command, out));
-        self.response_bytes += self.bytes - before;
+        pelton_wire::encode(command, &mut self.replies);
+    }
+
+    /// Adds a command that keeps its place among a consumer's messages.
+    pub(crate) fn push_notice<'a>(&mut self, key: ConsumerKey, command: impl Into<Command<'a>>) {
+        if !self.batches.iter().any(|batch| batch.contains(key)) {
+            return self.push(command);
+        }
+        self.head.clear();
+        pelton_wire::encode(command, &mut self.head);
+        self.append(key, 0, &[], None);
     }
 
     /// Adds a command with an entry's body as its content.
     pub(crate) fn push_entry<'a>(
         &mut self,
+        key: ConsumerKey,
         command: impl Into<Command<'a>>,
         block: &Arc<EntryBuf>,
         slot: u32,
     ) {
         let body = block.body(slot);
-        if block.meta(slot).properties_bytes > 0
-            && let Some(content) = dead_letter(body, block.properties(slot))
-        {
-            return self.append(|out| {
-                pelton_wire::encode_before(command, content.len(), out);
-                out.extend_from_slice(&content);
-            });
-        }
-        let is_zero_copy = body.len() >= ZERO_COPY_BYTES_MIN;
-        self.append(|out| {
-            pelton_wire::encode_before(command, body.len(), out);
-            if !is_zero_copy {
-                out.extend_from_slice(body);
-            }
-        });
-        if is_zero_copy {
-            self.bytes += body.len();
-            self.pieces.push_back(Piece::Body(Arc::clone(block), slot));
+        let rewritten = match block.meta(slot).properties_bytes {
+            0 => None,
+            _ => dead_letter(body, block.properties(slot)),
+        };
+        let content = rewritten.as_deref().unwrap_or(body);
+        self.head.clear();
+        pelton_wire::encode_before(command, content.len(), &mut self.head);
+        if rewritten.is_none() && body.len() >= ZERO_COPY_BYTES_MIN {
+            self.append(key, body.len(), &[], Some((Arc::clone(block), slot)));
+        } else {
+            self.append(key, content.len(), content, None);
         }
     }
 
-    /// Writes until the queue is empty or `stream` fails.
-    ///
-    /// Returns the stream's error, including `WouldBlock`, or `WriteZero`.
-    pub(crate) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<()> {
-        while self.bytes > 0 {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let mut used = 0;
-            let mut skip = self.front_written;
-            for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
-                *slice = IoSlice::new(&piece.bytes()[skip..]);
-                skip = 0;
-                used += 1;
+    /// Drops a consumer's frames, except in a batch that is begun and so precedes every reply.
+    pub(crate) fn revoke(&mut self, key: ConsumerKey) {
+        let begun = usize::from(self.front_written > 0);
+        for batch in self.batches.range_mut(begun..) {
+            if batch.contains(key) {
+                self.batch_bytes -= batch.len();
+                batch.remove(key);
+                self.batch_bytes += batch.len();
             }
-            let written = stream.write_vectored(&slices[..used])?;
+        }
+        self.batches.retain(|batch| batch.len() > 0);
+    }
+
+    /// Writes until the queues are empty or `send` fails. Its second argument tells whether the
+    /// slices end with a batch.
+    ///
+    /// Returns the error of `send`, including `WouldBlock`, or `WriteZero`.
+    pub(crate) fn write_to(
+        &mut self,
+        mut send: impl FnMut(&[IoSlice<'_>], bool) -> io::Result<usize>,
+    ) -> io::Result<()> {
+        while !self.is_empty() {
+            let replies = match self.front_written {
+                0 => &self.replies[self.replies_written..],
+                _ => &[],
+            };
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let (mut used, mut skip) = (0, self.front_written);
+            let mut add = |bytes| {
+                let bytes: &[u8] = bytes;
+                if skip < bytes.len() {
+                    slices[used] = IoSlice::new(&bytes[skip..]);
+                    used += 1;
+                }
+                skip = skip.saturating_sub(bytes.len());
+            };
+            add(replies);
+            if let Some(batch) = self.batches.front() {
+                batch.for_each_slice(add);
+            }
+            let written = send(&slices[..used], !self.batches.is_empty())?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.advance(written);
+            let of_replies = written.min(replies.len());
+            self.advance_replies(of_replies);
+            self.advance_batch(written - of_replies);
         }
         Ok(())
     }
 
-    fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        // A piece is freed once fully written, which may never happen if it keeps growing.
-        let is_partly_written = self.pieces.len() == 1 && self.front_written > 0;
-        if is_partly_written || !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
-            let buffer = std::mem::take(&mut self.spare);
-            self.pieces.push_back(Piece::Bytes(buffer));
+    /// Adds `head` and `content_bytes` of content, which is in `copied` or in `body`.
+    #[inline]
+    fn append(
+        &mut self,
+        key: ConsumerKey,
+        content_bytes: usize,
+        copied: &[u8],
+        body: Option<Body>,
+    ) {
+        let bytes = self.head.len() + content_bytes;
+        let is_begun = self.batches.len() == 1 && self.front_written > 0;
+        let last = self.batches.back();
+        if is_begun || last.is_none_or(|last| last.len() + bytes > BATCH_BYTES_MAX) {
+            let is_busy = last.is_some() && body.is_none();
+            let spare = self.spare.take();
+            let batch = spare.or_else(|| is_busy.then(Batch::preallocated));
+            self.batches.push_back(batch.unwrap_or_default());
         }
-        let Some(Piece::Bytes(buffer)) = self.pieces.back_mut() else {
-            return;
-        };
-        let before = buffer.len();
-        write(buffer);
-        self.bytes += buffer.len() - before;
+        if let Some(last) = self.batches.back_mut() {
+            last.push(key, &self.head, copied, body);
+            self.batch_bytes += bytes;
+        }
     }
 
-    fn advance(&mut self, written: usize) {
-        self.bytes -= written;
-        self.response_bytes = self.response_bytes.saturating_sub(written);
-        self.front_written += written;
-        while let Some(front) = self.pieces.front() {
-            let bytes = front.bytes().len();
-            if self.front_written < bytes {
-                return;
+    fn advance_replies(&mut self, written: usize) {
+        self.replies_written += written;
+        // The queue may never become empty, and this moves no more bytes than were written.
+        if self.replies_written >= self.reply_bytes() {
+            self.replies.drain(..self.replies_written);
+            self.replies_written = 0;
+            if self.replies.is_empty() && self.replies.capacity() > SPARE_BYTES_MAX {
+                self.replies = Vec::new();
             }
-            self.front_written -= bytes;
-            if let Some(Piece::Bytes(mut buffer)) = self.pieces.pop_front()
-                && buffer.capacity() <= SPARE_BYTES_MAX
-            {
-                buffer.clear();
-                self.spare = buffer;
+        }
+    }
+
+    fn advance_batch(&mut self, written: usize) {
+        self.batch_bytes -= written;
+        self.front_written += written;
+        let front_written = self.front_written;
+        if let Some(mut batch) = self.batches.pop_front_if(|it| it.len() == front_written) {
+            self.front_written = 0;
+            if batch.capacity() <= SPARE_BYTES_MAX {
+                batch.clear();
+                self.spare = Some(batch);
             }
         }
     }
@@ -183,55 +222,136 @@ fn dead_letter(body: &[u8], annotations: &[u8]) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pelton_wire::commands::{Ping, Pong};
+    use pelton_wire::commands::{Ping, ReachedEndOfTopic, Success};
+    use pelton_wire::{Split, split};
 
-    /// A writer that accepts `step` bytes per call.
-    struct Slow {
-        step: usize,
-        got: Vec<u8>,
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Frame {
+        Reply(u64),
+        /// A consumer and a serial number.
+        Message(u64, u64),
+        Notice(u64),
     }
 
-    impl Write for Slow {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let taken = bytes.len().min(self.step);
-            self.got.extend_from_slice(&bytes[..taken]);
-            Ok(taken)
-        }
+    fn reply(out: &mut Outbox, request_id: u64) {
+        out.push(Success {
+            request_id,
+            schema: None,
+        });
+    }
 
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
+    fn message(out: &mut Outbox, consumer_id: u64, serial: u64, bytes: usize) {
+        let command = pelton_wire::commands::Message {
+            consumer_id,
+            message_id: pelton_wire::MessageId::new(0, serial),
+            ..Default::default()
+        };
+        out.head.clear();
+        pelton_wire::encode_before(command, bytes, &mut out.head);
+        out.append(ConsumerKey(consumer_id), bytes, &vec![0; bytes], None);
+    }
+
+    /// Writes at most `bytes`, one slice at a time.
+    fn write(out: &mut Outbox, mut bytes: usize, wire: &mut Vec<u8>) {
+        let _ = out.write_to(|slices, _| {
+            let taken = slices[0].len().min(bytes);
+            wire.extend_from_slice(&slices[0][..taken]);
+            bytes -= taken;
+            Ok(taken)
+        });
+    }
+
+    /// Returns each frame with its offset.
+    fn frames(wire: &[u8]) -> Vec<(usize, Frame)> {
+        let (mut at, mut frames) = (0, Vec::new());
+        while let Split::Complete { frame, bytes } = split(&wire[at..], 1 << 20).unwrap() {
+            let frame = match frame.command {
+                Command::Success(it) => Frame::Reply(it.request_id),
+                Command::Message(it) => Frame::Message(it.consumer_id, it.message_id.entry_id),
+                Command::ReachedEndOfTopic(it) => Frame::Notice(it.consumer_id),
+                other => panic!("{other:?}"),
+            };
+            frames.push((at, frame));
+            at += bytes;
         }
+        assert_eq!(at, wire.len());
+        frames
     }
 
     #[test]
-    fn written_buffers_are_freed_while_the_reader_lags() {
+    fn written_replies_are_freed_while_the_reader_lags() {
         let mut out = Outbox::default();
         out.push(Ping {});
         let frame = out.len();
         for _ in 0..1_000 {
             out.push(Ping {});
-            out.advance(frame);
+            write(&mut out, frame, &mut Vec::new());
         }
-        let kept: usize = out.pieces.iter().map(|piece| piece.bytes().len()).sum();
-        assert!(kept <= 2 * frame, "{kept} bytes");
+        assert!(out.replies.len() <= 2 * frame, "{}", out.replies.len());
     }
 
     #[test]
-    fn short_writes_keep_the_byte_order() {
-        let mut expected = Vec::new();
-        pelton_wire::encode(Ping {}, &mut expected);
-        pelton_wire::encode(Pong {}, &mut expected);
-        for step in 1..=expected.len() {
-            let mut out = Outbox::default();
-            out.push(Ping {});
-            out.push(Pong {});
-            assert_eq!(out.len(), expected.len());
-            let mut slow = Slow {
-                step,
-                got: Vec::new(),
-            };
-            out.write_to(&mut slow).unwrap();
-            assert!(out.is_empty() && slow.got == expected, "step {step}");
+    fn a_notice_follows_only_the_messages_of_its_consumer() {
+        let (mut out, mut wire) = (Outbox::default(), Vec::new());
+        message(&mut out, 1, 0, 10);
+        for consumer_id in [1, 2] {
+            out.push_notice(ConsumerKey(consumer_id), ReachedEndOfTopic { consumer_id });
+        }
+        write(&mut out, usize::MAX, &mut wire);
+        let order = Vec::from_iter(frames(&wire).into_iter().map(|(_, frame)| frame));
+        let expected = [Frame::Notice(2), Frame::Message(1, 0), Frame::Notice(1)];
+        assert_eq!(order, expected);
+    }
+
+    #[test]
+    fn replies_overtake_and_revoke_under_any_short_writes() {
+        for seed in 0..50 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut out, mut wire) = (Outbox::default(), Vec::new());
+            // Each reply's offset when it was added, and the consumer that it closes.
+            let (mut replies, mut serials, mut open) = (Vec::new(), Vec::new(), [0, 1]);
+            for _ in 0..400 {
+                let (index, size) = (random.usize(..2), 1 << random.u32(..16));
+                match random.u32(..20) {
+                    0..12 => {
+                        serials.push(open[index]);
+                        message(&mut out, open[index], serials.len() as u64 - 1, size);
+                    }
+                    12..17 => write(&mut out, size, &mut wire),
+                    choice => {
+                        let closed = (choice == 17).then_some(open[index]);
+                        if let Some(consumer) = closed {
+                            out.revoke(ConsumerKey(consumer));
+                            open[index] += 2;
+                        }
+                        reply(&mut out, replies.len() as u64);
+                        replies.push((wire.len(), closed));
+                    }
+                }
+            }
+            let total = wire.len() + out.len();
+            write(&mut out, usize::MAX, &mut wire);
+            assert_eq!(wire.len(), total, "seed {seed}");
+            let (mut closed, mut next_reply, mut next_serial) = (Vec::new(), 0, 0);
+            for (at, frame) in frames(&wire) {
+                match frame {
+                    Frame::Reply(id) => {
+                        let (added_at, closes) = replies[id as usize];
+                        assert!(id == next_reply && at - added_at < 64 << 10, "seed {seed}");
+                        closed.extend(closes);
+                        next_reply += 1;
+                    }
+                    Frame::Message(consumer, serial) => {
+                        let skipped = &serials[next_serial..serial as usize];
+                        assert!(!skipped.iter().any(|it| open.contains(it)), "seed {seed}");
+                        assert!(!closed.contains(&consumer), "seed {seed}");
+                        next_serial = serial as usize + 1;
+                    }
+                    Frame::Notice(_) => unreachable!(),
+                }
+            }
+            assert_eq!(next_reply as usize, replies.len());
+            assert!(!serials[next_serial..].iter().any(|it| open.contains(it)));
         }
     }
 }

@@ -1,10 +1,10 @@
 //! A TCP socket with optional TLS.
 
-use std::io::{self, IoSlice, Read as _, Write};
+use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 
-use pelton_shard::net::TcpStream;
+use pelton_shard::net::{self, TcpStream};
 use rustls::{ServerConfig, ServerConnection};
 
 use crate::auth::common_name;
@@ -33,6 +33,8 @@ impl Socket {
     ///
     /// Fails if the configuration is invalid.
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<Socket> {
+        // Without it, replies only wait longer.
+        let _ = net::limit_unsent(&stream);
         let Some(config) = tls else {
             return Ok(Socket::Plain(stream));
         };
@@ -85,21 +87,17 @@ impl Socket {
         }
         let _ = self.stream().shutdown(Shutdown::Write);
     }
-}
 
-impl Write for Socket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_vectored(&[IoSlice::new(bytes)])
-    }
-
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    /// Writes a prefix of `slices`. After the end of a batch, no other is accepted until it is sent.
+    pub(crate) fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize> {
         match self {
-            Socket::Plain(stream) => stream.write_vectored(slices),
-            Socket::Tls(tls) => tls.write_vectored(slices),
+            Socket::Plain(stream) => net::send(stream, slices, ends_batch),
+            Socket::Tls(tls) => tls.send(slices, ends_batch),
         }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
+    /// Writes buffered TLS output.
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         match self {
             Socket::Plain(_) => Ok(()),
             Socket::Tls(tls) => tls.flush(),
@@ -136,8 +134,12 @@ impl Tls {
     }
 
     /// Flushes earlier records, then encrypts as much as the buffer holds.
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize> {
         self.flush()?;
+        if ends_batch {
+            // Nothing overtakes an encrypted record, so a batch must not wait in that form.
+            net::check_writable(&self.stream)?;
+        }
         self.session.writer().write_vectored(slices)
     }
 

@@ -25,6 +25,8 @@ pub struct Ready {
     pub readable: bool,
     /// The socket may accept more data.
     pub writable: bool,
+    /// EOF or an error follows the pending data, and no further event reports it.
+    pub closed: bool,
 }
 
 impl Sockets {
@@ -56,6 +58,7 @@ pub(crate) fn ready_of(event: &mio::event::Event) -> Option<Ready> {
     Some(Ready {
         id: event.token().0.checked_sub(FIRST_TOKEN)?,
         readable: event.is_readable() || event.is_read_closed() || event.is_error(),
+        closed: event.is_read_closed() || event.is_error(),
         writable: event.is_writable() || event.is_write_closed() || event.is_error(),
     })
 }

@@ -100,6 +100,10 @@ impl Connection {
         !self.producers.is_empty() || !self.consumers.is_empty()
     }
 
+    pub(crate) fn has_consumers(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
     pub(crate) fn awaits_receipts(&self) -> bool {
         self.producers.awaits_receipts()
     }

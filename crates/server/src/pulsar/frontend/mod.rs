@@ -152,6 +152,8 @@ impl PulsarFrontend {
         if std::mem::replace(&mut self.seen_moves, moves) != moves {
             self.visit_all(|connection, cx| Ok(connection.follow_moves(cx)));
         }
+        // A write takes microseconds, and a delivery should not wait for the write of its receipt.
+        self.connections.prioritize(Connection::has_consumers);
         let scheduled = self.connections.scheduled().len();
         let work = (0..scheduled).map(|_| self.write_next()).sum();
         if !self.owner_calls.is_empty() {

@@ -122,10 +122,48 @@ impl ConnectionTable {
         &self.run_queue
     }
 
+    /// Moves the connections that satisfy `is_first` to the front of the run queue.
+    pub(super) fn prioritize(&mut self, is_first: impl Fn(&Connection) -> bool) {
+        let mut front = 0;
+        for index in 0..self.run_queue.len() {
+            let slot = self.slots.get(self.run_queue[index].0);
+            if slot.is_some_and(|slot| is_first(&slot.connection)) {
+                self.run_queue.swap(front, index);
+                front += 1;
+            }
+        }
+    }
+
     /// Removes the head of the run queue, and returns its connection unless that has closed.
     pub(super) fn pop_scheduled(&mut self) -> Option<&mut Connection> {
         let key = self.run_queue.pop_front()?;
         self.slots.get_mut(key.0)?.is_scheduled = false;
         self.get_mut(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use pelton_shard::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::pulsar::transport::Socket;
+
+    #[test]
+    fn prioritized_connections_run_first_and_none_is_lost() {
+        let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let (address, mut table) = (listener.local_addr().unwrap(), ConnectionTable::default());
+        for _ in 0..5 {
+            let socket = Socket::new(TcpStream::connect(address).unwrap(), None).unwrap();
+            let id = table.next_id(0);
+            table.insert(Connection::new(id, socket, address, Waker::noop(), 0));
+        }
+        table.remove(ConnectionKey(1));
+        table.prioritize(|connection| connection.id().key.0 >= 3);
+        let mut keys = Vec::from_iter(table.scheduled().iter().map(|key| key.0));
+        keys[2..].sort_unstable();
+        assert_eq!(keys, [3, 4, 0, 1, 2]);
     }
 }

@@ -48,6 +48,10 @@ impl WakeSet {
             return;
         }
         for (index, word) in self.words.iter().enumerate() {
+            // Most words are empty, and a load costs far less than a swap.
+            if word.load(Ordering::Relaxed) == 0 {
+                continue;
+            }
             let mut bits = word.swap(0, Ordering::AcqRel);
             while bits != 0 {
                 keys.push(ConnectionKey(index * 64 + bits.trailing_zeros() as usize));

@@ -18,11 +18,14 @@ const WRITE_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// A socket and its readiness.
 ///
-/// Events are edge-triggered, so a direction stays ready until an operation would block.
+/// Events are edge-triggered, so a direction stays ready until an operation would block, or
+/// until a read leaves nothing behind.
 pub(crate) struct Transport {
     socket: Socket,
     is_readable: bool,
     is_writable: bool,
+    /// True once an event has reported the end of the input, which only a read confirms.
+    is_input_closed: bool,
     /// When writes stopped making progress.
     stalled_ns: Option<u64>,
 }
@@ -33,6 +36,7 @@ impl Transport {
             socket,
             is_readable: true,
             is_writable: true,
+            is_input_closed: false,
             stalled_ns: None,
         }
     }
@@ -44,6 +48,7 @@ impl Transport {
     pub(crate) fn on_ready(&mut self, ready: &Ready) {
         self.is_readable |= ready.readable;
         self.is_writable |= ready.writable;
+        self.is_input_closed |= ready.closed;
     }
 
     pub(crate) fn is_readable(&self) -> bool {
@@ -53,6 +58,10 @@ impl Transport {
     /// Reads once. Returns `None` if there was no data, and `Some(0)` at the end of the stream.
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let result = self.socket.read(buffer);
+        // This saves the read that would block, which would delay the response.
+        let is_drained =
+            matches!(result, Ok(read) if self.socket.is_drained_by(read, buffer.len()));
+        self.is_readable &= self.is_input_closed || !is_drained;
         self.on_read(result)
     }
 

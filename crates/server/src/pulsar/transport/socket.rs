@@ -26,6 +26,7 @@ pub(crate) struct Tls {
     session: ServerConnection,
     /// True once the peer has sent `close_notify`.
     is_closed: bool,
+    was_read_short: bool,
 }
 
 impl Socket {
@@ -43,6 +44,7 @@ impl Socket {
             stream,
             session,
             is_closed: false,
+            was_read_short: false,
         })))
     }
 
@@ -60,6 +62,14 @@ impl Socket {
         match self {
             Socket::Plain(stream) => stream.read(into),
             Socket::Tls(tls) => tls.read(into),
+        }
+    }
+
+    /// Returns `true` if the last read, of `read` bytes into a buffer of `room`, left no input.
+    pub(crate) fn is_drained_by(&self, read: usize, room: usize) -> bool {
+        match self {
+            Socket::Plain(_) => read < room,
+            Socket::Tls(tls) => tls.was_read_short && !tls.is_closed,
         }
     }
 
@@ -112,6 +122,7 @@ impl Tls {
         }
         let mut ciphertext = [0; CIPHERTEXT_BYTES];
         let received = self.stream.read(&mut ciphertext)?;
+        self.was_read_short = received < CIPHERTEXT_BYTES;
         let (mut rest, mut decrypted) = (&ciphertext[..received], 0);
         // rustls accepts limited input, so its plaintext is drained after each piece.
         while !rest.is_empty() && !self.is_closed {

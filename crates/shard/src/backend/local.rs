@@ -16,11 +16,13 @@ use pelton_broker::storage::{
 use pelton_broker::{MetaDone, MetaOp};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
-    Access, Completion, Disk, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Memory, Op,
+    Access, CommitRoute, Completion, Disk, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite,
+    Memory, Op,
 };
 use slab::Slab;
 
 use crate::backend::BackendDone;
+use crate::backend::commit_route::CommitRouter;
 use crate::port::Monitor;
 
 /// Rate limit for filling spare segments, so that commits do not queue behind them.
@@ -33,6 +35,7 @@ const COMPLETIONS_PER_TURN_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct LocalDisk {
     driver: Disk,
+    router: CommitRouter,
     dir: PathBuf,
     kv: Kv,
     monitor: Arc<Monitor>,
@@ -59,7 +62,7 @@ struct Operation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Commit(SegmentId),
+    Commit(SegmentId, CommitRoute),
     Sync(SegmentId),
     Read(SegmentId),
     /// Creates or recycles a segment. It is opened on completion, since writes may follow at once.
@@ -73,6 +76,7 @@ impl LocalDisk {
     pub(crate) fn new(driver: Disk, dir: PathBuf, kv: Kv, monitor: Arc<Monitor>) -> LocalDisk {
         LocalDisk {
             driver,
+            router: CommitRouter::default(),
             dir,
             kv,
             monitor,
@@ -137,12 +141,14 @@ impl LocalDisk {
                 counters.increment(Counter::DiskWrites);
                 counters.increment(Counter::DiskSyncs);
                 let (file, memory) = (FileId(segment.0), memory_of(buffer));
+                let route = self.router.next(memory.len());
                 (
-                    Kind::Commit(segment),
+                    Kind::Commit(segment, route),
                     Op::Commit {
                         file,
                         offset,
                         memory,
+                        route,
                     },
                 )
             }
@@ -240,7 +246,7 @@ impl LocalDisk {
                 }),
             ),
         };
-        if matches!(kind, Kind::Commit(_) | Kind::Sync(_)) {
+        if matches!(kind, Kind::Commit(..) | Kind::Sync(_)) {
             self.monitor.set_sync_began(Some(now_ns));
         }
         if matches!(kind, Kind::Create(_) | Kind::Task) {
@@ -365,8 +371,11 @@ impl LocalDisk {
         let Operation { id, kind, .. } = operation;
         let Completion { result, memory, .. } = completion;
         let took_ns = now_ns.saturating_sub(operation.submitted_ns);
+        if let Kind::Commit(_, CommitRoute::Ring) = kind {
+            self.router.on_ring_commit(took_ns);
+        }
         match kind {
-            Kind::Commit(_) | Kind::Sync(_) => {
+            Kind::Commit(..) | Kind::Sync(_) => {
                 metrics.sync.record(took_ns);
                 self.monitor.set_sync_began(None);
             }
@@ -394,20 +403,20 @@ impl LocalDisk {
                     .open_file(FileId(segment.0), &path, access, true)
                     .map(|()| bytes)
             }),
-            Kind::Commit(_) | Kind::Sync(_) | Kind::Task => result,
+            Kind::Commit(..) | Kind::Sync(_) | Kind::Task => result,
         };
         match (&result, kind) {
             (Ok(bytes), Kind::Read(_)) => {
                 metrics.counters.add(Counter::BytesRead, *bytes as u64);
             }
-            (Ok(bytes), Kind::Commit(_)) => {
+            (Ok(bytes), Kind::Commit(..)) => {
                 metrics.counters.add(Counter::BytesWritten, *bytes as u64);
             }
             (Ok(_), _) => {}
             (Err(_), _) => metrics.counters.increment(Counter::DiskErrors),
         }
         let result = result.map_err(|error| match kind {
-            Kind::Commit(segment) => self.disk_error("commit to", segment, &error),
+            Kind::Commit(segment, _) => self.disk_error("commit to", segment, &error),
             Kind::Sync(segment) => self.disk_error("sync", segment, &error),
             Kind::Read(segment) => self.disk_error("read", segment, &error),
             // These errors already name their file.

@@ -1,5 +1,6 @@
 //! Executes the disk and metadata operations that the broker requests.
 
+mod commit_route;
 pub(crate) mod high_water;
 pub(crate) mod layout;
 pub(crate) mod local;
@@ -43,9 +44,9 @@ pub(crate) enum BackendDone {
 /// The kinds of operations in flight, for the idle strategy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct InFlight {
-    /// A sync that occupies a worker thread of the pool or of io_uring.
+    /// A commit or sync on the commit thread.
     pub(crate) sync: bool,
-    /// A commit that io_uring executes without a worker thread.
+    /// A commit on io_uring.
     pub(crate) commit: bool,
     pub(crate) reads: bool,
 }

@@ -33,9 +33,9 @@ const PROBE_EVERY: u32 = 64;
 
 /// Spin limit with reads but no sync in flight: about the duration of a read.
 const READ_SPIN_NS: u64 = 60_000;
-/// Spin limit with an io_uring commit in flight, which needs no worker thread. Sleeping would add
-/// about 30 us (p50: 129 us parked, 98 us spinning, 104 us for a raw write and fdatasync).
-const COMMIT_SPIN_NS: u64 = 200_000;
+/// Spin limit with an io_uring commit in flight. Sleeping would add the wake-up of a halted CPU to
+/// a commit of a fast disk.
+const COMMIT_SPIN_NS: u64 = 400_000;
 /// Consecutive unsuccessful spins after which spinning is suspended for [`NO_SPIN_NS`].
 const MISSES_MAX: u32 = 8;
 const NO_SPIN_NS: u64 = 10_000_000;
@@ -48,6 +48,8 @@ pub(crate) struct Parker {
     spin_max_ns: Option<u64>,
     poller: Poller,
     gap_average_ns: u64,
+    /// Kept apart, so that the pauses between commits do not hide how short a commit is.
+    commit_gap_average_ns: u64,
     misses: u32,
     no_spin_until_ns: u64,
     gaps: u32,
@@ -61,6 +63,8 @@ pub(crate) struct Parker {
 struct Gap {
     since_ns: u64,
     spun: bool,
+    /// An io_uring commit was in flight.
+    commit: bool,
 }
 
 impl Parker {
@@ -75,6 +79,7 @@ impl Parker {
             spin_max_ns,
             poller,
             gap_average_ns: 0,
+            commit_gap_average_ns: 0,
             misses: 0,
             no_spin_until_ns: 0,
             gaps: 0,
@@ -114,8 +119,12 @@ impl Parker {
         Ok(woken.notified || woken.sockets)
     }
 
-    pub(crate) fn record_gap(&mut self, since_ns: u64, spun: bool) {
-        self.gap = Some(Gap { since_ns, spun });
+    pub(crate) fn record_gap(&mut self, since_ns: u64, spun: bool, in_flight: InFlight) {
+        self.gap = Some(Gap {
+            since_ns,
+            spun,
+            commit: in_flight.commit,
+        });
     }
 
     /// Ends the current gap, or returns false if there is none. The next turn supplies the time,
@@ -127,10 +136,14 @@ impl Parker {
         };
         let gap_ns = now_ns.saturating_sub(gap.since_ns);
         self.gaps = self.gaps.wrapping_add(1);
-        self.gap_average_ns = (self.gap_average_ns / 10) * 9 + gap_ns / 10;
+        let average_ns = match gap.commit {
+            true => &mut self.commit_gap_average_ns,
+            false => &mut self.gap_average_ns,
+        };
+        *average_ns = (*average_ns / 10) * 9 + gap_ns / 10;
         if gap.spun {
             // Gaps measured while parking consisted mostly of wake-up latency.
-            self.gap_average_ns = self.gap_average_ns.min(gap_ns);
+            *average_ns = gap_ns.min(*average_ns);
             counters.add(Counter::SpinNs, gap_ns);
         }
         true
@@ -148,7 +161,7 @@ impl Parker {
         let Idle::Adaptive { ceiling_ns } = self.policy else {
             return 0;
         };
-        // The sync's worker thread needs a CPU: spinning beside it costs 2.6 ms at p99.
+        // The commit thread needs a CPU: spinning beside it costs 2.6 ms at p99.
         if in_flight.sync || now_ns < self.no_spin_until_ns {
             return 0;
         }
@@ -163,9 +176,13 @@ impl Parker {
             _ => ceiling_ns,
         };
         let ceiling_ns = spin_max_ns.map_or(ceiling_ns, |max_ns| ceiling_ns.min(max_ns));
+        let average_ns = match in_flight.commit {
+            true => self.commit_gap_average_ns,
+            false => self.gap_average_ns,
+        };
         // Parked gaps include the wake-up latency. Without an occasional trial, a shard that has
         // parked once would never spin again.
-        if self.gaps.is_multiple_of(PROBE_EVERY) || self.gap_average_ns < ceiling_ns {
+        if self.gaps.is_multiple_of(PROBE_EVERY) || average_ns < ceiling_ns {
             ceiling_ns
         } else {
             0
@@ -190,6 +207,26 @@ impl Parker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_commits_are_awaited_by_spinning_however_long_the_pauses_between_them() {
+        let (pause, mut counters) = (InFlight::default(), Counters::default());
+        let commit = InFlight {
+            commit: true,
+            ..pause
+        };
+        for (commit_ns, spin_ns) in [(150_000, COMMIT_SPIN_NS), (900_000, 0)] {
+            let mut parker = Parker::new(Idle::default(), SpinVerdict::On, Poller::new().unwrap());
+            for _ in 0..20 {
+                for (in_flight, gap_ns) in [(commit, commit_ns), (pause, 10_000_000)] {
+                    parker.record_gap(0, false, in_flight);
+                    parker.end_gap(gap_ns, &mut counters);
+                }
+            }
+            assert_eq!(parker.spin_until_ns(0, commit), spin_ns);
+            assert_eq!(parker.spin_until_ns(0, pause), 0);
+        }
+    }
 
     #[test]
     fn unbounded_ceiling_spins_forever_without_overflow() {

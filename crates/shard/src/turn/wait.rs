@@ -49,15 +49,17 @@ impl Shard {
         if !spun {
             self.park(deadline_ns, None);
         }
-        self.parker.record_gap(start_ns, spun);
+        self.parker.record_gap(start_ns, spun, in_flight);
     }
 
     /// Returns true if work or the deadline arrived before `end_ns`. With `yields`, yields the CPU
     /// between polls.
     fn spin(&mut self, start_ns: u64, end_ns: u64, deadline_ns: Option<u64>, yields: bool) -> bool {
         let until_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
+        // The kernel worker that completes a commit may be waiting for this CPU.
+        let polls = if yields { 1 } else { POLLS_PER_CLOCK_READ };
         loop {
-            for _ in 0..POLLS_PER_CLOCK_READ {
+            for _ in 0..polls {
                 if self.has_work() || (self.frontend.is_installed() && self.parker.poll_sockets()) {
                     self.parker.record_hit();
                     return true;

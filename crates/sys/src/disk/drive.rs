@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use io_uring::types::{Fd, FsyncFlags};
+use io_uring::types::Fd;
 use io_uring::{opcode, squeue};
 
 use super::{Disk, Driver};
@@ -35,14 +35,16 @@ impl Disk {
             // SAFETY: as above.
             return unsafe { uring.push(&entry) };
         }
-        let work = pool_work(operation);
-        let Err(job) = self.pool.try_send(Job {
+        let job = Job {
             user_data,
-            work,
+            work: blocking_work(operation),
             port: self.port.clone(),
-        }) else {
-            return true;
         };
+        let sent = match job.work {
+            Work::Commit { .. } | Work::Sync { .. } => self.committer.try_send(job),
+            _ => self.pool.try_send(job),
+        };
+        let Err(job) = sent else { return true };
         match job.work {
             Work::Read { memory, .. } | Work::Commit { memory, .. } => {
                 operation.memory = Some(memory)
@@ -164,7 +166,7 @@ impl Disk {
     }
 }
 
-/// Builds the submission entry. Returns `None` for tasks, which always run on the pool.
+/// Builds the submission entry. Returns `None` for an operation that needs a thread.
 fn submission_entry(operation: &mut Operation) -> Option<squeue::Entry> {
     let file = operation.file.as_ref()?;
     match &operation.kind {
@@ -183,7 +185,7 @@ fn submission_entry(operation: &mut Operation) -> Option<squeue::Entry> {
                     .build(),
             )
         }
-        Kind::Commit(commit) => {
+        Kind::Commit(commit) if commit.on_ring => {
             let (fd, flags) = file.commit_target(commit.mode);
             let memory = operation
                 .memory
@@ -199,17 +201,12 @@ fn submission_entry(operation: &mut Operation) -> Option<squeue::Entry> {
                     .build(),
             )
         }
-        Kind::Sync => Some(
-            opcode::Fsync::new(Fd(file.raw_fd()))
-                .flags(FsyncFlags::DATASYNC)
-                .build(),
-        ),
-        Kind::Task(_) => None,
+        Kind::Commit(_) | Kind::Sync | Kind::Task(_) => None,
     }
 }
 
-/// Builds the pool job, which owns the buffer until it returns its result.
-fn pool_work(operation: &mut Operation) -> Work {
+/// Builds the work for a thread, which owns the buffer until it returns its result.
+fn blocking_work(operation: &mut Operation) -> Work {
     match &mut operation.kind {
         Kind::Read(reading) => Work::Read {
             file: operation.file.clone().expect("a read has a file"),

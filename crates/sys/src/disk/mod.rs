@@ -1,5 +1,9 @@
-//! Asynchronous disk I/O for one shard, backed by io_uring or a thread pool.
+//! Asynchronous disk I/O for one shard.
+//!
+//! Reads use io_uring or the thread pool, commits io_uring or the commit thread, syncs the commit
+//! thread, and file tasks the pool.
 
+mod committer;
 mod drive;
 #[cfg(test)]
 pub(crate) mod fault;
@@ -21,7 +25,8 @@ use crossbeam_channel::Receiver;
 
 pub use shutdown::Shutdown;
 
-use crate::disk::op::{Completion, FileId, FileTask, Op, RawCompletion};
+use crate::disk::committer::Committer;
+use crate::disk::op::{CommitRoute, Completion, FileId, FileTask, Op, RawCompletion};
 use crate::disk::plan::{Backend, DiskPlan, DiskReport};
 use crate::disk::pool::{IoPool, Port};
 use crate::disk::table::{CommitProgress, Kind, OpTable, Operation, ReadProgress};
@@ -44,6 +49,7 @@ const IN_FLIGHT_MAX: usize = CQ_ENTRIES as usize;
 /// Dropping it calls [`Disk::shutdown`] with a grace period of five seconds.
 pub struct Disk {
     driver: Driver,
+    committer: Committer,
     table: OpTable,
     files: BTreeMap<FileId, Arc<SegmentFile>>,
     pool: IoPool,
@@ -93,7 +99,8 @@ impl Disk {
     /// Creates a disk for the calling thread with the driver selected by `plan`.
     ///
     /// # Errors
-    /// If the ring cannot be created. The message includes a remedy.
+    /// If the ring cannot be created, with a remedy in the message, or the commit thread cannot be
+    /// spawned.
     pub fn open(plan: &DiskPlan, pool: &IoPool, notifier: &Notifier) -> io::Result<Self> {
         let mut report = plan.report().clone();
         let driver = match plan.backend() {
@@ -108,6 +115,7 @@ impl Disk {
         let (port, results) = Port::new(IN_FLIGHT_MAX, notifier.clone());
         Ok(Self {
             driver,
+            committer: Committer::start()?,
             table: OpTable::new(IN_FLIGHT_MAX),
             files: BTreeMap::new(),
             pool: pool.clone(),
@@ -199,11 +207,15 @@ impl Disk {
                 file,
                 offset,
                 memory,
-            } => self.insert_transfer(user, file, memory, |file, memory| {
-                let len = memory.len();
-                let mode = file.select_mode(true, memory, offset, len);
-                Kind::Commit(CommitProgress::new(offset, len, mode))
-            }),
+                route,
+            } => {
+                let on_ring = route == CommitRoute::Ring && matches!(self.driver, Driver::Uring(_));
+                self.insert_transfer(user, file, memory, |file, memory| {
+                    let len = memory.len();
+                    let mode = file.select_mode(true, memory, offset, len);
+                    Kind::Commit(CommitProgress::new(offset, len, mode, on_ring))
+                })
+            }
             Op::Sync { file } => {
                 let Some(file) = self.files.get(&file).cloned() else {
                     self.reject(user, None);
@@ -270,7 +282,7 @@ impl Disk {
             self.waiting.pop_front();
         }
         if let Driver::Uring(uring) = &mut self.driver {
-            uring.flush(self.table.in_flight());
+            uring.flush(self.table.ring_operations());
         }
     }
 
@@ -325,7 +337,8 @@ impl Disk {
         match &mut self.driver {
             // Step 5 has no flag for pending task work, so enter before every sleep.
             Driver::Uring(uring) => {
-                (uring.step().0 == 5 && uring.flush(self.table.in_flight())) || uring.work_pending()
+                (uring.step().0 == 5 && uring.flush(self.table.ring_operations()))
+                    || uring.work_pending()
             }
             Driver::Pread => false,
         }
@@ -345,18 +358,17 @@ impl Disk {
         self.table.in_flight() + self.rejected.len()
     }
 
-    /// Returns whether a sync is running on a kernel worker or pool thread. That thread needs a
-    /// CPU, so an adaptive shard should not spin.
+    /// Returns whether the commit thread is at work. It needs a CPU, so an adaptive shard should
+    /// not spin.
     #[must_use]
     pub fn sync_in_flight(&self) -> bool {
-        let pool_commits = matches!(self.driver, Driver::Pread) && self.table.commits > 0;
-        self.table.syncs > 0 || pool_commits
+        self.table.syncs + self.table.commits > self.table.ring_commits
     }
 
-    /// Returns whether an io_uring commit, which needs no helper thread, is in flight.
+    /// Returns whether a commit is in flight on io_uring.
     #[must_use]
     pub fn commit_in_flight(&self) -> bool {
-        matches!(self.driver, Driver::Uring(_)) && self.table.commits > 0
+        self.table.ring_commits > 0
     }
 
     /// Returns the number of reads in flight. Shards spin longer while there are any.

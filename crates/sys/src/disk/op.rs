@@ -37,14 +37,26 @@ pub enum Op {
         offset: u64,
         /// The data. Returned in the completion, even on error.
         memory: Memory,
+        /// What executes the write.
+        route: CommitRoute,
     },
-    /// Calls `fdatasync`. Never retried, because a second call may succeed after data was lost.
+    /// Calls `fdatasync` on the commit thread. Never retried, because a second call may succeed
+    /// after data was lost.
     Sync {
         /// The file to sync.
         file: FileId,
     },
     /// A task that runs on the I/O pool with either driver. Boxed because it is large and rare.
     Task(Box<FileTask>),
+}
+
+/// What executes an [`Op::Commit`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitRoute {
+    /// io_uring, if the disk has a ring, and otherwise the thread.
+    Ring,
+    /// A blocking write on the disk's commit thread.
+    Thread,
 }
 
 /// Blocking file work for the I/O pool. Parent directories must exist.
@@ -177,6 +189,6 @@ impl From<IoFault> for io::Error {
 pub(crate) struct RawCompletion {
     pub(crate) user_data: u64,
     pub(crate) result: io::Result<usize>,
-    /// The buffer, if it was sent to the pool. With io_uring it stays in the table.
+    /// The buffer, if it was sent to a thread. With io_uring it stays in the table.
     pub(crate) memory: Option<Memory>,
 }

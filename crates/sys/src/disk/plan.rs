@@ -30,7 +30,7 @@ pub enum DiskChoice {
 pub enum Backend {
     /// One io_uring per shard.
     Uring,
-    /// Threads that call pread and fdatasync.
+    /// Threads that call pread and pwrite.
     Pread,
 }
 

@@ -19,15 +19,15 @@ use crate::event::notify::Notifier;
 use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 
-/// Queued reads, commits and syncs of all shards. Excess operations wait in their shard's table,
-/// which bounds memory without blocking.
+/// Queued reads of all shards. Excess operations wait in their shard's table, which bounds memory
+/// without blocking.
 const FAST_QUEUE_CAPACITY: usize = 1024;
 /// Queued file tasks.
 const SLOW_QUEUE_CAPACITY: usize = 256;
 
 /// A shared I/O thread pool. Dropping the last clone joins the threads.
 ///
-/// Thread 0 runs only reads, commits and syncs, so that slow file tasks cannot starve them.
+/// Thread 0 runs only reads, so that slow file tasks cannot starve them.
 #[derive(Clone)]
 pub struct IoPool(Arc<Pool>);
 
@@ -132,8 +132,8 @@ impl IoPool {
             .as_ref()
             .expect("open as long as a handle lives");
         let queue = match job.work {
-            Work::Read { .. } | Work::Commit { .. } | Work::Sync { .. } => &queues.fast,
-            Work::Task(_) | Work::Close(_) => &queues.slow,
+            Work::Read { .. } => &queues.fast,
+            _ => &queues.slow,
         };
         queue
             .try_send(job)
@@ -169,7 +169,7 @@ impl Port {
 }
 
 /// Applies `mask` and blocks signals, leaving them to the application's threads.
-fn prepare_thread(mask: &CpuSet) {
+pub(super) fn prepare_thread(mask: &CpuSet) {
     // Fails if the cpuset has changed; the thread then keeps its inherited mask.
     let _ = mask.apply();
     // SAFETY: a sigset_t contains only integers; all zeros is a valid value, filled below.
@@ -202,7 +202,7 @@ fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>) {
     }
 }
 
-fn run_job(job: Job) {
+pub(super) fn run_job(job: Job) {
     let Job {
         user_data,
         work,

@@ -60,6 +60,10 @@ impl Disk {
             std::mem::forget(std::mem::replace(&mut self.table, OpTable::new(0)));
             self.waiting.clear();
         }
+        // The thread may be stuck in a leaked commit.
+        if let Some(thread) = self.committer.stop().filter(|_| leaked == 0) {
+            let _ = thread.join();
+        }
         Shutdown { completed, leaked }
     }
 
@@ -83,10 +87,10 @@ impl Disk {
         }
     }
 
-    /// Waits up to `time` for a completion from the ring or the pool.
+    /// Waits up to `time` for a completion from the ring or another thread.
     fn wait(&mut self, time: Duration, done: &mut impl FnMut(Completion), completed: &mut usize) {
         match &mut self.driver {
-            Driver::Uring(uring) if self.table.in_flight() > self.table.tasks() => {
+            Driver::Uring(uring) if self.table.ring_operations() > 0 => {
                 uring.wait_ns(nanos(time));
             }
             _ => {

@@ -20,6 +20,8 @@ pub(crate) struct OpTable {
     pub(crate) reads: usize,
     pub(crate) read_bytes: usize,
     pub(crate) commits: usize,
+    /// Those of `commits` that io_uring executes.
+    pub(crate) ring_commits: usize,
     pub(crate) syncs: usize,
     pub(crate) short_transfers: u64,
     pub(crate) retries: u64,
@@ -70,13 +72,15 @@ pub(crate) struct CommitProgress {
     pub(crate) len: usize,
     /// Bytes that are durable. The next attempt starts here.
     pub(crate) done: usize,
+    pub(crate) on_ring: bool,
     pub(crate) mode: IoMode,
     retries: u8,
 }
 
 impl CommitProgress {
-    pub(crate) fn new(offset: u64, len: usize, mode: IoMode) -> Self {
+    pub(crate) fn new(offset: u64, len: usize, mode: IoMode, on_ring: bool) -> Self {
         Self {
+            on_ring,
             offset,
             len,
             done: 0,
@@ -127,9 +131,9 @@ impl OpTable {
         self.in_flight
     }
 
-    /// Returns the number of file tasks in flight.
-    pub(crate) fn tasks(&self) -> usize {
-        self.in_flight - self.reads - self.commits - self.syncs
+    /// Returns the number of operations in flight on io_uring, if that is the driver.
+    pub(crate) fn ring_operations(&self) -> usize {
+        self.reads + self.ring_commits
     }
 
     /// Returns the user data of all operations in flight.
@@ -148,7 +152,10 @@ impl OpTable {
                 self.reads += 1;
                 self.read_bytes += reading.len;
             }
-            Kind::Commit(_) => self.commits += 1,
+            Kind::Commit(commit) => {
+                self.commits += 1;
+                self.ring_commits += usize::from(commit.on_ring);
+            }
             Kind::Sync => self.syncs += 1,
             Kind::Task(_) => {}
         }
@@ -196,7 +203,10 @@ impl OpTable {
                 self.reads -= 1;
                 self.read_bytes -= reading.len;
             }
-            Kind::Commit(_) => self.commits -= 1,
+            Kind::Commit(commit) => {
+                self.commits -= 1;
+                self.ring_commits -= usize::from(commit.on_ring);
+            }
             Kind::Sync => self.syncs -= 1,
             Kind::Task(_) => {}
         }

@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use crate::disk::op::{FileTask, Fill};
@@ -16,6 +16,8 @@ use crate::syscall::{check, record_effect, retry, with_path};
 /// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
 /// 7.6 ms with one sync per 64 MiB.
 const CHUNK_BYTES: u64 = 256 << 10;
+
+static ZEROS: LazyLock<Memory> = LazyLock::new(|| Memory::new(CHUNK_BYTES as usize));
 
 /// A task and the open file it refers to, if any.
 #[derive(Debug)]
@@ -67,7 +69,7 @@ fn create(
     fill: Fill,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
-    let file = SegmentFile::open(path, Access::CreateNew, false)?;
+    let file = SegmentFile::open(path, Access::CreateNew, true)?;
     let initialize = || {
         match fill {
             Fill::Zeros { bytes_per_s } => write_zeros(&file, 0..bytes, bytes_per_s, closing)?,
@@ -75,7 +77,7 @@ fn create(
         }
         write_header(&file, header)?;
         sync_dir(parent(path))?;
-        // An O_DIRECT commit over cached pages would be offloaded to a worker to evict them.
+        // An O_DIRECT commit over cached pages would have to evict them first.
         let _ = file.forget();
         Ok(())
     };
@@ -109,10 +111,10 @@ fn prewrite(
     bytes_per_s: u64,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
-    let file = SegmentFile::open(path, Access::ReadWrite, false)?;
+    let file = SegmentFile::open(path, Access::ReadWrite, true)?;
     write_zeros(&file, range, bytes_per_s, closing)
         .map(|()| {
-            // Evict the zeros for the same reason as in `create`.
+            // Without O_DIRECT, the zeros would stay cached.
             let _ = file.forget();
             0
         })
@@ -150,7 +152,6 @@ fn write_zeros(
     closing: &AtomicBool,
 ) -> io::Result<()> {
     let bytes = range.end - range.start;
-    let zeros = vec![0; usize::try_from(CHUNK_BYTES.min(bytes)).unwrap_or(0)];
     let start = Instant::now();
     let mut done = 0;
     while done < bytes {
@@ -158,11 +159,9 @@ fn write_zeros(
             return Err(io::Error::from_raw_os_error(libc::ECANCELED));
         }
         let chunk = (bytes - done).min(CHUNK_BYTES);
-        write_all(
-            file,
-            range.start + done,
-            &zeros[..usize::try_from(chunk).unwrap_or(0)],
-        )?;
+        let (offset, zeros) = (range.start + done, &ZEROS.as_slice()[..chunk as usize]);
+        let written = file.write_direct_at(offset, zeros)?;
+        write_all(file, offset + written as u64, &zeros[written..])?;
         file.sync_data()?;
         done += chunk;
         if bytes_per_s > 0 {

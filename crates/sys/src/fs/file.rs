@@ -140,6 +140,18 @@ impl SegmentFile {
         Ok(written)
     }
 
+    /// Performs one `pwrite` that bypasses the page cache. Returns the bytes written, which is 0 if
+    /// the file or the alignment does not allow that.
+    pub(crate) fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
+        let Some(direct) = &self.direct else {
+            return Ok(0);
+        };
+        match retry(|| faulty_write(direct, bytes, offset)) {
+            Err(error) if is_direct_unsupported(&error) => Ok(0),
+            written => written.inspect(|_| record_effect("write", &self.path)),
+        }
+    }
+
     /// Reads until `into` is full or the file ends, and returns the byte count. Blocks, so it is
     /// meant for recovery and tools.
     ///

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{create, on_every_driver, pattern, read, task};
-use crate::{FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Memory, Op};
+use crate::{CommitRoute, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Memory, Op};
 
 #[test]
 fn read_returns_data_and_buffer() {
@@ -65,6 +65,41 @@ fn concurrent_operations_complete_once() {
             "{}",
             fixture.name
         );
+    });
+}
+
+#[test]
+fn commits_are_written_on_either_route() {
+    on_every_driver(|mut fixture| {
+        fixture.file(1, &pattern(1 << 20), true);
+        let mut expected = pattern(1 << 20);
+        for route in [CommitRoute::Ring, CommitRoute::Thread] {
+            // More than the commit thread's queue holds.
+            for page in 0..40 {
+                let mut memory = Memory::new(4096);
+                memory.as_mut_slice().fill(page as u8 + route as u8);
+                expected[page * 4096..][..4096].copy_from_slice(memory.as_slice());
+                let (file, offset) = (FileId(1), page as u64 * 4096);
+                fixture.submit(
+                    offset,
+                    Op::Commit {
+                        file,
+                        offset,
+                        memory,
+                        route,
+                    },
+                );
+            }
+            let on_ring = route == CommitRoute::Ring && fixture.name != "pread";
+            assert_eq!(fixture.disk.commit_in_flight(), on_ring);
+            assert_eq!(fixture.disk.sync_in_flight(), !on_ring);
+            for done in fixture.finish(40) {
+                assert_eq!(done.result.expect("a commit"), 4096);
+                assert!(done.memory.is_some());
+            }
+            let stored = std::fs::read(fixture.dir.path().join("1")).expect("the file");
+            assert!(stored == expected, "{}, {route:?}", fixture.name);
+        }
     });
 }
 

@@ -1,5 +1,6 @@
 //! io_uring flag negotiation, wake-ups, workers and shutdown.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -185,7 +186,7 @@ fn a_restricted_ring_refuses_other_opcodes() {
 }
 
 #[test]
-fn single_worker_does_not_inherit_pinning() {
+fn the_single_worker_and_the_commit_thread_do_not_inherit_pinning() {
     let Some(plan) = ring_plan() else { return };
     let allowed = *cpus_allowed();
     let shard = crate::spawn_named("shard", move || {
@@ -201,19 +202,25 @@ fn single_worker_does_not_inherit_pinning() {
         }
         fixture.finish(64);
         // SAFETY: gettid takes no arguments and accesses no user memory.
+        let worker = format!("iou-wrk-{}", unsafe { libc::gettid() });
         (
-            workers_of(unsafe { libc::gettid() }),
+            masks_of(&worker),
+            masks_of("pelton-commit"),
             CpuSet::of_this_thread().expect("a mask").len(),
         )
     });
-    let (workers, cpus_of_shard) = shard.expect("a thread").join().expect("no panic");
+    let (workers, committers, cpus_of_shard) = shard.expect("a thread").join().expect("no panic");
     assert_eq!(cpus_of_shard, 1);
     assert_eq!(workers, [allowed.to_string()]);
+    // Those of concurrent tests are included, and none of those tests is pinned.
+    assert_eq!(
+        BTreeSet::from_iter(committers),
+        [allowed.to_string()].into()
+    );
 }
 
-/// Returns the affinity masks of the thread's io_uring workers.
-fn workers_of(thread: libc::pid_t) -> Vec<String> {
-    let name = format!("iou-wrk-{thread}");
+/// Returns the affinity masks of the threads with this name.
+fn masks_of(name: &str) -> Vec<String> {
     let tasks = fs::read_dir("/proc/self/task").expect("the process's threads");
     let masks = tasks.flatten().filter_map(|task| {
         let status = fs::read_to_string(task.path().join("status")).ok()?;

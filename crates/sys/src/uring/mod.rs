@@ -24,8 +24,8 @@ use crate::uring::setup::{Step, build_with_retry, negotiate};
 pub(crate) const SQ_ENTRIES: u32 = 256;
 /// Completion queue size, which also limits the operations in flight.
 pub(crate) const CQ_ENTRIES: u32 = 1024;
-/// Limits for bounded and unbounded kernel workers. One suffices for one sync in flight, and a
-/// second would be spawned later and inherit the shard's pinning (see [`Uring::spawn_worker`]).
+/// Limits for bounded and unbounded kernel workers. Few operations need one, and a second would be
+/// spawned later and inherit the shard's pinning (see [`Uring::spawn_worker`]).
 const WORKERS_MAX: [u32; 2] = [1, 1];
 /// Timeout for the operation that spawns the worker.
 const WORKER_WAIT_NS: u64 = 1_000_000_000;
@@ -129,7 +129,7 @@ impl Uring {
         };
         uring.disarm();
         uring.register_ring_fd();
-        // Best effort: on failure, syncs run on the shard's CPU, which only costs speed.
+        // Best effort: on failure, the worker runs on the shard's CPU, which only costs speed.
         let _ = uring.spawn_worker(&options.worker_cpus);
         Ok(uring)
     }

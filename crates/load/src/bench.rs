@@ -182,7 +182,11 @@ impl<'a> Bench<'a> {
             Durability::Memory => Engine::in_memory(),
             _ => Engine::builder(self.work()?.sub(name)?),
         };
-        let builder = builder.shards(self.options.shards());
+        let idle = self.options.idle.unwrap_or_default();
+        let mut builder = builder.shards(self.options.shards()).idle(idle);
+        if let Some(cpus) = &self.options.cpus {
+            builder = builder.cpus(cpus.iter().copied());
+        }
         Ok(match self.options.disk {
             None => builder,
             Some(DiskDriver::Auto) => builder.disk(Disk::Auto),

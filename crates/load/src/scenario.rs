@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pelton::Durability;
+use pelton::{Durability, Idle};
 
 use crate::error::LoadError;
 use crate::workload::payload::HEADER_BYTES;
@@ -192,6 +192,10 @@ pub struct Options {
     pub rate: Option<u64>,
     /// Shards, 1 to 64.
     pub shards: usize,
+    /// The CPUs to pin the shards to.
+    pub cpus: Option<Vec<usize>>,
+    /// How idle shards wait.
+    pub idle: Option<Idle>,
     /// Durability of the topics.
     pub durability: Option<Durability>,
     /// Message size, at least the 24 bytes of the benchmark header.
@@ -219,6 +223,8 @@ impl Options {
             seconds: None,
             rate: None,
             shards: 1,
+            cpus: None,
+            idle: None,
             durability: None,
             message_bytes: None,
             batch: None,
@@ -278,6 +284,10 @@ impl Options {
             () if self.server.is_some() && (self.shards > 1 || self.disk.is_some()) => invalid(
                 "a server has its own shards and disk driver".into(),
                 "pass --shards and --disk to the server instead",
+            ),
+            () if self.server.is_some() && (self.cpus.is_some() || self.idle.is_some()) => invalid(
+                "a server has its own CPUs and idle strategy".into(),
+                "pass --cpus and --idle to the server instead",
             ),
             () if replay && self.input.is_none() => invalid(
                 "replay needs a file".into(),

@@ -172,6 +172,30 @@ fn a_failed_write_to_standard_output_is_an_error() {
 }
 
 #[test]
+fn a_bench_pins_its_shards_or_says_why_not() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let (_, allowed) = status.split_once("Cpus_allowed_list:\t").unwrap();
+    let cpu = allowed.split([',', '-', '\n']).next().unwrap();
+    let bench = |flags: &[&str]| {
+        let common = ["bench", "throughput", "--duration=0.05", "--json"];
+        pelton(&[&common, flags].concat())
+    };
+    let out = bench(&["--cpus", cpu, "--shards=auto", "--idle=park"]);
+    let report: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    assert!(out.status.success() && report["shards"] == 1, "{report}");
+    for (flags, cause) in [
+        (["--cpus=1023", "--shards=1"], "CPU 1023 does not exist"),
+        (
+            ["--idle=busy", "--target=pulsar://127.0.0.1:0"],
+            "to the server",
+        ),
+    ] {
+        let error = text(&bench(&flags).stderr);
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
 fn check_names_the_disk_interrupts_in_text_and_json() {
     let out = pelton(&["check", "--no-probe", "--shards", "auto", "--json"]);
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");

@@ -12,7 +12,6 @@ use clap::{
     Parser, Subcommand, ValueEnum,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser as _},
 };
-use pelton::SHARDS_MAX;
 use pelton_load::{DiskDriver, Scenario};
 
 pub(crate) use cpus::{Cpus, Idle, Shards};
@@ -101,9 +100,18 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "R", value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) rate: Option<u64>,
 
-    /// Number of shards, one thread each
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = shards, allow_negative_numbers = true)]
-    pub(crate) shards: usize,
+    /// Number of shards, one thread each; auto is one per usable CPU
+    #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
+    pub(crate) shards: Shards,
+
+    /// Pins the shards to these CPUs in order, e.g. 0,2-3
+    #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
+    pub(crate) cpus: Option<Cpus>,
+
+    /// How a shard waits for work; a busy one keeps its CPU during the baselines too (default:
+    /// adaptive)
+    #[arg(long, value_enum)]
+    pub(crate) idle: Option<Idle>,
 
     /// When a message counts as stored (default: by scenario)
     #[arg(long, value_enum)]
@@ -332,13 +340,6 @@ fn seconds(text: &str) -> Result<f64, String> {
     }
 }
 
-fn shards(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(shards) if (1..=SHARDS_MAX).contains(&shards) => Ok(shards),
-        _ => Err(format!("expected an integer from 1 to {SHARDS_MAX}")),
-    }
-}
-
 fn at_least_1(text: &str) -> Result<u64, String> {
     match text.parse::<u64>() {
         Ok(value) if value > 0 => Ok(value),
@@ -363,7 +364,10 @@ mod tests {
         let Command::Bench(bench) = args.command else {
             panic!("expected the bench command");
         };
-        assert_eq!((bench.scenario, bench.shards), (Scenario::Mix, 1));
+        assert_eq!(
+            (bench.scenario, bench.shards),
+            (Scenario::Mix, Shards::Exactly(1))
+        );
     }
 
     #[test]

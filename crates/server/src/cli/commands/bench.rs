@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use pelton_load::{LoadError, Options, Watch};
+use pelton_load::{LoadError, Options, Scenario, Watch};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cli::{
-    args::{Bench, BenchCommand},
+    args::{Bench, BenchCommand, Shards},
     commands::flow,
     files::{check_output, write},
     outcome::{CliError, print},
@@ -26,7 +26,12 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
         speed: bench.speed,
         seconds: bench.duration,
         rate: bench.rate,
-        shards: bench.shards,
+        shards: match (bench.scenario, bench.shards) {
+            (Scenario::Rtt, Shards::Auto) => 1,
+            (_, shards) => shards.count(bench.cpus.as_ref(), None),
+        },
+        cpus: bench.cpus.clone().map(|cpus| cpus.0),
+        idle: bench.idle.map(Into::into),
         durability: bench.durability.map(Into::into),
         message_bytes: bench.size.map(saturating_usize),
         batch: bench.batch.map(saturating_usize),

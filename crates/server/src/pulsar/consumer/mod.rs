@@ -580,6 +580,9 @@ impl Consumers {
     }
 
     pub(crate) fn poll_drains(&mut self, session: &mut Session, now_ns: u64) {
+        if self.draining.is_empty() {
+            return;
+        }
         for key in std::mem::take(&mut self.draining) {
             let Some(consumer) = self.open.get_mut(&key) else {
                 continue;

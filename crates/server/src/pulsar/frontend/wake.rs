@@ -1,7 +1,7 @@
 //! Wakers that set a connection's bit and wake its shard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 
 use pelton_shard::ShardHandle;
@@ -10,16 +10,21 @@ use crate::registry::ConnectionKey;
 
 /// The woken connections of a shard. Any thread sets bits; only the shard clears them.
 pub(super) struct WakeSet {
-    any: AtomicBool,
+    /// A bit for each group of `1 << shift` words that may have a bit set, so that a turn does not
+    /// scan the words of all possible connections.
+    groups: AtomicU64,
+    shift: u32,
     words: Box<[AtomicU64]>,
     shard: ShardHandle,
 }
 
 impl WakeSet {
     pub(super) fn new(keys: usize, shard: ShardHandle) -> Arc<WakeSet> {
+        let words = keys.div_ceil(64);
         Arc::new(WakeSet {
-            any: AtomicBool::new(false),
-            words: (0..keys.div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
+            groups: AtomicU64::new(0),
+            shift: words.div_ceil(64).next_power_of_two().ilog2(),
+            words: (0..words).map(|_| AtomicU64::new(0)).collect(),
             shard,
         })
     }
@@ -30,35 +35,39 @@ impl WakeSet {
     }
 
     pub(super) fn wake(&self, key: ConnectionKey) {
-        self.words[key.0 / 64].fetch_or(1 << (key.0 % 64), Ordering::AcqRel);
-        if !self.any.swap(true, Ordering::AcqRel) {
+        let word = key.0 / 64;
+        self.words[word].fetch_or(1 << (key.0 % 64), Ordering::AcqRel);
+        let group = 1 << (word >> self.shift);
+        if self.groups.fetch_or(group, Ordering::AcqRel) == 0 {
             self.shard.wake();
         }
     }
 
     pub(super) fn any(&self) -> bool {
-        self.any.load(Ordering::Acquire)
+        self.groups.load(Ordering::Acquire) != 0
     }
 
     /// Clears the set, and replaces `keys` with its members in ascending order.
     pub(super) fn take(&self, keys: &mut Vec<ConnectionKey>) {
         keys.clear();
         // Cleared before the bits, so that a concurrent wake-up sets it again.
-        if !self.any.swap(false, Ordering::AcqRel) {
-            return;
-        }
-        for (index, word) in self.words.iter().enumerate() {
-            // Most words are empty, and a load costs far less than a swap.
-            if word.load(Ordering::Relaxed) == 0 {
-                continue;
-            }
-            let mut bits = word.swap(0, Ordering::AcqRel);
-            while bits != 0 {
-                keys.push(ConnectionKey(index * 64 + bits.trailing_zeros() as usize));
-                bits &= bits - 1;
+        for group in ones(self.groups.swap(0, Ordering::AcqRel)) {
+            let words = self.words.iter().enumerate();
+            for (index, word) in words.skip(group << self.shift).take(1 << self.shift) {
+                let bits = ones(word.swap(0, Ordering::AcqRel));
+                keys.extend(bits.map(|bit| ConnectionKey(index * 64 + bit)));
             }
         }
     }
+}
+
+/// Returns the indices of the set bits, in ascending order.
+fn ones(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let index = (bits != 0).then(|| bits.trailing_zeros() as usize)?;
+        bits &= bits - 1;
+        Some(index)
+    })
 }
 
 struct Bit {
@@ -73,5 +82,31 @@ impl Wake for Bit {
 
     fn wake_by_ref(self: &Arc<Bit>) {
         self.set.wake(self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pelton_shard::{EngineOptions, open_driven};
+
+    use super::*;
+
+    #[test]
+    fn woken_keys_are_taken_once_in_order() {
+        let (runtime, _driver) = open_driven(EngineOptions::default()).unwrap();
+        for size in [1, 64, 65, 4_096, 4_097, 10_001, 1_000_000] {
+            let set = WakeSet::new(size, runtime.handle(0).clone());
+            let mut expected = [0, size / 3, size / 2, size - 1]
+                .map(ConnectionKey)
+                .to_vec();
+            expected.iter().rev().for_each(|&key| set.wake(key));
+            expected.dedup();
+            let mut keys = Vec::new();
+            assert!(set.any());
+            set.take(&mut keys);
+            assert_eq!(keys, expected);
+            set.take(&mut keys);
+            assert!(keys.is_empty() && !set.any());
+        }
     }
 }

@@ -68,9 +68,7 @@ pub const SHARDS_MAX: usize = 64;
 
 /// Socket types for a [`Frontend`].
 pub mod net {
-    pub use pelton_sys::{
-        Ready, Sockets, TcpListener, TcpStream, check_writable, limit_unsent, send,
-    };
+    pub use pelton_sys::{Ready, SendLimit, Sockets, TcpListener, TcpStream, check_writable, send};
 }
 
 /// The rings that handles and shards share.

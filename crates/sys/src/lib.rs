@@ -60,4 +60,4 @@ pub use host::limits::{
 };
 pub use host::loopback::loopback_rtt_ns;
 pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};
-pub use send::{check_writable, limit_unsent, send};
+pub use send::{SendLimit, check_writable, send};

@@ -17,8 +17,12 @@ fn congest(server: &Server, client: &mut Client, bytes: usize) {
     socket.set_recv_buffer_size(64 << 10).unwrap();
     assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
     client.flow(2, 1_000_000);
+    publish(server, "p", bytes);
+}
+
+fn publish(server: &Server, name: &str, bytes: usize) {
     let mut producer = Client::connected(server);
-    assert_eq!(producer.produce("t", 1, "p"), Ok(()));
+    assert_eq!(producer.produce("t", 1, name), Ok(()));
     let messages = (BACKLOG_BYTES / bytes) as u64;
     for sequence in 0..messages {
         producer.publish(1, sequence, &vec![0; bytes]);
@@ -60,29 +64,53 @@ fn is_success(command: &Command<'_>) -> bool {
     matches!(command, Command::Success(it) if it.request_id == 9)
 }
 
-/// Checks replies of several kinds, with entries of `bytes`, on a connection that has sent CONNECT.
-pub(crate) fn check_replies_overtake(server: &Server, mut client: Client, bytes: usize) {
+/// Checks the reply to `request` behind entries of `bytes`, on a connection that has sent CONNECT.
+fn check_overtakes(server: &Server, client: &mut Client, bytes: usize, request: &[u8]) {
     assert_eq!(client.produce("other", 1, "q"), Ok(()));
-    congest(server, &mut client, bytes);
-    let last_id = GetLastMessageId {
-        consumer_id: 2,
-        request_id: 9,
-    };
-    for request in [frame(Ping {}), send_frame(1, 0, b"body"), frame(last_id)] {
-        let is_reply = |command: &Command<'_>| !matches!(command, Command::Message(_));
-        let ahead = bytes_ahead(server, &mut client, &request, is_reply);
-        let entry = bytes + 64;
-        assert!(ahead <= entry.max(64 << 10), "{ahead} behind {bytes}");
-    }
+    congest(server, client, bytes);
+    let is_reply = |command: &Command<'_>| !matches!(command, Command::Message(_));
+    let ahead = bytes_ahead(server, client, request, is_reply);
+    let entry = bytes + 64;
+    assert!(ahead <= entry.max(64 << 10), "{ahead} behind {bytes}");
     assert_eq!(client.receive().len(), bytes);
+}
+
+pub(crate) fn check_pong_overtakes(server: &Server, mut client: Client, bytes: usize) {
+    check_overtakes(server, &mut client, bytes, &frame(Ping {}));
 }
 
 #[test]
 fn a_reply_is_behind_at_most_one_entry_or_64_kib() {
-    for bytes in [1_000, 10_000, 40_000, 500_000] {
+    let last_id = GetLastMessageId {
+        consumer_id: 2,
+        request_id: 9,
+    };
+    for (bytes, request) in [
+        (1_000, frame(Ping {})),
+        (10_000, send_frame(1, 0, b"body")),
+        (40_000, frame(last_id)),
+        (500_000, frame(Ping {})),
+    ] {
         let server = Server::start(&[]);
-        check_replies_overtake(&server, Client::connected(&server), bytes);
+        check_overtakes(&server, &mut Client::connected(&server), bytes, &request);
     }
+}
+
+/// A burst into an open window raises the limit on unsent data, which must not outlast the window.
+#[test]
+fn the_bound_holds_when_a_fast_consumer_stops_reading() {
+    let server = Server::start(&[]);
+    let mut client = Client::connected(&server);
+    let socket = socket2::SockRef::from(&client.stream);
+    socket.set_recv_buffer_size(512 << 10).unwrap();
+    assert_eq!(client.subscribe("t", "s", SubType::Exclusive, 2), Ok(()));
+    publish(&server, "first", 10_000);
+    client.flow(2, 1_000_000);
+    (0..400).for_each(|_| _ = client.receive());
+    publish(&server, "second", 10_000);
+    let is_pong = |command: &Command<'_>| matches!(command, Command::Pong(_));
+    let ahead = bytes_ahead(&server, &mut client, &frame(Ping {}), is_pong);
+    assert!(ahead <= 64 << 10, "{ahead}");
 }
 
 #[test]

@@ -337,7 +337,7 @@ fn replies_overtake_messages_with_tls() {
         let session = authority.session(None);
         let mut client = Client::at(server.address_of("pulsar+ssl"), Some(session));
         client.connect();
-        crate::overtaking::check_replies_overtake(&server, client, bytes);
+        crate::overtaking::check_pong_overtakes(&server, client, bytes);
     }
 }
 

@@ -78,7 +78,7 @@ impl Transport {
             return Ok(());
         }
         let before = out.len();
-        let result = out.write_to(|slices, ends_batch| self.socket.send(slices, ends_batch));
+        let result = out.write_to(&mut self.socket);
         let result = result.and_then(|()| self.socket.flush());
         if out.len() < before || result.is_ok() {
             self.stalled_ns = None;

@@ -18,11 +18,24 @@ pub(crate) const HIGH_WATER_BYTES: usize = 1 << 20;
 /// than another slice in the vectored write.
 const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
 
-/// Slices per vectored write: the replies, a batch's bodies and the bytes around them.
-const SLICES_MAX: usize = 2 + 2 * (BATCH_BYTES_MAX / ZERO_COPY_BYTES_MIN);
+/// Slices per vectored write.
+const SLICES_MAX: usize = 64;
+
+/// Slices per batch: its bodies and the bytes around them.
+const BATCH_SLICES_MAX: usize = 1 + 2 * (BATCH_BYTES_MAX / ZERO_COPY_BYTES_MIN);
 
 /// A larger buffer is freed instead of reused.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
+
+/// Where an [`Outbox`] is written.
+pub(super) trait Sink {
+    /// Prepares a write while batches of `batch_bytes` wait. Returns the offset below which batches
+    /// other than the first may start in it.
+    fn prepare(&mut self, batch_bytes: usize) -> io::Result<usize>;
+
+    /// Writes a prefix of `slices`, and returns its length.
+    fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize>;
+}
 
 /// Encoded frames in two queues: replies, and the messages and notices of consumers.
 ///
@@ -109,40 +122,32 @@ impl Outbox {
         self.batches.retain(|batch| batch.len() > 0);
     }
 
-    /// Writes until the queues are empty or `send` fails. Its second argument tells whether the
-    /// slices end with a batch.
+    /// Writes until the queues are empty or `sink` fails.
     ///
-    /// Returns the error of `send`, including `WouldBlock`, or `WriteZero`.
-    pub(crate) fn write_to(
-        &mut self,
-        mut send: impl FnMut(&[IoSlice<'_>], bool) -> io::Result<usize>,
-    ) -> io::Result<()> {
+    /// Returns the sink's error, including `WouldBlock`, or `WriteZero`.
+    pub(super) fn write_to(&mut self, sink: &mut impl Sink) -> io::Result<()> {
         while !self.is_empty() {
-            let replies = match self.front_written {
-                0 => &self.replies[self.replies_written..],
-                _ => &[],
+            let room = sink.prepare(self.batch_bytes)?;
+            // Replies go first, or else right after the batch that is begun.
+            let (replies, room) = match self.front_written {
+                0 => (&self.replies[self.replies_written..], room),
+                _ => (&[][..], if self.reply_bytes() == 0 { room } else { 0 }),
             };
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let (mut used, mut skip) = (0, self.front_written);
-            let mut add = |bytes| {
-                let bytes: &[u8] = bytes;
-                if skip < bytes.len() {
-                    slices[used] = IoSlice::new(&bytes[skip..]);
-                    used += 1;
+            let mut slices = Slices::new(self.front_written);
+            slices.push(replies);
+            for batch in &self.batches {
+                batch.for_each_slice(|bytes| slices.push(bytes));
+                if slices.bytes >= room || slices.len + BATCH_SLICES_MAX > SLICES_MAX {
+                    break;
                 }
-                skip = skip.saturating_sub(bytes.len());
-            };
-            add(replies);
-            if let Some(batch) = self.batches.front() {
-                batch.for_each_slice(add);
             }
-            let written = send(&slices[..used], !self.batches.is_empty())?;
+            let written = sink.send(&slices.all[..slices.len], self.batch_bytes > 0)?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             let of_replies = written.min(replies.len());
             self.advance_replies(of_replies);
-            self.advance_batch(written - of_replies);
+            self.advance_batches(written - of_replies);
         }
         Ok(())
     }
@@ -183,17 +188,48 @@ impl Outbox {
         }
     }
 
-    fn advance_batch(&mut self, written: usize) {
+    fn advance_batches(&mut self, written: usize) {
         self.batch_bytes -= written;
         self.front_written += written;
-        let front_written = self.front_written;
-        if let Some(mut batch) = self.batches.pop_front_if(|it| it.len() == front_written) {
-            self.front_written = 0;
+        while let Some(mut batch) = self
+            .batches
+            .pop_front_if(|it| it.len() <= self.front_written)
+        {
+            self.front_written -= batch.len();
             if batch.capacity() <= SPARE_BYTES_MAX {
                 batch.clear();
                 self.spare = Some(batch);
             }
         }
+    }
+}
+
+/// The slices of one vectored write.
+struct Slices<'a> {
+    all: [IoSlice<'a>; SLICES_MAX],
+    len: usize,
+    bytes: usize,
+    /// Leading bytes to leave out, because they are written.
+    skip: usize,
+}
+
+impl<'a> Slices<'a> {
+    fn new(skip: usize) -> Slices<'a> {
+        Slices {
+            all: [IoSlice::new(&[]); SLICES_MAX],
+            len: 0,
+            bytes: 0,
+            skip,
+        }
+    }
+
+    fn push(&mut self, bytes: &'a [u8]) {
+        if self.skip < bytes.len() {
+            self.all[self.len] = IoSlice::new(&bytes[self.skip..]);
+            self.len += 1;
+            self.bytes += bytes.len() - self.skip;
+        }
+        self.skip = self.skip.saturating_sub(bytes.len());
     }
 }
 
@@ -251,14 +287,30 @@ mod tests {
         out.append(ConsumerKey(consumer_id), bytes, &vec![0; bytes], None);
     }
 
-    /// Writes at most `bytes`, one slice at a time.
-    fn write(out: &mut Outbox, mut bytes: usize, wire: &mut Vec<u8>) {
-        let _ = out.write_to(|slices, _| {
-            let taken = slices[0].len().min(bytes);
-            wire.extend_from_slice(&slices[0][..taken]);
-            bytes -= taken;
-            Ok(taken)
-        });
+    /// A sink with an open window that accepts `left` bytes.
+    struct Slow<'a> {
+        left: usize,
+        wire: &'a mut Vec<u8>,
+    }
+
+    impl Sink for Slow<'_> {
+        fn prepare(&mut self, _: usize) -> io::Result<usize> {
+            Ok(usize::MAX)
+        }
+
+        fn send(&mut self, slices: &[IoSlice<'_>], _: bool) -> io::Result<usize> {
+            let before = self.left;
+            for slice in slices {
+                let taken = slice.len().min(self.left);
+                self.wire.extend_from_slice(&slice[..taken]);
+                self.left -= taken;
+            }
+            Ok(before - self.left)
+        }
+    }
+
+    fn write(out: &mut Outbox, left: usize, wire: &mut Vec<u8>) {
+        let _ = out.write_to(&mut Slow { left, wire });
     }
 
     /// Returns each frame with its offset.
@@ -317,7 +369,7 @@ mod tests {
                         serials.push(open[index]);
                         message(&mut out, open[index], serials.len() as u64 - 1, size);
                     }
-                    12..17 => write(&mut out, size, &mut wire),
+                    12..17 => write(&mut out, size * 3, &mut wire),
                     choice => {
                         let closed = (choice == 17).then_some(open[index]);
                         if let Some(consumer) = closed {

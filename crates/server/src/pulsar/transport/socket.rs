@@ -4,9 +4,10 @@ use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 
-use pelton_shard::net::{self, TcpStream};
+use pelton_shard::net::{self, SendLimit, TcpStream};
 use rustls::{ServerConfig, ServerConnection};
 
+use super::outbox::Sink;
 use crate::auth::common_name;
 
 /// Ciphertext per read: a little more than one record. Its plaintext, plus the rest of an earlier
@@ -16,13 +17,14 @@ const CIPHERTEXT_BYTES: usize = 17 * 1024;
 /// A non-blocking socket. With TLS it buffers up to 64 KiB of output.
 #[derive(Debug)]
 pub(crate) enum Socket {
-    Plain(TcpStream),
+    Plain(TcpStream, SendLimit),
     Tls(Box<Tls>),
 }
 
 #[derive(Debug)]
 pub(crate) struct Tls {
     stream: TcpStream,
+    limit: SendLimit,
     session: ServerConnection,
     /// True once the peer has sent `close_notify`.
     is_closed: bool,
@@ -34,14 +36,14 @@ impl Socket {
     ///
     /// Fails if the configuration is invalid.
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<Socket> {
-        // Without it, replies only wait longer.
-        let _ = net::limit_unsent(&stream);
+        let limit = SendLimit::new(&stream);
         let Some(config) = tls else {
-            return Ok(Socket::Plain(stream));
+            return Ok(Socket::Plain(stream, limit));
         };
         let session = ServerConnection::new(config).map_err(io::Error::other)?;
         Ok(Socket::Tls(Box::new(Tls {
             stream,
+            limit,
             session,
             is_closed: false,
             was_read_short: false,
@@ -50,7 +52,7 @@ impl Socket {
 
     pub(crate) fn stream(&mut self) -> &mut TcpStream {
         match self {
-            Socket::Plain(stream) => stream,
+            Socket::Plain(stream, _) => stream,
             Socket::Tls(tls) => &mut tls.stream,
         }
     }
@@ -60,7 +62,7 @@ impl Socket {
     /// Fails with `Interrupted` if the TLS data read contained no plaintext.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
-            Socket::Plain(stream) => stream.read(into),
+            Socket::Plain(stream, _) => stream.read(into),
             Socket::Tls(tls) => tls.read(into),
         }
     }
@@ -68,7 +70,7 @@ impl Socket {
     /// Returns `true` if the last read, of `read` bytes into a buffer of `room`, left no input.
     pub(crate) fn is_drained_by(&self, read: usize, room: usize) -> bool {
         match self {
-            Socket::Plain(_) => read < room,
+            Socket::Plain(..) => read < room,
             Socket::Tls(tls) => tls.was_read_short && !tls.is_closed,
         }
     }
@@ -76,7 +78,7 @@ impl Socket {
     /// Returns `true` if TLS output is buffered.
     pub(crate) fn wants_write(&self) -> bool {
         match self {
-            Socket::Plain(_) => false,
+            Socket::Plain(..) => false,
             Socket::Tls(tls) => tls.session.wants_write(),
         }
     }
@@ -84,7 +86,7 @@ impl Socket {
     /// Returns the common name of the client certificate, if there is one.
     pub(crate) fn certified_name(&self) -> Option<String> {
         match self {
-            Socket::Plain(_) => None,
+            Socket::Plain(..) => None,
             Socket::Tls(tls) => common_name(tls.session.peer_certificates()),
         }
     }
@@ -98,19 +100,35 @@ impl Socket {
         let _ = self.stream().shutdown(Shutdown::Write);
     }
 
-    /// Writes a prefix of `slices`. After the end of a batch, no other is accepted until it is sent.
-    pub(crate) fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize> {
-        match self {
-            Socket::Plain(stream) => net::send(stream, slices, ends_batch),
-            Socket::Tls(tls) => tls.send(slices, ends_batch),
-        }
-    }
-
     /// Writes buffered TLS output.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         match self {
-            Socket::Plain(_) => Ok(()),
+            Socket::Plain(..) => Ok(()),
             Socket::Tls(tls) => tls.flush(),
+        }
+    }
+}
+
+impl Sink for Socket {
+    fn prepare(&mut self, batch_bytes: usize) -> io::Result<usize> {
+        match self {
+            Socket::Plain(stream, limit) => Ok(limit.update(stream, batch_bytes)),
+            Socket::Tls(tls) => {
+                tls.flush()?;
+                let room = tls.limit.update(&tls.stream, batch_bytes);
+                if batch_bytes > 0 {
+                    // Nothing overtakes an encrypted record, so a batch must not wait in that form.
+                    net::check_writable(&tls.stream)?;
+                }
+                Ok(room)
+            }
+        }
+    }
+
+    fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize> {
+        match self {
+            Socket::Plain(stream, _) => net::send(stream, slices, ends_batch),
+            Socket::Tls(tls) => tls.session.writer().write_vectored(slices),
         }
     }
 }
@@ -142,16 +160,6 @@ impl Tls {
             0 if received > 0 && !self.is_closed => Err(io::ErrorKind::Interrupted.into()),
             decrypted => Ok(decrypted),
         }
-    }
-
-    /// Flushes earlier records, then encrypts as much as the buffer holds.
-    fn send(&mut self, slices: &[IoSlice<'_>], ends_batch: bool) -> io::Result<usize> {
-        self.flush()?;
-        if ends_batch {
-            // Nothing overtakes an encrypted record, so a batch must not wait in that form.
-            net::check_writable(&self.stream)?;
-        }
-        self.session.writer().write_vectored(slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -94,7 +94,7 @@ impl RawLog {
                 let Some(next_ns) = schedule.next_ns(now_ns) else {
                     break;
                 };
-                if let Some(ns) = waiter.idle(clock, next_ns) {
+                if let Some(ns) = waiter.idle(now_ns, next_ns, false) {
                     thread::park_timeout(Duration::from_nanos(ns));
                 }
                 continue;
@@ -104,7 +104,7 @@ impl RawLog {
             for due_ns in group.drain(..) {
                 latency.record(now_ns.saturating_sub(due_ns));
             }
-            waiter.worked();
+            waiter.received();
         }
         Ok(latency)
     }

@@ -80,9 +80,11 @@ fn send(
             break;
         }
         let until_ns = next_ns.filter(|&ns| ns > now_ns).unwrap_or(u64::MAX);
-        if sent + received > 0 {
-            waiter.worked();
-        } else if let Some(ns) = waiter.idle(clock, until_ns) {
+        if received > 0 {
+            waiter.received();
+        } else if sent > 0 {
+            waiter.sent();
+        } else if let Some(ns) = waiter.idle(clock.now_ns(), until_ns, in_flight > 0) {
             thread::park_timeout(Duration::from_nanos(ns));
         }
     }

@@ -215,15 +215,18 @@ impl Client {
             let Some(due_ns) = schedule.next_ns(now_ns) else {
                 return Ok(());
             };
-            let mut worked = 0;
+            let mut sent = 0;
             if due_ns <= now_ns && self.may_send(schedule) {
-                worked += self.send_due(schedule, now_ns, &mut send)?;
+                sent = self.send_due(schedule, now_ns, &mut send)?;
             }
-            worked += self.receive_burst()?;
-            worked += self.poll_receipts()?;
+            let received = self.receive_burst()? + self.poll_receipts()?;
+            if sent > 0 && received == 0 {
+                self.waiter.sent();
+                continue;
+            }
             // A saturated schedule is always due, so wait for queue space or a delivery instead.
             let next_ns = schedule.next_ns(now_ns).filter(|&due_ns| due_ns > now_ns);
-            self.idle(worked, next_ns.unwrap_or(u64::MAX).min(end_ns))?;
+            self.idle(received, next_ns.unwrap_or(u64::MAX).min(end_ns))?;
         }
     }
 
@@ -414,13 +417,14 @@ impl Client {
         Ok(())
     }
 
-    /// If `worked` is 0, spins and eventually parks until an event or shortly before `until_ns`.
-    pub(crate) fn idle(&mut self, worked: usize, until_ns: u64) -> Result<(), LoadError> {
-        if worked > 0 {
-            self.waiter.worked();
+    /// If `received` is 0, spins and eventually parks until an event or shortly before `until_ns`.
+    fn idle(&mut self, received: usize, until_ns: u64) -> Result<(), LoadError> {
+        if received > 0 {
+            self.waiter.received();
             return Ok(());
         }
-        match self.waiter.idle(&self.clock, until_ns) {
+        let awaiting = self.recorder.verifier.outstanding() > 0;
+        match self.waiter.idle(self.clock.now_ns(), until_ns, awaiting) {
             Some(ns) => self.park(ns),
             None => Ok(()),
         }
@@ -434,7 +438,7 @@ impl Client {
                 let now_ns = self.clock.now_ns();
                 self.recorder.entry(slot.index, delivery.entry(), now_ns);
                 delivery.ack();
-                self.waiter.worked();
+                self.waiter.received();
                 return self.grant(i);
             }
         }

@@ -31,6 +31,8 @@ pub(crate) struct Schedule {
     pace: Pace,
     start_ns: u64,
     sent: u64,
+    /// The next send time of a rate, from the start. It is read several times per send.
+    offset_ns: u64,
     limit: u64,
 }
 
@@ -55,6 +57,7 @@ impl Schedule {
             pace,
             start_ns,
             sent: 0,
+            offset_ns: 0,
             limit: u64::MAX,
         }
     }
@@ -81,15 +84,7 @@ impl Schedule {
         }
         match &self.pace {
             Pace::Saturated => Some(now_ns),
-            Pace::Rate {
-                messages_per_s,
-                batch,
-            } => {
-                // Compute from the start so that rounding errors do not accumulate.
-                let messages = u128::from(self.sent) * u128::from(*batch);
-                let offset = messages * NS_PER_S / u128::from(*messages_per_s);
-                Some(self.start_ns + u64::try_from(offset).expect("the offset fits in 64 bits"))
-            }
+            Pace::Rate { .. } => Some(self.start_ns + self.offset_ns),
             Pace::Times(offsets) => {
                 let index = usize::try_from(self.sent).expect("an index");
                 offsets.get(index).map(|offset| self.start_ns + offset)
@@ -107,6 +102,16 @@ impl Schedule {
     #[inline]
     pub(crate) fn advance(&mut self) {
         self.sent += 1;
+        if let Pace::Rate {
+            messages_per_s,
+            batch,
+        } = self.pace
+        {
+            // Compute from the start so that rounding errors do not accumulate.
+            let messages = u128::from(self.sent) * u128::from(batch);
+            let offset = messages * NS_PER_S / u128::from(messages_per_s);
+            self.offset_ns = u64::try_from(offset).expect("the offset fits in 64 bits");
+        }
     }
 
     /// Returns the number of entries until the limit.
@@ -246,7 +251,7 @@ mod tests {
             schedule.advance();
         }
         assert_eq!(times, [1_000, 333_334_333, 666_667_666, 1_000_001_000]);
-        schedule.sent = 3 * 86_400;
+        (4..3 * 86_400).for_each(|_| schedule.advance());
         assert_eq!(schedule.next_ns(0), Some(86_400_000_000_000 + 1_000));
     }
 

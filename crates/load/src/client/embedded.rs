@@ -14,6 +14,7 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::client::recorder::{Content, Recorder};
+use crate::client::scheduled::ScheduledBursts;
 use crate::client::sender::Sender;
 use crate::client::waker::ThreadWaker;
 use crate::error::LoadError;
@@ -60,8 +61,9 @@ pub(crate) struct Client {
     in_flight_max: u64,
     /// Entries per burst.
     burst: usize,
-    /// Enables the bulk send path for a single unbatched producer in a closed loop.
+    /// Enables the bulk send path for a single unbatched producer.
     send_in_bursts: bool,
+    scheduled: ScheduledBursts,
     /// Whether a scheduled send found the producer's queue full.
     backpressured: bool,
     /// Whether outstanding messages timed out.
@@ -88,6 +90,7 @@ impl Client {
             in_flight_max: u64::MAX,
             burst: BURST,
             send_in_bursts: false,
+            scheduled: ScheduledBursts::default(),
             backpressured: false,
             stalled: false,
             waiter: Waiter::default(),
@@ -108,6 +111,7 @@ impl Client {
     ) -> Result<(), LoadError> {
         let (entry_bytes, index) = (size * batch, self.senders.len());
         self.burst = (BURST_BYTES / entry_bytes).clamp(1, BURST);
+        self.scheduled = ScheduledBursts::new(self.burst, size);
         self.senders
             .push(Sender::open(topic, index, (size, batch), sample)?);
         Ok(())
@@ -255,6 +259,7 @@ impl Client {
 
     fn has_outstanding(&self) -> bool {
         self.recorder.verifier.outstanding() > 0
+            || self.scheduled.has_pending_receipts()
             || self.senders.iter().any(Sender::has_pending_receipts)
     }
 
@@ -274,6 +279,9 @@ impl Client {
             self.backpressured = sent < burst;
             return Ok(sent);
         }
+        if self.send_in_bursts {
+            return self.send_scheduled(schedule, now_ns);
+        }
         let mut sent = 0;
         while sent < self.burst {
             let Some(due_ns) = schedule.due_ns(now_ns) else {
@@ -292,6 +300,16 @@ impl Client {
         }
         // The schedule has caught up, so later lag is not caused by backpressure.
         self.backpressured &= sent == self.burst;
+        Ok(sent)
+    }
+
+    fn send_scheduled(&mut self, schedule: &mut Schedule, now_ns: u64) -> Result<usize, LoadError> {
+        let (producer, verifier) = (self.senders[0].producer(), &mut self.recorder.verifier);
+        let intended = self.scheduled.send(producer, verifier, schedule, now_ns)?;
+        let (sent, sent_ns) = (intended.len(), self.clock.now_ns());
+        intended.for_each(|&due_ns| self.lag.sent(due_ns, sent_ns, self.backpressured));
+        let behind = schedule.due_ns(now_ns).is_some();
+        self.backpressured = behind && (self.backpressured || sent < self.burst);
         Ok(sent)
     }
 
@@ -356,7 +374,9 @@ impl Client {
 
     /// Records the latency of completed receipts and returns their number.
     pub(crate) fn poll_receipts(&mut self) -> Result<usize, LoadError> {
-        let mut settled = 0;
+        let mut settled = self
+            .scheduled
+            .settle(&self.clock, &mut self.publish_receipt)?;
         for sender in &mut self.senders {
             settled += sender.settle(&self.clock, &mut self.publish_receipt)?;
         }
@@ -443,10 +463,11 @@ impl Client {
             }
         }
         let backpressured = self.backpressured;
-        if self
-            .senders
-            .iter_mut()
-            .any(|sender| sender.poll(&mut context, backpressured))
+        if self.scheduled.poll(&mut context)
+            || self
+                .senders
+                .iter_mut()
+                .any(|sender| sender.poll(&mut context, backpressured))
         {
             return Ok(());
         }

@@ -4,5 +4,6 @@ mod connection;
 pub(crate) mod embedded;
 pub(crate) mod recorder;
 pub(crate) mod remote;
+mod scheduled;
 pub(crate) mod sender;
 mod waker;

@@ -72,6 +72,10 @@ impl Sender {
         self.batch == 1
     }
 
+    pub(crate) fn producer(&mut self) -> &mut Producer {
+        &mut self.producer
+    }
+
     pub(crate) fn has_pending_receipts(&self) -> bool {
         !self.receipts.is_empty()
     }

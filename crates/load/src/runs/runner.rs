@@ -304,8 +304,10 @@ mod tests {
                 dir: Some(parent.clone()),
                 ..Options::new(Scenario::Throughput)
             };
-            let json = run_verified(&options).json();
-            let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+            let report = run_verified(&options);
+            let part = &report.parts[0];
+            assert_eq!(part.publish_receipt.count(), part.end_to_end.count());
+            let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
             assert!(json["ratio"][ratio].as_f64() > Some(0.0), "{json}");
             let raw = &json["latency_ns"]["others"]["paced raw limit"];
             assert!((1..=500).contains(&raw["count"].as_u64().unwrap()), "{raw}");

@@ -1,0 +1,111 @@
+//! Runs the same workloads against Pelton and its peers. See the README for the method.
+#![forbid(unsafe_code)]
+
+mod busy;
+mod durable;
+mod in_process;
+mod options;
+mod report;
+mod workload;
+
+use std::path::{Path, PathBuf};
+use std::{fs, process, thread};
+
+use anyhow::{Context as _, Result};
+use clap::{Parser as _, ValueEnum as _};
+use nix::sys::signal::{SigSet, Signal};
+
+use crate::busy::BusyThreads;
+use crate::options::{Name, Options};
+use crate::report::Row;
+use crate::workload::Peer;
+
+/// The peers take turns, so that a change in the host's speed affects all of them.
+const ROUNDS: u32 = 5;
+
+fn main() -> Result<()> {
+    let options = Options::parse();
+    let names = options.selected();
+    if options.list {
+        for value in names.iter().filter_map(Name::to_possible_value) {
+            println!("{}", value.get_name());
+        }
+        return Ok(());
+    }
+    if options.install_only {
+        return Ok(());
+    }
+    let out = options.out.clone().unwrap_or(options.home.join("results"));
+    fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;
+    let parent = options.dir.as_ref().unwrap_or(&options.home);
+    let data = tempfile::Builder::new()
+        .prefix("pelton-peers-")
+        .tempdir_in(parent)
+        .with_context(|| format!("creating a data directory in {}", parent.display()))?;
+    remove_on_signal(data.path().to_owned())?;
+    let rows = measure(&names, &options, data.path())?;
+    let table = report::table(&rows);
+    println!("{table}");
+    fs::write(out.join("peers.md"), table).context("writing the table")?;
+    report::plot(&rows, &out.join("peers.svg")).context("writing the plot")?;
+    eprintln!("wrote peers.md and peers.svg to {}", out.display());
+    Ok(())
+}
+
+/// Ctrl-C runs no destructors, and the servers' data can be gigabytes.
+fn remove_on_signal(data: PathBuf) -> Result<()> {
+    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
+    signals.thread_block()?;
+    thread::spawn(move || {
+        let _ = signals.wait();
+        let _ = fs::remove_dir_all(data);
+        process::exit(1);
+    });
+    Ok(())
+}
+
+fn measure(names: &[Name], options: &Options, data: &Path) -> Result<Vec<Row>> {
+    let (mut peers, mut rows) = (Vec::new(), Vec::new());
+    for &name in names {
+        eprintln!("starting {name:?}");
+        let peer = open(name, options, data).with_context(|| format!("starting {name:?}"))?;
+        rows.push(Row::new(name, peer.label()));
+        peers.push(peer);
+    }
+    let third = options.duration / ROUNDS / 3;
+    // Latency comes first, because servers are still cleaning up after a throughput round.
+    for timed in [true, false] {
+        for round in 1..=ROUNDS {
+            let what = if timed { "latency" } else { "throughput" };
+            eprintln!("{what}: round {round} of {ROUNDS}");
+            for busy in [false, true] {
+                let _threads = busy.then(BusyThreads::start).transpose()?;
+                for (peer, row) in peers.iter_mut().zip(&mut rows) {
+                    let context = format!("measuring the {what} of {}", row.label);
+                    let results = if busy { &mut row.busy } else { &mut row.idle };
+                    if timed {
+                        results.latency += peer.latency(third * 2).context(context)?;
+                    } else {
+                        results.rates.push(peer.throughput(third).context(context)?);
+                    }
+                }
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn open(name: Name, options: &Options, data: &Path) -> Result<Box<dyn Peer>> {
+    Ok(match name {
+        Name::Crossbeam => Box::new(in_process::CROSSBEAM),
+        Name::Tokio => Box::new(in_process::TOKIO),
+        Name::Disruptor => Box::new(in_process::DISRUPTOR),
+        Name::PeltonHandler => Box::new(in_process::PELTON_HANDLER),
+        Name::PeltonConsumer => Box::new(in_process::PELTON_CONSUMER),
+        Name::Raw => Box::new(durable::Raw::create(data)?),
+        Name::Redis => Box::new(durable::redis(options, data)?),
+        Name::Nats => Box::new(durable::nats(options, data)?),
+        Name::Pulsar => Box::new(durable::pulsar(options, data)?),
+        Name::Pelton => Box::new(durable::pelton(options, data)?),
+    })
+}

@@ -1,0 +1,82 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum};
+
+/// Compares Pelton with other channels and servers, on an idle and on a busy host.
+#[derive(Debug, Parser)]
+#[command(override_usage = "run.sh [OPTIONS]")]
+pub struct Options {
+    /// Peers to run, separated by commas (default: all)
+    #[arg(long, value_enum, value_delimiter = ',')]
+    peers: Vec<Name>,
+
+    /// Measured seconds for each peer, once idle and once busy
+    #[arg(long, value_name = "S", default_value = "6", value_parser = seconds)]
+    pub duration: Duration,
+
+    /// Existing directory on the disk to measure (default: $PEERS_HOME, or target/peers)
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+
+    /// Directory for peers.md and peers.svg (default: results in $PEERS_HOME, or in target/peers)
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+
+    /// The server's binary (default: a release build of this checkout)
+    #[arg(long, value_name = "FILE", env = "PELTON")]
+    pub pelton: Option<PathBuf>,
+
+    /// Installs and builds, but measures nothing
+    #[arg(long)]
+    pub install_only: bool,
+
+    /// The directory in which run.sh has installed the servers.
+    #[arg(long, hide = true)]
+    pub home: PathBuf,
+
+    /// Prints the selected peers, for run.sh to install.
+    #[arg(long, hide = true)]
+    pub list: bool,
+}
+
+/// The peers, in the order of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Name {
+    Crossbeam,
+    Tokio,
+    Disruptor,
+    PeltonHandler,
+    PeltonConsumer,
+    Raw,
+    Redis,
+    Nats,
+    Pulsar,
+    Pelton,
+}
+
+impl Name {
+    pub fn is_durable(self) -> bool {
+        matches!(
+            self,
+            Name::Raw | Name::Redis | Name::Nats | Name::Pulsar | Name::Pelton
+        )
+    }
+}
+
+impl Options {
+    pub fn selected(&self) -> Vec<Name> {
+        let all = Name::value_variants().iter().copied();
+        all.filter(|name| self.peers.is_empty() || self.peers.contains(name))
+            .collect()
+    }
+}
+
+fn seconds(text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(seconds @ 0.1..=600.0) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("expected a number from 0.1 to 600".into()),
+    }
+}

@@ -5,7 +5,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use pelton::Clock;
+use pelton::{Clock, Idle};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
@@ -14,16 +14,15 @@ use crate::client::sender::CAPACITY;
 use crate::workload::schedule::Schedule;
 use crate::workload::wait::Waiter;
 
-/// How long the echo thread spins before it parks: the longest that a shard does by default.
-const SPIN_NS: u64 = 20_000;
-
 /// Sends each intended time of `schedule` to a second thread and back, until the schedule ends or
 /// `over` accepts the time. Returns the latencies from those times.
+/// The thread spins for as long as a shard with `idle` may, then parks.
 ///
 /// # Panics
 /// If the thread cannot be spawned.
 pub(crate) fn round_trips(
     clock: &Clock,
+    idle: Idle,
     schedule: Schedule,
     over: impl Fn(u64) -> bool,
 ) -> Histogram {
@@ -34,7 +33,7 @@ pub(crate) fn round_trips(
         let echo = thread::Builder::new()
             .name("pelton-load-mid".into())
             .spawn_scoped(scope, move || {
-                echo(clock, &from_client, &to_client, &client)
+                echo(clock, idle, &from_client, &to_client, &client)
             })
             .expect("failed to spawn the baseline thread");
         let latency = send(clock, schedule, (&to_echo, &from_echo), echo.thread(), over);
@@ -91,7 +90,18 @@ fn send(
     latency
 }
 
-fn echo(clock: &Clock, from_client: &Receiver<u64>, to_client: &Sender<u64>, client: &Thread) {
+fn echo(
+    clock: &Clock,
+    idle: Idle,
+    from_client: &Receiver<u64>,
+    to_client: &Sender<u64>,
+    client: &Thread,
+) {
+    let spin_ns = match idle {
+        Idle::Park => 0,
+        Idle::Adaptive { ceiling_ns } => ceiling_ns,
+        Idle::Busy => u64::MAX,
+    };
     let mut idle_since_ns = None;
     loop {
         match from_client.try_recv() {
@@ -109,7 +119,7 @@ fn echo(clock: &Clock, from_client: &Receiver<u64>, to_client: &Sender<u64>, cli
             }
             Err(TryRecvError::Empty) => {
                 let now_ns = clock.now_ns();
-                match now_ns - *idle_since_ns.get_or_insert(now_ns) < SPIN_NS {
+                match now_ns - *idle_since_ns.get_or_insert(now_ns) < spin_ns {
                     true => spin_loop(),
                     false => thread::park(),
                 }

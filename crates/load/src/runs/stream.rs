@@ -177,6 +177,7 @@ fn at_rate(
         ),
         _ => (Limit::Echo, None),
     };
+    let idle = bench.options.idle.unwrap_or_default();
     let mut paced = Paced::new(limit, rate, batch as u64, stream.seconds);
     let baseline_before = bench.latency_limit(durability)?;
     let neighbours = Neighbours::now();
@@ -213,7 +214,7 @@ fn at_rate(
             ),
             None => (
                 &client.recorder.end_to_end,
-                echo::round_trips(clock, schedule, over),
+                echo::round_trips(clock, idle, schedule, over),
             ),
         };
         paced.record(measured, &raw, neighbours.share());

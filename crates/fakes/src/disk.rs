@@ -6,6 +6,7 @@
 //! al., USENIX ATC 2020).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use pelton_broker::storage::{
     DiskDone, DiskError, DiskOp, DiskOpKind, PAGE_BYTES, PageBuf, Repair, SegmentId, SegmentInfo,
@@ -21,6 +22,8 @@ const READ_FAILURES_MAX: u8 = 2;
 struct File {
     cached: Vec<u8>,
     durable: Vec<u8>,
+    /// The contents when the file was last recycled.
+    stale: Vec<u8>,
     /// Pages that the kernel considers dirty.
     dirty: BTreeSet<usize>,
 }
@@ -305,13 +308,15 @@ impl Disk {
                 segment,
                 offset,
                 bytes,
+                ..
             } => {
                 if self.take_fault(|fault| fault == Fault::Create).is_some() {
                     return done(id, Err(error(DiskError::EIO, "prewrite failed")), None);
                 }
                 let range = offset as usize..(offset + bytes) as usize;
                 match self.files.get_mut(&segment) {
-                    Some(file) if file.cached[range.clone()].iter().all(|&byte| byte == 0) => {
+                    Some(file) if file.is_unused(range.clone()) => {
+                        file.cached[range.clone()].fill(0);
                         file.durable[range].fill(0);
                     }
                     _ => self.misuse = Some(format!("zeros over blocks of {segment} at {offset}")),
@@ -419,6 +424,7 @@ impl Disk {
             self.misuse = Some(format!("recycling missing segment {from}"));
             return;
         };
+        file.stale.clone_from(&file.cached);
         if step == 2 {
             file.write(0, header.as_slice());
             file.sync_all();
@@ -504,8 +510,14 @@ impl File {
         File {
             durable: cached.clone(),
             cached,
+            stale: Vec::new(),
             dirty: BTreeSet::new(),
         }
+    }
+
+    /// Returns whether `range` holds nothing but zeros and the contents of a previous segment.
+    fn is_unused(&self, mut range: Range<usize>) -> bool {
+        range.all(|at| self.cached[at] == 0 || self.stale.get(at) == Some(&self.cached[at]))
     }
 
     fn page(&self, page: usize) -> &[u8] {

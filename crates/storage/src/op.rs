@@ -82,8 +82,8 @@ pub enum DiskOpKind {
         /// The new first page.
         header: PageBuf,
     },
-    /// Write and sync zeros at no more than 50 MB/s. Use a separate file descriptor, so that a
-    /// writeback error is also reported to the log's own sync.
+    /// Write and sync zeros. Use a separate file descriptor, so that a writeback error is also
+    /// reported to the log's own sync.
     Prewrite {
         /// Segment written to.
         segment: SegmentId,
@@ -91,6 +91,8 @@ pub enum DiskOpKind {
         offset: u64,
         /// Bytes of zeros.
         bytes: u64,
+        /// Whether to bypass the page cache if possible.
+        direct: bool,
     },
     /// Unlink the file and sync the directory.
     Unlink {
@@ -107,11 +109,9 @@ pub enum DiskOpKind {
 /// The way a new segment is filled after its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
-    /// Zeros at full speed, for a small segment that is needed now.
+    /// Zeros, for a small segment.
     Zeros,
-    /// Zeros at no more than 50 MB/s, so that preparing a spare does not delay commits.
-    ZerosPaced,
-    /// `fallocate` only, because a roll or the first receipt is waiting.
+    /// `fallocate` only.
     Allocate,
 }
 

@@ -207,10 +207,10 @@ impl Store {
         if !io.ops.is_poisoned() {
             writer.free_consumed(allocator, io);
             allocator.replenish(io);
-            if writer.is_open() {
-                allocator.zero_ahead(io);
-            }
             let disk_full = writer.flush(allocator, topics, io, events);
+            if writer.is_open() {
+                allocator.zero_ahead(writer.tail(), io);
+            }
             if disk_full {
                 self.admission.report_disk_full(true, events);
             }

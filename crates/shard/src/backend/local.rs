@@ -25,8 +25,6 @@ use crate::backend::BackendDone;
 use crate::backend::commit_route::CommitRouter;
 use crate::port::Monitor;
 
-/// Rate limit for filling spare segments, so that commits do not queue behind them.
-const SPARE_FILL_BYTES_PER_S: u64 = 50_000_000;
 /// Approximate limit on the completions reaped per turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
 
@@ -192,10 +190,7 @@ impl LocalDisk {
             } => {
                 let (path, header) = (path(segment), memory_of(header));
                 let fill = match fill {
-                    LogFill::Zeros => Fill::Zeros { bytes_per_s: 0 },
-                    LogFill::ZerosPaced => Fill::Zeros {
-                        bytes_per_s: SPARE_FILL_BYTES_PER_S,
-                    },
+                    LogFill::Zeros => Fill::Zeros,
                     LogFill::Allocate => Fill::Allocate,
                 };
                 (
@@ -225,13 +220,14 @@ impl LocalDisk {
                 segment,
                 offset,
                 bytes,
+                direct,
             } => (
                 Kind::Task,
                 task(FileTask::Prewrite {
                     path: path(segment),
                     offset,
                     bytes,
-                    bytes_per_s: SPARE_FILL_BYTES_PER_S,
+                    direct,
                 }),
             ),
             DiskOpKind::Unlink { segment } => {

@@ -7,7 +7,7 @@ use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::queue::{OpId, take_op};
 use crate::segment::Io;
-use crate::segment::prezero::{PREZERO_BYTES, Prezero};
+use crate::segment::prezero::{PREZERO_BYTES, Prezero, Tail};
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 
 /// Delay after a failure to create a segment.
@@ -35,7 +35,7 @@ pub(crate) struct Allocator {
     enabled: bool,
     /// While the disk is full, the time of the next attempt to create a segment.
     retry_ns: Option<u64>,
-    prezero: Option<Prezero>,
+    prezero: Prezero,
     jobs: Vec<(OpId, Job)>,
 }
 
@@ -52,7 +52,7 @@ impl Allocator {
             spares_max: options.spares_max as usize,
             enabled: false,
             retry_ns: None,
-            prezero: None,
+            prezero: Prezero::default(),
             jobs: Vec::new(),
         }
     }
@@ -86,18 +86,12 @@ impl Allocator {
     /// Creates missing spares, one at a time.
     pub(crate) fn replenish(&mut self, io: &mut Io) {
         let backs_off = self.retry_ns.is_some_and(|at| io.now_ns < at);
-        // Zeroing the first segment takes priority.
-        if backs_off || self.prezero.is_some() || !self.needs_spare(&io.segments) {
-            return;
-        }
-        if has_no_segment(&io.segments) {
-            self.create_first(io);
-        } else {
-            self.create(Fill::ZerosPaced, io);
+        if !backs_off && self.needs_spare(&io.segments) {
+            self.create(self.fill(), io);
         }
     }
 
-    /// Allocates a segment without zeroing it, because a block is waiting.
+    /// Allocates a segment without zeroing it first, because a block is waiting.
     pub(crate) fn allocate_now(&mut self, io: &mut Io, events: &mut Events) {
         self.enabled = true;
         let allocating = self
@@ -112,7 +106,7 @@ impl Allocator {
             io.stats.segments_allocated += 1;
             events.push_back(LogEvent::SegmentAllocated(io.segments.id(slot)));
         } else if io.segments.count(SegmentState::Preparing) == 0 {
-            self.create_first(io);
+            self.create(self.fill(), io);
         }
     }
 
@@ -135,27 +129,21 @@ impl Allocator {
         }
     }
 
-    /// Continues zeroing the first segment.
-    pub(crate) fn zero_ahead(&mut self, io: &mut Io) {
-        let Some(prezero) = &mut self.prezero else {
-            return;
-        };
-        if prezero.is_finished(&io.segments) {
-            self.prezero = None;
-        } else if let Some(op) = prezero.submit(io) {
+    /// Keeps zeroed space ahead of the writer.
+    pub(crate) fn zero_ahead(&mut self, tail: Tail, io: &mut Io) {
+        if self.enabled
+            && !self.is_full()
+            && self.fill() == Fill::Allocate
+            && let Some(op) = self.prezero.submit(tail, io)
+        {
             self.jobs.push((op, Job::Zero));
         }
     }
 
-    /// Returns the number of pages from `page` on that zeroing will not overwrite.
-    pub(crate) fn writable_pages(&self, page: u32) -> usize {
-        self.prezero.as_ref().map_or(usize::MAX, |it| it.lead(page))
-    }
-
-    /// Stops zeroing. Returns false if a chunk is still in flight.
-    pub(crate) fn stop_zeroing(&mut self) -> bool {
-        self.prezero.take_if(|prezero| !prezero.catch_up());
-        self.prezero.is_none()
+    /// Returns the number of pages at the tail that the zeros in flight will not overwrite, or
+    /// `None` if none are in flight in the active segment.
+    pub(crate) fn writable_pages(&self, tail: Tail, segments: &Segments) -> Option<usize> {
+        self.prezero.writable_pages(tail, segments)
     }
 
     /// Handles a completion. Fails if a creation failed and the log has no segment to write to.
@@ -173,7 +161,6 @@ impl Allocator {
             (Job::Create(slot, _), Err(error)) => {
                 segments.remove(slot);
                 segments.request_scan();
-                self.prezero.take_if(|prezero| prezero.slot() == slot);
                 self.retry_ns = Some(io.now_ns.saturating_add(CREATE_RETRY_NS));
                 if has_no_segment(segments) {
                     return Err(error);
@@ -181,6 +168,7 @@ impl Allocator {
             }
             (Job::Recycle { from, to }, Ok(_)) => {
                 segments.remove(from);
+                segments.set_zeroed(to, u64::MAX);
                 segments.on_prepared(to);
                 io.stats.segments_recycled += 1;
                 if segments.count(SegmentState::Ready) >= self.spares_min {
@@ -196,10 +184,7 @@ impl Allocator {
                 segments.remove(slot);
                 io.stats.segments_unlinked += 1;
             }
-            (Job::Zero, result) => {
-                self.prezero
-                    .take_if(|prezero| !prezero.complete(segments) || result.is_err());
-            }
+            (Job::Zero, result) => self.prezero.complete(result.is_ok(), segments),
         }
         Ok(())
     }
@@ -211,11 +196,10 @@ impl Allocator {
             && segments.count(SegmentState::Preparing) == 0
     }
 
-    fn create_first(&mut self, io: &mut Io) {
-        if self.header.bytes <= PREZERO_BYTES {
-            self.create(Fill::Zeros, io);
-        } else {
-            self.prezero = Some(Prezero::new(self.create(Fill::Allocate, io)));
+    fn fill(&self) -> Fill {
+        match self.header.bytes {
+            ..=PREZERO_BYTES => Fill::Zeros,
+            _ => Fill::Allocate,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Segment files: their life cycle, creation and reuse.
 
 pub(crate) mod allocator;
-mod prezero;
+pub(crate) mod prezero;
 pub(crate) mod table;
 
 use crate::queue::OpQueue;

@@ -1,80 +1,120 @@
-//! Zeroes the first segment of a log ahead of the writer.
+//! Zeroes new segments just ahead of the writer.
 //!
-//! Syncing extents that were never written takes about twice as long, but zeroing a whole segment
-//! would delay the first receipt by a second or more. The first segment is therefore only
-//! allocated, then zeroed in chunks while it is in use.
+//! A sync of extents that were never written must also update the file's metadata, and takes up to
+//! twice as long. Zeroing whole segments avoids that, but competes with commits for seconds.
+//! Segments are therefore only allocated, and zeroed chunk by chunk as fast as commits use them up.
+//! A chunk starts when a commit has just completed, so it usually ends before the next one.
 //!
-//! A block that would overlap the chunk in flight waits for it, and zeroing stops there. It also
-//! stops after an error, which only costs speed. Allocated space reads as zeros either way, so
-//! recovery is not affected.
+//! A block that would overlap the chunk in flight waits for it. Large commits do not gain from
+//! zeros, so zeroing pauses while the writer is fast. An error ends it for the segment, which only
+//! costs speed. Recovery is not affected, because only space after the last block is zeroed.
 
 use crate::op::DiskOpKind;
 use crate::page::PAGE_BYTES;
 use crate::queue::OpId;
 use crate::segment::Io;
-use crate::segment::table::{SegmentSlot, SegmentState, Segments};
+use crate::segment::table::{SegmentSlot, Segments};
 
-/// Size of a chunk and of the initial lead, which bounds the wait of a block. A segment no larger
-/// than this is zeroed on creation.
+/// Size of a chunk, which bounds the wait of a block. A segment no larger than this is zeroed on
+/// creation.
 pub(super) const PREZERO_BYTES: u64 = 256 << 10;
+/// Zeroed space to keep ahead of the writer.
+const LEAD_BYTES: u64 = 4 * PREZERO_BYTES;
+/// The least distance between the writer and a chunk, so that the next small commits do not wait.
+const GAP_BYTES: u64 = 64 << 10;
+/// The least time between two chunks, which limits zeroing to 50 MB/s.
+const INTERVAL_NS: u64 = 5_000_000;
 
-/// Progress of zeroing. No block extends past `offset`.
-#[derive(Debug)]
-pub(super) struct Prezero {
+/// The writer's state, as far as zeroing depends on it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tail {
+    /// Where the next block starts in the active segment.
+    pub(crate) page: u32,
+    /// A commit or sync is in flight.
+    pub(crate) is_syncing: bool,
+    pub(crate) uses_page_cache: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Chunk {
     slot: SegmentSlot,
-    /// Start of the chunk in flight, or of the next one.
     offset: u64,
-    in_flight: bool,
-    /// A block waits for the chunk in flight.
-    caught_up: bool,
+    direct: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Prezero {
+    in_flight: Option<Chunk>,
+    /// When the next chunk is considered.
+    due_ns: u64,
+    /// The bytes that the log had written when the last one was.
+    written: u64,
 }
 
 impl Prezero {
-    pub(super) fn new(slot: SegmentSlot) -> Prezero {
-        Prezero {
-            slot,
-            offset: PREZERO_BYTES,
-            in_flight: false,
-            caught_up: false,
-        }
-    }
-
-    pub(super) fn slot(&self) -> SegmentSlot {
-        self.slot
-    }
-
-    pub(super) fn is_finished(&self, segments: &Segments) -> bool {
-        self.offset >= segments.bytes(self.slot)
-    }
-
-    /// Issues the next chunk, unless one is in flight or the file does not exist yet.
-    pub(super) fn submit(&mut self, io: &mut Io) -> Option<OpId> {
-        if self.in_flight || io.segments.state(self.slot) == SegmentState::Preparing {
+    /// Issues the next chunk if one is due.
+    pub(super) fn submit(&mut self, tail: Tail, io: &mut Io) -> Option<OpId> {
+        let late_ns = io.now_ns.checked_sub(self.due_ns)?;
+        // Commits that follow each other without a pause leave no better moment.
+        if self.in_flight.is_some() || tail.is_syncing && late_ns < INTERVAL_NS {
             return None;
         }
-        self.in_flight = true;
+        let (slot, offset) = next_chunk(tail.page, &io.segments)?;
+        let total = io.stats.bytes_written;
+        let written = total - std::mem::replace(&mut self.written, total);
+        self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);
+        if written / PREZERO_BYTES > late_ns / INTERVAL_NS {
+            return None;
+        }
+        let bytes = PREZERO_BYTES.min(io.segments.bytes(slot) - offset);
+        // A direct write fails to evict cached pages that are dirtied at the same time, and the
+        // kernel reports that as an error of the next sync.
+        let direct = !tail.uses_page_cache;
+        io.segments.set_zeroed(slot, offset + bytes);
+        self.in_flight = Some(Chunk {
+            slot,
+            offset,
+            direct,
+        });
         Some(io.ops.push(DiskOpKind::Prewrite {
-            segment: io.segments.id(self.slot),
-            offset: self.offset,
-            bytes: PREZERO_BYTES.min(io.segments.bytes(self.slot) - self.offset),
+            segment: io.segments.id(slot),
+            offset,
+            bytes,
+            direct,
         }))
     }
 
-    /// Returns the number of pages that may be written from `page` on.
-    pub(super) fn lead(&self, page: u32) -> usize {
-        ((self.offset / PAGE_BYTES as u64) as usize).saturating_sub(page as usize)
+    /// Returns the number of pages that may be written at the tail, or `None` if no chunk is in
+    /// flight in the active segment.
+    pub(super) fn writable_pages(&self, tail: Tail, segments: &Segments) -> Option<usize> {
+        let chunk = self
+            .in_flight
+            .filter(|it| segments.active() == Some(it.slot))?;
+        if chunk.direct && tail.uses_page_cache {
+            return Some(0);
+        }
+        Some((chunk.offset as usize / PAGE_BYTES).saturating_sub(tail.page as usize))
     }
 
-    /// Records that the writer has caught up. Returns whether it must wait for a chunk.
-    pub(super) fn catch_up(&mut self) -> bool {
-        self.caught_up = true;
-        self.in_flight
+    /// Completes the chunk in flight.
+    pub(super) fn complete(&mut self, succeeded: bool, segments: &mut Segments) {
+        if let Some(Chunk { slot, .. }) = self.in_flight.take().filter(|_| !succeeded) {
+            segments.set_zeroed(slot, u64::MAX);
+        }
     }
+}
 
-    /// Completes the chunk in flight. Returns whether zeroing should continue.
-    pub(super) fn complete(&mut self, segments: &Segments) -> bool {
-        self.in_flight = false;
-        self.offset = (self.offset + PREZERO_BYTES).min(segments.bytes(self.slot));
-        !self.caught_up
+/// Returns where zeroing continues, unless it is far enough ahead of the writer at `page`.
+fn next_chunk(page: u32, segments: &Segments) -> Option<(SegmentSlot, u64)> {
+    let (mut lead, mut from) = (LEAD_BYTES, u64::from(page) * PAGE_BYTES as u64);
+    let spare = std::iter::once_with(|| segments.next_spare()).flatten();
+    for slot in segments.active().into_iter().chain(spare) {
+        let left = segments.bytes(slot).saturating_sub(from);
+        let offset = segments.zeroed(slot).max(from + GAP_BYTES);
+        if offset < from + left.min(lead) {
+            return Some((slot, offset));
+        }
+        (lead, from) = (lead.checked_sub(left)?, PAGE_BYTES as u64);
     }
+    None
 }

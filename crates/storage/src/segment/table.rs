@@ -40,6 +40,8 @@ struct Segment {
     id: SegmentId,
     bytes: u64,
     state: SegmentState,
+    /// The offset below which nothing is left to zero. Recovery does not know it, and assumes 0.
+    zeroed: u64,
     live_entries: u64,
     /// Has stored entries, whether live or trimmed.
     has_entries: bool,
@@ -82,6 +84,7 @@ impl Segments {
             id,
             bytes,
             state,
+            zeroed: 0,
             live_entries: 0,
             has_entries: false,
             reads_in_flight: 0,
@@ -118,8 +121,12 @@ impl Segments {
         self.get(slot).bytes
     }
 
-    pub(crate) fn state(&self, slot: SegmentSlot) -> SegmentState {
-        self.get(slot).state
+    pub(super) fn zeroed(&self, slot: SegmentSlot) -> u64 {
+        self.get(slot).zeroed
+    }
+
+    pub(super) fn set_zeroed(&mut self, slot: SegmentSlot, offset: u64) {
+        self.get_mut(slot).zeroed = offset;
     }
 
     pub(crate) fn active(&self) -> Option<SegmentSlot> {

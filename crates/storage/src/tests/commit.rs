@@ -191,12 +191,8 @@ fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     assert_eq!(prewritten(&world), 0);
     assert!(world.in_flight.iter().any(is_prewrite), "they follow");
     world.settle();
-    let (segment, lead) = (4 << 20, 256 << 10);
-    assert_eq!(
-        prewritten(&world),
-        segment - lead,
-        "everything after the lead is zeroed"
-    );
+    assert_eq!(prewritten(&world), 256 << 10);
+    assert_eq!(world.log.stats().spares_ready, 2);
     assert_eq!(world.log.next_deadline(), None);
 }
 
@@ -231,23 +227,84 @@ fn a_block_waits_for_at_most_one_chunk_of_zeros() {
     assert_eq!(world.bodies(slot, 0).len() as u64, sent);
 }
 
-#[test]
-fn a_tail_slower_than_the_zeros_never_waits_for_them() {
-    let mut world = with_long_segments();
-    let slot = world.topic_slot();
-    let mut sent = 1;
-    while world.log.stats().segments_sealed == 0 {
-        world.append(slot, &[7; 3_000]).unwrap();
+/// Commits `body` once per millisecond until `segments` are sealed, and lets each chunk of zeros
+/// take until after the next commit. Returns how many commits did not land on zeros.
+fn commit_steadily(world: &mut World, body: &[u8], segments: u64) -> usize {
+    let (slot, seen) = (world.topic_slot(), world.disk.trace.len());
+    let (mut unzeroed, mut sent) = (0, world.log.ready_end(slot));
+    while world.log.stats().segments_sealed < segments {
+        world.now_ns += 1_000_000;
+        world.append(slot, body).unwrap();
         sent += 1;
-        for _ in 0..4 {
-            turn_except_zeroing(&mut world);
+        let zeroing = world.in_flight.iter().any(is_prewrite);
+        for _ in 0..8 {
+            world.turn();
+            for op in &world.in_flight {
+                if let DiskOpKind::Commit {
+                    segment, offset, ..
+                } = op.op.kind
+                {
+                    let covers = |event: &Trace| {
+                        matches!(*event, Trace::Prewritten(id, from, bytes)
+                        if id == segment && (from..from + bytes).contains(&offset))
+                    };
+                    unzeroed += usize::from(!world.disk.trace[seen..].iter().any(covers));
+                }
+            }
+            while let Some(index) = world.in_flight.iter().position(|op| !is_prewrite(op)) {
+                world.complete(index);
+            }
         }
-        assert_eq!(world.log.ready_end(slot), sent);
-        if let Some(index) = world.in_flight.iter().position(is_prewrite) {
-            world.complete(index);
+        assert_eq!(world.log.ready_end(slot), sent, "it waited for zeros");
+        if zeroing {
+            world.complete(0);
         }
     }
-    assert_eq!(prewritten(&world), (4 << 20) - (256 << 10));
+    unzeroed
+}
+
+#[test]
+fn zeros_stay_just_ahead_of_small_commits_across_segments_and_restarts() {
+    let mut world = with_long_segments();
+    world.settle();
+    for _ in 0..2 {
+        world.disk.trace.clear();
+        let unzeroed = commit_steadily(&mut world, &[7; 3_000], 2);
+        // The chunk at open, and the first 64 KiB of each segment.
+        assert!(unzeroed <= 64 + 3 * 16, "{unzeroed} of about 2,000");
+        assert!(prewritten(&world) <= 9 << 20, "{}", prewritten(&world));
+        world.settle();
+        let options = world.options.clone();
+        world = World::open(world.kill(), options).unwrap().0;
+        let slot = world.topic(1);
+        assert!(world.bodies(slot, 1).iter().all(|it| *it == [7; 3_000]));
+    }
+}
+
+#[test]
+fn large_commits_are_not_preceded_by_zeros() {
+    let mut world = with_long_segments();
+    world.settle();
+    commit_steadily(&mut world, &[7; 200_000], 2);
+    assert_eq!(prewritten(&world), 256 << 10, "only the chunk at open");
+}
+
+#[test]
+fn a_buffered_write_waits_for_direct_zeros_and_later_zeros_are_buffered() {
+    let mut world = with_long_segments();
+    for _ in 0..2 {
+        turn_except_zeroing(&mut world);
+    }
+    let slot = world.log.open_topic(TopicKey(2), Durability::Written);
+    world.append(slot, b"w").unwrap();
+    turn_except_zeroing(&mut world);
+    assert_eq!(world.log.ready_end(slot), 0);
+    world.settle();
+    assert_eq!(world.log.ready_end(slot), 1);
+    world.now_ns += 1_000_000_000;
+    world.turn();
+    let mut ops = world.in_flight.iter().map(|it| &it.op.kind);
+    assert!(ops.any(|op| matches!(op, DiskOpKind::Prewrite { direct: false, .. })));
 }
 
 #[test]
@@ -262,6 +319,7 @@ fn a_zeroing_failure_leaves_the_log_usable() {
         result: Err(super::disk::error(crate::DiskError::EIO, "zeros failed")),
         buffer: None,
     });
+    world.now_ns += 1_000_000_000;
     world.publish(slot, b"second");
     assert!(world.log.poisoned().is_none());
     assert_eq!(prewritten(&world), 0, "given up");

@@ -27,6 +27,7 @@ use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::segment::Io;
 use crate::segment::allocator::{Allocator, block_bytes_max};
+use crate::segment::prezero::Tail;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
@@ -152,6 +153,14 @@ impl Writer {
         !self.has_work() && self.schedule.lifecycle != Lifecycle::Draining && self.syncs.is_idle()
     }
 
+    pub(crate) fn tail(&self) -> Tail {
+        Tail {
+            page: self.chain.page(),
+            is_syncing: self.syncs.is_in_flight(),
+            uses_page_cache: self.uses_page_cache,
+        }
+    }
+
     pub(crate) fn synced_seq(&self) -> u64 {
         self.chain.synced_seq()
     }
@@ -249,7 +258,9 @@ impl Writer {
             && self.is_idle()
             && io.segments.is_active_consumed()
             && let Some(spare) = io.segments.next_spare()
-            && allocator.stop_zeroing()
+            && allocator
+                .writable_pages(self.tail(), &io.segments)
+                .is_none()
         {
             self.seal(spare, topics.next_ledger(), io);
         }
@@ -459,8 +470,8 @@ impl Writer {
             self.checkpoint.on_roll();
         }
         let fits = self.chain.fits(size, reserve, &io.segments);
-        let overtakes_zeroing = !fits || size.pages > allocator.writable_pages(self.chain.page());
-        if overtakes_zeroing && !allocator.stop_zeroing() {
+        let writable = allocator.writable_pages(self.tail(), &io.segments);
+        if writable.is_some_and(|pages| !fits || size.pages > pages) {
             return Err(Wait::Completion);
         }
         if fits {
@@ -541,8 +552,8 @@ impl Writer {
         topics: &Topics,
         segments: &Segments,
     ) {
-        size.pages =
-            pages(self.batches.bytes_max()).min(allocator.writable_pages(self.chain.page()));
+        let writable = allocator.writable_pages(self.tail(), segments);
+        size.pages = pages(self.batches.bytes_max()).min(writable.unwrap_or(usize::MAX));
         while size.pages > pages(bytes) && !self.chain.fits(size, 0, segments) {
             size.pages -= 1;
         }

@@ -93,8 +93,8 @@ pub enum FileTask {
         offset: u64,
         /// The length of the range.
         bytes: u64,
-        /// The rate limit; 0 is unlimited.
-        bytes_per_s: u64,
+        /// Whether to use O_DIRECT if the file and alignment allow it.
+        direct: bool,
     },
     /// Removes a file if it exists and syncs the directory.
     Unlink {
@@ -118,14 +118,9 @@ pub enum FileTask {
 /// How to allocate the space of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
-    /// Writes and syncs zeros in 256 KiB chunks. Syncing an overwrite takes half as long as syncing
-    /// newly allocated blocks.
-    Zeros {
-        /// A rate limit that keeps the fill from delaying commits; 0 is unlimited.
-        bytes_per_s: u64,
-    },
-    /// Uses `fallocate`, which is fast but leaves blocks unwritten. For rolling without a spare
-    /// segment.
+    /// Writes zeros. Syncing an overwrite takes half as long as syncing newly allocated blocks.
+    Zeros,
+    /// Uses `fallocate`, which is fast but leaves blocks unwritten.
     Allocate,
 }
 

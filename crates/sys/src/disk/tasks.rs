@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
 
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::file::{Access, SegmentFile, c_path, sync_dir};
@@ -26,7 +25,7 @@ pub(crate) struct TaskWork {
     pub(crate) file: Option<Arc<SegmentFile>>,
 }
 
-/// Runs a task and returns its result and buffer. `closing` cancels a throttled task.
+/// Runs a task and returns its result and buffer. `closing` cancels one that writes zeros.
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<Memory>) {
     match work.task {
         FileTask::Create {
@@ -44,10 +43,10 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             path,
             offset,
             bytes,
-            bytes_per_s,
+            direct,
         } => {
             let range = offset..offset.saturating_add(bytes);
-            (prewrite(&path, range, bytes_per_s, closing), None)
+            (prewrite(&path, range, direct, closing), None)
         }
         FileTask::Unlink { path } => (unlink(&path), None),
         FileTask::DropCache { .. } => (
@@ -69,10 +68,10 @@ fn create(
     fill: Fill,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
-    let file = SegmentFile::open(path, Access::CreateNew, true)?;
+    let file = SegmentFile::open(path, Access::CreateNew, false)?;
     let initialize = || {
         match fill {
-            Fill::Zeros { bytes_per_s } => write_zeros(&file, 0..bytes, bytes_per_s, closing)?,
+            Fill::Zeros => write_zeros(&file, 0..bytes, closing)?,
             Fill::Allocate => allocate(&file, bytes, closing)?,
         }
         write_header(&file, header)?;
@@ -108,16 +107,12 @@ fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
 fn prewrite(
     path: &Path,
     range: Range<u64>,
-    bytes_per_s: u64,
+    direct: bool,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
-    let file = SegmentFile::open(path, Access::ReadWrite, true)?;
-    write_zeros(&file, range, bytes_per_s, closing)
-        .map(|()| {
-            // Without O_DIRECT, the zeros would stay cached.
-            let _ = file.forget();
-            0
-        })
+    let file = SegmentFile::open(path, Access::ReadWrite, direct)?;
+    write_zeros(&file, range, closing)
+        .map(|()| 0)
         .map_err(|error| with_path("write zeros to", path, &error))
 }
 
@@ -145,14 +140,8 @@ fn write_all(file: &SegmentFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-fn write_zeros(
-    file: &SegmentFile,
-    range: Range<u64>,
-    bytes_per_s: u64,
-    closing: &AtomicBool,
-) -> io::Result<()> {
+fn write_zeros(file: &SegmentFile, range: Range<u64>, closing: &AtomicBool) -> io::Result<()> {
     let bytes = range.end - range.start;
-    let start = Instant::now();
     let mut done = 0;
     while done < bytes {
         if closing.load(Ordering::Relaxed) {
@@ -164,22 +153,8 @@ fn write_zeros(
         write_all(file, offset + written as u64, &zeros[written..])?;
         file.sync_data()?;
         done += chunk;
-        if bytes_per_s > 0 {
-            let due = Duration::from_nanos(pace_ns(done, bytes_per_s));
-            // Sleeping is acceptable on a pool thread.
-            std::thread::sleep(
-                due.saturating_sub(start.elapsed())
-                    .min(Duration::from_millis(100)),
-            );
-        }
     }
     Ok(())
-}
-
-/// Returns the nanoseconds needed to write `done` bytes at this rate.
-fn pace_ns(done: u64, bytes_per_s: u64) -> u64 {
-    let ns = u128::from(done) * 1_000_000_000 / u128::from(bytes_per_s.max(1));
-    u64::try_from(ns).unwrap_or(u64::MAX)
 }
 
 fn allocate(file: &SegmentFile, bytes: u64, closing: &AtomicBool) -> io::Result<()> {
@@ -191,7 +166,7 @@ fn allocate(file: &SegmentFile, bytes: u64, closing: &AtomicBool) -> io::Result<
     match retry(|| check(unsafe { libc::fallocate(fd, 0, 0, len) })) {
         // Without fallocate, reserve the space by writing it.
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-            write_zeros(file, 0..bytes, 0, closing)
+            write_zeros(file, 0..bytes, closing)
         }
         other => other.map(drop),
     }

@@ -163,7 +163,7 @@ fn unknown_file_returns_ebadf_and_buffer() {
 fn create_recycle_and_unlink() {
     on_every_driver(|mut fixture| {
         let (first, second) = (fixture.dir.path().join("a"), fixture.dir.path().join("b"));
-        for fill in [Fill::Zeros { bytes_per_s: 0 }, Fill::Allocate] {
+        for fill in [Fill::Zeros, Fill::Allocate] {
             let done = fixture.one(task(create(&first, 1 << 20, fill)));
             assert_eq!(done.result.expect("created"), 1 << 20);
             let bytes = fs::read(&first).expect("the file");
@@ -211,7 +211,7 @@ fn failed_create_or_recycle_has_no_side_effects() {
     on_every_driver(|mut fixture| {
         let taken = fixture.dir.path().join("taken");
         fs::write(&taken, "old").expect("a file");
-        let fill = Fill::Zeros { bytes_per_s: 0 };
+        let fill = Fill::Zeros;
         let error = fixture
             .one(task(create(&taken, 8192, fill)))
             .result

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
 
 use super::{create, pattern};
 use crate::disk::tasks::{TaskWork, run};
@@ -31,7 +30,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
         .tempdir_in(tempfile::tempdir().expect("a directory").keep());
     let dir = dir.expect("a directory");
     let (a, b) = (dir.path().join("a"), dir.path().join("b"));
-    let zeros = Fill::Zeros { bytes_per_s: 0 };
+    let zeros = Fill::Zeros;
     let effects = recorded(|| {
         run_inline(create(&a, 512 << 10, zeros)).expect("created");
     });
@@ -75,7 +74,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
 fn partial_create_or_recycle_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let (a, b) = (dir.path().join("a"), dir.path().join("b"));
-    let zeros = Fill::Zeros { bytes_per_s: 0 };
+    let zeros = Fill::Zeros;
     script_writes([Ok(256 << 10), Ok(1000), Err(libc::ENOSPC)]);
     let error = run_inline(create(&a, 1 << 20, zeros)).expect_err("a full disk");
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
@@ -105,7 +104,7 @@ fn failed_create_frees_its_space() {
             super::skip("mount", error);
             return;
         }
-        for fill in [Fill::Zeros { bytes_per_s: 0 }, Fill::Allocate] {
+        for fill in [Fill::Zeros, Fill::Allocate] {
             let big = path.join("big");
             let error = run_inline(create(&big, 4 << 20, fill)).expect_err("4 MiB into 1 MiB");
             assert_eq!(
@@ -148,35 +147,23 @@ fn mount_small(path: &Path) -> std::io::Result<()> {
 }
 
 #[test]
-fn zero_fill_respects_rate_limit() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let start = Instant::now();
-    let fill = Fill::Zeros {
-        bytes_per_s: 8 << 20,
-    };
-    run_inline(create(&dir.path().join("a"), 2 << 20, fill)).expect("created");
-    // The last of eight chunks is due after 7/8 of 250 ms.
-    assert!(
-        start.elapsed() >= Duration::from_millis(215),
-        "{:?}",
-        start.elapsed()
-    );
+fn prewrite_zeroes_and_syncs_only_its_range() {
+    check_prewrite(false);
+    check_prewrite(true);
 }
 
-#[test]
-fn prewrite_zeroes_and_syncs_only_its_range() {
+fn check_prewrite(direct: bool) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("a");
     fs::write(&path, pattern(1 << 20)).expect("written");
     let (offset, bytes) = (64 << 10, 300 << 10);
     let effects = recorded(|| {
         let path = path.clone();
-        let bytes_per_s = 0;
         run_inline(FileTask::Prewrite {
             path,
             offset,
             bytes,
-            bytes_per_s,
+            direct,
         })
         .expect("zeros");
     });
@@ -188,7 +175,7 @@ fn prewrite_zeroes_and_syncs_only_its_range() {
         path: dir.path().join("b"),
         offset,
         bytes,
-        bytes_per_s: 0,
+        direct,
     };
     let error = run_inline(gone).expect_err("no such file").to_string();
     assert!(error.contains("/b"), "{error}");

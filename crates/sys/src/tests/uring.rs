@@ -253,13 +253,7 @@ fn shutdown_at_any_point_completes_every_operation_once() {
                     1 if pipe.is_some() => read(2, 0, 8, false),
                     2 => {
                         let path = fixture.dir.path().join(format!("new-{seed}-{user}"));
-                        task(create(
-                            &path,
-                            1 << 20,
-                            Fill::Zeros {
-                                bytes_per_s: 1 << 20,
-                            },
-                        ))
+                        task(create(&path, 1 << 20, Fill::Zeros))
                     }
                     _ => read(1, random.below(200) as u64 * 4096, 65_536, true),
                 };

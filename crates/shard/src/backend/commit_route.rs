@@ -14,12 +14,12 @@ const RING_BYTES_MAX: usize = 64 << 10;
 /// from io_uring.
 const STALL_NS: u64 = 1_000_000;
 /// Commits sent to the thread after an isolated stall.
-const DETOUR_MIN: u32 = 16;
+const DETOUR_MIN: u32 = 4;
 const DETOUR_GROWTH: u32 = 16;
 /// On a host that stays busy, one commit in this many tries io_uring.
 const DETOUR_MAX: u32 = 16_384;
 /// Prompt commits on io_uring after which a stall counts as isolated.
-const PROMPT_MIN: u32 = 32;
+const PROMPT_MIN: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct CommitRouter {
@@ -73,7 +73,7 @@ mod tests {
     fn a_busy_host_stalls_few_commits_and_an_idle_one_returns_to_the_ring() {
         let mut router = CommitRouter::default();
         let stalled = on_ring(&mut router, 40_000, |_| true);
-        assert_eq!(stalled, [0, 17, 274, 4_371, 20_756, 37_141]);
+        assert_eq!(stalled, [0, 5, 70, 1_095, 17_480, 33_865]);
         on_ring(&mut router, DETOUR_MAX, |_| false);
         assert_eq!(on_ring(&mut router, 100, |_| false).len(), 100);
     }

@@ -57,7 +57,7 @@ pub enum DiskOpKind {
         offset: u64,
         /// The destination, sized to the length of the read.
         buffer: PageBuf,
-        /// True if the segment is sealed and O_DIRECT is safe; otherwise read through the cache.
+        /// Whether to use O_DIRECT. False if the range may be dirty in the page cache.
         direct: bool,
     },
     /// Create and fill a file, write `header`, then sync the file and the directory. Remove the

@@ -128,6 +128,7 @@ impl Store {
         }
         if durability == Durability::Written {
             self.writer.use_page_cache();
+            self.fetcher.use_page_cache();
         }
     }
 
@@ -189,6 +190,17 @@ impl Store {
     ) -> Fetch {
         self.fetcher
             .fetch(slot, ordinal, demand, topics, &mut self.io)
+    }
+
+    pub(crate) fn read_ahead(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        bytes: u64,
+        topics: &mut Topics,
+    ) {
+        self.fetcher
+            .read_ahead(slot, ordinal, bytes, topics, &mut self.io);
     }
 
     #[inline]

@@ -262,6 +262,9 @@ impl Subscription {
                 return OfferOutcome::Pending;
             }
         }
+        if block.was_read() && first_slot == 0 {
+            self.read_ahead(candidate, port, pass.allowance.as_ref(), cx);
+        }
         let chunk = self.chunk_at(&block, first_slot);
         if let Some(chunk) = chunk
             && let Some(outcome) = self.check_chunk(&cx.log, chunk, ordinal, port, cx.now.mono_ns)

@@ -30,6 +30,13 @@ struct Plan {
     is_full: bool,
 }
 
+impl Plan {
+    /// Returns whether the consumer can take more than a pass of neighbouring entries.
+    fn is_sequential(&self) -> bool {
+        self.is_full && self.used == 1
+    }
+}
+
 impl Subscription {
     /// Starts the reads for the consumer at `port`. Their completion, or a freed buffer, schedules
     /// the next pass.
@@ -42,18 +49,9 @@ impl Subscription {
         allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
-        let (slot, consumer) = (self.info.topic.slot, &cx.consumers[port]);
-        let mut budget = Pass::new(&self.policy)
-            .budget(consumer.account().available())
-            .with_headroom(self.backpressure.headroom(consumer.unacked()));
-        if let Some(allowance) = allowance {
-            budget = budget.with_tokens(allowance);
-        }
-        let plan = match next.state {
-            State::Replay => self.plan(next, self.replay.iter_from(next.ordinal), budget, cx),
-            _ => self.plan(next, next.ordinal..next.end, budget, cx),
-        };
-        let ahead_bytes = match plan.is_full && plan.used == 1 {
+        let slot = self.info.topic.slot;
+        let plan = self.plan_for(next, port, allowance, cx);
+        let ahead_bytes = match plan.is_sequential() {
             true => self.policy.dispatcher_read_ahead_bytes,
             false => 0,
         };
@@ -68,6 +66,43 @@ impl Subscription {
                 }
                 return;
             }
+        }
+    }
+
+    /// Moves the read-ahead window on when dispatch enters a buffer that was read from disk, so that
+    /// the disk works while the consumer does.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn read_ahead(
+        &mut self,
+        next: Candidate,
+        port: Port,
+        allowance: Option<&Allowance>,
+        cx: &mut Ctx,
+    ) {
+        if self.plan_for(next, port, allowance, cx).is_sequential() {
+            let bytes = self.policy.dispatcher_read_ahead_bytes;
+            cx.log.read_ahead(self.slot(), next.ordinal, bytes);
+        }
+    }
+
+    fn plan_for(
+        &self,
+        next: Candidate,
+        port: Port,
+        allowance: Option<&Allowance>,
+        cx: &Ctx,
+    ) -> Plan {
+        let consumer = &cx.consumers[port];
+        let mut budget = Pass::new(&self.policy)
+            .budget(consumer.account().available())
+            .with_headroom(self.backpressure.headroom(consumer.unacked()));
+        if let Some(allowance) = allowance {
+            budget = budget.with_tokens(allowance);
+        }
+        match next.state {
+            State::Replay => self.plan(next, self.replay.iter_from(next.ordinal), budget, cx),
+            _ => self.plan(next, next.ordinal..next.end, budget, cx),
         }
     }
 

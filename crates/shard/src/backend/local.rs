@@ -166,9 +166,6 @@ impl LocalDisk {
                 direct,
             } => {
                 counters.increment(Counter::DiskReads);
-                if !direct {
-                    counters.increment(Counter::ReadsOfOpenSegment);
-                }
                 let len = buffer.len() as u32;
                 let (file, memory) = (FileId(segment.0), memory_of(buffer));
                 (

@@ -173,10 +173,11 @@ impl Observer {
 
     fn collect_log(&mut self, totals: LogStats) {
         type Get = fn(&LogStats) -> u64;
-        const COUNTED: [(Counter, Get); 9] = [
+        const COUNTED: [(Counter, Get); 10] = [
             (Counter::Commits, |log| log.blocks_written),
             (Counter::SegmentsRecycled, |log| log.segments_recycled),
             (Counter::SegmentsMade, |log| log.segments_created),
+            (Counter::ReadsOfOpenSegment, |log| log.reads_active_segment),
             (Counter::SegmentsAllocated, |log| log.segments_allocated),
             (Counter::SegmentsUnlinked, |log| log.segments_unlinked),
             (Counter::EntriesRead, |log| log.entries_read),

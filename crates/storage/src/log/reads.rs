@@ -57,6 +57,14 @@ impl Log {
         }
     }
 
+    /// Keeps up to `bytes` from `ordinal` on in memory or being read. Unlike [`Log::fetch`], it
+    /// continues after the entries that already are, and never waits for a buffer.
+    pub fn read_ahead(&mut self, slot: TopicSlot, ordinal: u64, bytes: u64) {
+        if let Some(store) = &mut self.store {
+            store.read_ahead(slot, ordinal, bytes, &mut self.topics);
+        }
+    }
+
     /// Returns whether two entries are so close on disk that one read is cheaper than two.
     #[must_use]
     pub fn can_merge_reads(&self, slot: TopicSlot, earlier: u64, later: u64) -> bool {

@@ -61,6 +61,8 @@ pub(crate) struct Fetcher {
     read_bytes_max: u64,
     /// A fetch returned `NoBuffer` and waits for a `Room` event.
     starved: bool,
+    /// Blocks are written through the page cache, so it may hold those of the active segment.
+    uses_page_cache: bool,
     /// Damaged entries that have not been polled.
     damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Scratch space for the entries of the read being verified.
@@ -74,6 +76,10 @@ impl Fetcher {
             read_bytes_max: options.read_buffer_bytes.into(),
             ..Fetcher::default()
         }
+    }
+
+    pub(crate) fn use_page_cache(&mut self) {
+        self.uses_page_cache = true;
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -133,28 +139,82 @@ impl Fetcher {
         }
         let mut next = ordinal;
         while (demand.entries > 0 || demand.bytes > 0)
-            && self.in_flight.len() < READS_MAX
-            && self.saturation().is_none()
-            && let Some(topic) = topics.get(slot)
-            && topic.reads().in_flight() < TOPIC_READS_MAX
-            && let unread = (next..topic.unread_end(next))
-            && let Some(plan) = ReadPlan::new(topic.index(), unread, demand, self.read_bytes_max)
-            && let Some(buffer) = topics.take_read_buffer(plan.len as usize, io.now_ns)
+            && let Some(plan) = self.start(slot, next, demand, topics, io)
         {
             demand.entries = demand.entries.saturating_sub(plan.count);
             demand.bytes = demand.bytes.saturating_sub(plan.len.into());
             next = plan.ordinals().end;
-            topics
-                .get_or_default(slot)
-                .reads_mut()
-                .begin(plan.ordinals());
-            self.submit(Request::new(topics.reference(slot), plan), buffer, io);
         }
         if next > ordinal {
             return Fetch::Started;
         }
         self.starved = true;
         Fetch::NoBuffer
+    }
+
+    /// Starts full-size reads until about `bytes` from `ordinal` on are cached or being read. Does
+    /// nothing while the topic's reads are failing.
+    pub(crate) fn read_ahead(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        bytes: u64,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) {
+        let Some(topic) = topics
+            .get(slot)
+            .filter(|it| it.reads().fetch_limit().is_none())
+        else {
+            return;
+        };
+        let (mut next, mut covered) = (ordinal, 0);
+        let demand = Demand {
+            entries: 1,
+            bytes: self.read_bytes_max,
+        };
+        // Every buffer counts as full. One that is larger holds a single entry.
+        while covered + demand.bytes <= bytes
+            && let Some(end) = topic.fetched_end(next)
+        {
+            let first_bytes = topic.index().get(next).map_or(0, |it| it.bytes);
+            (next, covered) = (end, covered + demand.bytes.max(first_bytes.into()));
+        }
+        while covered + demand.bytes <= bytes
+            && let Some(plan) = self.start(slot, next, demand, topics, io)
+        {
+            (next, covered) = (
+                plan.ordinals().end,
+                covered + demand.bytes.max(plan.len.into()),
+            );
+        }
+    }
+
+    /// Starts one read from `ordinal` on, if there is anything to read and the limits allow it.
+    fn start(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        demand: Demand,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) -> Option<ReadPlan> {
+        let topic = topics.get(slot)?;
+        if self.in_flight.len() >= READS_MAX
+            || self.saturation().is_some()
+            || topic.reads().in_flight() >= TOPIC_READS_MAX
+        {
+            return None;
+        }
+        let unread = ordinal..topic.unread_end(ordinal);
+        let plan = ReadPlan::new(topic.index(), unread, demand, self.read_bytes_max)?;
+        let buffer = topics.take_read_buffer(plan.len as usize, io.now_ns)?;
+        topics
+            .get_or_default(slot)
+            .reads_mut()
+            .begin(plan.ordinals());
+        self.submit(Request::new(topics.reference(slot), plan), buffer, io);
+        Some(plan)
     }
 
     pub(crate) fn on_done(
@@ -223,8 +283,9 @@ impl Fetcher {
     }
 
     fn submit(&mut self, request: Request, buffer: PageBuf, io: &mut Io) {
-        let direct = io.segments.begin_read(request.plan.segment);
-        io.stats.reads_active_segment += u64::from(!direct);
+        let is_sealed = io.segments.begin_read(request.plan.segment);
+        io.stats.reads_active_segment += u64::from(!is_sealed);
+        let direct = is_sealed || !self.uses_page_cache;
         let op = io.ops.push(DiskOpKind::Read {
             segment: io.segments.id(request.plan.segment),
             offset: request.plan.offset,

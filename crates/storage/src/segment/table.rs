@@ -197,7 +197,7 @@ impl Segments {
         }
     }
 
-    /// Pins the segment for a read. Returns whether the read may use O_DIRECT.
+    /// Pins the segment for a read. Returns whether it is sealed and synced.
     pub(crate) fn begin_read(&mut self, slot: SegmentSlot) -> bool {
         let segment = self.get_mut(slot);
         segment.reads_in_flight += 1;

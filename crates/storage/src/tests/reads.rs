@@ -239,7 +239,52 @@ fn the_tail_is_evicted_oldest_first_and_read_back() {
     );
     assert!(
         world.log.stats().reads_active_segment > 0,
-        "the active one is read buffered"
+        "some entries are in the active segment"
+    );
+}
+
+/// Returns whether each read in flight is direct.
+fn reads_in_flight(world: &mut World) -> Vec<bool> {
+    world.turn();
+    let direct = world.in_flight.iter().filter_map(|it| match it.op.kind {
+        crate::DiskOpKind::Read { direct, .. } => Some(direct),
+        _ => None,
+    });
+    direct.collect()
+}
+
+#[test]
+fn read_ahead_refills_its_window_and_no_more() {
+    let mut world = World::new(Options {
+        segment_bytes: 256 << 10,
+        read_buffer_bytes: 4096,
+        read_buffers: 16,
+        tail_bytes: 0,
+        ..small()
+    });
+    let slot = world.topic(1);
+    for _ in 0..20 {
+        world.publish(slot, &[7; 3_000]);
+    }
+    for _ in 0..2 {
+        world.log.read_ahead(slot, 0, 4 * 4096);
+        assert_eq!(reads_in_flight(&mut world), [true; 4]);
+    }
+    world.settle();
+    world.log.read_ahead(slot, 2, 4 * 4096);
+    assert_eq!(reads_in_flight(&mut world), [true; 2]);
+    world.settle();
+    assert!(matches!(world.log.locate(slot, 5), Place::Memory(..)));
+    assert!(matches!(world.log.locate(slot, 6), Place::OnDisk));
+
+    world
+        .log
+        .open_topic(crate::TopicKey(2), crate::Durability::Written);
+    world.log.read_ahead(slot, 6, 4096);
+    assert_eq!(
+        reads_in_flight(&mut world),
+        [false],
+        "the segment may be dirty"
     );
 }
 

@@ -158,6 +158,12 @@ impl TopicState {
         self.reads.readable_end(ordinal, end)
     }
 
+    /// Returns the end of the frozen buffer or the read in flight that holds `ordinal`.
+    pub(crate) fn fetched_end(&self, ordinal: u64) -> Option<u64> {
+        let cached = self.buffers.get(ordinal).map(FrozenBuf::end);
+        cached.or_else(|| self.reads.reading_end(ordinal))
+    }
+
     /// Adds entries that were read from disk.
     pub(crate) fn insert_read(&mut self, buf: FrozenBuf) {
         self.buffers.insert(buf);

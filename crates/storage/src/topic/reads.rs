@@ -86,7 +86,12 @@ impl ReadState {
     }
 
     pub(crate) fn is_reading(&self, ordinal: u64) -> bool {
-        self.in_flight.iter().any(|range| range.contains(&ordinal))
+        self.reading_end(ordinal).is_some()
+    }
+
+    /// Returns the end of the read in flight that holds `ordinal`.
+    pub(super) fn reading_end(&self, ordinal: u64) -> Option<u64> {
+        Some(self.in_flight.iter().find(|it| it.contains(&ordinal))?.end)
     }
 
     pub(crate) fn failure(&self, ordinal: u64) -> Option<&ReadFailure> {

@@ -49,7 +49,11 @@ impl DirectWriter {
             self.buffer = spare.unwrap_or_else(|| PageBuf::new(capacity));
         }
         self.buffer.set_len(from + len);
-        let block = encode(&mut self.buffer.as_mut_slice()[from..]);
+        let space = &mut self.buffer.as_mut_slice()[from..];
+        // The device has read these cache lines since their last use. Claiming them in bulk is
+        // faster than letting each entry's checksum wait for its own.
+        space.fill(0);
+        let block = encode(space);
         self.buffer.set_len(from + block.bytes);
         self.staged.push(block);
     }

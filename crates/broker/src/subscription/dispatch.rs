@@ -263,7 +263,7 @@ impl Subscription {
             }
         }
         if block.was_read() && first_slot == 0 {
-            self.read_ahead(candidate, port, pass.allowance.as_ref(), cx);
+            self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
         let chunk = self.chunk_at(&block, first_slot);
         if let Some(chunk) = chunk

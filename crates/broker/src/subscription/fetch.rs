@@ -69,20 +69,22 @@ impl Subscription {
         }
     }
 
-    /// Moves the read-ahead window on when dispatch enters a buffer that was read from disk, so that
-    /// the disk works while the consumer does.
+    /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from
+    /// disk, so that the disk works while the consumer does.
     #[cold]
     #[inline(never)]
     pub(super) fn read_ahead(
         &mut self,
         next: Candidate,
+        entries: u32,
         port: Port,
         allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
         if self.plan_for(next, port, allowance, cx).is_sequential() {
             let bytes = self.policy.dispatcher_read_ahead_bytes;
-            cx.log.read_ahead(self.slot(), next.ordinal, bytes);
+            cx.log
+                .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
         }
     }
 

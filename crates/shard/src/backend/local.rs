@@ -27,6 +27,9 @@ use crate::port::Monitor;
 
 /// Approximate limit on the completions reaped per turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
+/// Bytes read after which a turn takes no more completions. A device often completes all its reads
+/// at once, and would sit idle if they were all verified before dispatch asks for the next.
+const READ_BYTES_PER_TURN: usize = 192 << 10;
 
 /// One shard's files. Operations reach the driver in submission order, and at most one metadata
 /// transaction is in flight.
@@ -43,7 +46,7 @@ pub(crate) struct LocalDisk {
     backlog: VecDeque<(u64, Op)>,
     meta_queue: VecDeque<MetaOp>,
     meta_in_flight: bool,
-    /// Scratch buffer for reaping.
+    /// Completions that the driver has returned and no turn has taken yet.
     reaped: VecDeque<Completion>,
     segment_error: Option<String>,
     /// The driver's totals at the last collection.
@@ -254,6 +257,11 @@ impl LocalDisk {
         self.start_meta(now_ns);
     }
 
+    /// Returns whether there is anything to submit or reap.
+    pub(super) fn has_work(&mut self) -> bool {
+        !self.reaped.is_empty() || self.driver.work_pending()
+    }
+
     /// Submits the backlog and appends finished operations to `done`.
     pub(super) fn reap(
         &mut self,
@@ -270,7 +278,7 @@ impl LocalDisk {
         self.driver
             .reap(COMPLETIONS_PER_TURN_MAX, |it| self.reaped.push_back(it));
         if !self.reaped.is_empty() {
-            self.complete_reaped(now_ns, metrics, done);
+            self.complete_reaped(READ_BYTES_PER_TURN, now_ns, metrics, done);
             self.start_meta(now_ns);
         }
     }
@@ -284,7 +292,7 @@ impl LocalDisk {
         done: &mut VecDeque<BackendDone>,
     ) -> usize {
         let shutdown = self.driver.shutdown(grace, |it| self.reaped.push_back(it));
-        self.complete_reaped(now_ns, metrics, done);
+        self.complete_reaped(usize::MAX, now_ns, metrics, done);
         shutdown.leaked
     }
 
@@ -339,14 +347,20 @@ impl LocalDisk {
 
     fn complete_reaped(
         &mut self,
+        mut read_bytes_left: usize,
         now_ns: u64,
         metrics: &mut ShardMetrics,
         done: &mut VecDeque<BackendDone>,
     ) {
-        while let Some(completion) = self.reaped.pop_front() {
+        while read_bytes_left > 0
+            && let Some(completion) = self.reaped.pop_front()
+        {
             let key = usize::try_from(completion.user).unwrap_or(usize::MAX);
             match self.operations.try_remove(key) {
                 Some(operation) => {
+                    if let (Kind::Read(_), Ok(bytes)) = (operation.kind, &completion.result) {
+                        read_bytes_left = read_bytes_left.saturating_sub(*bytes);
+                    }
                     done.push_back(self.complete(operation, completion, now_ns, metrics))
                 }
                 None => metrics.counters.increment(Counter::StaleCompletions),
@@ -481,15 +495,45 @@ mod tests {
         );
     }
 
-    #[test]
-    fn async_failure_names_the_operation_and_file() {
-        let dir = tempfile::tempdir().unwrap();
+    fn open(dir: &std::path::Path) -> LocalDisk {
         let plan = pelton_sys::DiskPlan::decide(pelton_sys::DiskChoice::Pread, 1).unwrap();
         let pool = pelton_sys::IoPool::new(2).unwrap();
         let poller = pelton_sys::Poller::new().unwrap();
         let driver = Disk::open(&plan, &pool, &poller.notifier()).unwrap();
-        let kv = Kv::open(&dir.path().join("kv")).unwrap();
-        let disk = LocalDisk::new(driver, dir.path().to_owned(), kv, Arc::default());
+        let kv = Kv::open(&dir.join("kv")).unwrap();
+        LocalDisk::new(driver, dir.to_owned(), kv, Arc::default())
+    }
+
+    #[test]
+    fn large_reads_that_finish_together_complete_one_per_turn() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut disk, mut metrics) = (open(dir.path()), ShardMetrics::new());
+        for id in 0..3 {
+            let (kind, submitted_ns) = (Kind::Read(SegmentId(1)), 0);
+            let user = disk.operations.insert(Operation {
+                id,
+                kind,
+                submitted_ns,
+            }) as u64;
+            disk.reaped.push_back(Completion {
+                user,
+                result: Ok(256 << 10),
+                memory: None,
+            });
+        }
+        let mut done = VecDeque::new();
+        for turn in 1..=3 {
+            assert!(disk.has_work());
+            disk.reap(0, &mut metrics, &mut done);
+            assert_eq!(done.len(), turn);
+        }
+        assert!(!disk.has_work());
+    }
+
+    #[test]
+    fn async_failure_names_the_operation_and_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = open(dir.path());
         let mut backend = Backend::new(Device::Local(Box::new(disk)));
         let segment = SegmentId(7); // never opened
         let ops = [

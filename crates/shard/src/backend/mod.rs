@@ -104,7 +104,7 @@ impl Backend {
     pub(crate) fn has_work(&mut self) -> bool {
         !self.completions.is_empty()
             || match &mut self.device {
-                Device::Local(disk) => disk.driver().work_pending(),
+                Device::Local(disk) => disk.has_work(),
                 Device::Simulated(world) => world.is_due(),
                 Device::Memory => false,
             }

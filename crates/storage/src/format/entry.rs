@@ -88,8 +88,8 @@ pub(crate) struct StoredEntry {
 /// it is truncated or fails its checksum.
 pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
     let header = bytes.first_chunk::<ENTRY_HEADER_BYTES>()?;
-    let u32_at = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
-    let u64_at = |at: usize| u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|i| header[at + i]));
+    let u32_at = |at: usize| u32::from_le_bytes(header.as_chunks().0[at / 4]);
+    let u64_at = |at: usize| u64::from_le_bytes(header.as_chunks().0[at / 8]);
     let body_bytes = u32_at(4);
     let properties_bytes = u32_at(60) & !(HAS_TIMES | IS_NUMBERED);
     let is_timed = u32_at(60) & HAS_TIMES != 0;

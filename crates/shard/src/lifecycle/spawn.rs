@@ -78,7 +78,7 @@ pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime,
 }
 
 /// Opens a single-shard engine that runs only when the caller calls [`Driver::run_once`]. The only
-/// threads started are those of the I/O pool.
+/// threads started are those of the I/O pool and the commit thread.
 ///
 /// # Errors
 /// As [`open`], and if more than one shard is requested.

@@ -14,6 +14,13 @@ for durability in memory synced; do
   ended
 done
 
+for busy in "" --busy; do
+  echo "--- pelton serve, one blocking client $busy"
+  start 1 "$work/blocking$busy"
+  "$bin" bench synced --target "$url" --duration "$seconds" --dir "$work" ${busy:+"$busy"}
+  ended
+done
+
 if ! python3 -m pip install -q --no-deps --target "$work/lite" pulsar-lite==0.2.0 >"$work/pip" 2>&1; then
   not_run "pulsar-lite" "$work/pip"
   exit 0

@@ -7,7 +7,10 @@ use crate::{Entries, Messages};
 /// Starts at the first sample, then follows `0.9 * old + 0.1 * new`, and is never below 1. Samples
 /// without entries are ignored. See apache/pulsar#18553.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Average(Option<f64>);
+pub struct Average(
+    /// 0 before the first sample.
+    f64,
+);
 
 impl Average {
     /// Records the deliveries of one pass. Partly acked batches count at their full size.
@@ -17,20 +20,20 @@ impl Average {
         }
         // Signed numbers convert in one instruction.
         let sample = messages.0.cast_signed() as f64 / entries.0.cast_signed() as f64;
-        let mixed = self.0.map_or(sample, |old| 0.9 * old + 0.1 * sample);
-        self.0 = Some(mixed.max(1.0));
+        let mixed = self.get().map_or(sample, |old| 0.9 * old + 0.1 * sample);
+        self.0 = if mixed > 1.0 { mixed } else { 1.0 };
     }
 
     /// Returns the average, or `None` before the first observation.
     #[must_use]
     pub fn get(&self) -> Option<f64> {
-        self.0
+        (self.0 > 0.0).then_some(self.0)
     }
 
     /// Returns the average rounded half up, or 0 before the first sample.
     #[must_use]
     pub fn rounded(&self) -> u64 {
-        self.0.map_or(0, |average| average.round() as u64)
+        self.0.round() as u64
     }
 }
 

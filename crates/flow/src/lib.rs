@@ -7,6 +7,7 @@
 //! and reports what it spent. [`Coordinator`] and [`Lessee`] share a limit across shards.
 #![forbid(unsafe_code)]
 
+mod acks;
 mod admission;
 mod average;
 mod lease;
@@ -26,7 +27,7 @@ pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
 pub use average::Average;
 pub use lease::{Coordinator, Lease, LeaseRequest, Lessee};
 pub use limiter::{Allowance, Limiter, PassOutcome, Reservation, Terms};
-pub use permits::{AVAILABLE_MAX, Account, Grant, Granter, Permits};
+pub use permits::{AVAILABLE_MAX, Account, AckSender, Grant, Granter, Permits};
 pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};
 pub use read_plan::{Budget, Stop};
 pub use scope::{Scope, ScopeKind, Unit, Wake};

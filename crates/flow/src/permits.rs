@@ -5,21 +5,24 @@
 //! compare-exchange, and `granted = delivered + available + revoked` can be checked at any time.
 //! Source: CommandFlow of the Pulsar protocol; apache/pulsar#10396 on debt, #6054 on sums.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Messages;
+use crate::acks::AckCounter;
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 
 /// Maximum outstanding permits. Grants beyond it are ignored.
 pub const AVAILABLE_MAX: u64 = 1 << 40;
 
-/// The counter shared by a consumer's handle and its shard, on cache lines of its own.
+/// The counters shared by a consumer's handle and its shard, on cache lines of their own.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct Permits {
     granted: AtomicU64,
     /// Set while the dispatcher waits for permits. The grant that clears it wakes the shard.
     parked: AtomicBool,
+    acks: AckCounter,
 }
 
 /// The outcome of a grant.
@@ -58,6 +61,7 @@ impl Granter {
         let permits = Arc::new(Permits {
             granted: AtomicU64::new(0),
             parked: AtomicBool::new(false),
+            acks: AckCounter::new(),
         });
         let account = Account {
             permits: Arc::clone(&permits),
@@ -105,6 +109,27 @@ impl Granter {
     pub fn granted(&self) -> u64 {
         self.granted
     }
+
+    /// Returns a handle for acking through this pair.
+    #[must_use]
+    pub fn ack_sender(&self) -> AckSender {
+        AckSender(Arc::clone(&self.permits))
+    }
+}
+
+/// Counts a consumer's consecutive acks, from any thread.
+#[derive(Clone, Debug)]
+pub struct AckSender(Arc<Permits>);
+
+impl AckSender {
+    /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. Returns
+    /// `false`, acking nothing, if they do not continue the acks that have not been taken yet or
+    /// would make them more than 1,023.
+    #[inline(always)]
+    #[must_use]
+    pub fn add(&self, first: u64, entries: u32) -> bool {
+        self.0.acks.add(first, entries)
+    }
 }
 
 /// The shard's side of a pair: the only writer of `delivered`.
@@ -137,6 +162,13 @@ impl Account {
     #[must_use]
     pub fn revoked(&self) -> i64 {
         self.revoked
+    }
+
+    /// Returns the ordinals acked through [`AckSender`] since the last call.
+    #[inline(always)]
+    #[must_use]
+    pub fn take_acks(&self) -> Range<u64> {
+        self.permits.acks.take()
     }
 
     /// Debits the messages of one delivery.

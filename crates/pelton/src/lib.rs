@@ -166,7 +166,7 @@ pub use error::{
 };
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
-pub use producer::{Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
+pub use producer::{Claim, Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
 pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
 /// Load-balancing strategies and their parameters.

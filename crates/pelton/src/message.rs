@@ -86,6 +86,7 @@ impl Timestamp {
 impl<'a> Message<'a> {
     /// Creates a message without a key.
     #[must_use]
+    #[inline]
     pub fn new(payload: &'a [u8]) -> Message<'a> {
         Message {
             payload,
@@ -172,15 +173,17 @@ impl<'a> Message<'a> {
     /// Returns `true` if the message has a delivery time, deadline or sequence id.
     #[inline]
     pub(crate) fn has_extras(&self) -> bool {
-        self.deliver != Timestamp::Unset
-            || self.deadline != Timestamp::Unset
-            || self.sequence.is_some()
+        !matches!(
+            (self.deliver, self.deadline, self.sequence),
+            (Timestamp::Unset, Timestamp::Unset, None)
+        )
     }
 
     /// Returns the encoded size of the message, including its header.
     #[must_use]
+    #[inline]
     pub fn framed_bytes(&self) -> usize {
-        MESSAGE_HEADER_BYTES + self.key.map_or(0, <[u8]>::len) + self.payload.len()
+        framed_bytes(self.key, self.payload.len())
     }
 }
 
@@ -208,26 +211,42 @@ impl<'a> From<&'a str> for Message<'a> {
     }
 }
 
+/// Returns the encoded size of a message, saturating.
+#[inline(always)]
+pub(crate) fn framed_bytes(key: Option<&[u8]>, payload_bytes: usize) -> usize {
+    payload_bytes.saturating_add(MESSAGE_HEADER_BYTES + key.map_or(0, <[u8]>::len))
+}
+
 /// Appends a message whose lengths the caller has checked: key at most [`KEY_BYTES_MAX`], payload
 /// within `u32`.
+#[inline(always)]
 pub(crate) fn frame(body: &mut Vec<u8>, message: &Message<'_>) {
-    let key_length = message.key.map_or(NO_KEY, |key| {
-        u16::try_from(key.len()).expect("checked by the caller")
-    });
-    let payload_length = u32::try_from(message.payload.len()).expect("checked by the caller");
-    let payload_bytes = payload_length.to_le_bytes();
-    let key_bytes = key_length.to_le_bytes();
-    body.reserve(message.framed_bytes());
-    body.extend_from_slice(&[
-        payload_bytes[0],
-        payload_bytes[1],
-        payload_bytes[2],
-        payload_bytes[3],
-        key_bytes[0],
-        key_bytes[1],
-    ]);
-    body.extend_from_slice(message.key.unwrap_or_default());
+    body.extend_from_slice(&header(message.key, message.payload.len()));
+    if let Some(key) = message.key {
+        body.extend_from_slice(key);
+    }
     body.extend_from_slice(message.payload);
+}
+
+/// Like [`frame`], for a message that fills `body`. Returns the place for its payload.
+#[inline(always)]
+pub(crate) fn frame_in_place<'a>(body: &'a mut [u8], key: Option<&[u8]>) -> &'a mut [u8] {
+    let (start, rest) = body.split_at_mut(MESSAGE_HEADER_BYTES);
+    let (key_bytes, payload) = rest.split_at_mut(key.map_or(0, <[u8]>::len));
+    start.copy_from_slice(&header(key, payload.len()));
+    if let Some(key) = key {
+        key_bytes.copy_from_slice(key);
+    }
+    payload
+}
+
+#[inline(always)]
+fn header(key: Option<&[u8]>, payload_bytes: usize) -> [u8; MESSAGE_HEADER_BYTES] {
+    debug_assert!(key.is_none_or(|key| key.len() <= KEY_BYTES_MAX));
+    debug_assert!(u32::try_from(payload_bytes).is_ok());
+    let [p0, p1, p2, p3] = (payload_bytes as u32).to_le_bytes();
+    let [k0, k1] = key.map_or(NO_KEY, |key| key.len() as u16).to_le_bytes();
+    [p0, p1, p2, p3, k0, k1]
 }
 
 /// An iterator over the messages of an entry, returned by
@@ -280,6 +299,7 @@ impl<'a> Messages<'a> {
         self.intact
     }
 
+    #[inline]
     fn split(&self) -> Option<(Message<'a>, &'a [u8])> {
         let (payload_length, rest) = self.rest.split_first_chunk::<4>()?;
         let (key_length, rest) = rest.split_first_chunk::<2>()?;
@@ -306,6 +326,7 @@ impl<'a> Messages<'a> {
 impl<'a> Iterator for Messages<'a> {
     type Item = Message<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Message<'a>> {
         while !self.rest.is_empty() {
             let Some((message, rest)) = self.split() else {

@@ -1,6 +1,6 @@
 //! The items of the lower crates that the handles use.
 
-pub(crate) use pelton_shard::broker::flow::{Account, Granter};
+pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{EntryBuf, EntryMeta, Options as LogOptions};
 pub(crate) use pelton_shard::broker::{
@@ -8,11 +8,11 @@ pub(crate) use pelton_shard::broker::{
     OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, AckPart, CloseReason, ConsumerHandle, ConsumerSignal, Control, Data,
+    AckCoalescer, AckPart, Body, CloseReason, ConsumerHandle, ConsumerSignal, Control, Data,
     ForwardError as ShardForwardError, ForwardTo, Handler, HandlerDelivery as ShardDelivery,
-    MoveTopic, NoReply, Popped, Ports, ProducerHandle, ProducerSignal, ProducerState,
-    PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
-    ReplyFrom, RequestResult, Route, ShardHandle, ShardStats, UnattachedConsumer,
+    InlineEntry, InlineReceiver, MoveTopic, NoReply, Popped, Ports, ProducerHandle, ProducerSignal,
+    ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages,
+    ReceiptState, ReplyFrom, RequestResult, Route, ShardHandle, ShardStats, UnattachedConsumer,
     UnattachedProducer, on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -31,7 +31,7 @@ impl Credit {
 
     /// Returns the lane to pop from next, or `None` if both are empty.
     ///
-    /// The credit changes here and nowhere else. Finding data empty changes nothing: a reset there
+    /// Only dispatches change the credit. Finding data empty changes nothing: a reset there
     /// looks harmless, but lets a caller with one request outstanding fall from 1 in 9 to 1 in 33.
     #[inline]
     pub fn choose(&mut self, control_waits: bool, data_waits: bool) -> Option<Lane> {
@@ -44,6 +44,14 @@ impl Credit {
             return Some(Lane::Data);
         }
         None
+    }
+
+    /// Records `items` data items that were dispatched while no control waited.
+    #[inline]
+    pub fn earn(&mut self, items: u32) {
+        if self.0 < Credit::MAX {
+            self.0 = Credit::MAX.min(self.0 + items.min(Credit::MAX) * Credit::PER_DATA);
+        }
     }
 
     /// Returns the credit left, 0 to 32.

@@ -3,7 +3,7 @@
 //! | shape | pushed by | used for |
 //! |---|---|---|
 //! | [`spsc()`] | one thread, by value | deliveries, mesh |
-//! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes of a producer |
+//! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes, inline deliveries |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
 //!
@@ -69,4 +69,4 @@ pub use priority::{
 pub use ready::ReadyWords;
 pub use slots::{SlotReceiver, SlotSender, slots};
 pub use spsc::{Receiver, Sender, spsc};
-pub use sync::{CachePadded, Full, prefetch_for_write};
+pub use sync::{CachePadded, Full, prefetch_for_read, prefetch_for_write};

@@ -205,8 +205,9 @@ impl<T> Mpsc<T> {
 
     #[inline(always)]
     fn slot(&self, position: usize) -> &Slot<T> {
-        // `len() - 1` is the mask, and tells the compiler that the index is in bounds.
-        &self.slots[(position / STEP) & (self.slots.len() - 1)]
+        let index = (position / STEP) & self.slots.len().wrapping_sub(1);
+        // SAFETY: the length is a power of two, so the mask keeps the index below it.
+        unsafe { self.slots.get_unchecked(index) }
     }
 }
 

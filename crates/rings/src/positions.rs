@@ -8,7 +8,8 @@ use crate::sync::{AtomicBool, AtomicUsize, CachePadded, Ordering};
 
 /// The shared part. Each field is written by one side (`closed` by either, once).
 pub(crate) struct Positions {
-    /// Next position to push. Written by the producer; Release pairs with `Reader::waiting`.
+    /// Next position to push, in `spsc` only. Written by the producer; Release pairs with
+    /// `Reader::waiting`.
     tail: CachePadded<AtomicUsize>,
     /// Next position to pop. Written by the consumer; Release pairs with `Writer::refresh`.
     head: CachePadded<AtomicUsize>,
@@ -103,7 +104,7 @@ impl Writer {
     }
 
     #[inline(always)]
-    fn cached_room(&self) -> usize {
+    pub(crate) fn cached_room(&self) -> usize {
         self.capacity
             .wrapping_sub(self.next.wrapping_sub(self.cached_head))
     }
@@ -129,6 +130,18 @@ impl Reader {
             self.cached_tail = positions.tail.load(Ordering::Acquire);
         }
         self.cached_tail.wrapping_sub(self.next)
+    }
+
+    /// Returns the tail as it was last seen.
+    #[inline(always)]
+    pub(crate) fn known_tail(&self) -> usize {
+        self.cached_tail
+    }
+
+    /// Records a tail that was published through a slot.
+    #[inline(always)]
+    pub(crate) fn observe(&mut self, tail: usize) {
+        self.cached_tail = tail;
     }
 
     /// Returns the current number of published values.

@@ -1,11 +1,11 @@
 //! A bitmap of the sources that have published.
 
 use crate::doorbell::{Doorbell, Wake};
-use crate::sync::{AtomicU64, CachePadded, Ordering, fence};
+use crate::sync::{AtomicU64, Ordering, fence};
 
-/// Words that share one padded block: a shard scans all of them, so they are packed, but not with
-/// anything else.
-const WORDS_PER_BLOCK: usize = 16;
+/// Unused words at both ends: a shard scans all words, so they are packed, but not with anything
+/// else. See [`crate::CachePadded`].
+const PADDING_WORDS: usize = 16;
 
 /// Ready bits of any number of sources, taken by one shard.
 ///
@@ -16,7 +16,7 @@ const WORDS_PER_BLOCK: usize = 16;
 /// [`set_and_ring`]: ReadyWords::set_and_ring
 #[derive(Debug)]
 pub struct ReadyWords {
-    blocks: Box<[CachePadded<[AtomicU64; WORDS_PER_BLOCK]>]>,
+    padded: Box<[AtomicU64]>,
     words: usize,
 }
 
@@ -24,11 +24,10 @@ impl ReadyWords {
     /// Creates a cleared bitmap for sources `0..bits`.
     pub fn new(bits: usize) -> ReadyWords {
         let words = bits.div_ceil(64);
-        let block = || CachePadded::new(std::array::from_fn(|_| AtomicU64::new(0)));
-        let blocks = (0..words.div_ceil(WORDS_PER_BLOCK))
-            .map(|_| block())
+        let padded = (0..words + 2 * PADDING_WORDS)
+            .map(|_| AtomicU64::new(0))
             .collect();
-        ReadyWords { blocks, words }
+        ReadyWords { padded, words }
     }
 
     /// Marks source `bit` as ready. Call this after publishing.
@@ -130,7 +129,9 @@ impl ReadyWords {
 
     #[inline(always)]
     fn word(&self, word: usize) -> &AtomicU64 {
-        &self.blocks[word / WORDS_PER_BLOCK][word % WORDS_PER_BLOCK]
+        assert!(word < self.words, "no such word");
+        // SAFETY: `padded` has `words` elements after its first PADDING_WORDS.
+        unsafe { self.padded.get_unchecked(word.wrapping_add(PADDING_WORDS)) }
     }
 
     #[inline(always)]

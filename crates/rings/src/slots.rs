@@ -1,15 +1,20 @@
 //! A single-producer, single-consumer ring whose slots are updated in place, so buffers inside them
 //! are reused.
+//!
+//! The ring has no shared tail. To publish, the sender stores its tail in the first unpublished
+//! slot, which is the slot that the receiver polls. A lone value therefore arrives together with
+//! the news of it, and a burst is announced by one store.
 
 use std::fmt;
 
 use crate::positions::{Positions, Reader, Writer};
-use crate::sync::{Arc, Full, UnsafeCell, check_capacity};
+use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell, check_capacity};
+use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
 /// Creates a ring of `capacity` slots, each `T::default()` at first, and its two ends.
 ///
 /// A slot keeps whatever the two ends leave in it: the producer finds what the consumer left there
-/// one lap ago.
+/// one lap ago. It takes the size of `T` and one word, rounded up to whole cache lines.
 ///
 /// # Panics
 ///
@@ -24,23 +29,37 @@ pub(crate) fn starting_at<T: Default>(
 ) -> (SlotSender<T>, SlotReceiver<T>) {
     check_capacity(capacity);
     let (positions, writer, reader) = Positions::new(capacity, start);
-    let slots = (0..capacity)
-        .map(|_| UnsafeCell::new(T::default()))
-        .collect();
+    let slot = |_| Slot {
+        value: UnsafeCell::new(T::default()),
+        tail: AtomicUsize::new(start),
+    };
+    let slots = (0..capacity).map(slot).collect();
     let ring = Arc::new(Ring { slots, positions });
     (
         SlotSender {
             ring: Arc::clone(&ring),
             writer,
+            published: start,
         },
         SlotReceiver { ring, reader },
     )
 }
 
-/// Slots from head up to tail are the consumer's, all others the producer's; all are initialised.
+/// Slots from head up to the published tail are the consumer's, all others the producer's; all are
+/// initialised.
 struct Ring<T> {
-    slots: Box<[UnsafeCell<T>]>,
+    slots: Box<[Slot<T>]>,
     positions: Positions,
+}
+
+/// `tail` comes last, so that the sender is done with the other cache lines when it takes the
+/// polled one.
+#[repr(C, align(64))]
+struct Slot<T> {
+    value: UnsafeCell<T>,
+    /// The end of the last burst that began in this slot. A burst is at most one lap long, so the
+    /// end of one from an earlier lap never lies after the slot's current position.
+    tail: AtomicUsize,
 }
 
 // SAFETY: a slot is reached by `&mut` from the thread that owns it by position, which T: Send
@@ -51,16 +70,36 @@ unsafe impl<T: Send> Sync for Ring<T> {}
 
 impl<T> Ring<T> {
     #[inline(always)]
-    fn slot(&self, position: usize) -> &UnsafeCell<T> {
-        // `len() - 1` is the mask, and tells the compiler that the index is in bounds.
-        &self.slots[position & (self.slots.len() - 1)]
+    fn slot(&self, position: usize) -> &Slot<T> {
+        let index = position & self.slots.len().wrapping_sub(1);
+        // SAFETY: the length is a power of two, so the mask keeps the index below it.
+        unsafe { self.slots.get_unchecked(index) }
     }
+
+    /// Returns the end of the burst that begins at `position`, if it is published.
+    #[inline(always)]
+    fn burst_at(&self, position: usize) -> Option<usize> {
+        // Acquire: makes the values of the burst visible.
+        let tail = self.slot(position).tail.load(Ordering::Acquire);
+        (tail.wrapping_sub(position).cast_signed() > 0).then_some(tail)
+    }
+
+    /// Calls `prefetch` on the first `lines` cache lines of the slot at `position`.
+    #[inline(always)]
+    fn prefetch(&self, position: usize, lines: usize, prefetch: impl Fn(*const u8)) {
+        let slot = std::ptr::from_ref(self.slot(position)).cast::<u8>();
+        (0..lines).for_each(|line| prefetch(slot.wrapping_add(line * CACHE_LINE_BYTES)));
+    }
+
+    const SLOT_LINES: usize = size_of::<Slot<T>>() / CACHE_LINE_BYTES;
 }
 
-/// The pushing end. Dropping it closes the ring; what was pushed can still be popped.
+/// The pushing end. Dropping it closes the ring; what was published can still be popped.
 pub struct SlotSender<T> {
     ring: Arc<Ring<T>>,
     writer: Writer,
+    /// The slots from here up to the writer's position are staged.
+    published: usize,
 }
 
 impl<T> SlotSender<T> {
@@ -70,27 +109,65 @@ impl<T> SlotSender<T> {
     /// # Errors
     ///
     /// [`Full`] if `capacity` slots are waiting; `f` was not called.
-    #[inline]
+    #[inline(always)]
     pub fn push_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Result<R, Full<()>> {
-        if self.writer.room(&self.ring.positions) == 0 {
-            return Err(Full(()));
-        }
-        let result = self.ring.slot(self.writer.next()).with_mut(|slot| {
-            // SAFETY: the slot at `next` is the producer's: next - head < capacity, head was read
-            // with Acquire, and a SlotSender cannot be cloned.
-            f(unsafe { &mut *slot })
-        });
-        self.writer.advance();
-        self.writer.publish(&self.ring.positions);
+        let result = self.stage_with(f)?;
+        self.publish();
         Ok(result)
+    }
+
+    /// Like [`SlotSender::push_with`], but leaves the slot for the next [`SlotSender::publish`].
+    ///
+    /// # Errors
+    ///
+    /// [`Full`] if `capacity` slots are waiting or staged; `f` was not called.
+    #[inline(always)]
+    pub fn stage_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Result<R, Full<()>> {
+        let result = f(self.next_free().ok_or(Full(()))?);
+        self.writer.advance();
+        Ok(result)
+    }
+
+    /// Publishes the staged slots.
+    #[inline(always)]
+    pub fn publish(&mut self) {
+        let tail = self.writer.next();
+        let first = std::mem::replace(&mut self.published, tail);
+        if first != tail {
+            // Release: the slots are written before the tail publishes them.
+            self.ring.slot(first).tail.store(tail, Ordering::Release);
+        }
+    }
+
+    /// Returns the slot that the next push uses, or `None` if the ring is full.
+    #[inline(always)]
+    pub fn next_free(&mut self) -> Option<&mut T> {
+        if !self.has_room() {
+            return None;
+        }
+        Some(self.ring.slot(self.writer.next()).value.with_mut(|slot| {
+            // SAFETY: the slot at `next` is the producer's: next - head < capacity, head was read
+            // with Acquire, and a SlotSender cannot be cloned. Publishing it ends the borrow.
+            unsafe { &mut *slot }
+        }))
+    }
+
+    /// Prefetches the slot `after` positions ahead for writing, if it is known to be free.
+    #[inline(always)]
+    pub fn prefetch(&self, after: usize) {
+        if after < self.writer.cached_room() {
+            let position = self.writer.next().wrapping_add(after);
+            self.ring
+                .prefetch(position, Ring::<T>::SLOT_LINES, prefetch_for_write);
+        }
     }
 
     /// Calls `f` on the slot `after` positions ahead, if it is known to be free.
     #[inline]
     pub fn peek_free(&mut self, after: usize, f: impl FnOnce(&T)) {
-        if after < self.writer.room(&self.ring.positions) {
+        if after < self.writer.cached_room() {
             let slot = self.ring.slot(self.writer.next().wrapping_add(after));
-            slot.with(|slot| {
+            slot.value.with(|slot| {
                 // SAFETY: the slot is the producer's: next + after - head < capacity, head was read
                 // with Acquire, and a SlotSender cannot be cloned.
                 f(unsafe { &*slot });
@@ -100,7 +177,7 @@ impl<T> SlotSender<T> {
 
     /// Returns whether the next push succeeds. Reads the receiver's cache line only when the room
     /// that was seen there last is used up.
-    #[inline]
+    #[inline(always)]
     pub fn has_room(&mut self) -> bool {
         self.writer.room(&self.ring.positions) > 0
     }
@@ -145,45 +222,75 @@ pub struct SlotReceiver<T> {
 impl<T> SlotReceiver<T> {
     /// Calls `f` on the oldest slot, then frees it. Returns `None` if the ring is empty. If `f`
     /// panics, the slot is not popped.
-    #[inline]
+    #[inline(always)]
     pub fn pop_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R> {
-        if self.reader.waiting(&self.ring.positions) == 0 {
-            return None;
-        }
-        let result = self.ring.slot(self.reader.next()).with_mut(|slot| {
-            // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
-            // and a SlotReceiver cannot be cloned.
-            f(unsafe { &mut *slot })
-        });
-        self.reader.advance();
-        self.reader.release(&self.ring.positions);
+        let result = f(self.front()?);
+        self.pop();
         Some(result)
     }
 
-    /// Calls `f` on the oldest slot without popping it. Returns `None` if the ring is empty.
-    pub fn peek_with<R>(&mut self, f: impl FnOnce(&T) -> R) -> Option<R> {
-        if self.reader.waiting(&self.ring.positions) == 0 {
-            return None;
+    /// Frees the slot that [`SlotReceiver::front`] has returned. Does nothing if there is none.
+    #[inline(always)]
+    pub fn pop(&mut self) {
+        if self.reader.known_tail() != self.reader.next() {
+            self.reader.advance();
+            self.reader.release(&self.ring.positions);
         }
-        let slot = self.ring.slot(self.reader.next());
-        Some(slot.with(|slot| {
+    }
+
+    /// Returns the oldest slot without popping it, or `None` if the ring is empty.
+    #[inline(always)]
+    pub fn front(&mut self) -> Option<&mut T> {
+        let next = self.reader.next();
+        if self.reader.known_tail() == next {
+            self.reader.observe(self.poll()?);
+        }
+        Some(self.ring.slot(next).value.with_mut(|slot| {
             // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
-            // which alone can call this.
-            f(unsafe { &*slot })
+            // and a SlotReceiver cannot be cloned. Popping it ends the borrow.
+            unsafe { &mut *slot }
         }))
+    }
+
+    /// Returns the end of the next burst.
+    #[inline(always)]
+    fn poll(&self) -> Option<usize> {
+        let position = self.reader.known_tail();
+        let tail = self.ring.burst_at(position);
+        if tail.is_none() {
+            // A polling thread predicts this branch, so it takes it while the new tail is still on
+            // its way. The rest of the slot and the next word to poll then travel with the tail.
+            self.ring
+                .prefetch(position, Ring::<T>::SLOT_LINES - 1, prefetch_for_read);
+            prefetch_for_read(&raw const self.ring.slot(position.wrapping_add(1)).tail);
+        }
+        tail
+    }
+
+    /// Prefetches the slot `after` positions ahead, if it is known to be published.
+    #[inline(always)]
+    pub fn prefetch(&self, after: usize) {
+        let next = self.reader.next();
+        if after < self.reader.known_tail().wrapping_sub(next) {
+            let (position, lines) = (next.wrapping_add(after), Ring::<T>::SLOT_LINES);
+            self.ring.prefetch(position, lines, prefetch_for_read);
+        }
     }
 
     /// Returns whether nothing is published (an Acquire load: suitable for the recheck before
     /// sleeping).
-    #[inline]
+    #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.reader.known_tail() == self.reader.next() && self.poll().is_none()
     }
 
-    /// Returns the number of slots published and not popped.
-    #[inline]
+    /// Returns the number of slots published and not popped. Linear in the number of bursts.
     pub fn len(&self) -> usize {
-        self.reader.len(&self.ring.positions)
+        let mut tail = self.reader.known_tail();
+        while let Some(end) = self.ring.burst_at(tail) {
+            tail = end;
+        }
+        tail.wrapping_sub(self.reader.next())
     }
 
     /// Returns the number of slots in the ring.

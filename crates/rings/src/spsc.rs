@@ -123,6 +123,12 @@ impl<T> Sender<T> {
         self.writer.refresh(&self.ring.positions)
     }
 
+    /// Returns the number of values ever pushed, wrapping.
+    #[inline]
+    pub fn pushed(&self) -> usize {
+        self.writer.next()
+    }
+
     /// Returns the number of values the ring can hold.
     pub fn capacity(&self) -> usize {
         self.writer.capacity()
@@ -228,6 +234,12 @@ impl<T> Receiver<T> {
     #[inline]
     pub fn len(&self) -> usize {
         self.reader.len(&self.ring.positions)
+    }
+
+    /// Returns the number of values ever popped, wrapping.
+    #[inline]
+    pub fn popped(&self) -> usize {
+        self.reader.next()
     }
 
     /// Returns the number of values the ring can hold.

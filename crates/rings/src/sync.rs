@@ -57,6 +57,8 @@ impl<T> fmt::Display for Full<T> {
 
 impl<T> std::error::Error for Full<T> {}
 
+pub(crate) const CACHE_LINE_BYTES: usize = 64;
+
 /// Pads and aligns a value to 128 bytes, because x86 fetches cache lines in pairs.
 ///
 /// Two writers 8 bytes apart cost 12 ns per store, 128 bytes apart 0.3.
@@ -110,6 +112,17 @@ pub fn prefetch_for_write<T>(address: *const T) {
     // SAFETY: a hint: it reads and writes nothing, and no address makes it fault.
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address.addr(), options(nomem, nostack, preserves_flags));
+    }
+    let _ = address;
+}
+
+/// Prefetches a cache line for reading. Does nothing except on x86-64.
+#[inline(always)]
+pub fn prefetch_for_read<T>(address: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a hint: it reads and writes nothing, and no address makes it fault.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
     }
     let _ = address;
 }

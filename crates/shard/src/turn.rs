@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pelton_broker::{Broker, Effect, Event, Now};
+use pelton_broker::{Broker, Effect, Now};
 use pelton_sys::{Clock, nanos};
 
 use crate::backend::simulated::World;
@@ -43,7 +43,7 @@ use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
 use crate::observe::Observer;
 use crate::placement::routes::Routes;
-use crate::port::{Lanes, Shared, TurnWork};
+use crate::port::{Lanes, Shared, StopRequest, TurnWork};
 
 /// How long a shutdown waits for disk operations in flight, regardless of its deadline.
 const DISK_GRACE: Duration = Duration::from_secs(1);
@@ -128,7 +128,7 @@ impl Shard {
         while !self.is_stopped() {
             let work = self.turn();
             // Cheaper than an empty turn, which would delay the next message.
-            if !work.more && !self.has_work() {
+            if !work.more && !self.has_urgent_work() {
                 self.idle(work.next_deadline_ns);
             }
         }
@@ -141,22 +141,34 @@ impl Shard {
         let mut work = TurnWork::default();
 
         self.poll_backend(now, &mut work);
-        self.poll_frontend(now, &mut work);
+        if self.frontend.is_installed() {
+            self.poll_frontend(now, &mut work);
+        }
         self.drain_inbox(now, &mut work);
         self.end_stage();
 
-        let _ = self.broker.handle(Event::Tick, now); // timers, dispatch, commit, trim
-        self.apply_effects(now, &mut work);
+        // Deliveries go out first. The rest of the turn then overlaps with the consumers' work.
+        self.dispatch(now, &mut work);
+        self.collect_acks(now, &mut work);
+        self.commit(now, &mut work);
+        self.flush_effects(now, &mut work);
         self.notify_handles();
         self.end_stage();
 
-        self.advance_migrations(now);
-        self.flush_frontend(now, &mut work);
-        self.advance_shutdown(now);
+        if !self.migrations.is_idle() {
+            self.advance_migrations(now);
+        }
+        if self.frontend.is_installed() {
+            self.flush_frontend(now, &mut work);
+        }
+        if let Some(request) = self.shared.stop.requested() {
+            self.advance_shutdown(request, now);
+        }
         self.end_turn(now, credit, work)
     }
 
     /// Reads the time that the whole turn uses.
+    #[inline(always)]
     fn begin_turn(&mut self) -> Now {
         let mono_ns = self.clock.now_ns();
         self.shared.heartbeat_ns.store(mono_ns, Ordering::Relaxed);
@@ -180,13 +192,13 @@ impl Shard {
         now
     }
 
-    #[inline]
+    #[inline(never)]
     fn poll_frontend(&mut self, now: Now, work: &mut TurnWork) {
         let result = self.frontend.poll(&mut self.parker, now);
         self.record_frontend(result, work);
     }
 
-    #[inline]
+    #[inline(never)]
     fn flush_frontend(&mut self, now: Now, work: &mut TurnWork) {
         let result = self.frontend.flush(now);
         self.record_frontend(result, work);
@@ -211,11 +223,10 @@ impl Shard {
         }
     }
 
+    #[cold]
     fn advance_migrations(&mut self, now: Now) {
-        if !self.migrations.is_idle() {
-            let (migrations, mut cx) = self.split_migrations(now);
-            migrations.advance(&mut cx);
-        }
+        let (migrations, mut cx) = self.split_migrations(now);
+        migrations.advance(&mut cx);
     }
 
     fn split_migrations(&mut self, now: Now) -> (&mut Migrations, MoveCtx<'_>) {
@@ -235,10 +246,8 @@ impl Shard {
         (&mut self.migrations, cx)
     }
 
-    fn advance_shutdown(&mut self, now: Now) {
-        let Some(request) = self.shared.stop.requested() else {
-            return;
-        };
+    #[cold]
+    fn advance_shutdown(&mut self, request: StopRequest, now: Now) {
         if self.shutdown.is_none() {
             // Migrations first, so that the publishes they hold back are drained and not refused.
             let (migrations, mut cx) = self.split_migrations(now);
@@ -258,7 +267,7 @@ impl Shard {
         );
     }
 
-    #[inline]
+    #[inline(always)]
     fn end_turn(&mut self, now: Now, credit: u32, work: TurnWork) -> Work {
         self.observer.record_turn(now.mono_ns, credit, work);
         if self.observer.is_sample_due(now.mono_ns) {
@@ -268,12 +277,9 @@ impl Shard {
                 .sample_load(now.mono_ns, self.inbox.data_depth());
         }
         let items = work.items();
-        // Disk completions and events handled after the tick may need another tick, and a blocked
+        // Disk completions and events handled after the commit may need another turn, and a blocked
         // publish may fit after this turn's trims.
-        let needs_tick = work.handled > 0
-            || work.to_itself > 0
-            || work.written_bytes > 0
-            || work.completions > 0;
+        let needs_tick = work.to_itself > 0 || work.written_bytes > 0 || work.completions > 0;
         let more = needs_tick
             || self.broker.has_work()
             || self.shutdown.as_ref().is_some_and(Shutdown::wants_turn)

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Granter};
 use pelton_broker::storage::{
-    CursorState, DiskDone, Durability, Log, Options as LogOptions, Position, Recovered, SubKey,
-    TopicKey,
+    CursorState, DiskDone, Durability, EntryMeta, Log, Options as LogOptions, Position, Recovered,
+    SubKey, TopicKey,
 };
 use pelton_broker::{
     Broker, BrokerStats, ConsumerId, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
@@ -22,6 +22,10 @@ use crate::client::{AckSet, SubscribeOptions, names, producer_name};
 pub(crate) struct Driver {
     broker: Broker,
     shard: usize,
+    /// Output of the last turn that precedes its effects.
+    inline: Vec<Output>,
+    /// Output of the last turn that follows its effects.
+    receipts: Vec<Receipts>,
 }
 
 /// A broker effect that the simulation observes.
@@ -48,6 +52,7 @@ pub(crate) enum Output {
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub(crate) consumer: ConsumerId,
+    pub(crate) first_ordinal: u64,
     pub(crate) entries: Vec<DeliveredEntry>,
     pub(crate) messages: u32,
     pub(crate) redeliveries: u32,
@@ -64,6 +69,20 @@ pub(crate) struct DeliveredEntry {
     pub(crate) sequence: u64,
     pub(crate) publish_ms: u64,
     pub(crate) properties: Vec<u8>,
+}
+
+impl DeliveredEntry {
+    fn new(meta: &EntryMeta, properties: &[u8], body: &[u8]) -> DeliveredEntry {
+        DeliveredEntry {
+            position: meta.position,
+            body: body.to_vec(),
+            messages: meta.messages,
+            key_hash: meta.key_hash,
+            sequence: meta.sequence,
+            publish_ms: meta.publish_ms,
+            properties: properties.to_vec(),
+        }
+    }
 }
 
 /// A client request.
@@ -158,7 +177,12 @@ impl Driver {
         let mut broker = Broker::new(again.log, options);
         let restored = broker.restore(records, &again.cursors, now);
         restored.map_err(|error| error.to_string())?;
-        let core = Driver { broker, shard };
+        let core = Driver {
+            broker,
+            shard,
+            inline: Vec::new(),
+            receipts: Vec::new(),
+        };
         Ok(Opened { core, found, clean })
     }
 
@@ -261,6 +285,11 @@ impl Driver {
         self.event(Event::Granted { consumer }, now);
     }
 
+    pub(crate) fn acked(&mut self, consumer: ConsumerId, now: Now) {
+        let slot = consumer.slot;
+        self.event(Event::Acked { slot }, now);
+    }
+
     pub(crate) fn disk_done(&mut self, done: DiskDone, now: Now) {
         self.event(Event::Disk(done), now);
     }
@@ -275,7 +304,22 @@ impl Driver {
     }
 
     pub(crate) fn tick(&mut self, now: Now) {
-        self.event(Event::Tick, now);
+        self.broker.dispatch(now, |entry| {
+            // A consumer may have no room for an inline entry.
+            let has_room = (entry.ordinal + u64::from(entry.consumer.serial)) % 4 != 0;
+            if has_room {
+                self.inline.push(Output::Delivery(Delivery {
+                    consumer: entry.consumer,
+                    first_ordinal: entry.ordinal,
+                    entries: vec![DeliveredEntry::new(entry.meta, &[], entry.body)],
+                    messages: entry.meta.messages,
+                    redeliveries: 0,
+                    still: None,
+                }));
+            }
+            has_room
+        });
+        self.receipts.extend(self.broker.commit());
     }
 
     fn event(&mut self, event: Event<'_>, now: Now) {
@@ -349,25 +393,22 @@ impl Driver {
 
     /// Drains all effects, submitting disk and metadata operations and returning the rest.
     pub(crate) fn drain(&mut self, disk: &mut Disk, meta: &mut Meta, now: Now) -> Vec<Output> {
-        let mut out = Vec::new();
+        let mut out = std::mem::take(&mut self.inline);
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
                 Effect::HandOver { consumer, run } => {
                     let slots = run.first_slot..run.first_slot + run.count;
                     let entry = |slot| {
-                        let meta = run.block.meta(slot);
-                        DeliveredEntry {
-                            position: meta.position,
-                            body: run.block.body(slot).to_vec(),
-                            messages: meta.messages,
-                            key_hash: meta.key_hash,
-                            sequence: meta.sequence,
-                            publish_ms: meta.publish_ms,
-                            properties: run.block.properties(slot).to_vec(),
-                        }
+                        let block = &run.block;
+                        DeliveredEntry::new(
+                            block.meta(slot),
+                            block.properties(slot),
+                            block.body(slot),
+                        )
                     };
                     out.push(Output::Delivery(Delivery {
                         consumer,
+                        first_ordinal: run.first_ordinal,
                         entries: slots.map(entry).collect(),
                         messages: run.messages,
                         redeliveries: run.redeliveries,
@@ -412,6 +453,7 @@ impl Driver {
                 }
             }
         }
+        out.extend(self.receipts.drain(..).map(Output::Receipts));
         out
     }
 }

@@ -1,14 +1,14 @@
 //! The inputs and outputs of the core.
 //!
 //! The shard passes each [`Event`] to [`crate::Broker::handle`], then drains the [`Effect`]s.
-//! Permit counters are the only other shared state.
+//! The permit and ack counters of consumers are the only other shared state.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_metrics::StageTimes;
-use pelton_storage::{DiskDone, DiskOp, EntryBuf, Position};
+use pelton_storage::{DiskDone, DiskOp, EntryBuf, EntryMeta, Position};
 
 use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Why};
 
@@ -19,6 +19,16 @@ pub struct Now {
     pub mono_ns: u64,
     /// Unix milliseconds, for publish times and limits based on them. May step in either direction.
     pub wall_ms: u64,
+}
+
+/// Returns the earlier of two deadlines.
+#[inline(always)]
+#[must_use]
+pub fn earlier(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
+    }
 }
 
 /// Identifies a topic on this shard. The id of a deleted topic is not reused within a run.
@@ -133,6 +143,12 @@ pub enum Event<'a> {
         /// The consumer.
         consumer: ConsumerId,
     },
+    /// A consumer has added to its [ack counter](pelton_flow::AckSender). The core also reads the
+    /// counter before any event or request that must follow those acks.
+    Acked {
+        /// The consumer's port slot.
+        slot: u32,
+    },
     /// A consumer's ring or socket is full, or has room again. Dispatch skips unwritable consumers.
     Writable {
         /// The consumer.
@@ -158,7 +174,8 @@ pub enum Event<'a> {
         /// The message.
         message: LimitMessage,
     },
-    /// Ends a turn: fires timers, dispatches, trims and commits.
+    /// Ends a turn: [`crate::Broker::dispatch`] without inline deliveries, then
+    /// [`crate::Broker::commit`].
     Tick,
 }
 
@@ -337,6 +354,8 @@ pub struct Run {
     pub block: Arc<EntryBuf>,
     /// The slot of the first entry in the block.
     pub first_slot: u32,
+    /// The ordinal of the first entry, by which the [ack counter](pelton_flow::AckSender) knows it.
+    pub first_ordinal: u64,
     /// The number of entries, at least 1.
     pub count: u32,
     /// The number of messages, which was debited from the permits.
@@ -345,6 +364,20 @@ pub struct Run {
     pub redeliveries: u32,
     /// The unacked messages, as in [`Event::AckBatch`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
+}
+
+/// The first delivery of an entry that was appended in this turn, borrowed from the log. It has no
+/// properties and no partial acks. See [`crate::Broker::dispatch`].
+#[derive(Clone, Copy, Debug)]
+pub struct Appended<'a> {
+    /// The recipient.
+    pub consumer: ConsumerId,
+    /// As in [`Run::first_ordinal`].
+    pub ordinal: u64,
+    /// The entry's metadata.
+    pub meta: &'a EntryMeta,
+    /// The entry's body.
+    pub body: &'a [u8],
 }
 
 /// Outcome of `count` sequences from `first_sequence` on.

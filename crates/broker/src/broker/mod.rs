@@ -12,8 +12,11 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
-use crate::api::{Effect, Event, Handled, LimitMessage, Now, Options, RestoreError};
+use crate::api::{
+    Appended, Effect, Event, Handled, LimitMessage, Now, Options, RestoreError, earlier,
+};
 use crate::context::{Ctx, Serials};
+use crate::ids::Port;
 use crate::metadata::{Metadata, Restored};
 use crate::rate_limit::RateLimits;
 use crate::scan::Scans;
@@ -138,6 +141,7 @@ impl Broker {
             }
             Event::NackAll { consumer } => subs.nack_all(consumer, cx),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
+            Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),
             Event::Request { id, request } => self.on_request(id, request),
             Event::Disk(done) => {
@@ -153,6 +157,20 @@ impl Broker {
         Handled::Taken
     }
 
+    fn tick(&mut self) {
+        self.dispatch_with(None::<fn(Appended<'_>) -> bool>);
+        if let Some(receipts) = self.commit() {
+            self.cx.effects.push_back(Effect::Receipts(receipts));
+        }
+    }
+
+    /// Returns whether [`Broker::poll_effect`] has effects other than disk operations.
+    #[inline(always)]
+    #[must_use]
+    pub fn has_effects(&self) -> bool {
+        !self.cx.effects.is_empty()
+    }
+
     /// Returns the next effect to execute.
     #[inline(always)]
     pub fn poll_effect(&mut self) -> Option<Effect> {
@@ -163,20 +181,21 @@ impl Broker {
     }
 
     /// Returns when the core needs a turn even without events, in monotonic nanoseconds.
+    #[inline(always)]
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let cx = &self.cx;
-        let deadlines = [
-            cx.log.next_deadline(),
-            cx.scheduler.timers.next_due(),
-            cx.scheduler.next_wall_check_ns(cx.now),
-            cx.dead_letters.next_retry_ns(),
+        let mut next = earlier(cx.log.next_deadline(), cx.scheduler.timers.next_due());
+        next = earlier(next, cx.scheduler.next_wall_check_ns(cx.now));
+        next = earlier(next, cx.dead_letters.next_retry_ns());
+        earlier(
+            next,
             self.rate_limits.needs_renewal().then_some(cx.now.mono_ns),
-        ];
-        deadlines.into_iter().flatten().min()
+        )
     }
 
     /// Returns whether the caller should run another turn without sleeping.
+    #[inline(always)]
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.cx.scheduler.is_idle() || !self.cx.effects.is_empty() || self.scans.is_runnable()
@@ -187,6 +206,9 @@ impl Broker {
     pub fn close(&mut self) {
         self.producers.close();
         self.scans.cancel(&mut self.cx);
+        for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
+            self.subs.collect_all_acks(id, &mut self.cx);
+        }
         self.record_acks();
         self.close_log_if_idle();
     }
@@ -239,7 +261,7 @@ mod test_access {
     use super::*;
     use crate::api::{RequestId, TopicId};
     use crate::consumer::Consumer;
-    use crate::ids::{Port, SubId};
+    use crate::ids::SubId;
     use crate::metadata::Change;
     use crate::subscription::Subscription;
 

@@ -8,6 +8,7 @@ use crate::api::{
     CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Resource,
     Response, TopicId, TopicRecord,
 };
+use crate::ids::Port;
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
 use crate::scan::STEPS_PER_TURN;
 use crate::topic::{NewSub, Topics};
@@ -51,6 +52,12 @@ impl Broker {
 
     fn execute(&mut self, id: RequestId, request: Request) -> Response {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
+        if let Request::CloseConsumer { consumer }
+        | Request::ConsumerStats { consumer }
+        | Request::FlushAcks { consumer } = request
+        {
+            subs.collect_earlier_acks(Port(consumer.slot), cx);
+        }
         match request {
             Request::OpenTopic { name, durability } => self.open_topic(id, name, durability, []),
             Request::CreateTopic {
@@ -132,6 +139,7 @@ impl Broker {
                 subscription,
             } => {
                 let sub = self.find_sub(topic, &subscription)?;
+                self.subs.collect_all_acks(sub, &mut self.cx);
                 Ok(Some(self.subs[sub].last_position(&self.cx)))
             }
             Request::SetSubscriptionRate {

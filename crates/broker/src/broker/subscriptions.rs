@@ -162,6 +162,7 @@ impl Broker {
     pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
         self.subs[sub_id].check_seekable(&self.cx)?;
         // Earlier acks must precede the seek in the log.
+        self.subs.collect_all_acks(sub_id, &mut self.cx);
         self.record_acks();
         let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
         let start = Start::resolve(&cx.log, sub.info().topic.slot, to);

@@ -3,17 +3,28 @@
 use pelton_storage::{Durability, LogEvent};
 
 use super::Broker;
-use crate::api::{Effect, LogState, RequestError, Wait};
+use crate::api::{Appended, Effect, LogState, Now, Receipts, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::rate_limit::RateLimits;
 use crate::scheduler::Timer;
-use crate::subscription::{Pass, Subscriptions};
+use crate::subscription::{Pass, Subscription, Subscriptions};
 use crate::topic::Topic;
 
 impl Broker {
-    /// Runs one pass per scheduled subscription, then commits everything at once.
-    pub(super) fn tick(&mut self) {
+    /// Fires the timers that are due, and runs one pass per scheduled subscription.
+    ///
+    /// An entry of a memory topic that is all a subscription has to deliver is first offered to
+    /// `sink`, which returns whether it has passed the entry to the consumer. That precedes every
+    /// effect that is not polled yet. If it declines, the entry is delivered by an effect.
+    #[inline(always)]
+    pub fn dispatch(&mut self, now: Now, sink: impl FnMut(Appended<'_>) -> bool) {
+        self.cx.now = now;
+        self.dispatch_with(Some(sink));
+    }
+
+    #[inline(always)]
+    pub(super) fn dispatch_with(&mut self, mut sink: Option<impl FnMut(Appended<'_>) -> bool>) {
         while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
             self.on_timer(timer);
         }
@@ -25,15 +36,44 @@ impl Broker {
         }
         while let Some(id) = self.cx.scheduler.published.pop() {
             if let Some(topic) = self.topics.get_mut(id) {
-                topic.wake(&mut self.subs, &mut self.cx);
+                let (subs, cx) = (&mut self.subs, &mut self.cx);
+                let appended = topic.messages();
+                // Earlier effects may concern the same consumer.
+                let is_direct =
+                    cx.effects.is_empty() && topic.info().durability == Durability::Memory;
+                let mut sink = sink.as_mut().filter(|_| is_direct);
+                topic.wake(
+                    subs,
+                    cx,
+                    #[inline(always)]
+                    |sub, cx| {
+                        let is_served = match &mut sink {
+                            Some(sink) => sub.serve_appended(*sink, cx),
+                            None => false,
+                        };
+                        if is_served {
+                            end_pass(sub, appended, || Wait::RateLimited, cx);
+                        }
+                        is_served
+                    },
+                );
+                topic.mark_active(cx);
+                self.unacked_limit.arm(cx);
             }
         }
         // A subscription that schedules itself again waits for the next turn.
         for _ in 0..self.cx.scheduler.run_queue.len() {
             if let Some(id) = self.cx.scheduler.run_queue.pop_front() {
-                self.dispatch(id);
+                self.run_pass(id);
             }
         }
+    }
+
+    /// Records the turn's acks, trims, and commits everything at once. Returns the turn's last
+    /// receipts that need no commit; they follow all effects.
+    #[inline(always)]
+    #[must_use]
+    pub fn commit(&mut self) -> Option<Receipts> {
         if self.rate_limits.needs_renewal() {
             self.rate_limits.renew_leases(&mut self.subs, &mut self.cx);
         }
@@ -45,16 +85,14 @@ impl Broker {
         }
         self.record_acks();
         self.topics.trim(&mut self.subs, &mut self.cx);
-        self.producers
-            .receipts_mut()
-            .flush_ready(&mut self.cx.effects);
         self.cx.log.flush_turn(self.cx.now.mono_ns);
         self.drain_log();
+        self.producers.receipts_mut().take_ready()
     }
 
-    // Inlined into `tick`, the delivery loop spills registers.
+    // Inlined into its caller, the delivery loop spills registers.
     #[inline(never)]
-    fn dispatch(&mut self, id: SubId) {
+    fn run_pass(&mut self, id: SubId) {
         let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
         let Some(sub) = subs.get_mut(id) else {
             return;
@@ -78,8 +116,7 @@ impl Broker {
             return dispatch_limited(id, topic, limits, subs, cx);
         }
         sub.dispatch(&mut Pass::new(sub.policy()), cx);
-        sub.update_wait(topic.messages(), || Wait::RateLimited, cx);
-        sub.update_samples(cx);
+        end_pass(sub, topic.messages(), || Wait::RateLimited, cx);
     }
 
     /// Writes this turn's acks to the log and schedules their topics for trimming.
@@ -202,7 +239,18 @@ fn dispatch_limited(
     pass.allowance = limits.open(id, topic, subs, cx);
     subs[id].dispatch(&mut pass, cx);
     limits.close(id, &pass, subs, cx);
-    let sub = &mut subs[id];
-    sub.update_wait(topic.messages(), || limits.wait(id), cx);
+    end_pass(&mut subs[id], topic.messages(), || limits.wait(id), cx);
+}
+
+/// Updates the statistics of what a subscription waits for, after a topic has had `appended`
+/// messages.
+#[inline(always)]
+fn end_pass(
+    sub: &mut Subscription,
+    appended: u64,
+    token_wait: impl FnOnce() -> Wait,
+    cx: &mut Ctx,
+) {
+    sub.update_wait(appended, token_wait, cx);
     sub.update_samples(cx);
 }

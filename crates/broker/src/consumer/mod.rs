@@ -187,7 +187,7 @@ impl Consumer {
     }
 
     /// Returns whether the consumer can receive an entry, and parks it if it has no permits.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll_ready(&mut self) -> bool {
         if self.blocked || !self.open {
             return false;

@@ -21,8 +21,12 @@ impl DueQueue {
         self.queue.remove(&(due, ordinal))
     }
 
+    #[inline(always)]
     #[must_use]
     pub(crate) fn next_due(&self) -> Option<u64> {
+        if self.queue.is_empty() {
+            return None;
+        }
         self.queue.first().map(|&(due, _)| due)
     }
 

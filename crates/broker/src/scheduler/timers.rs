@@ -92,8 +92,11 @@ impl<T: Copy + Ord> TimerSet<T> {
         self.set(timer, deadline, u64::MAX);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn next_due(&self) -> Option<u64> {
+        if self.is_empty() {
+            return None;
+        }
         self.0.first().map(|&(at, _)| at)
     }
 

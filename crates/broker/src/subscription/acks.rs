@@ -10,17 +10,40 @@ use super::stats::Removal;
 use super::window::State;
 use crate::api::{AckSet, Acks, Reply, RequestError, Resource, SkipTo};
 use crate::context::Ctx;
+use crate::selector::Selector;
 
 /// The most entries that one skip request acks, to keep the turn short.
 const SKIP_ENTRIES_MAX: u64 = 10_000;
 
 impl Subscription {
-    pub(super) fn ack(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+    #[inline(always)]
+    pub(super) fn ack(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+        // Acks usually come in order, and only these parts track single entries.
+        let tracks_entries = self.cursor.has_partial()
+            || !self.redeliveries.is_empty()
+            || matches!(self.dispatcher.selector, Selector::KeyShared(_));
+        if !tracks_entries
+            && ordinals.start == self.floor()
+            && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
+            && let Some((port, entries, messages)) = self.cursor.ack_held(most)
+        {
+            self.release_held(port, ordinals.start, messages, cx);
+            self.stats.count_acked(messages);
+            ordinals.start = ordinals.start.wrapping_add(entries);
+        }
+        if !ordinals.is_empty() {
+            self.ack_each(ordinals, cx);
+        }
+        self.after_acks(cx);
+    }
+
+    #[inline(never)]
+    fn ack_each(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         for ordinal in ordinals {
             let (before, mut messages) = self.cursor.begin_ack(ordinal);
             match before {
                 State::Acked => continue,
-                State::Held(port) => self.release_held(port, ordinal, messages, cx),
+                State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
                 waiting => {
                     messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
                     self.unlist(&cx.log, ordinal, waiting);
@@ -28,10 +51,9 @@ impl Subscription {
                 }
             }
             self.redeliveries.forget(ordinal);
-            self.stats.count_acked(messages);
+            self.stats.count_acked(messages.into());
             self.cursor.finish_ack(ordinal);
         }
-        self.after_acks(cx);
     }
 
     #[inline(always)]
@@ -83,10 +105,10 @@ impl Subscription {
         self.cursor.ack_partially(ordinal, set);
         match state {
             State::DeliveryDelay => self.delayed.set_messages(ordinal, left),
-            State::Held(port) => self.release_held(port, ordinal, acked, cx),
+            State::Held(port) => self.release_held(port, ordinal, acked.into(), cx),
             _ => {}
         }
-        self.stats.count_acked(acked);
+        self.stats.count_acked(acked.into());
         self.after_acks(cx);
     }
 
@@ -195,7 +217,7 @@ impl Subscription {
             let messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
             match self.cursor.state(ordinal) {
                 State::Acked => continue,
-                State::Held(port) => self.release_held(port, ordinal, messages, cx),
+                State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
                 waiting => {
                     self.stats.count_removed(Removal::Trimmed, messages.into());
                     self.backpressure.request_pass();

@@ -177,9 +177,9 @@ impl Subscription {
     /// Accounts for messages that the consumer at `port` no longer holds. Follow with
     /// [`Self::wake_unblocked`].
     #[inline(always)]
-    pub(super) fn release_held(&mut self, port: Port, ordinal: u64, messages: u32, cx: &mut Ctx) {
+    pub(super) fn release_held(&mut self, port: Port, ordinal: u64, messages: u64, cx: &mut Ctx) {
         let holder = &mut cx.consumers[port];
-        self.backpressure.remove(holder, messages.into());
+        self.backpressure.remove(holder, messages);
         match &mut self.dispatcher.selector {
             Selector::Failover(election) => {
                 // A new active consumer may be waiting for this one to finish.
@@ -188,7 +188,7 @@ impl Subscription {
             }
             Selector::KeyShared(order) => {
                 let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
-                if order.release(hash, messages.into()).is_some() {
+                if order.release(hash, messages).is_some() {
                     self.stats.drains.finish(hash);
                     self.backpressure.request_pass();
                 }

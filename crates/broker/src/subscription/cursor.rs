@@ -13,8 +13,8 @@ use crate::ids::Port;
 
 /// The state of every entry from the mark-delete position on.
 ///
-/// No entry before `read` is unread. `partial` holds only unacked entries. Every ack is in
-/// `journal` until the end of the turn.
+/// No entry before `read` is unread. `partial` holds only unacked entries. Every ack after the floor
+/// is in `journal` until the end of the turn.
 #[derive(Debug)]
 pub(super) struct Cursor {
     window: Window,
@@ -101,7 +101,8 @@ impl Cursor {
     #[inline(always)]
     pub(super) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
         self.read = self.read.max(self.window.floor());
-        while self.read < ready_end && self.window.get(self.read) != State::Unread {
+        let known_end = ready_end.min(self.window.end());
+        while self.read < known_end && self.window.get(self.read) != State::Unread {
             self.read += 1;
         }
         (self.read < ready_end).then_some(self.read)
@@ -164,6 +165,13 @@ impl Cursor {
             Some((first, count)) if *first + *count == ordinal => *count += 1,
             _ => self.journal.acks.push((ordinal, 1)),
         }
+    }
+
+    /// See [`Window::ack_held`]. There must be no partial acks. The floor records these acks, so
+    /// the journal need not.
+    #[inline(always)]
+    pub(super) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
+        self.window.ack_held(most)
     }
 
     /// Records that only the messages in `unacked` remain of a batch.

@@ -3,6 +3,9 @@
 //! Replay entries go first, oldest first, then unread ones. Entries in memory are delivered as runs
 //! of consecutive slots of one block. Others are fetched, and the completed read schedules another
 //! pass. Permits are debited on delivery, by the exact message count of each entry.
+//!
+//! A subscription whose only undelivered entry was just appended takes the same steps without
+//! being scheduled, and lends the entry instead of sharing its block.
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
 use pelton_storage::{Durability, EntryBuf, EntryMeta};
@@ -10,7 +13,8 @@ use pelton_storage::{Durability, EntryBuf, EntryMeta};
 use super::Subscription;
 use super::timing::{Timing, Undeliverable};
 use super::window::State;
-use crate::api::{AckSet, Effect, Policy, Run};
+use crate::api::{AckSet, Appended, Effect, Policy, Run};
+use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
@@ -122,6 +126,78 @@ impl Subscription {
         if self.dispatcher.timed {
             self.arm_delayed(cx);
         }
+    }
+
+    /// Offers the newest entry of a memory topic to `sink`, if a pass would deliver that entry and
+    /// do nothing else. Returns whether `sink` took it.
+    #[inline(always)]
+    pub(crate) fn serve_appended(
+        &mut self,
+        sink: &mut impl FnMut(Appended<'_>) -> bool,
+        cx: &mut Ctx,
+    ) -> bool {
+        let ordinal = self.cursor.read();
+        let needs_pass = self.is_scheduled()
+            | self.is_rate_limited()
+            | self.dispatcher.timed
+            | self.backpressure.blocked()
+            | !self.info.durable;
+        if needs_pass || self.is_seeking() {
+            return false;
+        }
+        self.complete_failover(cx);
+        let Some((meta, body)) = cx.log.newest(self.slot(), ordinal) else {
+            return false;
+        };
+        if meta.properties_bytes > 0
+            || self.replay.first().is_some()
+            || self.cursor.window().end() != ordinal
+            || self.cursor.has_partial()
+            || self.reads.format().covers(ordinal)
+        {
+            return false;
+        }
+        // A ready consumer accepts any single entry, so no budget is needed.
+        let selector = &mut self.dispatcher.selector;
+        let Some((port, _)) = selector.pick(&mut cx.consumers, 1) else {
+            return false;
+        };
+        let consumer = &mut cx.consumers[port];
+        if !sink(Appended {
+            consumer: consumer.id(),
+            ordinal,
+            meta,
+            body,
+        }) {
+            return false;
+        }
+        selector.took(port, 1);
+        selector.end_of_pass();
+        self.cursor.hold(ordinal, port, [meta.messages].into_iter());
+        self.cursor.read_to(ordinal.wrapping_add(1));
+        let taken = Taken {
+            count: 1,
+            messages: meta.messages,
+            whole_messages: meta.messages.into(),
+            bytes: meta.bytes.into(),
+            ..Taken::default()
+        };
+        self.debit(&taken, consumer, cx.now.mono_ns);
+        cx.metrics.plan(1);
+        true
+    }
+
+    /// Charges a delivery to the consumer's permits and the unacked caps.
+    #[inline(always)]
+    fn debit(&mut self, taken: &Taken, consumer: &mut Consumer, now_ns: u64) {
+        let messages = Messages(u64::from(taken.messages));
+        let entries = u64::from(taken.count);
+        self.reads.end_wait();
+        consumer.spend(messages, taken.bytes, now_ns);
+        self.backpressure.add(consumer, messages.0);
+        self.stats
+            .count_delivered(entries, messages.0, taken.bytes, now_ns);
+        consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
     }
 
     #[inline]
@@ -281,14 +357,8 @@ impl Subscription {
         }
         let taken = self.take(candidate, &block, first_slot, found, budget, port);
 
-        let messages = Messages(u64::from(taken.messages));
+        self.debit(&taken, consumer, cx.now.mono_ns);
         let entries = u64::from(taken.count);
-        self.reads.end_wait();
-        consumer.spend(messages, taken.bytes, cx.now.mono_ns);
-        self.backpressure.add(consumer, messages.0);
-        self.stats
-            .count_delivered(entries, messages.0, taken.bytes, cx.now.mono_ns);
-        consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
         if taken.has_properties {
             self.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
             if let Some(chunk) = chunk {
@@ -296,7 +366,11 @@ impl Subscription {
             }
         }
         if let Some(allowance) = &mut pass.allowance {
-            allowance.spend(Entries(entries), messages, Bytes(taken.bytes));
+            allowance.spend(
+                Entries(entries),
+                Messages(taken.messages.into()),
+                Bytes(taken.bytes),
+            );
         }
         pass.entries_left -= entries;
         pass.bytes_left = pass.bytes_left.saturating_sub(taken.bytes);
@@ -304,6 +378,7 @@ impl Subscription {
         let run = Run {
             block,
             first_slot,
+            first_ordinal: ordinal,
             count: taken.count,
             messages: taken.messages,
             redeliveries: taken.redeliveries,
@@ -355,10 +430,11 @@ impl Subscription {
             {
                 break;
             }
-            taken.count += 1;
+            // These sum fewer than 2^32 values of 32 bits.
+            taken.count = taken.count.wrapping_add(1);
+            taken.whole_messages = taken.whole_messages.wrapping_add(meta.messages.into());
+            taken.bytes = taken.bytes.wrapping_add(bytes);
             taken.messages += messages;
-            taken.whole_messages += u64::from(meta.messages);
-            taken.bytes += bytes;
         }
         let taken_metas = metas[..taken.count as usize].iter();
         self.cursor

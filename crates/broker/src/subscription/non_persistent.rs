@@ -85,6 +85,7 @@ impl Subscription {
             let run = Run {
                 block,
                 first_slot,
+                first_ordinal: next.ordinal,
                 count,
                 messages,
                 redeliveries: 0,

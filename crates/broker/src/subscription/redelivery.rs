@@ -173,7 +173,7 @@ impl Subscription {
 
     fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         let messages = self.cursor.window().messages(ordinal);
-        self.release_held(port, ordinal, messages, cx);
+        self.release_held(port, ordinal, messages.into(), cx);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
         let dead = match &self.policy.dead_letter {

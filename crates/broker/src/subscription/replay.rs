@@ -15,7 +15,11 @@ impl Replay {
     }
 
     /// Returns the start and end of the lowest range.
+    #[inline(always)]
     pub(crate) fn first(&self) -> Option<(u64, u64)> {
+        if self.ranges.is_empty() {
+            return None;
+        }
         self.ranges
             .first_key_value()
             .map(|(&start, &end)| (start, end))

@@ -110,8 +110,8 @@ impl Stats {
     }
 
     #[inline(always)]
-    pub(super) fn count_acked(&mut self, messages: u32) {
-        self.acked += u64::from(messages);
+    pub(super) fn count_acked(&mut self, messages: u64) {
+        self.acked += messages;
     }
 
     pub(super) fn count_skipped(&mut self, messages: u64) {

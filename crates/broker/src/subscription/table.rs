@@ -119,6 +119,42 @@ impl Subscriptions {
         sub.ack(ordinals, cx);
     }
 
+    /// Applies the acks in the counter of the consumer at `port`.
+    #[inline(always)]
+    pub(crate) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
+        let Some(consumer) = cx.consumers.get_mut(port) else {
+            return;
+        };
+        let acked = consumer.account().take_acks();
+        if acked.is_empty() {
+            return;
+        }
+        let sub = &mut self[consumer.sub()];
+        if sub.is_seeking() {
+            return cx.metrics.count(Counter::AcksOfNobody);
+        }
+        consumer.count_ack(cx.now.mono_ns);
+        // The counter holds only ordinals that were delivered, so none lies beyond the end.
+        if acked.end > sub.floor() {
+            sub.ack(acked.start.max(sub.floor())..acked.end, cx);
+        } else if acked.end <= cx.log.first(sub.info.topic.slot) {
+            cx.metrics.count(Counter::AcksOfNoEntry);
+        }
+    }
+
+    /// Applies the counted acks that a nack or a request must not overtake.
+    #[inline(never)]
+    pub(crate) fn collect_earlier_acks(&mut self, port: Port, cx: &mut Ctx) {
+        self.collect_acks(port, cx);
+    }
+
+    /// Like [`Subscriptions::collect_earlier_acks`], for every consumer of a subscription.
+    pub(crate) fn collect_all_acks(&mut self, id: SubId, cx: &mut Ctx) {
+        for port in self[id].ports().to_vec() {
+            self.collect_earlier_acks(port, cx);
+        }
+    }
+
     pub(crate) fn ack_batch(
         &mut self,
         id: ConsumerId,
@@ -145,12 +181,14 @@ impl Subscriptions {
 
     /// Handles a nack, release or reject.
     pub(crate) fn nack(&mut self, id: ConsumerId, position: Position, why: Return, cx: &mut Ctx) {
+        self.collect_earlier_acks(Port(id.slot), cx);
         if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
             sub.nack(Port(id.slot), ordinal, why, cx);
         }
     }
 
     pub(crate) fn nack_all(&mut self, id: ConsumerId, cx: &mut Ctx) {
+        self.collect_earlier_acks(Port(id.slot), cx);
         // A standby consumer holds nothing, and must not rewind the active one.
         match cx.consumers.current(id).filter(|it| it.unacked() > 0) {
             Some(consumer) => self[consumer.sub()].nack_all(Port(id.slot), cx),

@@ -183,6 +183,40 @@ impl Window {
         (State::unpack(word), word as u32)
     }
 
+    /// Acks from 1 to `most` entries from the floor on, as long as one consumer holds them. Returns that
+    /// consumer, the number of entries and their messages.
+    #[inline(always)]
+    pub(crate) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
+        let first = *self.states.front()?;
+        let code = first >> STATE_SHIFT;
+        let port = Port(code.checked_sub(HELD)? as u32);
+        let (entries, messages) = match most {
+            1 => {
+                self.states.pop_front();
+                (1, (first as u32).into())
+            }
+            _ => self.pop_run(code, most),
+        };
+        self.floor = self.floor.wrapping_add(entries);
+        self.pass_acked();
+        Some((port, entries, messages))
+    }
+
+    /// Removes up to `most` leading entries whose state is `code`. Returns their number and messages.
+    #[inline(never)]
+    fn pop_run(&mut self, code: u64, most: u64) -> (u64, u64) {
+        let (mut entries, mut messages) = (0_usize, 0_u64);
+        for &word in self.states.range(..self.states.len().min(most as usize)) {
+            if word >> STATE_SHIFT != code {
+                break;
+            }
+            entries = entries.wrapping_add(1);
+            messages = messages.wrapping_add((word as u32).into());
+        }
+        self.states.drain(..entries);
+        (entries as u64, messages)
+    }
+
     fn ack_out_of_order(&mut self, ordinal: u64) -> (State, u32) {
         let Some(offset) = ordinal.checked_sub(self.floor) else {
             return (State::Acked, 0);
@@ -211,7 +245,7 @@ impl Window {
 
     #[inline]
     fn pass_acked(&mut self) {
-        if self.states.front() == Some(&State::Acked.pack(0)) {
+        if self.acked > 0 && self.states.front() == Some(&State::Acked.pack(0)) {
             self.pass_range();
         }
     }

@@ -306,12 +306,20 @@ impl Topic {
         }
     }
 
-    /// Schedules a pass for every subscription.
+    /// Schedules a pass for every subscription that `serve` leaves with entries to deliver.
     #[inline(always)]
-    pub(crate) fn wake(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn wake(
+        &mut self,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+        mut serve: impl FnMut(&mut Subscription, &mut Ctx) -> bool,
+    ) {
         self.entries.wake_queued = false;
         for &id in &self.subs {
-            subs[id].schedule(cx);
+            let sub = &mut subs[id];
+            if !serve(sub, cx) {
+                sub.schedule(cx);
+            }
         }
         if self.subs.is_empty() {
             // Otherwise the passes and their acks do this.
@@ -322,7 +330,7 @@ impl Topic {
 
     /// Handles entries that became durable or were read.
     pub(crate) fn on_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.wake(subs, cx);
+        self.wake(subs, cx, |_, _| false);
         // Entries may have been acked or skipped before they were durable.
         let first = cx.log.first(self.info.slot);
         if self.subs_in(subs).all(|sub| sub.floor() > first) {

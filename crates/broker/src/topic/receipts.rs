@@ -125,14 +125,31 @@ impl ReceiptQueue {
 
     /// Emits the open run.
     #[inline(always)]
-    pub(crate) fn flush_ready(&mut self, effects: &mut VecDeque<Effect>) {
-        if let Some(pending) = self.ready.take() {
-            effects.push_back(Effect::Receipts(pending.receipts));
+    fn flush_ready(&mut self, effects: &mut VecDeque<Effect>) {
+        if let Some(receipts) = self.take_ready() {
+            effects.push_back(Effect::Receipts(receipts));
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn take_ready(&mut self) -> Option<Receipts> {
+        self.ready.take().map(|pending| pending.receipts)
+    }
+
     /// Emits the receipts whose commits are durable.
+    #[inline(always)]
     pub(crate) fn settle(
+        &mut self,
+        done_through: impl Fn(Durability) -> Ticket,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        if self.written.len() | self.synced.len() != 0 {
+            self.settle_pending(done_through, effects);
+        }
+    }
+
+    #[inline(never)]
+    fn settle_pending(
         &mut self,
         done_through: impl Fn(Durability) -> Ticket,
         effects: &mut VecDeque<Effect>,

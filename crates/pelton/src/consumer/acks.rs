@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::Position;
-use crate::port::{AckPart, ConsumerHandle, ConsumerId, ConsumerSignal, Data};
+use crate::port::{
+    AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Data, EntryMeta,
+};
 use crate::shards::Shards;
 
 /// The action taken when a [`Delivery`](crate::Delivery) is dropped without being settled.
@@ -31,6 +33,9 @@ pub(super) struct Acker {
     shards: Shards,
     signal: Arc<ConsumerSignal>,
     id: ConsumerId,
+    /// The number of seeks before `id` was issued.
+    resets: u32,
+    counter: AckSender,
     on_drop: OnDrop,
     closed: AtomicBool,
 }
@@ -45,6 +50,8 @@ impl Acker {
             shards: shards.clone(),
             signal: Arc::clone(handle.signal()),
             id: handle.id(),
+            resets: handle.resets(),
+            counter: handle.ack_sender(),
             on_drop,
             closed: AtomicBool::new(false),
         })
@@ -84,6 +91,30 @@ impl Acker {
     pub(super) fn ack(&self, position: Position) {
         let consumer = self.id;
         self.push_ack(Data::Ack { consumer, position });
+    }
+
+    /// Acknowledges consecutive entries that this consumer has received, of which the first has
+    /// the ordinal `first`. There must be at least one.
+    #[inline(always)]
+    pub(super) fn ack_received(&self, first: u64, entries: &[EntryMeta]) {
+        // After a seek nothing reads the counter, but the lane reports stale acks in the metrics.
+        if self.signal.resets() == self.resets && self.counter.add(first, entries.len() as u32) {
+            // If the topic has just migrated, its old shard relays this.
+            self.shards.at(self.signal.home()).acked(self.id.slot);
+        } else {
+            self.ack_positions(entries);
+        }
+    }
+
+    #[inline(never)]
+    fn ack_positions(&self, entries: &[EntryMeta]) {
+        let mut acks = AckCoalescer::default();
+        let runs = entries.iter();
+        runs.filter_map(|entry| acks.push(self.id, entry.position))
+            .for_each(|run| self.push_ack(run));
+        if let Some(run) = acks.flush(self.id) {
+            self.push_ack(run);
+        }
     }
 
     /// Acknowledges the messages of a batch whose bit in `unacked` is clear.

@@ -161,7 +161,8 @@ impl SubscribeBuilder {
         // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
         let window = Window::new(self.window, self.auto);
-        let (unattached, account, ports) = UnattachedConsumer::new(runs, window.initial_permits(0));
+        let (unattached, inline, account, ports) =
+            UnattachedConsumer::with_inline(runs, window.initial_permits(0));
         self.subscribe(account, ports, move |builder, id| {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());
@@ -170,7 +171,8 @@ impl SubscribeBuilder {
                 handle,
                 window,
                 current: None,
-                interrupted: None,
+                taken: 0,
+                inline,
                 waiter: Waiter::new(shards.wait_policy()),
                 topic: builder.topic,
                 subscription: builder.subscription,

@@ -8,7 +8,7 @@ use super::acks::Acker;
 use super::entry::Entry;
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, Data, EntryBuf};
+use crate::port::{AckSet, Data, EntryBuf, EntryMeta, InlineEntry};
 
 /// An entry received by a consumer.
 ///
@@ -16,31 +16,39 @@ use crate::port::{AckSet, Data, EntryBuf};
 /// [`release`](Delivery::release) or [`reject`](Delivery::reject). Dropping it unsettled nacks it
 /// by default; see [`OnDrop`](crate::OnDrop).
 ///
-/// A delivery keeps a shared block of memory alive, typically 64 KiB, or 256 KiB if it was read
+/// A delivery may keep a shared block of memory alive, typically 64 KiB, or 256 KiB if it was read
 /// from disk. Copy the payload if you need it for long.
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
-    block: Arc<EntryBuf>,
+    storage: Storage,
     acker: Arc<Acker>,
-    slot: u32,
     redeliveries: u32,
     settled: bool,
     /// The unacknowledged messages of a partly acknowledged batch.
     part: Option<AckSet>,
 }
 
-impl Delivery {
-    pub(super) fn new(
+/// Where a delivery's entry is.
+pub(super) enum Storage {
+    Shared {
         block: Arc<EntryBuf>,
         slot: u32,
+        ordinal: u64,
+    },
+    Inline(InlineEntry),
+}
+
+impl Delivery {
+    #[inline(always)]
+    pub(super) fn new(
+        storage: Storage,
         redeliveries: u32,
         part: Option<AckSet>,
         acker: Arc<Acker>,
     ) -> Delivery {
         Delivery {
-            block,
+            storage,
             acker,
-            slot,
             redeliveries,
             settled: false,
             part,
@@ -52,9 +60,15 @@ impl Delivery {
     /// The ack becomes durable with a later commit;
     /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
     /// briefly if the shard's queue is full, except on a thread that runs a shard.
+    #[inline]
     pub fn ack(mut self) {
         self.settled = true;
-        self.acker.ack(self.position());
+        let ordinal = match &self.storage {
+            Storage::Shared { ordinal, .. } => *ordinal,
+            Storage::Inline(entry) => entry.ordinal(),
+        };
+        self.acker
+            .ack_received(ordinal, std::slice::from_ref(self.meta()));
     }
 
     /// Negatively acknowledges the entry, so that it is redelivered.
@@ -76,7 +90,7 @@ impl Delivery {
     /// The entry is acknowledged once all of its messages are. A redelivery contains only the
     /// remaining ones. An index that is out of range or already acknowledged is ignored.
     pub fn ack_message(&mut self, index: u32) {
-        let batch_messages = self.block.meta(self.slot).messages;
+        let batch_messages = self.meta().messages;
         let part = self
             .part
             .get_or_insert_with(|| AckSet::full(batch_messages));
@@ -137,19 +151,18 @@ impl Delivery {
     /// Borrows the entry.
     #[must_use]
     pub fn entry(&self) -> Entry<'_> {
-        Entry::new(
-            self.block.properties(self.slot),
-            self.block.body(self.slot),
-            self.block.meta(self.slot),
-            self.redeliveries,
-            self.part.as_ref().map(AckSet::words),
-        )
+        let (properties, body) = match &self.storage {
+            Storage::Shared { block, slot, .. } => (block.properties(*slot), block.body(*slot)),
+            Storage::Inline(entry) => (&[][..], entry.body()),
+        };
+        let unacked = self.part.as_ref().map(AckSet::words);
+        Entry::new(properties, body, self.meta(), self.redeliveries, unacked)
     }
 
     /// See [`Entry::position`].
     #[must_use]
     pub fn position(&self) -> Position {
-        self.block.meta(self.slot).position
+        self.meta().position
     }
 
     /// See [`Entry::message_count`].
@@ -161,7 +174,7 @@ impl Delivery {
     /// See [`Entry::batch_messages`].
     #[must_use]
     pub fn batch_messages(&self) -> u32 {
-        self.block.meta(self.slot).messages
+        self.meta().messages
     }
 
     /// See [`Entry::messages`].
@@ -218,12 +231,21 @@ impl Delivery {
         self.redeliveries
     }
 
+    #[inline(always)]
+    fn meta(&self) -> &EntryMeta {
+        match &self.storage {
+            Storage::Shared { block, slot, .. } => block.meta(*slot),
+            Storage::Inline(entry) => entry.meta(),
+        }
+    }
+
     pub(super) fn acker(&self) -> &Arc<Acker> {
         &self.acker
     }
 }
 
 impl Drop for Delivery {
+    #[inline]
     fn drop(&mut self) {
         if !self.settled {
             self.acker.dropped(self.position());

@@ -1,12 +1,12 @@
 //! Receiving entries by reference.
 
-use std::sync::Arc;
-
 use super::acks::Acker;
-use super::{Consumer, Entry};
+use super::window::Window;
+use super::{Consumer, Entry, Next, count_received};
+use crate::Verdict;
 use crate::error::RecvError;
-use crate::port::{AckCoalescer, Data};
-use crate::{Position, Verdict};
+use crate::port::{ConsumerHandle, Data, EntryMeta};
+use crate::shards::Shards;
 
 impl Consumer {
     /// Passes up to `max` entries to `handle`, applies each [`Verdict`], and returns their number.
@@ -56,91 +56,144 @@ impl Consumer {
         max: usize,
         handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> Result<usize, RecvError> {
-        if !self.has_entry() {
-            // Check for the end first, so that entries pushed before it are not missed.
-            let end = self.end();
-            if !self.has_entry() {
-                return end.map_or(Ok(0), Err);
-            }
+        match self.drain(max, handle) {
+            0 => self.check_end().map(|()| 0),
+            count => Ok(count),
         }
-        Ok(self.drain(max, handle))
     }
 
+    #[inline]
     fn drain(&mut self, max: usize, mut handle: impl FnMut(Entry<'_>) -> Verdict) -> usize {
-        let mut verdicts = Verdicts {
-            acker: Arc::clone(&self.acker),
-            current: None,
-            acks: AckCoalescer::default(),
-        };
-        let (mut count, mut resets) = (0, self.handle.resets());
-        while count < max && self.next_slot().is_some() {
-            if self.handle.resets() != resets {
-                verdicts.flush();
-                (verdicts.acker, resets) = (Arc::clone(&self.acker), self.handle.resets());
-            }
-            let Some(run) = &self.current else { break };
-            let (block, slot) = (&run.block, run.first_slot);
-            let (meta, unacked) = (block.meta(slot), run.still.as_deref());
-            let entry = Entry::new(
-                block.properties(slot),
-                block.body(slot),
-                meta,
-                run.redeliveries,
-                unacked,
-            );
-            let messages = entry.message_count();
-            self.interrupted = Some(messages);
-            verdicts.current = Some(entry.position());
-            let verdict = handle(entry);
-            self.interrupted = None;
-            verdicts.settle(verdict);
-            self.advance(messages);
-            count += 1;
+        let mut count = 0;
+        while count < max
+            && let Some(next) = self.next()
+        {
+            count += match next {
+                Next::Run => self.drain_run(max - count, &mut handle),
+                Next::Inline => self.drain_inline(&mut handle),
+            };
         }
         count
     }
-}
 
-/// Sends the verdicts of [`Consumer::for_each`]. Flushes on drop, so a panic loses none.
-struct Verdicts {
-    acker: Arc<Acker>,
-    /// The entry being handled. Nacked on drop.
-    current: Option<Position>,
-    acks: AckCoalescer,
-}
-
-impl Verdicts {
-    fn settle(&mut self, verdict: Verdict) {
-        let Some(position) = self.current.take() else {
-            return;
+    #[inline]
+    fn drain_run(&mut self, max: usize, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
+        let Some(run) = &self.current else { return 0 };
+        let (block, first) = (&*run.block, self.taken);
+        let end = first + (run.count - first).min(u32::try_from(max).unwrap_or(u32::MAX));
+        let mut verdicts = Verdicts {
+            acker: &self.acker,
+            handle: &mut self.handle,
+            window: &mut self.window,
+            metas: &block.metas()[run.first_slot as usize..][..end as usize],
+            first_ordinal: run.first_ordinal,
+            unsent: first,
+            taken: &mut self.taken,
+            handling: None,
         };
-        let consumer = self.acker.id();
-        match verdict {
-            Verdict::Ack => {}
-            Verdict::Nack => {
-                self.flush();
-                return self.acker.push(Data::Nack { consumer, position });
-            }
-            Verdict::Reject => {
-                self.flush();
-                return self.acker.push(Data::Reject { consumer, position });
+        for index in first..end {
+            let slot = run.first_slot + index;
+            let entry = Entry::new(
+                block.properties(slot),
+                block.body(slot),
+                block.meta(slot),
+                run.redeliveries,
+                run.still.as_deref(),
+            );
+            verdicts.call(entry, handle);
+            if verdicts.handle.is_reset_pending() {
+                break;
             }
         }
-        if let Some(acks) = self.acks.push(consumer, position) {
-            self.acker.push_ack(acks);
-        }
+        drop(verdicts);
+        // The block is not kept while the application is away.
+        self.current.take_if(|run| self.taken == run.count);
+        (self.taken - first) as usize
     }
 
+    #[inline]
+    fn drain_inline(&mut self, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
+        // The copy frees the slot even if `handle` panics.
+        let Some(entry) = self.inline.front(self.handle.arrivals()).copied() else {
+            return 0;
+        };
+        self.inline.pop();
+        let mut verdicts = Verdicts {
+            acker: &self.acker,
+            handle: &mut self.handle,
+            window: &mut self.window,
+            metas: std::slice::from_ref(entry.meta()),
+            first_ordinal: entry.ordinal(),
+            unsent: 0,
+            taken: &mut 0,
+            handling: None,
+        };
+        verdicts.call(Entry::new(&[], entry.body(), entry.meta(), 0, None), handle);
+        1
+    }
+}
+
+/// Applies the verdicts on consecutive entries. Finishes on drop, so a panic loses none.
+struct Verdicts<'a> {
+    acker: &'a Acker,
+    handle: &'a mut ConsumerHandle<Shards>,
+    window: &'a mut Window,
+    metas: &'a [EntryMeta],
+    first_ordinal: u64,
+    /// The entries from this index up to `taken` are acked, which the shard has yet to be told.
+    unsent: u32,
+    taken: &'a mut u32,
+    /// The messages of the entry being handled. It is nacked on drop.
+    handling: Option<u32>,
+}
+
+impl Verdicts<'_> {
+    #[inline(always)]
+    fn call(&mut self, entry: Entry<'_>, handle: &mut impl FnMut(Entry<'_>) -> Verdict) {
+        let messages = entry.message_count();
+        self.handling = Some(messages);
+        let verdict = handle(entry);
+        self.handling = None;
+        self.settle(verdict, messages);
+    }
+
+    #[inline(always)]
+    fn settle(&mut self, verdict: Verdict, messages: u32) {
+        if verdict != Verdict::Ack {
+            self.give_back(verdict);
+        }
+        *self.taken += 1;
+        count_received(self.handle, self.window, messages);
+    }
+
+    #[cold]
+    fn give_back(&mut self, verdict: Verdict) {
+        self.flush();
+        let (consumer, position) = (self.acker.id(), self.metas[*self.taken as usize].position);
+        self.acker.push(match verdict {
+            Verdict::Reject => Data::Reject { consumer, position },
+            _ => Data::Nack { consumer, position },
+        });
+        self.unsent += 1;
+    }
+
+    #[inline(always)]
     fn flush(&mut self) {
-        if let Some(acks) = self.acks.flush(self.acker.id()) {
-            self.acker.push_ack(acks);
+        let first = std::mem::replace(&mut self.unsent, *self.taken);
+        if first < *self.taken {
+            let acked = &self.metas[first as usize..*self.taken as usize];
+            self.acker
+                .ack_received(self.first_ordinal + u64::from(first), acked);
         }
     }
 }
 
-impl Drop for Verdicts {
+impl Drop for Verdicts<'_> {
+    #[inline(always)]
     fn drop(&mut self) {
-        self.settle(Verdict::Nack);
+        if let Some(messages) = self.handling.take() {
+            self.settle(Verdict::Nack, messages);
+        }
         self.flush();
     }
 }

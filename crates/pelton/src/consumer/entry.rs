@@ -17,6 +17,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    #[inline]
     pub(super) fn new(
         properties: &'a [u8],
         body: &'a [u8],
@@ -35,12 +36,14 @@ impl<'a> Entry<'a> {
 
     /// Returns the entry's position. Positions increase within a topic, but may have gaps.
     #[must_use]
+    #[inline]
     pub fn position(&self) -> Position {
         self.meta.position
     }
 
     /// Returns the number of unacknowledged messages, which is the entry's cost in permits.
     #[must_use]
+    #[inline]
     pub fn message_count(&self) -> u32 {
         match self.unacked {
             None => self.meta.messages,
@@ -56,12 +59,14 @@ impl<'a> Entry<'a> {
 
     /// Returns an iterator over the unacknowledged messages, in publish order.
     #[must_use]
+    #[inline]
     pub fn messages(&self) -> Messages<'a> {
         Messages::of(self.body).only(self.unacked)
     }
 
     /// Returns the payload of the first of [`Entry::messages`], or an empty slice if there is none.
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> &'a [u8] {
         self.first().payload
     }

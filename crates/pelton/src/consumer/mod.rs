@@ -17,12 +17,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use self::acks::Acker;
+use self::delivery::Storage;
 use self::position::Cursor;
 use self::window::Window;
 use crate::context::TopicContext;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, Data, Popped, Request, Run};
+use crate::port::{AckSet, ConsumerHandle, Data, InlineReceiver, Popped, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo, SubscriptionKind};
@@ -65,16 +66,23 @@ pub struct Consumer {
     handle: ConsumerHandle<Shards>,
     acker: Arc<Acker>,
     window: Window,
-    /// The unread remainder of the last run popped.
+    /// The last run popped, until all of its entries are taken.
     current: Option<Run>,
-    /// The message count of the entry that a `for_each` closure is handling. If the closure panics,
-    /// that entry is nacked and the next receive skips it.
-    interrupted: Option<u32>,
+    /// The number of entries taken from `current`.
+    taken: u32,
+    inline: InlineReceiver,
     waiter: Waiter,
     topic: Arc<TopicContext>,
     subscription: String,
     kind: SubscriptionKind,
     name: String,
+}
+
+/// Where the next entry is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    Run,
+    Inline,
 }
 
 impl Consumer {
@@ -113,8 +121,12 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`], except for `WouldBlock`.
+    #[inline]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
-        self.take_or_end(None).transpose()
+        match self.take() {
+            Some(delivery) => Ok(Some(delivery)),
+            None => self.check_end().map(|()| None),
+        }
     }
 
     /// Like [`Consumer::recv`], but returns `Ok(None)` after `timeout`.
@@ -376,7 +388,6 @@ impl Consumer {
 
     /// Blocks until an entry is available. Returns `false` on timeout.
     fn wait_for_entry(&mut self, timeout: Option<Duration>) -> Result<bool, RecvError> {
-        self.skip_interrupted();
         if self.has_entry() {
             return Ok(true);
         }
@@ -419,7 +430,18 @@ impl Consumer {
         }
     }
 
+    /// Fails if no entry is queued and none will follow.
+    #[inline]
+    fn check_end(&mut self) -> Result<(), RecvError> {
+        // Check for the end first, so that entries pushed before it are not missed.
+        match self.end() {
+            Some(end) if !self.has_entry() => Err(end),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the error to report once the ring is empty, if any.
+    #[inline]
     fn end(&self) -> Option<RecvError> {
         if self.handle.is_closed() {
             return Some(self.closed());
@@ -431,38 +453,95 @@ impl Consumer {
     }
 
     fn has_entry(&mut self) -> bool {
-        self.next_slot().is_some()
+        self.next().is_some()
     }
 
+    #[inline(always)]
     fn take(&mut self) -> Option<Delivery> {
-        let (run, slot) = self.next_slot()?;
-        let (block, redeliveries) = (Arc::clone(&run.block), run.redeliveries);
-        let batch_messages = block.meta(slot).messages;
+        if self.next()? == Next::Run {
+            return self.take_from_run();
+        }
+        let entry = self.inline.front(self.handle.arrivals())?;
+        count_received(&mut self.handle, &mut self.window, entry.meta().messages);
+        let acker = Arc::clone(&self.acker);
+        let delivery = Delivery::new(Storage::Inline(*entry), 0, None, acker);
+        self.inline.pop();
+        Some(delivery)
+    }
+
+    fn take_from_run(&mut self) -> Option<Delivery> {
+        let run = self.current.as_ref()?;
+        let (slot, redeliveries) = (run.first_slot + self.taken, run.redeliveries);
+        let batch_messages = run.block.meta(slot).messages;
         // A partly acked entry is a run of its own.
         let part = run
             .still
             .as_deref()
             .map(|still| AckSet::of(batch_messages, still));
         let messages = part.as_ref().map_or(batch_messages, AckSet::left);
-        let delivery = Delivery::new(block, slot, redeliveries, part, Arc::clone(&self.acker));
-        self.advance(messages);
-        Some(delivery)
+        let ordinal = run.first_ordinal + u64::from(self.taken);
+        self.taken += 1;
+        let block = match self.taken == run.count {
+            true => self.current.take()?.block,
+            false => Arc::clone(&run.block),
+        };
+        count_received(&mut self.handle, &mut self.window, messages);
+        let storage = Storage::Shared {
+            block,
+            slot,
+            ordinal,
+        };
+        Some(Delivery::new(
+            storage,
+            redeliveries,
+            part,
+            Arc::clone(&self.acker),
+        ))
     }
 
-    fn next_slot(&mut self) -> Option<(&Run, u32)> {
-        self.skip_interrupted();
-        if self.handle.is_reset_pending() {
-            self.skip_to_reset();
+    #[inline(always)]
+    fn next(&mut self) -> Option<Next> {
+        if !self.handle.is_reset_pending() {
+            if self.current.is_none() {
+                if self.inline.front(self.handle.arrivals()).is_some() {
+                    return Some(Next::Inline);
+                }
+                if self.handle.is_empty() {
+                    self.handle.resume_dispatch();
+                    return None;
+                }
+            } else if self
+                .current
+                .as_ref()
+                .is_some_and(|it| self.taken < it.count)
+            {
+                return Some(Next::Run);
+            }
         }
-        while self.current.is_none() {
-            let popped = self.handle.pop();
+        self.pop_next()
+    }
+
+    /// Pops from the ring of runs until an entry is next.
+    #[inline(never)]
+    fn pop_next(&mut self) -> Option<Next> {
+        self.current = None;
+        loop {
+            let is_empty = self.handle.is_empty();
+            if !self.handle.is_reset_pending()
+                && self.inline.front(self.handle.arrivals()).is_some()
+            {
+                return Some(Next::Inline);
+            }
+            let popped = if is_empty { None } else { self.handle.pop() };
             self.handle.resume_dispatch();
             match popped? {
-                Popped::Run(run) => self.current = Some(run),
+                Popped::Run(run) => {
+                    (self.current, self.taken) = (Some(run), 0);
+                    return Some(Next::Run);
+                }
                 Popped::Reset => self.restart(),
             }
         }
-        self.current.as_ref().map(|run| (run, run.first_slot))
     }
 
     /// Discards the entries that precede pending resets.
@@ -482,28 +561,6 @@ impl Consumer {
         self.acker = self.acker.after_reset(&self.handle);
         let permits = self.window.reset(self.handle.resets());
         self.handle.grant(permits);
-    }
-
-    /// Skips the entry on which a `for_each` closure panicked.
-    fn skip_interrupted(&mut self) {
-        if let Some(messages) = self.interrupted.take() {
-            self.advance(messages);
-        }
-    }
-
-    /// Consumes the entry returned by `next_slot`.
-    fn advance(&mut self, messages: u32) {
-        if let Some(run) = &mut self.current {
-            run.first_slot += 1;
-            run.count -= 1;
-            if run.count == 0 {
-                self.current = None;
-            }
-        }
-        self.handle.received(messages);
-        if let Some(permits) = self.window.receive(messages) {
-            self.handle.grant(permits);
-        }
     }
 
     #[cold]
@@ -537,6 +594,15 @@ impl Consumer {
             topic: self.topic().to_owned(),
             subscription: self.subscription().to_owned(),
         }
+    }
+}
+
+/// Records that the application has received `messages`, and refills the window if that is due.
+#[inline(always)]
+fn count_received(handle: &mut ConsumerHandle<Shards>, window: &mut Window, messages: u32) {
+    handle.received(messages);
+    if let Some(permits) = window.receive(messages) {
+        handle.grant(permits);
     }
 }
 

@@ -1,6 +1,8 @@
 //! Publishing.
 
+mod attributes;
 mod builder;
+mod claim;
 mod forwarder;
 mod receipt;
 
@@ -9,22 +11,24 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use self::attributes::EntryAttributes;
 use self::receipt::ReceiptTracker;
 use crate::Clock;
 use crate::context::{EntryLimit, TopicContext};
 use crate::error::{ReceiptError, SendError, TrySendError};
-use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
-use crate::port::{
-    MESSAGES_PER_ENTRY_MAX, Numbered, OpenedProducer, ProducerHandle, ProducerSignal,
-    ProducerState, PublishExtras,
-};
+use crate::message::{KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes, key_hash};
+use crate::port::{Body, MESSAGES_PER_ENTRY_MAX, OpenedProducer, ProducerHandle, ProducerState};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
+pub use claim::Claim;
 pub(crate) use forwarder::ForwardFn;
 pub use forwarder::Forwarder;
 pub use receipt::Receipt;
+
+/// Entries after which a long burst lets the shard start on them.
+const BURST_ENTRIES: usize = 32;
 
 /// Publishes entries to one topic, in order. Opened with
 /// [`Topic::producer`](crate::Topic::producer).
@@ -100,6 +104,7 @@ impl Producer {
     /// # Errors
     /// Fails if the message is too large, the producer is closed or the topic does not accept
     /// entries. The message is then not queued. Later failures are reported by the [`Receipt`].
+    #[inline]
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         self.send_message(Message::new(payload.as_ref()))
     }
@@ -108,8 +113,9 @@ impl Producer {
     ///
     /// # Errors
     /// Fails like [`Producer::send`], and if the key is too long.
+    #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        self.check(&message)?;
+        self.check(message.key, message.payload.len())?;
         self.wait_for_room()?;
         self.push_one(&message);
         self.handle.notify();
@@ -121,6 +127,7 @@ impl Producer {
     /// # Errors
     /// Returns [`TrySendError::Full`] if the queue is full, and otherwise fails like
     /// [`Producer::send`]. The error contains `payload`.
+    #[inline]
     pub fn try_send<P: AsRef<[u8]>>(&mut self, payload: P) -> Result<Receipt, TrySendError<P>> {
         match self.try_send_message(Message::new(payload.as_ref())) {
             Ok(receipt) => Ok(receipt),
@@ -134,11 +141,14 @@ impl Producer {
     /// # Errors
     /// Same as [`Producer::try_send`].
     #[expect(clippy::result_large_err, reason = "returns the unsent message")]
+    #[inline(always)]
     pub fn try_send_message<'m>(
         &mut self,
         message: Message<'m>,
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
-        let checked = self.check(&message).and_then(|()| self.has_room());
+        let checked = self
+            .check(message.key, message.payload.len())
+            .and_then(|()| self.has_room());
         match checked {
             Ok(true) => {
                 self.push_one(&message);
@@ -178,9 +188,12 @@ impl Producer {
         let mut pushed = NotifyOnDrop(self, 0);
         while room && let Some(message) = messages.next() {
             let message = message.into();
-            pushed.0.check(&message)?;
+            pushed.0.check(message.key, message.payload.len())?;
             pushed.0.push_one(&message);
             pushed.1 += 1;
+            if pushed.1.is_multiple_of(BURST_ENTRIES) {
+                pushed.0.handle.publish();
+            }
             room = pushed.0.handle.has_room();
         }
         let sent = pushed.1;
@@ -219,7 +232,9 @@ impl Producer {
         self.batch = batch;
         let attributes = attributes?;
         self.wait_for_room()?;
-        self.push(&attributes, std::mem::swap);
+        self.push(&attributes, |batch, body| {
+            std::mem::swap(batch, body.buffer())
+        });
         self.handle.notify();
         Ok(self.receipt())
     }
@@ -287,27 +302,32 @@ impl Producer {
         self.flush()
     }
 
-    fn check(&self, message: &Message<'_>) -> Result<(), SendError> {
-        let EntryLimit { bytes: max, option } = self.topic.entry_limit;
-        let bytes = message.framed_bytes();
-        let key_bytes = message.key.map_or(0, <[u8]>::len);
-        if bytes <= max && key_bytes <= KEY_BYTES_MAX {
+    #[inline(always)]
+    fn check(&self, key: Option<&[u8]>, payload_bytes: usize) -> Result<(), SendError> {
+        let (bytes, key_bytes) = (framed_bytes(key, payload_bytes), key.map_or(0, <[u8]>::len));
+        if bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX {
             return Ok(());
         }
+        Err(self.size_error(bytes, key_bytes))
+    }
+
+    #[cold]
+    fn size_error(&self, bytes: usize, key_bytes: usize) -> SendError {
+        let EntryLimit { bytes: max, option } = self.topic.entry_limit;
         let topic = self.topic.name.clone();
         if key_bytes > KEY_BYTES_MAX {
-            return Err(SendError::KeyTooLong {
+            return SendError::KeyTooLong {
                 topic,
                 bytes: key_bytes,
                 max: KEY_BYTES_MAX,
-            });
+            };
         }
-        Err(SendError::TooLarge {
+        SendError::TooLarge {
             topic,
             bytes,
             max,
             option,
-        })
+        }
     }
 
     fn frame_batch<'m>(
@@ -316,10 +336,9 @@ impl Producer {
         messages: impl Iterator<Item = Message<'m>>,
     ) -> Result<EntryAttributes, SendError> {
         let topic = || self.topic.name.clone();
-        let EntryLimit { bytes: max, option } = self.topic.entry_limit;
         let mut attributes = EntryAttributes::default();
         for message in messages {
-            self.check(&message)?;
+            self.check(message.key, message.payload.len())?;
             attributes.messages += 1;
             attributes.add(&message, &self.clock);
             if attributes.messages > MESSAGES_PER_ENTRY_MAX {
@@ -331,13 +350,8 @@ impl Producer {
                 });
             }
             let bytes = body.len() + message.framed_bytes();
-            if bytes > max {
-                return Err(SendError::TooLarge {
-                    topic: topic(),
-                    bytes,
-                    max,
-                    option,
-                });
+            if bytes > self.topic.entry_limit.bytes {
+                return Err(self.size_error(bytes, 0));
             }
             if attributes.messages == 1 {
                 attributes.key_hash = message.key.map_or(0, key_hash);
@@ -360,10 +374,16 @@ impl Producer {
         Ok(attributes)
     }
 
+    #[inline(always)]
     fn wait_for_room(&mut self) -> Result<(), SendError> {
-        if self.has_room()? {
-            return Ok(());
+        match self.has_room()? {
+            true => Ok(()),
+            false => self.block_for_room(),
         }
+    }
+
+    #[cold]
+    fn block_for_room(&mut self) -> Result<(), SendError> {
         if !self.waiter.may_block() {
             return Err(SendError::WouldBlock {
                 topic: self.topic.name.clone(),
@@ -387,6 +407,7 @@ impl Producer {
     }
 
     /// Whether a push would succeed now.
+    #[inline(always)]
     fn has_room(&mut self) -> Result<bool, SendError> {
         // Read the state once, because `DiskFull` can change back to `Open`.
         let state = self.handle.signal().state();
@@ -424,41 +445,57 @@ impl Producer {
         }
     }
 
+    #[inline(always)]
     fn push_one(&mut self, message: &Message<'_>) {
-        let mut attributes = EntryAttributes {
-            messages: 1,
-            key_hash: message.key.map_or(0, key_hash),
-            intended_ns: message.intended_ns,
-            extras: PublishExtras::default(),
-        };
+        let mut attributes = EntryAttributes::single(message.key, message.intended_ns);
         attributes.add(message, &self.clock);
-        self.push(&attributes, |_, body| frame(body, message));
+        let mut is_inline = true;
+        self.push(
+            &attributes,
+            #[inline(always)]
+            |_, body| match body.inline(message.framed_bytes()) {
+                Some(body) => frame_in_place(body, message.key).copy_from_slice(message.payload),
+                None => {
+                    is_inline = false;
+                    let buffer = body.empty_buffer();
+                    buffer.reserve(message.framed_bytes());
+                    frame(buffer, message);
+                }
+            },
+        );
+        if !is_inline {
+            self.handle.prefetch_buffer();
+        }
     }
 
     /// Queues an entry, for which there must be room. `fill` receives the batch buffer and the
-    /// slot's empty body.
-    fn push(
-        &mut self,
-        attributes: &EntryAttributes,
-        fill: impl FnOnce(&mut Vec<u8>, &mut Vec<u8>),
-    ) {
+    /// slot's body.
+    #[inline(always)]
+    fn push(&mut self, attributes: &EntryAttributes, fill: impl FnOnce(&mut Vec<u8>, &mut Body)) {
         let arrived_ns = match attributes.intended_ns {
             0 => self.clock.now_ns(),
             intended_ns => intended_ns,
         };
-        let extras = attributes.boxed_extras(self.handle.signal());
+        let extras = attributes.extras(self.handle.signal());
         self.handle.prefetch();
-        self.handle.push(arrived_ns, |slot| {
-            fill(&mut self.batch, &mut slot.body);
-            slot.messages = attributes.messages;
-            slot.key_hash = attributes.key_hash;
-            slot.extras = extras;
-        });
+        self.handle.push(
+            arrived_ns,
+            #[inline(always)]
+            |slot| {
+                fill(&mut self.batch, &mut slot.body);
+                slot.messages = attributes.messages;
+                slot.key_hash = attributes.key_hash;
+                if let Some(extras) = extras {
+                    slot.set_extras(extras);
+                }
+            },
+        );
     }
 
     /// The receipt of the entry pushed last.
+    #[inline(always)]
     fn receipt(&mut self) -> Receipt {
-        let sequence = self.sent() - 1;
+        let sequence = self.sent().wrapping_sub(1);
         self.handle
             .pages()
             .receipt(sequence, self.topic.shards().wait_policy())
@@ -478,59 +515,6 @@ impl Producer {
         };
         self.handle.signal().report_failure(sent);
         Some(Err(error))
-    }
-}
-
-/// The attributes of an entry, combined from its messages.
-#[derive(Default)]
-struct EntryAttributes {
-    messages: u32,
-    key_hash: u32,
-    intended_ns: u64,
-    extras: PublishExtras,
-}
-
-impl EntryAttributes {
-    fn add(&mut self, message: &Message<'_>, clock: &Clock) {
-        if !message.has_extras() {
-            self.extras.deadline_ms = 0;
-            return;
-        }
-        self.add_times(message, clock);
-        if let Some(sequence) = message.sequence {
-            let all = self
-                .extras
-                .numbered
-                .get_or_insert(Numbered::new(sequence, sequence));
-            all.first = all.first.min(sequence);
-            all.last = all.last.max(sequence);
-        }
-    }
-
-    /// Keeps the latest times, so that no message of a batch is delivered or dropped early.
-    fn add_times(&mut self, message: &Message<'_>, clock: &Clock) {
-        let (deliver_at_ms, deadline_ms) = (
-            message.deliver.unix_ms(clock),
-            message.deadline.unix_ms(clock),
-        );
-        let times = &mut self.extras;
-        times.deliver_at_ms = times.deliver_at_ms.max(deliver_at_ms);
-        let none = deadline_ms == 0 || (self.messages > 1 && times.deadline_ms == 0);
-        times.deadline_ms = if none {
-            0
-        } else {
-            times.deadline_ms.max(deadline_ms)
-        };
-    }
-
-    fn boxed_extras(&self, signal: &ProducerSignal) -> Option<Box<PublishExtras>> {
-        (self.extras != PublishExtras::default()).then(|| {
-            let mut extras = Box::new(self.extras);
-            if let Some(numbered) = &mut extras.numbered {
-                numbered.failures_seen = signal.failures_seen();
-            }
-            extras
-        })
     }
 }
 

@@ -191,6 +191,7 @@ impl ReceiptTracker {
     }
 
     /// Returns the receipt of `sequence`, which must be the last one pushed.
+    #[inline(always)]
     pub(super) fn receipt(&self, sequence: u64, wait: WaitPolicy) -> Receipt {
         let page = Arc::clone(self.pages.back().expect("an entry was pushed"));
         let index = (sequence % PAGE) as u8;

@@ -11,6 +11,7 @@ mod skip;
 
 mod asynchronous;
 mod balance;
+mod claims;
 mod cpus;
 mod dead_letters;
 mod driven;
@@ -19,6 +20,7 @@ mod errors;
 mod explain;
 mod handlers;
 mod kinds;
+mod lone_messages;
 mod messages;
 mod moves;
 mod moves_random;

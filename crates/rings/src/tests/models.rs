@@ -142,12 +142,16 @@ fn slots_are_used_by_one_side_at_a_time() {
         let (mut sender, mut receiver) = slots::starting_at::<Vec<u32>>(2, START);
         let producer = thread::spawn(move || {
             let mut pushed = 0;
-            for _ in 0..4 {
-                let push = sender.push_with(|slot| {
+            // A burst of two, then lone values.
+            for publishes in [false, true, true, true] {
+                let push = sender.stage_with(|slot| {
                     slot.clear();
                     slot.push(pushed);
                 });
                 pushed += u32::from(push.is_ok());
+                if publishes {
+                    sender.publish();
+                }
             }
             pushed
         });

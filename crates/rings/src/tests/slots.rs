@@ -17,14 +17,30 @@ fn set<T>(value: T) -> impl FnOnce(&mut T) {
 #[test]
 fn peek_does_not_pop() {
     let (mut sender, mut receiver) = slots::<u8>(2);
-    assert_eq!(receiver.peek_with(|value| *value), None);
+    assert_eq!(receiver.front().copied(), None);
     assert!((7..9).all(|value| sender.push_with(set(value)).is_ok()));
-    assert_eq!(receiver.peek_with(|value| *value), Some(7));
+    assert_eq!(receiver.front().copied(), Some(7));
     assert_eq!(
         (receiver.len(), receiver.pop_with(|value| *value)),
         (2, Some(7))
     );
-    assert_eq!(receiver.peek_with(|value| *value), Some(8));
+    assert_eq!(receiver.front().copied(), Some(8));
+}
+
+#[test]
+fn staged_slots_take_room_and_appear_together() {
+    let (mut sender, mut receiver) = starting_at::<u8>(4, usize::MAX - 1);
+    for lap in 0..3 {
+        sender.push_with(set(lap)).unwrap();
+        (1..4).for_each(|value| sender.stage_with(set(value)).unwrap());
+        assert_eq!((sender.next_free(), receiver.len()), (None, 1));
+        assert_eq!(receiver.pop_with(|value| *value), Some(lap));
+        receiver.pop();
+        assert!(receiver.is_empty());
+        sender.publish();
+        assert_eq!(receiver.len(), 3);
+        assert!(std::iter::from_fn(|| receiver.pop_with(|value| *value)).eq(1..4));
+    }
 }
 
 #[test]

@@ -96,6 +96,11 @@ impl Backend {
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn has_completions(&self) -> bool {
+        !self.completions.is_empty()
+    }
+
     pub(crate) fn next_completion(&mut self) -> Option<BackendDone> {
         self.completions.pop_front()
     }

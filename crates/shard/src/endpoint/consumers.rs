@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::Position;
-use pelton_broker::{ConsumerId, Event, Run};
+use pelton_broker::{Appended, ConsumerId, Event, Run};
 use pelton_rings::{Full, Sender};
 use pelton_sys::Clock;
 
-use crate::endpoint::handler::{HandlerPort, Verdicts};
+use crate::endpoint::handler::{Entries, HandlerPort, Verdicts};
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{Arrival, CloseReason, ConsumerSignal, Forwards, Ports, RUNS_WAITING_FEW};
+use crate::port::{
+    Arrival, CloseReason, ConsumerSignal, Forwards, InlineSender, Ports, RUNS_WAITING_FEW,
+};
 
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
@@ -52,6 +54,7 @@ enum Sink {
     Ring {
         ring: Sender<Arrival>,
         spilled: VecDeque<Arrival>,
+        inline: Option<InlineSender>,
     },
     Handler(Box<HandlerPort>),
 }
@@ -75,9 +78,20 @@ impl Consumers {
     /// slot is available or `ports` does not describe a consumer.
     pub(crate) fn open(&mut self, ports: Ports) -> Option<u32> {
         let (sink, signal) = match ports {
-            Ports::Consumer { ring, signal } => {
+            Ports::Consumer {
+                ring,
+                inline,
+                signal,
+            } => {
                 let spilled = VecDeque::new();
-                (Sink::Ring { ring, spilled }, signal)
+                (
+                    Sink::Ring {
+                        ring,
+                        spilled,
+                        inline,
+                    },
+                    signal,
+                )
             }
             Ports::Handler {
                 handler,
@@ -171,7 +185,7 @@ impl Consumers {
         }
         let slot = becomes.slot;
         match &mut port.sink {
-            Sink::Ring { ring, spilled } => {
+            Sink::Ring { ring, spilled, .. } => {
                 let had_spilled = !spilled.is_empty();
                 // The handle counts reset markers, so those of earlier seeks must stay.
                 spilled.retain(|arrival| matches!(arrival, Arrival::Reset { .. }));
@@ -208,29 +222,29 @@ impl Consumers {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn id_of(&self, slot: u32) -> Option<ConsumerId> {
         self.ports.get(slot)?.id
     }
 
-    /// Delivers a run. If the consumer is a handler, returns its verdicts for the caller to apply.
+    /// Delivers a run. A handler's [verdicts](Consumers::verdicts) must be applied before the next.
+    #[inline]
     pub(crate) fn deliver(
         &mut self,
         consumer: ConsumerId,
         run: Run,
         forwards: &mut Forwards,
         clock: &Clock,
-    ) -> Option<&mut Verdicts> {
-        let port = find(&mut self.ports, consumer)?;
+    ) {
+        let Some(port) = find(&mut self.ports, consumer) else {
+            return;
+        };
         if port.at_foreign_entry {
             port.at_foreign_entry = false;
             port.signal.clear_foreign_entry();
         }
         match &mut port.sink {
-            Sink::Ring { ring, spilled } => {
-                if !port.notify_scheduled {
-                    port.notify_scheduled = true;
-                    self.to_notify.push(consumer.slot);
-                }
+            Sink::Ring { ring, spilled, .. } => {
                 let run = Arrival::Run(run);
                 if !spilled.is_empty() {
                     spilled.push_back(run);
@@ -238,13 +252,56 @@ impl Consumers {
                     spilled.push_back(run);
                     self.spilled.push(consumer.slot);
                 }
-                None
+                if !mem::replace(&mut port.notify_scheduled, true) {
+                    self.to_notify.push(consumer.slot);
+                }
             }
             Sink::Handler(handler) => {
-                handler.deliver(clock, consumer, &run, forwards, &mut self.verdicts);
-                Some(&mut self.verdicts)
+                let entries = Entries::Run(&run);
+                handler.deliver(clock, consumer, entries, forwards, &mut self.verdicts);
             }
         }
+    }
+
+    /// Like [`Consumers::deliver`], for a borrowed entry. Returns false if the consumer cannot take
+    /// it in this form.
+    #[inline(always)]
+    pub(crate) fn deliver_inline(
+        &mut self,
+        entry: Appended<'_>,
+        forwards: &mut Forwards,
+        clock: &Clock,
+    ) -> bool {
+        let consumer = entry.consumer;
+        let port = self.ports.get_mut(consumer.slot);
+        let Some(port) = port.filter(|it| it.id == Some(consumer) && !it.at_foreign_entry) else {
+            return false;
+        };
+        match &mut port.sink {
+            // An inline entry would overtake spilled runs.
+            Sink::Ring {
+                ring,
+                spilled,
+                inline: Some(inline),
+            } if spilled.is_empty() => {
+                let is_pushed = inline.push(entry, ring.pushed());
+                if is_pushed && !mem::replace(&mut port.notify_scheduled, true) {
+                    self.to_notify.push(consumer.slot);
+                }
+                is_pushed
+            }
+            Sink::Handler(handler) if !self.verdicts.is_pending() => {
+                let entries = Entries::Inline(entry);
+                handler.deliver(clock, consumer, entries, forwards, &mut self.verdicts);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn verdicts(&mut self) -> &mut Verdicts {
+        &mut self.verdicts
     }
 
     /// Moves spilled deliveries into their rings. Handles do not signal free space, so this polls.
@@ -253,7 +310,7 @@ impl Consumers {
             let Some(port) = self.ports.get_mut(slot) else {
                 return false;
             };
-            let Sink::Ring { ring, spilled } = &mut port.sink else {
+            let Sink::Ring { ring, spilled, .. } = &mut port.sink else {
                 return false;
             };
             let pushed = ring.push_chunk(&mut std::iter::from_fn(|| spilled.pop_front()));
@@ -314,13 +371,15 @@ impl Consumers {
         !self.spilled.is_empty()
     }
 
+    #[inline(always)]
     pub(crate) fn needs_notify(&self) -> bool {
         !self.to_notify.is_empty()
     }
 
     /// Wakes the handles served in this turn. The caller must issue a `SeqCst` fence first.
+    #[inline(always)]
     pub(crate) fn notify(&mut self) {
-        for slot in self.to_notify.drain(..) {
+        while let Some(slot) = self.to_notify.pop() {
             if let Some(port) = self.ports.get_mut(slot) {
                 port.notify_scheduled = false;
                 port.signal.delivered();
@@ -330,7 +389,7 @@ impl Consumers {
 }
 
 /// Returns the port of `id` unless the id is stale. A port without an id adopts this one.
-#[inline]
+#[inline(always)]
 fn find(ports: &mut SlotTable<ConsumerPort>, id: ConsumerId) -> Option<&mut ConsumerPort> {
     let port = ports.get_mut(id.slot)?;
     (port.id_or(id) == id).then_some(port)
@@ -343,7 +402,7 @@ fn writable(consumer: ConsumerId, writable: bool) -> Event<'static> {
 impl ConsumerPort {
     fn queued_runs(&mut self) -> usize {
         match &mut self.sink {
-            Sink::Ring { ring, spilled } => ring.capacity() - ring.free() + spilled.len(),
+            Sink::Ring { ring, spilled, .. } => ring.capacity() - ring.free() + spilled.len(),
             Sink::Handler(_) => 0,
         }
     }
@@ -363,7 +422,7 @@ impl ConsumerPort {
     }
 
     /// Returns the consumer's id, first setting it to `id` if it has none.
-    #[inline]
+    #[inline(always)]
     fn id_or(&mut self, id: ConsumerId) -> ConsumerId {
         *self.id.get_or_insert_with(|| {
             self.first_serial = id.serial;
@@ -396,7 +455,13 @@ mod tests {
         let mut consumers = Consumers::new(SlotAllocator::default());
         let (ring, mut arrivals) = pelton_rings::spsc(2);
         let signal = Arc::new(ConsumerSignal::new());
-        let slot = consumers.open(Ports::Consumer { ring, signal }).unwrap();
+        let slot = consumers
+            .open(Ports::Consumer {
+                ring,
+                inline: None,
+                signal,
+            })
+            .unwrap();
         let id = |serial| ConsumerId { slot, serial };
         let mut serials = Vec::new();
         let mut take = || {

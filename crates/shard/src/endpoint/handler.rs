@@ -4,7 +4,7 @@ use std::mem;
 
 use pelton_broker::flow::{Grant, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{Broker, ConsumerId, Event, Now, Run};
+use pelton_broker::{Appended, Broker, ConsumerId, Event, Now, Run};
 use pelton_sys::Clock;
 
 use crate::port::{Forwards, Handler, HandlerDelivery, Verdict};
@@ -29,6 +29,8 @@ pub(super) struct HandlerPort {
 /// A handler's results for one run, buffered until they are applied to the broker.
 #[derive(Debug, Default)]
 pub(crate) struct Verdicts {
+    /// The handler that has run, and on how many entries.
+    pending: Option<(ConsumerId, u32)>,
     acked: Vec<Position>,
     nacked: Vec<Position>,
     rejected: Vec<Position>,
@@ -39,17 +41,52 @@ pub(crate) struct Verdicts {
     took_ns: u64,
 }
 
+/// Entries for a handler.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Entries<'a> {
+    Run(&'a Run),
+    Inline(Appended<'a>),
+}
+
 /// The handler panicked and must be detached.
 #[derive(Debug)]
 pub(crate) struct HandlerPanicked;
 
 impl Verdicts {
+    #[inline(always)]
+    pub(crate) fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Returns the handler that has run and its number of entries. [`Verdicts::apply`] must follow.
+    pub(crate) fn take_pending(&mut self) -> Option<(ConsumerId, u32)> {
+        self.pending.take()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.acked.is_empty()
             && self.nacked.is_empty()
             && self.rejected.is_empty()
             && !self.granted
             && !self.panicked
+    }
+
+    #[inline(always)]
+    fn record(
+        &mut self,
+        verdict: Verdict,
+        consumer: ConsumerId,
+        position: Position,
+        forwards: &mut Forwards,
+    ) {
+        let list = match verdict {
+            Verdict::Ack if forwards.commit(consumer, position) => return,
+            Verdict::Ack => return self.acked.push(position),
+            Verdict::Nack => &mut self.nacked,
+            Verdict::Reject => &mut self.rejected,
+        };
+        forwards.rollback();
+        list.push(position);
     }
 
     /// Passes the verdicts to the broker and clears them.
@@ -62,8 +99,12 @@ impl Verdicts {
         if self.took_ns > 0 {
             broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
         }
-        for position in self.acked.drain(..) {
+        for &position in &self.acked {
             let _ = broker.handle(Event::Ack { consumer, position }, now);
+        }
+        self.acked.clear();
+        if self.is_empty() {
+            return Ok(());
         }
         for position in self.rejected.drain(..) {
             let _ = broker.handle(Event::Reject { consumer, position }, now);
@@ -105,58 +146,42 @@ impl HandlerPort {
         self.granter.grant(self.window) == Grant::Ring
     }
 
-    /// Calls the handler for each entry of `run`.
+    /// Calls the handler for each entry.
+    #[inline(never)]
     pub(super) fn deliver(
         &mut self,
         clock: &Clock,
         consumer: ConsumerId,
-        run: &Run,
+        entries: Entries<'_>,
         forwards: &mut Forwards,
         verdicts: &mut Verdicts,
     ) {
         self.untimed += 1;
-        if self.untimed < self.time_every {
-            return self.run(consumer, run, forwards, verdicts);
+        let start_ns = (self.untimed >= self.time_every).then(|| clock.now_ns());
+        let (count, messages) = match entries {
+            Entries::Run(run) => (run.count, run.messages),
+            Entries::Inline(entry) => (1, entry.meta.messages),
+        };
+        verdicts.pending = Some((consumer, count));
+        for index in 0..count {
+            let delivery = match entries {
+                Entries::Run(run) => HandlerDelivery::new(run, run.first_slot + index, forwards),
+                Entries::Inline(entry) => HandlerDelivery::inline(entry, forwards),
+            };
+            let (position, verdict) = (delivery.position(), self.handler.call(&delivery));
+            let Some(verdict) = verdict else {
+                forwards.rollback();
+                verdicts.panicked = true;
+                return;
+            };
+            verdicts.record(verdict, consumer, position, forwards);
         }
-        let start_ns = clock.now_ns();
-        self.run(consumer, run, forwards, verdicts);
-        let took_ns = clock.now_ns() - start_ns;
-        verdicts.took_ns = took_ns * u64::from(std::mem::take(&mut self.untimed));
-        self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
-    }
-
-    fn run(
-        &mut self,
-        consumer: ConsumerId,
-        run: &Run,
-        forwards: &mut Forwards,
-        verdicts: &mut Verdicts,
-    ) {
-        for slot in run.first_slot..run.first_slot + run.count {
-            let position = run.block.meta(slot).position;
-            let delivery = HandlerDelivery::new(run, slot, forwards);
-            match self.handler.call(&delivery) {
-                Some(Verdict::Ack) => {
-                    if !forwards.commit(consumer, position) {
-                        verdicts.acked.push(position);
-                    }
-                }
-                Some(Verdict::Nack) => {
-                    forwards.rollback();
-                    verdicts.nacked.push(position);
-                }
-                Some(Verdict::Reject) => {
-                    forwards.rollback();
-                    verdicts.rejected.push(position);
-                }
-                None => {
-                    forwards.rollback();
-                    verdicts.panicked = true;
-                    return;
-                }
-            }
+        self.granter.received(messages);
+        verdicts.granted |= self.granter.grant(messages) == Grant::Ring;
+        if let Some(start_ns) = start_ns {
+            let took_ns = clock.now_ns() - start_ns;
+            verdicts.took_ns = took_ns * u64::from(std::mem::take(&mut self.untimed));
+            self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
         }
-        self.granter.received(run.messages);
-        verdicts.granted |= self.granter.grant(run.messages) == Grant::Ring;
     }
 }

@@ -79,12 +79,25 @@ impl PolledProducers {
         ready.clear(word, bit);
     }
 
-    /// Returns true if [`PolledProducers::poll`] would find a producer.
-    pub(crate) fn any(&self, ready: &ReadyBits, producers: &Producers) -> bool {
-        let mut polled = self.slots.iter();
-        polled.any(|&slot| producers.has_published(slot))
-            || (0..ReadyBits::words_of(producers.slot_bound()))
-                .any(|word| ready.peek(word) & !self.bits.get(word).copied().unwrap_or(0) != 0)
+    #[inline(always)]
+    pub(crate) fn slots(&self) -> &[u32] {
+        &self.slots
+    }
+
+    /// Returns true if a polled producer has published.
+    #[inline(always)]
+    pub(crate) fn any_published(&self, producers: &Producers) -> bool {
+        self.slots.iter().any(|&slot| producers.has_published(slot))
+    }
+
+    /// Returns true if a producer that is not polled has set its bit.
+    #[inline(always)]
+    pub(crate) fn any_other(&self, ready: &ReadyBits, producers: &Producers) -> bool {
+        let is_fresh = |word| ready.peek(word) & !self.bits.get(word).copied().unwrap_or(0) != 0;
+        match producers.slot_bound() {
+            ..=64 => is_fresh(0),
+            bound => (0..ReadyBits::words_of(bound)).any(is_fresh),
+        }
     }
 
     /// Evicts one idle producer, round-robin, to make room for a busier one.

@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use pelton_broker::{Handled, Outcome, ProducerId, Receipts};
+use pelton_broker::{Handled, Outcome, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
 use crate::endpoint::receipts::ReceiptPages;
-use crate::port::{
-    BODY_KEPT_MAX, ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped,
-};
+use crate::port::{ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped};
+
+/// This many publishes take about as long as moving a cache line between cores.
+const PREFETCH_AHEAD: usize = 4;
 
 /// The result of offering a producer's next entry to the broker.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Popped {
     /// An entry was accepted.
     Entry,
@@ -33,9 +34,10 @@ pub(crate) struct ProducerPort {
     durable: bool,
     /// True while queued in the inbox.
     active: bool,
-    /// True while `stash` holds an entry that the broker had no room for.
+    /// True while the broker has no room for the first entry.
     blocked: bool,
-    stash: Publish,
+    /// The number of the first entry among those of this producer.
+    next_sequence: u64,
     notify_scheduled: bool,
     /// Accepted entries without a receipt.
     pending_receipts: u64,
@@ -58,7 +60,6 @@ enum Source {
     Forward {
         queue: VecDeque<Forwarded>,
         replies: VecDeque<ForwardReply>,
-        next_sequence: u64,
     },
 }
 
@@ -83,7 +84,6 @@ impl ProducerPort {
         let source = Source::Forward {
             queue: VecDeque::new(),
             replies: VecDeque::new(),
-            next_sequence: 0,
         };
         ProducerPort::new(source, durable)
     }
@@ -95,7 +95,7 @@ impl ProducerPort {
             durable,
             active: false,
             blocked: false,
-            stash: Publish::default(),
+            next_sequence: 0,
             notify_scheduled: false,
             pending_receipts: 0,
             remaining: None,
@@ -149,23 +149,27 @@ impl ProducerPort {
         self.blocked
     }
 
-    /// Returns the number of entries waiting, including a stashed one.
-    #[inline]
+    /// Returns the number of entries waiting.
     pub(super) fn backlog(&self) -> u64 {
         let queued = match &self.source {
             Source::Ring { ring, .. } => ring.len(),
             Source::Forward { queue, .. } => queue.len(),
         };
-        queued as u64 + u64::from(self.blocked)
+        queued as u64
+    }
+
+    #[inline(always)]
+    pub(super) fn has_entries(&self) -> bool {
+        match &self.source {
+            Source::Ring { ring, .. } => !ring.is_empty(),
+            Source::Forward { queue, .. } => !queue.is_empty(),
+        }
     }
 
     /// Returns when the next entry was published, in monotonic nanoseconds.
     pub(super) fn first_arrived_ns(&mut self) -> Option<u64> {
-        if self.blocked {
-            return Some(self.stash.arrived_ns);
-        }
         match &mut self.source {
-            Source::Ring { ring, .. } => ring.peek_with(|publish| publish.arrived_ns),
+            Source::Ring { ring, .. } => ring.front().map(|publish| publish.arrived_ns),
             Source::Forward { queue, .. } => queue.front().map(|forwarded| forwarded.arrived_ns),
         }
     }
@@ -181,94 +185,106 @@ impl ProducerPort {
     }
 
     /// Offers the next entry to `sink`, or refuses it if no more are accepted.
-    #[inline]
+    #[inline(always)]
     pub(super) fn pop(
         &mut self,
         id: ProducerId,
-        sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
+        sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
         refused: &mut Vec<ForwardReply>,
     ) -> Popped {
+        // The common case has its own copy of `sink`, without code for optional attributes.
+        if let (Source::Ring { ring, .. }, None) = (&mut self.source, self.remaining) {
+            ring.prefetch(PREFETCH_AHEAD);
+            let Some(publish) = ring.front() else {
+                return Popped::Empty;
+            };
+            if publish.is_plain() {
+                self.blocked = sink(id, &publish.entry(self.next_sequence)) == Handled::Held;
+                if self.blocked {
+                    return Popped::Blocked;
+                }
+                publish.body.free_large();
+                ring.pop();
+                return self.count_accepted();
+            }
+        }
+        self.pop_any(id, sink, refused)
+    }
+
+    #[inline(never)]
+    fn pop_any(
+        &mut self,
+        id: ProducerId,
+        sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
+        refused: &mut Vec<ForwardReply>,
+    ) -> Popped {
+        let (sequence, refuse) = (self.next_sequence, self.remaining == Some(0));
+        let entry = match &mut self.source {
+            Source::Ring { ring, pages, .. } => ring.front().map(|publish| {
+                pages.take_page(publish, sequence);
+                publish.entry(sequence)
+            }),
+            Source::Forward { queue, .. } => queue.front().map(|forwarded| Entry {
+                body: &forwarded.body,
+                messages: forwarded.messages,
+                key_hash: forwarded.key_hash,
+                sequence,
+                arrived_ns: forwarded.arrived_ns,
+                ..Entry::default()
+            }),
+        };
+        let Some(entry) = entry else {
+            return Popped::Empty;
+        };
+        self.blocked = !refuse && sink(id, &entry) == Handled::Held;
         if self.blocked {
-            return self.offer_stash(id, sink, refused);
+            return Popped::Blocked;
         }
         match &mut self.source {
             Source::Ring { ring, pages, .. } => {
-                let popped = ring.pop_with(|publish| {
-                    pages.take_page(publish);
-                    if self.remaining == Some(0) {
-                        pages.refuse_closed(publish.sequence);
-                        return Popped::LastEntry;
-                    }
-                    if sink(id, publish) == Handled::Held {
-                        mem::swap(publish, &mut self.stash);
-                        self.blocked = true;
-                        return Popped::Blocked;
-                    }
-                    free_large_body(publish);
-                    count_accepted(&mut self.pending_receipts, &mut self.remaining)
-                });
-                popped.unwrap_or(Popped::Empty)
-            }
-            Source::Forward {
-                queue,
-                replies,
-                next_sequence,
-            } => {
-                let Some(mut entry) = queue.pop_front() else {
-                    return Popped::Empty;
-                };
-                self.stash = Publish {
-                    body: mem::take(&mut entry.body),
-                    messages: entry.messages,
-                    key_hash: entry.key_hash,
-                    sequence: *next_sequence,
-                    arrived_ns: entry.arrived_ns,
-                    ..Publish::default()
-                };
-                replies.push_back(entry.into_reply());
-                *next_sequence += 1;
-                self.blocked = true;
-                self.offer_stash(id, sink, refused)
-            }
-        }
-    }
-
-    fn offer_stash(
-        &mut self,
-        id: ProducerId,
-        sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
-        refused: &mut Vec<ForwardReply>,
-    ) -> Popped {
-        let refuse = self.remaining == Some(0);
-        if !refuse && sink(id, &self.stash) == Handled::Held {
-            return Popped::Blocked;
-        }
-        self.blocked = false;
-        match &mut self.source {
-            Source::Ring { pages, .. } if refuse => pages.refuse_closed(self.stash.sequence),
-            Source::Ring { .. } => free_large_body(&mut self.stash),
-            Source::Forward { replies, .. } => {
-                if let Some(reply) = replies.back_mut() {
-                    reply.body = mem::take(&mut self.stash.body);
-                }
+                ring.pop_with(|publish| publish.body.free_large());
                 if refuse {
-                    refused.extend(replies.pop_back());
+                    pages.refuse_closed(sequence);
+                }
+            }
+            Source::Forward { queue, replies } => {
+                let reply = queue.pop_front().map(Forwarded::into_reply);
+                match refuse {
+                    true => refused.extend(reply),
+                    false => replies.extend(reply),
                 }
             }
         }
         if refuse {
+            self.next_sequence += 1;
             return Popped::LastEntry;
         }
-        count_accepted(&mut self.pending_receipts, &mut self.remaining)
+        self.count_accepted()
+    }
+
+    #[inline(always)]
+    fn count_accepted(&mut self) -> Popped {
+        self.next_sequence = self.next_sequence.wrapping_add(1);
+        self.pending_receipts = self.pending_receipts.wrapping_add(1);
+        let Some(left) = &mut self.remaining else {
+            return Popped::Entry;
+        };
+        *left -= 1;
+        if *left > 0 {
+            Popped::Entry
+        } else {
+            Popped::LastEntry
+        }
     }
 
     /// Completes receipts. Those of forwarded entries are passed to `send`.
+    #[inline(always)]
     pub(super) fn complete(&mut self, receipts: &Receipts, mut send: impl FnMut(ForwardReply)) {
         let count = u64::from(receipts.count);
         self.pending_receipts = self.pending_receipts.saturating_sub(count);
         match &mut self.source {
             Source::Ring { pages, .. } => {
-                pages.complete(receipts.first_sequence, count, receipts.outcome)
+                pages.complete(receipts.first_sequence, receipts.count, receipts.outcome)
             }
             Source::Forward { replies, .. } => {
                 let stored = matches!(
@@ -293,6 +309,7 @@ impl ProducerPort {
     }
 
     /// Wakes the waiters for ring space and for completed receipts.
+    #[inline(always)]
     pub(super) fn notify(&mut self) {
         self.notify_scheduled = false;
         if let Source::Ring { signal, pages, .. } = &mut self.source {
@@ -371,35 +388,15 @@ impl Drop for ProducerPort {
         };
         // `set` includes a fence, so a concurrent publish either sees `Closed` or is popped below.
         signal.set(ProducerState::Closed, None);
-        for _ in 0..ring.capacity() {
+        for sequence in (self.next_sequence..).take(ring.capacity()) {
             let popped = ring.pop_with(|publish| {
-                pages.take_page(publish);
-                pages.refuse_closed(publish.sequence);
+                pages.take_page(publish, sequence);
+                pages.refuse_closed(sequence);
             });
             if popped.is_none() {
                 break;
             }
         }
         pages.wake_all();
-    }
-}
-
-#[inline]
-fn free_large_body(publish: &mut Publish) {
-    if publish.body.capacity() > BODY_KEPT_MAX {
-        publish.body = Vec::new();
-    }
-}
-
-fn count_accepted(pending_receipts: &mut u64, remaining: &mut Option<u64>) -> Popped {
-    *pending_receipts += 1;
-    let Some(left) = remaining else {
-        return Popped::Entry;
-    };
-    *left -= 1;
-    if *left > 0 {
-        Popped::Entry
-    } else {
-        Popped::LastEntry
     }
 }

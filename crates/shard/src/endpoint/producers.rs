@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-use pelton_broker::{Handled, LogState, ProducerId, Receipts};
+use pelton_broker::{Handled, LogState, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
 use crate::endpoint::producer_port::{Popped, ProducerPort};
@@ -147,7 +147,7 @@ impl Producers {
     }
 
     pub(crate) fn has_entries(&self, slot: u32) -> bool {
-        self.ports.get(slot).is_some_and(|port| port.backlog() > 0)
+        self.ports.get(slot).is_some_and(ProducerPort::has_entries)
     }
 
     /// Returns the number of waiting entries and when the oldest was published.
@@ -158,11 +158,11 @@ impl Producers {
     }
 
     /// Returns true if the producer has an entry that can be offered now.
-    #[inline]
-    pub(super) fn has_published(&self, slot: u32) -> bool {
+    #[inline(always)]
+    pub(crate) fn has_published(&self, slot: u32) -> bool {
         self.ports
             .get(slot)
-            .is_some_and(|port| port.id().is_some() && !port.is_blocked() && port.backlog() > 0)
+            .is_some_and(|port| port.id().is_some() && !port.is_blocked() && port.has_entries())
     }
 
     /// Queues a forwarded entry, or returns the refusal if its producer is closed.
@@ -175,13 +175,13 @@ impl Producers {
 
     /// Offers up to `max` (at least 1) entries to `sink` while `more` returns true. Returns the
     /// number popped and the last result.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn pop_run(
         &mut self,
         slot: u32,
         max: u32,
         more: impl Fn() -> bool,
-        sink: &mut impl FnMut(ProducerId, &Publish) -> Handled,
+        mut sink: impl FnMut(ProducerId, &Entry<'_>) -> Handled,
     ) -> (u32, Popped) {
         let Some(port) = self.ports.get_mut(slot) else {
             return (0, Popped::Empty);
@@ -191,9 +191,12 @@ impl Producers {
         };
         let mut count = 0;
         let last = loop {
-            match port.pop(id, sink, &mut self.refused) {
+            match port.pop(id, &mut sink, &mut self.refused) {
                 Popped::Entry => {
                     count += 1;
+                    if !port.has_entries() {
+                        break Popped::Empty;
+                    }
                     if count == max || !more() {
                         break Popped::Entry;
                     }
@@ -231,6 +234,7 @@ impl Producers {
     }
 
     /// Completes receipts. Those of forwarded entries are passed to `send`.
+    #[inline(always)]
     pub(crate) fn complete(&mut self, receipts: &Receipts, send: impl FnMut(ForwardReply)) {
         let id = receipts.producer;
         let Some(port) = find(&mut self.ports, id) else {
@@ -287,8 +291,9 @@ impl Producers {
     }
 
     /// Wakes the handles affected by this turn. The caller must issue a `SeqCst` fence first.
+    #[inline(always)]
     pub(crate) fn notify(&mut self) {
-        for slot in self.to_notify.drain(..) {
+        while let Some(slot) = self.to_notify.pop() {
             if let Some(port) = self.ports.get_mut(slot) {
                 port.notify();
             }
@@ -325,6 +330,11 @@ impl Producers {
             .sum()
     }
 
+    #[inline(always)]
+    pub(crate) fn any_refused(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
     pub(crate) fn drain_refused(&mut self) -> impl Iterator<Item = ForwardReply> {
         self.refused.drain(..)
     }
@@ -338,6 +348,7 @@ impl Producers {
 }
 
 /// Returns the port of `id`, unless its slot has been reused.
+#[inline(always)]
 fn find(ports: &mut SlotTable<ProducerPort>, id: ProducerId) -> Option<&mut ProducerPort> {
     ports.get_mut(id.slot).filter(|port| port.id() == Some(id))
 }

@@ -12,7 +12,7 @@ use crate::port::{ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage};
 #[derive(Debug, Default)]
 pub(super) struct ReceiptPages {
     pages: VecDeque<Page>,
-    /// The half-open range of sequences completed since the last wake-up.
+    /// Covers the sequences completed since the last wake-up.
     unwoken: Option<(u64, u64)>,
 }
 
@@ -23,36 +23,55 @@ struct Page {
     page: Arc<ReceiptPage>,
 }
 
+impl Page {
+    #[inline(always)]
+    fn complete(&mut self, index: usize, count: usize, outcome: Outcome) {
+        self.page.complete(index, count, outcome);
+        self.completed = self.completed.wrapping_add(count);
+    }
+}
+
 impl ReceiptPages {
     /// Takes the page that `publish` carries, if any.
-    #[inline]
-    pub(super) fn take_page(&mut self, publish: &mut Publish) {
-        // `Option::take` would write to every slot and steal its cache line from the producer.
-        if let Some(page) = publish.page.take_if(|_| true) {
+    pub(super) fn take_page(&mut self, publish: &mut Publish, sequence: u64) {
+        if let Some(page) = publish.take_page() {
             self.pages.push_back(Page {
-                first_sequence: publish.sequence,
+                first_sequence: sequence,
                 completed: 0,
                 page,
             });
         }
     }
 
-    /// Completes consecutive sequences, which may span pages, without waking their waiters.
-    pub(super) fn complete(&mut self, first: u64, count: u64, outcome: Outcome) {
-        let ReceiptPages { pages, unwoken } = self;
-        let Some(oldest) = pages.front().map(|page| page.first_sequence) else {
+    /// Completes consecutive sequences without waking their waiters.
+    #[inline(always)]
+    pub(super) fn complete(&mut self, first: u64, count: u32, outcome: Outcome) {
+        let end = first.wrapping_add(count.into());
+        let widen = |(from, to): (u64, u64)| (from.min(first), to.max(end));
+        self.unwoken = Some(self.unwoken.map_or((first, end), widen));
+        if let Some(page) = self.pages.front_mut()
+            && let index @ ..RECEIPTS_PER_PAGE = first.wrapping_sub(page.first_sequence) as usize
+            && count as usize <= RECEIPTS_PER_PAGE - index
+        {
+            return page.complete(index, count as usize, outcome);
+        }
+        self.complete_across_pages(first, end, outcome);
+    }
+
+    #[inline(never)]
+    fn complete_across_pages(&mut self, first: u64, end: u64, outcome: Outcome) {
+        let Some(oldest) = self.pages.front().map(|page| page.first_sequence) else {
             return;
         };
-        let (mut sequence, end) = (first, first + count);
-        *unwoken = Some(unwoken.map_or((first, end), |(from, to)| (from.min(first), to.max(end))));
+        let mut sequence = first;
         while sequence < end {
             let at = sequence.wrapping_sub(oldest) as usize / RECEIPTS_PER_PAGE;
-            let Some(page) = pages.get_mut(at) else { break };
+            let Some(page) = self.pages.get_mut(at) else {
+                break;
+            };
             let index = (sequence - page.first_sequence) as usize;
             let len = (RECEIPTS_PER_PAGE - index).min((end - sequence) as usize);
-            page.page
-                .complete(index, len, nth_outcome(outcome, sequence - first));
-            page.completed += len;
+            page.complete(index, len, nth_outcome(outcome, sequence - first));
             sequence += len as u64;
         }
     }
@@ -62,13 +81,21 @@ impl ReceiptPages {
     }
 
     /// Wakes the waiters of the receipts completed since the last call.
-    #[inline]
+    #[inline(always)]
     pub(super) fn wake_completed(&mut self, signal: &ProducerSignal) {
-        let ReceiptPages { pages, unwoken } = self;
-        let Some((first, end)) = unwoken.take() else {
+        let Some((first, end)) = self.unwoken.take() else {
             return;
         };
         signal.progressed();
+        let is_quiet = |it: &Page| it.completed < RECEIPTS_PER_PAGE && !it.page.has_waiters();
+        if self.pages.len() != 1 || !is_quiet(&self.pages[0]) {
+            self.wake_and_release(first, end);
+        }
+    }
+
+    #[inline(never)]
+    fn wake_and_release(&mut self, first: u64, end: u64) {
+        let pages = &mut self.pages;
         for page in pages.iter() {
             let from = first.max(page.first_sequence);
             let to = end.min(page.first_sequence + RECEIPTS_PER_PAGE as u64);

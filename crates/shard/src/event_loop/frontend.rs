@@ -24,6 +24,7 @@ impl FrontendHost {
         Ok(())
     }
 
+    #[inline(always)]
     pub(crate) fn is_installed(&self) -> bool {
         self.frontend.is_some()
     }
@@ -40,12 +41,14 @@ impl FrontendHost {
         self.call(|frontend| frontend.flush(now))
     }
 
+    #[inline(always)]
     pub(crate) fn has_work(&self, parker: &Parker) -> bool {
         self.frontend
             .as_ref()
             .is_some_and(|frontend| parker.any_ready() || frontend.has_work())
     }
 
+    #[inline(always)]
     pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
         self.frontend.as_ref()?.next_deadline_ns()
     }

@@ -5,11 +5,13 @@
 //! |---|---|
 //! | control | items whose fence has opened, the handles' control lane, each peer's control ring |
 //! | data | the handles' data lane (acks), grants, each peer's data ring, each producer's ring |
+//!
+//! Ack counters are not scheduled. They are collected once per turn, after its deliveries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_broker::{Handled, ProducerId, Request};
+use pelton_broker::{Handled, ProducerId, Publish, Request};
 use pelton_rings::{Credit, Lane};
 
 use crate::endpoint::polled::PolledProducers;
@@ -20,7 +22,7 @@ use crate::event_loop::lanes::FencedLanes;
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{CONTROL, DATA, PeerReceiver};
 use crate::port::{
-    Control, Data, ForwardReply, Forwarded, LaneLevels, Lanes, Publish, Shared, Stamped,
+    Control, Data, ForwardReply, Forwarded, LaneLevels, Lanes, ReadyBits, Shared, Stamped,
     for_each_bit,
 };
 
@@ -49,7 +51,8 @@ pub(crate) struct Inbox {
     peer_queued: Vec<bool>,
     /// Consumers that granted permits a dispatcher waits for.
     grants: VecDeque<u32>,
-    consumer_slots: usize,
+    /// The words of grant and ack bits that can be set.
+    consumer_words: usize,
     /// Peers whose control ring may have items.
     control_peers: VecDeque<u32>,
     control_quantum_left: u32,
@@ -70,7 +73,7 @@ enum Source {
 #[derive(Debug)]
 pub(crate) enum Input<'a> {
     /// An entry, still in its ring slot. The broker may hold it back.
-    Publish(ProducerId, &'a Publish),
+    Publish(ProducerId, &'a Publish<'a>),
     /// An ack or nack.
     Data(Data),
 }
@@ -117,7 +120,7 @@ impl Inbox {
             quantum_left: QUANTUM,
             lane_queued: false,
             grants: VecDeque::new(),
-            consumer_slots: 0,
+            consumer_words: 0,
             control_peers: VecDeque::new(),
             control_quantum_left: QUANTUM,
             forced: 0,
@@ -164,7 +167,7 @@ impl Inbox {
         let granted = grants.len();
         shared
             .grants
-            .take(self.consumer_slots, |slot| grants.push_back(slot));
+            .take(self.consumer_words, |slot| grants.push_back(slot));
         if granted == 0 && !grants.is_empty() {
             sources.push_back(Source::Grants);
         }
@@ -194,8 +197,9 @@ impl Inbox {
     pub(crate) fn take(
         &mut self,
         budget: &mut u32,
-        sink: &mut impl FnMut(Input<'_>) -> Handled,
+        mut sink: impl FnMut(Input<'_>) -> Handled,
     ) -> Option<Item> {
+        let sink = &mut sink;
         while *budget > 0 {
             let (count, last) = if self.has_control() {
                 let (before, has_data) = (self.credit.clone(), self.has_data());
@@ -221,10 +225,7 @@ impl Inbox {
                 taken
             } else {
                 let taken = self.pop_data(*budget, sink);
-                // Only dispatched items earn credit, and four in a row reach the maximum.
-                for _ in 0..taken.0.min(Credit::MAX.div_ceil(Credit::PER_DATA)) {
-                    self.credit.choose(false, true);
-                }
+                self.credit.earn(taken.0);
                 taken
             };
             *budget -= count;
@@ -243,15 +244,67 @@ impl Inbox {
         None
     }
 
+    /// Serves one quantum of each polled producer if nothing else is waiting, since there is
+    /// nothing to schedule then. Returns false if [`Inbox::poll`] and [`Inbox::take`] must follow.
+    #[inline(always)]
+    pub(crate) fn take_polled(
+        &mut self,
+        budget: &mut u32,
+        mut sink: impl FnMut(ProducerId, &Publish<'_>) -> Handled,
+    ) -> bool {
+        if self.has_unpolled_work() || self.producers.any_blocked() {
+            return false;
+        }
+        for &slot in self.polled.slots() {
+            if !self.producers.has_published(slot) {
+                continue;
+            }
+            let lanes = &self.lanes;
+            let more = || !lanes.ring_has_control();
+            let (count, last) = self.producers.pop_run(
+                slot,
+                QUANTUM.min(*budget),
+                more,
+                #[inline(always)]
+                |id, entry| sink(id, entry),
+            );
+            self.credit.earn(count);
+            *budget -= count;
+            if last != Popped::Empty {
+                self.finish_close(slot, last);
+                return false;
+            }
+        }
+        true
+    }
+
     /// Returns true if any source has an item, including those not polled yet.
+    #[inline(always)]
     pub(crate) fn has_work(&self) -> bool {
-        self.lanes.has_work()
-            || !self.sources.is_empty()
-            || !self.control_peers.is_empty()
-            || !self.strays.is_empty()
-            || self.polled.any(&self.shared.publishes, &self.producers)
-            || self.shared.grants.any(self.consumer_slots)
+        self.polled.any_published(&self.producers) || self.has_unpolled_work()
+    }
+
+    #[inline(always)]
+    fn has_unpolled_work(&self) -> bool {
+        self.sources.len() | self.control_peers.len() | self.strays.len() != 0
+            || self.lanes.has_work()
+            || self
+                .polled
+                .any_other(&self.shared.publishes, &self.producers)
+            || self.shared.grants.any(self.consumer_words)
             || (self.peers.len() > 1 && self.shared.mesh.iter().any(|words| words.any()))
+    }
+
+    /// Returns true if a consumer has added to its ack counter.
+    #[inline(always)]
+    pub(crate) fn has_acks(&self) -> bool {
+        self.shared.acks.any(self.consumer_words)
+    }
+
+    /// Passes the slots of the consumers that have added to their ack counters to `found`.
+    #[inline(always)]
+    pub(crate) fn take_acks(&self, found: impl FnMut(u32)) {
+        self.shared.acks.take(self.consumer_words, found);
     }
 
     pub(crate) fn credit(&self) -> u32 {
@@ -300,9 +353,9 @@ impl Inbox {
         self.lanes.stalled()
     }
 
-    /// Sets how many grant bits are scanned.
+    /// Sets how many grant and ack bits are scanned.
     pub(crate) fn set_consumer_slots(&mut self, used: usize) {
-        self.consumer_slots = used;
+        self.consumer_words = ReadyBits::words_of(used);
     }
 
     /// Queues a forwarded entry, or returns the refusal if its producer is closed.
@@ -440,20 +493,26 @@ impl Inbox {
         sink: &mut impl FnMut(Input<'_>) -> Handled,
     ) -> (u32, Taken) {
         let lanes = &self.lanes;
-        let (count, last) =
-            self.producers
-                .pop_run(slot, max, || !lanes.ring_has_control(), &mut |id, entry| {
-                    sink(Input::Publish(id, entry))
-                });
+        let (count, last) = self.producers.pop_run(
+            slot,
+            max,
+            || !lanes.ring_has_control(),
+            #[inline(always)]
+            |id, entry| sink(Input::Publish(id, entry)),
+        );
+        self.finish_close(slot, last);
         match last {
-            Popped::Entry => (count, Taken::Consumed),
-            Popped::LastEntry => {
-                if let Some(close) = self.producers.take_due_close(slot) {
-                    self.lanes.push_unfenced(close);
-                }
-                (count, Taken::Consumed)
-            }
+            Popped::Entry | Popped::LastEntry => (count, Taken::Consumed),
             Popped::Empty | Popped::Blocked => (count, Taken::Nothing),
+        }
+    }
+
+    /// Queues a producer's deferred close after its last entry.
+    fn finish_close(&mut self, slot: u32, last: Popped) {
+        if last == Popped::LastEntry
+            && let Some(close) = self.producers.take_due_close(slot)
+        {
+            self.lanes.push_unfenced(close);
         }
     }
 

@@ -46,12 +46,12 @@ impl FencedLanes {
         self.overflow.refresh();
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn has_work(&self) -> bool {
         self.ring.has_published() || !self.overflow.is_empty() || !self.unfenced.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn ring_has_control(&self) -> bool {
         self.ring.control_waits()
     }

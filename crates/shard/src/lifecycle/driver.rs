@@ -43,8 +43,16 @@ impl Driver {
     ///
     /// Call it until [`Work::items`] is 0 and [`Work::more`] is false. Then wait for input or for
     /// [`Work::next_deadline_ns`], for example with [`Driver::park`].
+    #[inline]
     pub fn run_once(&mut self) -> Work {
-        let (Some(world), 2..) = (&self.world, self.shards.len()) else {
+        match &mut self.shards[..] {
+            [shard] => shard.turn(),
+            _ => self.run_one_of_several(),
+        }
+    }
+
+    fn run_one_of_several(&mut self) -> Work {
+        let Some(world) = &self.world else {
             return self.shards[0].turn();
         };
         let now_ns = world.now_ns();
@@ -132,6 +140,7 @@ impl DrivenShard {
         }
     }
 
+    #[inline(always)]
     fn turn(&mut self) -> Work {
         let Some(shard) = &mut self.shard else {
             return Work::default();

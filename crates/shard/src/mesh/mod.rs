@@ -35,6 +35,8 @@ pub(crate) struct Outbox {
     shard: u32,
     peers: Vec<PeerSender>,
     forwards: Forwards,
+    /// False if all of `peers` are known to be empty.
+    may_have_queued: bool,
 }
 
 /// The send buffers for one peer. The shard's own has no `link` and serves as a loopback queue.
@@ -93,6 +95,7 @@ impl Outbox {
             shard,
             peers: (0..shards).map(|_| peer()).collect(),
             forwards: Forwards::new(shard, shards),
+            may_have_queued: false,
         }
     }
 
@@ -107,6 +110,7 @@ impl Outbox {
             self.peers[to as usize]
                 .data
                 .push_back(PeerMessage::Forward(entry));
+            self.may_have_queued = true;
         });
     }
 
@@ -134,6 +138,7 @@ impl Outbox {
     /// Queues a message on the data lane to shard `to`.
     pub(crate) fn send(&mut self, to: u32, data: PeerMessage) {
         self.peers[to as usize].data.push_back(data);
+        self.may_have_queued = true;
     }
 
     pub(crate) fn shards(&self) -> u32 {
@@ -149,6 +154,13 @@ impl Outbox {
     /// Queues a control request for the shard that owns its topic.
     pub(crate) fn send_control(&mut self, to: u32, item: Stamped) {
         self.peers[to as usize].control.push_back(item);
+        self.may_have_queued = true;
+    }
+
+    /// Returns false if there is nothing for [`Outbox::pop_loopback`] and [`Outbox::flush`].
+    #[inline(always)]
+    pub(crate) fn may_have_queued(&self) -> bool {
+        self.may_have_queued
     }
 
     /// Pops a message that the shard sent to itself.
@@ -184,6 +196,7 @@ impl Outbox {
                 );
             }
         }
+        self.may_have_queued = self.is_backed_up() || !self.peers[shard].data.is_empty();
     }
 
     /// Returns true if messages are waiting for ring space, which peers do not signal.

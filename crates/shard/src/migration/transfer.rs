@@ -92,6 +92,8 @@ impl MoveCtx<'_> {
             if let Some(event) = self.consumers.update_writable(slot) {
                 let _ = self.broker.handle(event, self.now);
             }
+            // The source cannot relay the notice of an ack while the topic is detached there.
+            self.shared.acked(slot);
         }
         self.inbox.set_consumer_slots(self.consumers.slot_bound());
         for (slot, port) in transfer.producers {

@@ -137,7 +137,17 @@ impl Observer {
         counters.add(Counter::BytesIn, bytes);
     }
 
-    #[inline]
+    #[inline(always)]
+    pub(crate) fn record_delivery(&mut self, entries: u32, messages: u32, from_memory: bool) {
+        let counters = self.counters();
+        counters.add(Counter::EntriesOut, entries.into());
+        counters.add(Counter::MessagesOut, messages.into());
+        if from_memory {
+            counters.add(Counter::EntriesFromMemory, entries.into());
+        }
+    }
+
+    #[inline(always)]
     pub(crate) fn record_receipts(&mut self, receipts: &Receipts) {
         let counter = match receipts.outcome {
             Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => Counter::ReceiptsSent,

@@ -10,8 +10,10 @@ const LONG_TURNS_KEPT: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct TurnStats {
-    /// The latest turn, until its end time is known.
-    open: Option<LongTurn>,
+    /// The latest turn that did work.
+    last: LongTurn,
+    /// True until its end time is known.
+    is_open: bool,
     long_turns: VecDeque<LongTurn>,
     /// Total time spent in turns that did work.
     busy_ns: u64,
@@ -20,33 +22,50 @@ pub(super) struct TurnStats {
 impl TurnStats {
     pub(super) fn new() -> TurnStats {
         TurnStats {
-            open: None,
+            last: LongTurn {
+                started_ns: 0,
+                took_ns: 0,
+                credit: 0,
+                work: TurnWork::default(),
+            },
+            is_open: false,
             long_turns: VecDeque::with_capacity(LONG_TURNS_KEPT),
             busy_ns: 0,
         }
     }
 
     /// Ends the open turn. Reuses the clock read of the next turn or idle period.
+    #[inline(always)]
     pub(super) fn close(&mut self, now_ns: u64, metrics: &mut ShardMetrics) {
-        let Some(mut turn) = self.open.take() else {
+        if !std::mem::take(&mut self.is_open) {
             return;
-        };
-        turn.took_ns = now_ns.saturating_sub(turn.started_ns);
-        self.busy_ns += turn.took_ns;
+        }
+        let took_ns = now_ns.saturating_sub(self.last.started_ns);
+        self.busy_ns = self.busy_ns.wrapping_add(took_ns);
         let counters = &mut metrics.counters;
         counters.increment(Counter::Turns);
-        counters.add(Counter::BusyNs, turn.took_ns);
-        metrics.turn.record(turn.took_ns);
-        if turn.took_ns > LONG_TURN_NS {
-            metrics.counters.increment(Counter::LongTurns);
-            if self.long_turns.len() == LONG_TURNS_KEPT {
-                self.long_turns.pop_front();
-            }
-            self.long_turns.push_back(turn);
+        counters.add(Counter::BusyNs, took_ns);
+        metrics.turn.record(took_ns);
+        if took_ns > LONG_TURN_NS {
+            self.keep_long_turn(took_ns, metrics);
         }
     }
 
+    #[cold]
+    fn keep_long_turn(&mut self, took_ns: u64, metrics: &mut ShardMetrics) {
+        metrics.counters.increment(Counter::LongTurns);
+        if self.long_turns.len() == LONG_TURNS_KEPT {
+            self.long_turns.pop_front();
+        }
+        let turn = LongTurn {
+            took_ns,
+            ..self.last
+        };
+        self.long_turns.push_back(turn);
+    }
+
     /// Records the work of a turn. Turns without work do not count as busy time.
+    #[inline(always)]
     pub(super) fn record(
         &mut self,
         started_ns: u64,
@@ -60,12 +79,8 @@ impl TurnStats {
         let counters = &mut metrics.counters;
         counters.add(Counter::ItemsControl, u64::from(work.control));
         counters.add(Counter::ItemsData, u64::from(work.data));
-        self.open = Some(LongTurn {
-            started_ns,
-            took_ns: 0,
-            credit,
-            work,
-        });
+        (self.last.started_ns, self.last.credit, self.last.work) = (started_ns, credit, work);
+        self.is_open = true;
     }
 
     pub(super) fn busy_ns(&self) -> u64 {

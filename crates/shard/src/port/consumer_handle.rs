@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use pelton_broker::flow::{Account, Grant, Granter};
+use pelton_broker::flow::{Account, AckSender, Grant, Granter};
 use pelton_broker::storage::Position;
 use pelton_broker::{ConsumerId, Request, Run};
 use pelton_rings::{Receiver, spsc};
 
-use super::{Arrival, ConsumerSignal, Data, Ports, Route, ShardHandle};
+use super::inline::inline_ring;
+use super::{Arrival, ConsumerSignal, Data, InlineReceiver, Ports, Route, ShardHandle};
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]
@@ -30,6 +31,7 @@ impl UnattachedConsumer {
         }
         let ports = Ports::Consumer {
             ring: sender,
+            inline: None,
             signal: Arc::clone(&signal),
         };
         (
@@ -41,6 +43,20 @@ impl UnattachedConsumer {
             account,
             ports,
         )
+    }
+
+    /// Like [`UnattachedConsumer::new`], for a client that also takes inline entries.
+    #[must_use]
+    pub fn with_inline(
+        runs: usize,
+        permits: u32,
+    ) -> (UnattachedConsumer, InlineReceiver, Account, Ports) {
+        let (unattached, account, mut ports) = UnattachedConsumer::new(runs, permits);
+        let (sender, receiver) = inline_ring();
+        if let Ports::Consumer { inline, .. } = &mut ports {
+            *inline = Some(sender);
+        }
+        (unattached, receiver, account, ports)
     }
 
     /// Completes the handle with the id from the shard's reply.
@@ -113,6 +129,17 @@ impl<R: Route> ConsumerHandle<R> {
     #[inline]
     pub fn is_reset_pending(&self) -> bool {
         self.signal.resets() != self.resets
+    }
+
+    /// Returns the number of items that have left the ring, for [`InlineReceiver::front`].
+    #[inline]
+    pub fn arrivals(&self) -> usize {
+        self.ring.popped()
+    }
+
+    /// Returns the ack counter that belongs to the current id.
+    pub fn ack_sender(&self) -> AckSender {
+        self.granter.ack_sender()
     }
 
     /// Returns `true` if the ring is empty.

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::fmt;
 
-use pelton_broker::storage::{EntryBuf, EntryMeta, Position};
-use pelton_broker::{ProducerId, Run};
+use pelton_broker::storage::{EntryMeta, Position};
+use pelton_broker::{Appended, ProducerId, Run};
 
 use super::Forwards;
 use super::user_code::catch_panic;
@@ -81,8 +81,9 @@ pub enum ForwardError {
 /// An entry passed to a handler.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
-    block: &'a EntryBuf,
-    slot: u32,
+    meta: &'a EntryMeta,
+    properties: &'a [u8],
+    body: &'a [u8],
     redeliveries: u32,
     still: Option<&'a [u64]>,
     forwards: RefCell<&'a mut Forwards>,
@@ -91,10 +92,23 @@ pub struct HandlerDelivery<'a> {
 impl<'a> HandlerDelivery<'a> {
     pub(crate) fn new(run: &'a Run, slot: u32, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
         HandlerDelivery {
-            block: &run.block,
-            slot,
+            meta: run.block.meta(slot),
+            properties: run.block.properties(slot),
+            body: run.block.body(slot),
             redeliveries: run.redeliveries,
             still: run.still.as_deref(),
+            forwards: RefCell::new(forwards),
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn inline(entry: Appended<'a>, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
+        HandlerDelivery {
+            meta: entry.meta,
+            properties: &[],
+            body: entry.body,
+            redeliveries: 0,
+            still: None,
             forwards: RefCell::new(forwards),
         }
     }
@@ -102,19 +116,19 @@ impl<'a> HandlerDelivery<'a> {
     /// Returns the encoded messages.
     #[must_use]
     pub fn body(&self) -> &[u8] {
-        self.block.body(self.slot)
+        self.body
     }
 
     /// Returns the encoded entry-level properties, which are usually empty.
     #[must_use]
     pub fn properties(&self) -> &[u8] {
-        self.block.properties(self.slot)
+        self.properties
     }
 
     /// Returns the entry's metadata.
     #[must_use]
     pub fn meta(&self) -> &EntryMeta {
-        self.block.meta(self.slot)
+        self.meta
     }
 
     /// Returns the entry's position.

@@ -26,10 +26,13 @@ mod forward;
 mod frontend;
 mod handler;
 mod health;
+mod inline;
 mod moving;
 mod overflow;
 pub mod partition;
 mod producer_handle;
+mod publish;
+mod ready;
 mod receipt;
 mod reply;
 mod route;
@@ -48,10 +51,13 @@ pub use frontend::{Frontend, FrontendFactory};
 pub use handler::{ForwardError, ForwardTo, Handler, HandlerDelivery, Verdict};
 pub(crate) use health::Monitor;
 pub use health::{FailureKind, ShardHealth, Unhealthy};
+pub use inline::{InlineEntry, InlineReceiver, InlineSender};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
-pub use receipt::{Publish, PublishExtras, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
+pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
+pub(crate) use ready::{ReadyBits, for_each_bit};
+pub use receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use reply::{NoReply, ReplyFrom, ReplyTo, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
@@ -60,13 +66,9 @@ pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
 pub(crate) use stop::{StopFlag, StopRequest};
 pub(crate) use user_code::catch_panic;
 
-/// The maximum number of producers, and of consumers, per engine. Their ready bits take 16 KiB per
+/// The maximum number of producers, and of consumers, per engine. Their ready bits take 48 KiB per
 /// shard.
 pub const PORTS_MAX: usize = 131_072;
-
-/// The largest buffer that a slot retains, so that a ring of 1,024 slots holds at most 64 MiB of
-/// idle memory.
-pub const BODY_KEPT_MAX: usize = 64 * 1024;
 
 /// A shard is stalled if it has been awake for this long without a turn.
 const ALIVE_NS: u64 = 1_000_000_000;
@@ -153,6 +155,8 @@ pub enum Ports {
     Consumer {
         /// The dispatched entries.
         ring: Sender<Arrival>,
+        /// The entries that are dispatched as copies, if the handle takes any.
+        inline: Option<InlineSender>,
         /// Its wake-up and close reason.
         signal: Arc<ConsumerSignal>,
     },
@@ -398,7 +402,7 @@ impl ShardHandle {
         let item = Stamped::new(control, self.clock.now_ns());
         let kept = self.shared.overflow.control.send(item);
         self.shared.ring();
-        kept.map_err(|back| PushError::Closed(back.0.control))
+        kept.map_err(|back| PushError::Closed(back.control))
     }
 
     /// Sends a request to the broker and returns the receiver of its reply.
@@ -458,7 +462,7 @@ impl ShardHandle {
     pub fn keep_data(&self, data: Data) -> Result<(), PushError<Data>> {
         let kept = self.shared.overflow.data.send(data);
         self.shared.ring();
-        kept.map_err(|back| PushError::Closed(back.0))
+        kept.map_err(PushError::Closed)
     }
 
     /// Pushes as many items as fit and returns their number. The rest remain in `items`.
@@ -476,6 +480,7 @@ impl ShardHandle {
     }
 
     /// Notifies the shard that the producer in `slot` has pushed entries.
+    #[inline(always)]
     pub fn published(&self, slot: u32) {
         self.shared.published(slot);
     }
@@ -483,6 +488,12 @@ impl ShardHandle {
     /// Notifies the shard that the consumer in `slot` has new permits or a changed state.
     pub fn granted(&self, slot: u32) {
         self.shared.granted(slot);
+    }
+
+    /// Notifies the shard that the consumer in `slot` has added to its ack counter.
+    #[inline(always)]
+    pub fn acked(&self, slot: u32) {
+        self.shared.acked(slot);
     }
 
     /// Wakes the shard if it is parked, so that it polls all sources again.
@@ -593,6 +604,7 @@ pub(crate) struct Shared {
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
     pub(crate) grants: ReadyBits,
+    pub(crate) acks: ReadyBits,
     /// One bit per peer that pushed into its mesh ring of this lane: control, data.
     pub(crate) mesh: [ReadyWords; 2],
     /// Set by the shard's thread during startup.
@@ -622,6 +634,7 @@ impl Shared {
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),
             grants: ReadyBits::new(PORTS_MAX),
+            acks: ReadyBits::new(PORTS_MAX),
             mesh: [ReadyWords::new(shards), ReadyWords::new(shards)],
             notifier: OnceLock::new(),
             stop: StopFlag::default(),
@@ -644,7 +657,7 @@ impl Shared {
     }
 
     /// See [`ShardHandle::published`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn published(&self, slot: u32) {
         let wake = self.publishes.set_and_ring(slot, self.doorbell());
         self.wake(wake);
@@ -654,6 +667,13 @@ impl Shared {
     #[inline]
     pub(crate) fn granted(&self, slot: u32) {
         let wake = self.grants.set_and_ring(slot, self.doorbell());
+        self.wake(wake);
+    }
+
+    /// See [`ShardHandle::acked`].
+    #[inline(always)]
+    pub(crate) fn acked(&self, slot: u32) {
+        let wake = self.acks.set_and_ring(slot, self.doorbell());
         self.wake(wake);
     }
 
@@ -685,78 +705,5 @@ impl Shared {
             notifier.wake();
         }
         needed
-    }
-}
-
-/// Ready bits for many sources, grouped by cache line so that a poll reads only the groups in use.
-#[derive(Debug)]
-pub(crate) struct ReadyBits {
-    groups: Box<[ReadyWords]>,
-}
-
-/// The number of bits that `ReadyWords` stores in one pair of cache lines.
-const GROUP_BITS: usize = 1_024;
-const GROUP_WORDS: usize = GROUP_BITS / 64;
-
-impl ReadyBits {
-    pub(crate) fn new(bits: usize) -> ReadyBits {
-        let groups = (0..bits.div_ceil(GROUP_BITS))
-            .map(|_| ReadyWords::new(GROUP_BITS))
-            .collect();
-        ReadyBits { groups }
-    }
-
-    /// Ignores a bit that is out of range.
-    fn set_and_ring(&self, bit: u32, doorbell: &Doorbell) -> Wake {
-        let bit = bit as usize;
-        match self.groups.get(bit / GROUP_BITS) {
-            Some(group) => group.set_and_ring(bit % GROUP_BITS, doorbell),
-            None => Wake::NotNeeded,
-        }
-    }
-
-    /// Returns the number of words needed for `bits`.
-    pub(crate) fn words_of(bits: usize) -> usize {
-        bits.div_ceil(64)
-    }
-
-    /// Reads one word without clearing it.
-    pub(crate) fn peek(&self, word: usize) -> u64 {
-        self.groups[word / GROUP_WORDS].peek(word % GROUP_WORDS)
-    }
-
-    /// Clears bits of one word; see [`ReadyWords::clear`].
-    pub(crate) fn clear(&self, word: usize, bits: u64) {
-        self.groups[word / GROUP_WORDS].clear(word % GROUP_WORDS, bits);
-    }
-
-    /// Whether any of the first `used` bits is set.
-    pub(crate) fn any(&self, used: usize) -> bool {
-        self.groups[..used.div_ceil(GROUP_BITS)]
-            .iter()
-            .any(ReadyWords::any)
-    }
-
-    /// Takes every set bit of the first `used`, in order.
-    pub(crate) fn take(&self, used: usize, mut found: impl FnMut(u32)) {
-        let mut first = 0;
-        for group in &self.groups[..used.div_ceil(GROUP_BITS)] {
-            for word in 0..group.words() {
-                if first + word * 64 >= used {
-                    return;
-                }
-                for_each_bit(first / 64 + word, group.take(word), &mut found);
-            }
-            first += GROUP_BITS;
-        }
-    }
-}
-
-/// Calls `found` with the index of each set bit.
-#[inline]
-pub(crate) fn for_each_bit(word: usize, mut bits: u64, mut found: impl FnMut(u32)) {
-    while bits != 0 {
-        found(word as u32 * 64 + bits.trailing_zeros());
-        bits &= bits - 1;
     }
 }

@@ -4,6 +4,9 @@
 //! other threads wait. The queues are bounded indirectly: one ack per delivered entry, one request
 //! per dropped handle.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton_rings::PriorityReceiver;
 
@@ -12,8 +15,46 @@ use super::{Data, Stamped};
 /// The sending ends.
 #[derive(Debug)]
 pub(crate) struct Overflow {
-    pub(super) control: Sender<Stamped>,
-    pub(super) data: Sender<Data>,
+    pub(super) control: Queue<Stamped>,
+    pub(super) data: Queue<Data>,
+}
+
+/// The sending end of one queue.
+#[derive(Debug)]
+pub(super) struct Queue<T> {
+    sender: Sender<T>,
+    queued: Queued,
+}
+
+/// An upper bound on the items in both queues. It is nearly always 0, and reading it is much cheaper
+/// than asking the channels.
+#[derive(Clone, Debug, Default)]
+struct Queued(Arc<AtomicUsize>);
+
+impl Queued {
+    #[inline(always)]
+    fn is_zero(&self) -> bool {
+        self.0.load(Ordering::SeqCst) == 0
+    }
+
+    fn pop<T>(&self, receiver: &Receiver<T>) -> Option<T> {
+        let item = receiver.try_recv().ok()?;
+        self.0.fetch_sub(1, Ordering::SeqCst);
+        Some(item)
+    }
+}
+
+impl<T> Queue<T> {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queued.is_zero() || self.sender.is_empty()
+    }
+
+    /// Returns the item if the shard has stopped.
+    pub(super) fn send(&self, item: T) -> Result<(), T> {
+        self.queued.0.fetch_add(1, Ordering::SeqCst);
+        self.sender.send(item).map_err(|back| back.0)
+    }
 }
 
 /// The receiving ends of a shard's lanes. Dropping them closes the shard.
@@ -29,6 +70,7 @@ pub(crate) struct Lanes {
 pub(crate) struct OverflowReceiver {
     control: Receiver<Stamped>,
     data: Receiver<Data>,
+    queued: Queued,
     /// Cached, so that the channels are not checked for every item.
     pub(crate) has_control: bool,
     pub(crate) has_data: bool,
@@ -38,13 +80,21 @@ pub(crate) struct OverflowReceiver {
 pub(super) fn overflow() -> (Overflow, OverflowReceiver) {
     let (to_control, control) = unbounded();
     let (to_data, data) = unbounded();
+    let queued = Queued::default();
     let senders = Overflow {
-        control: to_control,
-        data: to_data,
+        control: Queue {
+            sender: to_control,
+            queued: queued.clone(),
+        },
+        data: Queue {
+            sender: to_data,
+            queued: queued.clone(),
+        },
     };
     let receivers = OverflowReceiver {
         control,
         data,
+        queued,
         has_control: false,
         has_data: false,
         data_popped: 0,
@@ -55,23 +105,25 @@ pub(super) fn overflow() -> (Overflow, OverflowReceiver) {
 impl OverflowReceiver {
     /// Refreshes the cached flags. Called once per turn.
     pub(crate) fn refresh(&mut self) {
-        self.has_control = !self.control.is_empty();
-        self.has_data = !self.data.is_empty();
+        let any = !self.queued.is_zero();
+        self.has_control = any && !self.control.is_empty();
+        self.has_data = any && !self.data.is_empty();
     }
 
     /// Checks the channels themselves, ignoring the cached flags.
+    #[inline(always)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.control.is_empty() && self.data.is_empty()
+        self.queued.is_zero() || (self.control.is_empty() && self.data.is_empty())
     }
 
     pub(crate) fn pop_control(&mut self) -> Option<Stamped> {
-        let item = self.control.try_recv().ok();
+        let item = self.queued.pop(&self.control);
         self.has_control = !self.control.is_empty();
         item
     }
 
     pub(crate) fn pop_data(&mut self) -> Option<Data> {
-        let item = self.data.try_recv().ok();
+        let item = self.queued.pop(&self.data);
         self.has_data = !self.data.is_empty();
         self.data_popped += u64::from(item.is_some());
         item

@@ -13,7 +13,9 @@ use super::{
 };
 
 /// This many pushes take about as long as moving a cache line between cores.
-const PREFETCH_AHEAD: usize = 4;
+const PREFETCH_AHEAD: usize = 8;
+
+const RING_IS_FULL: &str = "pushed to a full producer ring";
 
 /// A producer whose `OpenProducer` request has not been answered yet.
 #[derive(Debug)]
@@ -115,37 +117,61 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     }
 
     /// Prefetches an upcoming slot. Useful when the shard runs on another core.
+    #[inline(always)]
+    pub fn prefetch(&self) {
+        self.ring.prefetch(PREFETCH_AHEAD);
+    }
+
+    /// Like [`ProducerHandle::prefetch`], for the buffer of a body that is not inline.
     #[inline]
-    pub fn prefetch(&mut self) {
-        self.ring.peek_free(PREFETCH_AHEAD, Publish::prefetch);
+    pub fn prefetch_buffer(&mut self) {
+        self.ring
+            .peek_free(PREFETCH_AHEAD / 2, |slot| slot.body.prefetch());
+    }
+
+    /// Returns the slot of the next push, so that it can be filled in advance.
+    ///
+    /// # Panics
+    /// Panics if the ring is full.
+    #[inline(always)]
+    pub fn next_slot(&mut self) -> &mut Publish {
+        self.ring.next_free().expect(RING_IS_FULL)
     }
 
     /// Pushes an entry. Call [`ProducerHandle::notify`] after one or more pushes.
     ///
-    /// `fill` receives a used slot with an empty body, and sets `body`, `messages`, `key_hash` and
-    /// `extras`.
+    /// `fill` receives a used slot without extras, and sets `body`, `messages` and `key_hash`.
     ///
     /// # Panics
     /// Panics if the ring is full.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, arrived_ns: u64, fill: impl FnOnce(&mut Publish)) {
         let sequence = self.sent;
-        let pushed = self.ring.push_with(|slot| {
-            slot.body.clear();
-            fill(slot);
-            slot.sequence = sequence;
-            slot.arrived_ns = arrived_ns;
-            slot.page = sequence
-                .is_multiple_of(RECEIPTS_PER_PAGE as u64)
-                .then(|| self.pages.start_page(&self.signal, sequence));
-        });
-        assert!(pushed.is_ok(), "pushed to a full producer ring");
-        self.sent += 1;
+        let pushed = self.ring.stage_with(
+            #[inline(always)]
+            |slot| {
+                slot.clear_extras();
+                fill(slot);
+                slot.arrived_ns = arrived_ns;
+                if sequence.is_multiple_of(RECEIPTS_PER_PAGE as u64) {
+                    slot.set_page(self.pages.start_page(&self.signal, sequence));
+                }
+            },
+        );
+        assert!(pushed.is_ok(), "{RING_IS_FULL}");
+        self.sent = sequence.wrapping_add(1);
     }
 
-    /// Notifies the shard of the entries pushed so far.
-    #[inline]
-    pub fn notify(&self) {
+    /// Lets the shard see the entries pushed so far, without waking it.
+    #[inline(always)]
+    pub fn publish(&mut self) {
+        self.ring.publish();
+    }
+
+    /// Publishes the entries pushed so far, and notifies the shard.
+    #[inline(always)]
+    pub fn notify(&mut self) {
+        self.publish();
         self.shard().published(self.id.slot);
     }
 

@@ -1,62 +1,17 @@
-//! The slots of a producer's ring, and the pages that hold their receipts.
+//! The pages that hold a producer's receipts.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use pelton_broker::storage::Position;
-use pelton_broker::{Chunk, Numbered, Outcome, Refusal};
-use pelton_rings::prefetch_for_write;
+use pelton_broker::{Outcome, Refusal};
 
 use super::user_code::UserWaker;
 use super::{ProducerSignal, ProducerState};
 
 /// The number of receipts in a [`ReceiptPage`].
 pub const RECEIPTS_PER_PAGE: usize = 256;
-
-/// A slot of a producer's ring. It is filled in place, so that its buffer is reused.
-#[derive(Debug, Default)]
-#[repr(align(64))] // one cache line, not halves of two
-pub struct Publish {
-    /// The encoded messages. The shard frees buffers larger than [`super::BODY_KEPT_MAX`].
-    pub body: Vec<u8>,
-    /// Messages in `body`, 1 or more.
-    pub messages: u32,
-    /// Hash of the entry's key, 0 without one.
-    pub key_hash: u32,
-    /// The entry's index among those of its producer, from 0.
-    pub sequence: u64,
-    /// The actual or intended send time, on the engine's monotonic clock.
-    pub arrived_ns: u64,
-    /// Boxed to keep the slot within one cache line.
-    pub extras: Option<Box<PublishExtras>>,
-    /// The page for this and the following receipts. Set exactly when `sequence` is a multiple of
-    /// [`RECEIPTS_PER_PAGE`]; the shard takes it.
-    pub page: Option<Arc<ReceiptPage>>,
-}
-
-impl Publish {
-    /// Prefetches the slot and the start of its body for writing.
-    #[inline]
-    pub fn prefetch(&self) {
-        prefetch_for_write(self);
-        prefetch_for_write(self.body.as_ptr());
-        prefetch_for_write(self.body.as_ptr().wrapping_add(64));
-    }
-}
-
-/// Optional attributes of an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PublishExtras {
-    /// The earliest delivery time in Unix milliseconds, or 0.
-    pub deliver_at_ms: u64,
-    /// The delivery deadline in Unix milliseconds, or 0.
-    pub deadline_ms: u64,
-    /// The sequence ids used for deduplication.
-    pub numbered: Option<Numbered>,
-    /// Identifies the entry as one chunk of a larger message.
-    pub chunk: Option<Chunk>,
-}
 
 /// The outcome of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +52,15 @@ struct ReceiptSlot {
     state: AtomicU32,
     ledger: AtomicU64,
     entry: AtomicU64,
+}
+
+impl ReceiptSlot {
+    #[inline(always)]
+    fn set(&self, position: Position, state: u32) {
+        self.ledger.store(position.ledger, Ordering::Relaxed);
+        self.entry.store(position.entry, Ordering::Relaxed);
+        self.state.store(state, Ordering::Release);
+    }
 }
 
 /// The width of the outcome code in a slot's state.
@@ -211,31 +175,31 @@ impl ReceiptPage {
     }
 
     /// Completes `count` receipts starting at `first`. Stored entries get consecutive positions.
+    #[inline(always)]
     pub(crate) fn complete(&self, first: usize, count: usize, outcome: Outcome) {
-        if !matches!(outcome, Outcome::Stored(_)) {
-            self.failed.store(true, Ordering::Release);
+        let slots = &self.slots[first..][..count];
+        let Outcome::Stored(Position { ledger, mut entry }) = outcome else {
+            return self.complete_unstored(slots, outcome);
+        };
+        for slot in slots {
+            slot.set(Position { ledger, entry }, self.generation | STORED);
+            entry = entry.wrapping_add(1);
         }
-        for (i, slot) in self.slots[first..first + count].iter().enumerate() {
-            let state = match outcome {
-                Outcome::Stored(position) => {
-                    slot.ledger.store(position.ledger, Ordering::Relaxed);
-                    slot.entry
-                        .store(position.nth(i as u64).entry, Ordering::Relaxed);
-                    STORED
-                }
-                Outcome::Unstored | Outcome::Duplicate => {
-                    let Position { ledger, entry } = Position::NOWHERE;
-                    slot.ledger.store(ledger, Ordering::Relaxed);
-                    slot.entry.store(entry, Ordering::Relaxed);
-                    STORED
-                }
-                Outcome::Unknown => UNKNOWN,
-                Outcome::Refused(refusal) => {
-                    let code = REFUSALS.iter().position(|&known| known == refusal);
-                    REFUSED + u32::try_from(code.unwrap_or(0)).unwrap_or(0)
-                }
-            };
-            slot.state.store(self.generation | state, Ordering::Release);
+    }
+
+    #[inline(never)]
+    fn complete_unstored(&self, slots: &[ReceiptSlot], outcome: Outcome) {
+        self.failed.store(true, Ordering::Release);
+        let code = match outcome {
+            Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => STORED,
+            Outcome::Unknown => UNKNOWN,
+            Outcome::Refused(refusal) => {
+                let code = REFUSALS.iter().position(|&known| known == refusal);
+                REFUSED + u32::try_from(code.unwrap_or(0)).unwrap_or(0)
+            }
+        };
+        for slot in slots {
+            slot.set(Position::NOWHERE, self.generation | code);
         }
     }
 
@@ -255,10 +219,16 @@ impl ReceiptPage {
         }
     }
 
+    /// Returns `true` if a waker may be registered. Must follow a fence, like [`ReceiptPage::wake`].
+    #[inline(always)]
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed)
+    }
+
     /// Wakes the waiters of these receipts. Must follow [`ReceiptPage::complete`] and a
     /// `fence(SeqCst)`, which pairs with the one in [`ReceiptPage::poll`].
     pub(crate) fn wake(&self, first: usize, count: usize) {
-        if !self.waiting.load(Ordering::Relaxed) {
+        if !self.has_waiters() {
             return;
         }
         if let Some(wakers) = self.wakers.get() {

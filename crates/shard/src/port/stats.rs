@@ -32,7 +32,8 @@ impl TurnWork {
     /// Returns the total number of items; 0 if the turn found no work.
     #[must_use]
     pub fn items(&self) -> u32 {
-        self.completions + self.control + self.data + self.effects + self.resident
+        let others = [self.control, self.data, self.effects, self.resident];
+        others.into_iter().fold(self.completions, u32::wrapping_add)
     }
 }
 

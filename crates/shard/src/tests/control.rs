@@ -163,7 +163,7 @@ fn shards(count: u32) -> Vec<(Inbox, Outbox)> {
 /// Returns the token of the next peer message, or `Some(None)` for a control item.
 fn take(inbox: &mut Inbox) -> Option<Option<u64>> {
     inbox.poll();
-    let item = inbox.take(&mut 1, &mut |input| panic!("{input:?}"))?;
+    let item = inbox.take(&mut 1, |input| panic!("{input:?}"))?;
     Some(match item {
         Item::Control(_) => None,
         Item::Peer {

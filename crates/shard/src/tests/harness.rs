@@ -147,11 +147,11 @@ impl TestProducer {
         }
         let page = (index == 0).then(|| Arc::clone(&self.page));
         let pushed = self.ring.push_with(|slot| {
-            slot.body.clear();
-            slot.body.extend_from_slice(body);
+            slot.body.resize(body.len()).copy_from_slice(body);
             slot.messages = 1;
-            slot.sequence = self.sequence;
-            slot.page = page;
+            if let Some(page) = page {
+                slot.set_page(page);
+            }
         });
         assert!(pushed.is_ok());
         self.sequence += 1;
@@ -237,6 +237,7 @@ impl TestConsumer {
         let (mut granter, account) = Granter::pair();
         let _ = granter.grant(window);
         let ports = Ports::Consumer {
+            inline: None,
             ring: sender,
             signal: Arc::clone(&signal),
         };

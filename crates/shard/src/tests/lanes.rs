@@ -64,9 +64,10 @@ impl Fixture {
         self.rings.len() - 1
     }
 
-    fn publish(&mut self, producer: usize, sequence: u64) -> bool {
+    /// Publishes an entry with `number` as its arrival time.
+    fn publish(&mut self, producer: usize, number: u64) -> bool {
         let (id, ring) = &mut self.rings[producer];
-        let pushed = ring.push_with(|slot| slot.sequence = sequence).is_ok();
+        let pushed = ring.push_with(|slot| slot.arrived_ns = number).is_ok();
         self.handle.published(id.slot);
         pushed
     }
@@ -84,7 +85,7 @@ impl Fixture {
     fn next(&mut self, mut sink: impl FnMut(&Input<'_>) -> Handled) -> Option<Next> {
         let mut budget = 1;
         let mut data = None;
-        let item = self.inbox.take(&mut budget, &mut |input| {
+        let item = self.inbox.take(&mut budget, |input| {
             let handled = sink(&input);
             if let (Input::Data(ack), Handled::Taken) = (input, handled) {
                 data = Some(ack);
@@ -267,7 +268,7 @@ fn data_sources_are_served_round_robin_in_order() {
         let mut published = None;
         let item = fixture.next(|input| {
             if let Input::Publish(id, publish) = input {
-                published = Some((id.slot as usize, publish.sequence));
+                published = Some((id.slot as usize, publish.arrived_ns));
             }
             Handled::Taken
         });
@@ -334,12 +335,12 @@ fn blocked_entry_keeps_its_position_and_blocks_only_its_producer() {
                 panic!()
             };
             if id.slot == 0 {
-                offered.push(publish.sequence);
+                offered.push(publish.arrived_ns);
                 if !room {
                     return Handled::Held;
                 }
             }
-            received.push((id.slot, publish.sequence));
+            received.push((id.slot, publish.arrived_ns));
             Handled::Taken
         }) {
             assert!(matches!(next, Next::Entry));
@@ -392,7 +393,7 @@ fn fenced_close_follows_exactly_its_own_entries() {
             };
             let slot = id.slot as usize;
             assert!(!closed[slot]);
-            assert_eq!(publish.sequence, taken[slot]);
+            assert_eq!(publish.arrived_ns, taken[slot]);
             taken[slot] += 1;
             Handled::Taken
         });

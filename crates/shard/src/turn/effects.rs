@@ -14,20 +14,60 @@ use crate::port::{CloseReason, FailureKind, ProducerState, TurnWork};
 use crate::turn::Shard;
 
 impl Shard {
-    /// Applies effects until none remain. An inline write completes immediately and may produce
-    /// more; the log bounds how much it writes per turn.
-    pub(super) fn apply_effects(&mut self, now: Now, work: &mut TurnWork) {
-        let written_before = self.observer.counters().get(Counter::BytesWritten);
-        self.consumers.flush_spilled();
-        loop {
-            while let Some(effect) = self.broker.poll_effect() {
-                work.effects += 1;
-                self.apply(effect, now, work);
-            }
-            let Some(completion) = self.backend.next_completion() else {
-                break;
-            };
-            self.on_completion(completion, now);
+    /// Dispatches, and passes the deliveries to the consumers.
+    #[inline(always)]
+    pub(super) fn dispatch(&mut self, now: Now, work: &mut TurnWork) {
+        if self.consumers.any_spilled() {
+            self.consumers.flush_spilled();
+        }
+        self.broker.dispatch(
+            now,
+            #[inline(always)]
+            |entry| {
+                let forwards = self.outbox.forwards();
+                let is_taken = self.consumers.deliver_inline(entry, forwards, &self.clock);
+                if is_taken {
+                    work.effects = work.effects.wrapping_add(1);
+                    self.observer.record_delivery(1, entry.meta.messages, true);
+                }
+                is_taken
+            },
+        );
+        if self.consumers.verdicts().is_pending() {
+            self.apply_verdicts(now, work);
+        }
+        if self.broker.has_effects() {
+            self.apply_effects(now, work);
+        }
+    }
+
+    /// Commits the turn, and completes the receipts that need no disk.
+    #[inline(always)]
+    pub(super) fn commit(&mut self, now: Now, work: &mut TurnWork) {
+        let receipts = self.broker.commit();
+        if let Some(effect) = self.broker.poll_effect() {
+            self.apply(effect, now, work);
+            self.apply_effects(now, work);
+        }
+        if let Some(receipts) = receipts {
+            work.effects = work.effects.wrapping_add(1);
+            self.complete_receipts(receipts);
+        }
+    }
+
+    /// Applies effects until none remain.
+    #[inline(never)]
+    fn apply_effects(&mut self, now: Now, work: &mut TurnWork) {
+        while let Some(effect) = self.broker.poll_effect() {
+            self.apply(effect, now, work);
+        }
+    }
+
+    /// Passes on what the effects of this turn have queued for the disk and for other shards.
+    #[inline(always)]
+    pub(super) fn flush_effects(&mut self, now: Now, work: &mut TurnWork) {
+        if self.backend.has_completions() {
+            self.apply_completions(now, work);
         }
         let memory_is_short = self.broker.log().exceeds_lent_limit();
         if memory_is_short || self.consumers.any_spilled() {
@@ -36,10 +76,27 @@ impl Shard {
             });
         }
         self.backend.flush();
-        let written = self.observer.counters().get(Counter::BytesWritten);
-        work.written_bytes += written.saturating_sub(written_before);
         // Must precede the loopback drain: nothing would wake the shard for a reply to itself.
-        self.reply_to_refused_forwards();
+        if self.inbox.producers().any_refused() {
+            self.reply_to_refused_forwards();
+        }
+        if self.outbox.may_have_queued() {
+            self.flush_outbox(now, work);
+        }
+    }
+
+    /// Handles operations that completed inline, and their effects. The log bounds how much it
+    /// writes per turn.
+    #[inline(never)]
+    fn apply_completions(&mut self, now: Now, work: &mut TurnWork) {
+        while let Some(completion) = self.backend.next_completion() {
+            self.on_completion(completion, now);
+            self.apply_effects(now, work);
+        }
+    }
+
+    #[inline(never)]
+    fn flush_outbox(&mut self, now: Now, work: &mut TurnWork) {
         // Entries forwarded to local topics are queued here and published in the next turn.
         while let Some(message) = self.outbox.pop_loopback() {
             work.data += 1;
@@ -49,7 +106,7 @@ impl Shard {
         self.outbox.flush(self.observer.counters());
     }
 
-    #[inline]
+    #[cold]
     pub(super) fn reply_to_refused_forwards(&mut self) {
         for reply in self.inbox.producers_mut().drain_refused() {
             self.outbox.reply_forward(reply);
@@ -57,6 +114,7 @@ impl Shard {
     }
 
     /// Wakes each handle affected by this turn, once.
+    #[inline(always)]
     pub(super) fn notify_handles(&mut self) {
         let producers = self.inbox.producers_mut();
         if self.consumers.needs_notify() || producers.needs_notify() {
@@ -68,7 +126,9 @@ impl Shard {
         }
     }
 
+    #[inline(never)]
     fn apply(&mut self, effect: Effect, now: Now, work: &mut TurnWork) {
+        work.effects += 1;
         match effect {
             Effect::HandOver { consumer, run } => self.deliver(consumer, run, now, work),
             Effect::Reset {
@@ -95,9 +155,12 @@ impl Shard {
                 .set_state(producer, ProducerState::Fenced),
             Effect::Receipts(receipts) => self.complete_receipts(receipts),
             Effect::Reply { id, reply } => self.on_reply(id, reply, now),
-            Effect::Disk(op) => self
-                .backend
-                .submit(op, now.mono_ns, self.observer.metrics()),
+            Effect::Disk(op) => {
+                let before = self.observer.counters().get(Counter::BytesWritten);
+                self.backend
+                    .submit(op, now.mono_ns, self.observer.metrics());
+                work.written_bytes += self.observer.counters().get(Counter::BytesWritten) - before;
+            }
             Effect::Meta(op) => self.backend.submit_meta(op, now.mono_ns),
             Effect::DeadLetter { token, letter } => {
                 let owner = self.routes.shard_of(&letter.topic);
@@ -128,22 +191,23 @@ impl Shard {
     }
 
     fn deliver(&mut self, consumer: ConsumerId, run: Run, now: Now, work: &mut TurnWork) {
-        let counters = self.observer.counters();
-        counters.add(Counter::EntriesOut, u64::from(run.count));
-        counters.add(Counter::MessagesOut, u64::from(run.messages));
-        if !run.block.was_read() {
-            counters.add(Counter::EntriesFromMemory, u64::from(run.count));
+        self.observer
+            .record_delivery(run.count, run.messages, !run.block.was_read());
+        self.consumers
+            .deliver(consumer, run, self.outbox.forwards(), &self.clock);
+        if self.consumers.verdicts().is_pending() {
+            self.apply_verdicts(now, work);
         }
-        let count = run.count;
-        let Some(verdicts) =
-            self.consumers
-                .deliver(consumer, run, self.outbox.forwards(), &self.clock)
-        else {
-            return;
-        };
+    }
+
+    #[inline(never)]
+    fn apply_verdicts(&mut self, now: Now, work: &mut TurnWork) {
         self.outbox.send_forwards();
-        if !verdicts.is_empty() {
-            work.handled += count;
+        let verdicts = self.consumers.verdicts();
+        if let Some((consumer, entries)) = verdicts.take_pending()
+            && !verdicts.is_empty()
+        {
+            work.handled += entries;
             if let Err(HandlerPanicked) = verdicts.apply(consumer, &mut self.broker, now) {
                 self.detach_handler(consumer, now);
             }
@@ -167,6 +231,7 @@ impl Shard {
         );
     }
 
+    #[inline(always)]
     pub(super) fn complete_receipts(&mut self, mut receipts: Receipts) {
         let full = Outcome::Refused(Refusal::DiskFull);
         if receipts.outcome == full && self.backend.segment_error().is_some() {

@@ -1,6 +1,6 @@
 //! Feeds backend completions, inbox items and peer messages to the broker.
 
-use pelton_broker::{Event, Handled, Now, Publish as Entry, Request};
+use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, Request};
 use pelton_metrics::Counter;
 
 use crate::backend::BackendDone;
@@ -14,7 +14,42 @@ use crate::turn::Shard;
 /// Inbox items per turn. Bounds how long completions and newly ready sources wait.
 const ITEMS_PER_TURN_MAX: u32 = 64;
 
+/// Counts the publishes of one turn.
+#[derive(Default)]
+struct Published {
+    entries: u32,
+    messages: u64,
+    bytes: u64,
+    held: u32,
+    first_arrived_ns: u64,
+}
+
+impl Published {
+    #[inline(always)]
+    fn offer(
+        &mut self,
+        broker: &mut Broker,
+        producer: ProducerId,
+        entry: &Publish<'_>,
+        now: Now,
+    ) -> Handled {
+        let handled = broker.handle(Event::Publish { producer, entry }, now);
+        if handled == Handled::Held {
+            self.held += 1;
+            return handled;
+        }
+        if self.entries == 0 {
+            self.first_arrived_ns = entry.arrived_ns;
+        }
+        self.entries = self.entries.wrapping_add(1);
+        self.messages = self.messages.wrapping_add(entry.messages.into());
+        self.bytes = self.bytes.wrapping_add(entry.body.len() as u64);
+        handled
+    }
+}
+
 impl Shard {
+    #[inline(always)]
     pub(super) fn poll_backend(&mut self, now: Now, work: &mut TurnWork) {
         self.backend.reap(now.mono_ns, self.observer.metrics());
         while let Some(completion) = self.backend.next_completion() {
@@ -48,53 +83,83 @@ impl Shard {
         }
     }
 
+    #[inline(always)]
     pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
+        let (mut budget, mut published) = (ITEMS_PER_TURN_MAX, Published::default());
+        let is_drained = self.inbox.take_polled(
+            &mut budget,
+            #[inline(always)]
+            |producer, entry| published.offer(&mut self.broker, producer, entry, now),
+        );
+        work.data = ITEMS_PER_TURN_MAX - budget;
+        if !is_drained {
+            self.drain_lanes(budget, &mut published, now, work);
+        }
+        if published.entries > 0 {
+            work.published = published.entries;
+            let (entries, messages) = (published.entries.into(), published.messages);
+            let waited_ns = now.mono_ns.saturating_sub(published.first_arrived_ns);
+            self.observer
+                .record_publishes(entries, messages, published.bytes, waited_ns);
+        }
+        if published.held > 0 {
+            let counters = self.observer.counters();
+            counters.add(Counter::HeldNoRoom, published.held.into());
+        }
+    }
+
+    /// Applies the ack counters that have changed.
+    #[inline(always)]
+    pub(super) fn collect_acks(&mut self, now: Now, work: &mut TurnWork) {
+        self.inbox.take_acks(
+            #[inline(always)]
+            |slot| {
+                work.data = work.data.wrapping_add(1);
+                if self.consumers.id_of(slot).is_some() {
+                    let _ = self.broker.handle(Event::Acked { slot }, now);
+                } else if let Location::Remote(shard) =
+                    self.migrations.locations().of_consumer(slot)
+                    && let Some(peer) = self.outbox.peer(shard)
+                {
+                    peer.acked(slot);
+                }
+            },
+        );
+    }
+
+    /// Takes up to `budget` items from all sources, in the order that the inbox schedules.
+    #[inline(never)]
+    fn drain_lanes(
+        &mut self,
+        mut budget: u32,
+        published: &mut Published,
+        now: Now,
+        work: &mut TurnWork,
+    ) {
         self.inbox.poll();
         self.redirect_publish_signals();
-        let mut budget = ITEMS_PER_TURN_MAX;
-        let (mut entries, mut messages, mut bytes, mut held) = (0, 0, 0, 0);
-        let mut first_arrived_ns = now.mono_ns;
         loop {
             let (broker, migrations, outbox) =
                 (&mut self.broker, &mut self.migrations, &mut self.outbox);
             let before = budget;
-            let item = self.inbox.take(&mut budget, &mut |input| match input {
-                Input::Publish(producer, slot) => {
-                    let extras = slot.extras.as_deref().copied().unwrap_or_default();
-                    let entry = Entry {
-                        body: &slot.body,
-                        messages: slot.messages,
-                        key_hash: slot.key_hash,
-                        sequence: slot.sequence,
-                        numbered: extras.numbered,
-                        arrived_ns: slot.arrived_ns,
-                        deliver_at_ms: extras.deliver_at_ms,
-                        deadline_ms: extras.deadline_ms,
-                        chunk: extras.chunk,
-                    };
-                    let entry = &entry;
-                    let handled = broker.handle(Event::Publish { producer, entry }, now);
-                    if handled == Handled::Held {
-                        held += 1;
-                        return handled;
+            let item = self.inbox.take(
+                &mut budget,
+                #[inline(always)]
+                |input| match input {
+                    Input::Publish(producer, entry) => {
+                        published.offer(broker, producer, entry, now)
                     }
-                    if entries == 0 {
-                        first_arrived_ns = slot.arrived_ns;
-                    }
-                    entries += 1;
-                    messages += u64::from(slot.messages);
-                    bytes += slot.body.len() as u64;
-                    handled
-                }
-                Input::Data(data) => match migrations.locations().of_consumer(data.consumer().slot)
-                {
-                    Location::Local => broker.handle(to_event(&data), now),
-                    location => {
-                        migrations.redirect(Redirected::Data(data), location, outbox);
-                        Handled::Taken
+                    Input::Data(data) => {
+                        match migrations.locations().of_consumer(data.consumer().slot) {
+                            Location::Local => broker.handle(to_event(&data), now),
+                            location => {
+                                migrations.redirect(Redirected::Data(data), location, outbox);
+                                Handled::Taken
+                            }
+                        }
                     }
                 },
-            });
+            );
             let control = u32::from(matches!(item, Some(Item::Control(_))));
             work.control += control;
             work.data += before - budget - control;
@@ -105,13 +170,6 @@ impl Shard {
                 Some(Item::Peer { from, data }) => self.on_peer(from, data, now),
             }
         }
-        work.published += entries as u32;
-        if entries > 0 {
-            let waited_ns = now.mono_ns.saturating_sub(first_arrived_ns);
-            self.observer
-                .record_publishes(entries, messages, bytes, waited_ns);
-        }
-        self.observer.counters().add(Counter::HeldNoRoom, held);
     }
 
     /// Relays the ready signals of producers that have not yet seen their topic move.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use pelton_broker::earlier;
 use pelton_metrics::Counter;
 
 use crate::turn::Shard;
@@ -17,6 +18,13 @@ impl Shard {
     /// Returns true if a turn would find work. This is the last check before parking, so it must
     /// cover every source.
     pub(crate) fn has_work(&mut self) -> bool {
+        self.has_urgent_work() || self.inbox.has_acks()
+    }
+
+    /// Like [`Shard::has_work`], except for counted acks. A publish often follows an ack closely,
+    /// and should not have to wait for a turn that only collects it.
+    #[inline(always)]
+    pub(super) fn has_urgent_work(&mut self) -> bool {
         self.inbox.has_work()
             || self.backend.has_work()
             || self.broker.has_work()
@@ -25,14 +33,13 @@ impl Shard {
     }
 
     /// Returns when the next turn is due even without input.
+    #[inline(always)]
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let shutdown = self.shutdown.as_ref().map(|it| it.request().deadline_ns);
         let frontend = self.frontend.next_deadline_ns();
         let migration = self.migrations.outgoing().next_deadline_ns();
-        [self.broker.next_deadline(), shutdown, frontend, migration]
-            .into_iter()
-            .flatten()
-            .min()
+        let next = earlier(self.broker.next_deadline(), shutdown);
+        earlier(next, earlier(frontend, migration))
     }
 
     /// Waits until there is work or `deadline_ns` has passed.
@@ -60,11 +67,17 @@ impl Shard {
         let polls = if yields { 1 } else { POLLS_PER_CLOCK_READ };
         loop {
             for _ in 0..polls {
-                if self.has_work() || (self.frontend.is_installed() && self.parker.poll_sockets()) {
+                if self.has_urgent_work()
+                    || (self.frontend.is_installed() && self.parker.poll_sockets())
+                {
                     self.parker.record_hit();
                     return true;
                 }
                 std::hint::spin_loop();
+            }
+            if self.inbox.has_acks() {
+                self.parker.record_hit();
+                return true;
             }
             if yields {
                 std::thread::yield_now();
@@ -112,7 +125,10 @@ impl Shard {
     fn sleep(&mut self, timeout_ns: Option<u64>) {
         self.observer.counters().increment(Counter::Sleeps);
         let mut woken = self.wait(timeout_ns);
-        if !woken && self.inbox.has_work() && self.shared.doorbell().is_announced() {
+        if !woken
+            && (self.inbox.has_work() || self.inbox.has_acks())
+            && self.shared.doorbell().is_announced()
+        {
             // Work arrived without a wake-up. The sender may be between its push and the doorbell;
             // if the wake-up never comes, it was lost.
             woken = self.wait(Some(LATE_WAKE_NS));

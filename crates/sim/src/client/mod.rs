@@ -5,6 +5,7 @@ pub(crate) mod options;
 use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Grant, Granter};
+use pelton_broker::storage::Position;
 use pelton_broker::{ConsumerId, KeyShared, ProducerId, SubscriptionKind};
 
 #[derive(Debug)]
@@ -49,6 +50,8 @@ pub(crate) struct Consumer {
     /// True once the subscribe reply has arrived.
     pub(crate) reported: bool,
     granter: Granter,
+    /// The ordinals of the entries delivered to this attachment.
+    ordinals: BTreeMap<Position, u64>,
     /// True once notified of the end of the topic.
     pub(crate) at_end: bool,
     /// The consumer id invalidated by the last seek.
@@ -78,6 +81,7 @@ impl Consumer {
             attached: false,
             reported: false,
             granter,
+            ordinals: BTreeMap::new(),
             at_end: false,
             ended: None,
             granted: 0,
@@ -91,6 +95,7 @@ impl Consumer {
     pub(crate) fn reattach(&mut self, becomes: ConsumerId, granter: Granter) {
         self.ended = self.id.replace(becomes);
         self.granter = granter;
+        self.ordinals.clear();
         self.at_end = false;
         (self.granted, self.delivered) = (0, 0);
     }
@@ -98,6 +103,22 @@ impl Consumer {
     /// Returns `false` if the consumer was reset by a seek and has granted no permits since.
     pub(crate) fn came_back(&self) -> bool {
         self.ended.is_none() || self.granted > 0
+    }
+
+    /// Records the ordinals of consecutive delivered entries.
+    pub(crate) fn remember(&mut self, first_ordinal: u64, entries: impl Iterator<Item = Position>) {
+        self.ordinals.extend(entries.zip(first_ordinal..));
+    }
+
+    /// Acks through the counter, if all of the entries were delivered to this attachment.
+    pub(crate) fn count_acks(&self, first: Position, entries: u32) -> bool {
+        let is_known = |n| self.ordinals.contains_key(&first.nth(n));
+        entries > 0
+            && (0..u64::from(entries)).all(is_known)
+            && self
+                .granter
+                .ack_sender()
+                .add(self.ordinals[&first], entries)
     }
 
     /// Grants permits. Returns `true` if the shard must be woken.

@@ -96,8 +96,12 @@ impl EntryBuf {
     /// # Panics
     /// If `slot >= len()`.
     #[must_use]
+    #[inline]
     pub fn properties(&self, slot: u32) -> &[u8] {
         let meta = &self.metas[slot as usize];
+        if meta.properties_bytes == 0 {
+            return &[];
+        }
         let end = meta.offset as usize;
         &self.data[end - meta.properties_bytes as usize..end]
     }

@@ -11,6 +11,8 @@ use crate::page::{PAGE_BYTES, PageBuf};
 const CLASS_BITS_MIN: u32 = 9;
 /// The largest class that buffers grow to: 64 KiB. Larger ones hold a single large entry.
 pub(crate) const CLASS_GROW_MAX: u8 = 7;
+/// The largest class for entries that are delivered as they are appended: 4 KiB.
+pub(crate) const CLASS_TRICKLE_MAX: u8 = 3;
 /// The number of classes. The largest is 2^(9 + 18) = 128 MiB.
 pub(crate) const CLASSES: usize = 19;
 
@@ -213,7 +215,7 @@ impl BufPool {
         let Some(inner) = Arc::get_mut(&mut buf) else {
             return Err(buf);
         };
-        if matches!(kind, BufKind::Memory(_)) {
+        if matches!(kind, BufKind::Memory(class) if class > CLASS_TRICKLE_MAX) {
             inner.reclaim_lines();
         }
         let class = match kind {

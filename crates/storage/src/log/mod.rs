@@ -209,6 +209,7 @@ impl Log {
 
     /// Returns when [`Log::flush_turn`] must be called next, in monotonic nanoseconds. The time may
     /// be in the past.
+    #[inline(always)]
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         self.store.as_ref()?.next_deadline()
@@ -222,6 +223,7 @@ impl Log {
     }
 
     /// Returns the highest ticket that has reached `durability`, or ticket 0.
+    #[inline(always)]
     #[must_use]
     pub fn done_through(&self, durability: Durability) -> Ticket {
         let store = self.store.as_ref();

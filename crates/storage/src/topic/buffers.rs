@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, class_charge, class_for};
+use crate::cache::pool::{
+    BufKind, BufPool, CLASS_GROW_MAX, CLASS_TRICKLE_MAX, class_charge, class_for,
+};
 use crate::cache::{Cache, FrozenBuf, unshared};
 use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
@@ -110,6 +112,14 @@ impl Buffers {
         self.frozen.push_back(Frozen { buf, before });
     }
 
+    /// Keeps the next buffer small if the entries before `first` were consumed straight from the
+    /// open one. It filled up over time then, and not in a burst.
+    pub(super) fn limit_growth(&mut self, first: u64) {
+        if first > self.open_first {
+            self.next_class = self.next_class.min(CLASS_TRICKLE_MAX);
+        }
+    }
+
     #[inline(always)]
     fn open_kind(&self, durable: bool) -> BufKind {
         if durable {
@@ -123,6 +133,13 @@ impl Buffers {
     #[inline]
     pub(super) fn is_open(&self, ordinal: u64) -> bool {
         self.shell.is_some() && ordinal >= self.open_first
+    }
+
+    /// Returns the newest entry and its payload, if it is still in the open buffer.
+    #[inline(always)]
+    pub(super) fn last_open(&self) -> Option<(&EntryMeta, &[u8])> {
+        let meta = self.open.metas().last()?;
+        Some((meta, self.open.payload(meta)))
     }
 
     /// Returns the frozen buffer that holds `ordinal`.
@@ -196,6 +213,13 @@ impl Buffers {
     /// Releases the frozen buffers that lie below `before`.
     #[inline(always)]
     pub(super) fn trim(&mut self, before: u64, cache: &mut Cache) {
+        if self.frozen.front().is_some_and(|it| it.buf.end() <= before) {
+            self.release_below(before, cache);
+        }
+    }
+
+    #[inline(never)]
+    fn release_below(&mut self, before: u64, cache: &mut Cache) {
         while let Some(frozen) = self.frozen.pop_front_if(|it| it.buf.end() <= before) {
             cache.release(frozen.buf);
         }

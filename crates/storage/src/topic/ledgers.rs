@@ -154,6 +154,7 @@ impl LedgerList {
     }
 
     /// Removes the spans below `before`, except the last, which may still be open.
+    #[inline(always)]
     pub(crate) fn trim(&mut self, before: u64) {
         while self.spans.len() > 1 && self.spans[1].first_ordinal <= before {
             self.last_trimmed = self.position(self.spans[1].first_ordinal - 1);

@@ -139,6 +139,13 @@ impl TopicState {
         self.buffers.meta(ordinal)
     }
 
+    /// Returns the entry at `ordinal` and its payload, if it is the newest and not frozen.
+    #[inline(always)]
+    pub(crate) fn newest(&self, ordinal: u64) -> Option<(&EntryMeta, &[u8])> {
+        let is_newest = ordinal.wrapping_add(1) == self.end;
+        self.buffers.last_open().filter(|_| is_newest)
+    }
+
     /// Returns the live entries that are in memory, with their ordinals.
     pub(crate) fn metas(&self) -> impl Iterator<Item = (u64, &EntryMeta)> {
         self.buffers

@@ -68,6 +68,9 @@ pub(crate) struct Topics {
     next_ledger: u64,
     epoch: u32,
     memory_entry_bytes_max: usize,
+    /// The memory topic that was last trimmed to nothing. It keeps its open buffer, since it will
+    /// probably be the next to need one.
+    emptied: Option<TopicSlot>,
 }
 
 impl Topics {
@@ -90,6 +93,7 @@ impl Topics {
             next_ledger,
             epoch,
             memory_entry_bytes_max: options.memory_entry_bytes_max(),
+            emptied: None,
         }
     }
 
@@ -300,8 +304,12 @@ impl Topics {
         if bytes > self.memory_entry_bytes_max {
             return Err(Refused::TooLarge);
         }
+        if !self.cache.backlog_has_room(class_charge(class_for(bytes))) {
+            self.set_emptied(None);
+        }
         let state = self.rows[slot.0 as usize].state_or_default();
         let (buffers, cache) = (&mut state.buffers, &mut self.cache);
+        buffers.limit_growth(state.first);
         let mut class = buffers.next_class(bytes);
         if !cache.backlog_has_room(class_charge(class)) {
             // Fall back to the smallest buffer that holds the entry.
@@ -444,9 +452,23 @@ impl Topics {
         let before = before.min(state.end);
         if !row.durability.is_stored() {
             state.trim_memory(before, &mut self.cache);
+            if before == state.end && self.emptied != Some(slot) {
+                self.set_emptied(Some(slot));
+            }
             self.cache.settle(events);
         } else if let Some(segments) = segments {
             state.trim_stored(before, &mut self.cache, segments);
+        }
+    }
+
+    /// Releases the open buffer of the previous `emptied` topic, if that is still empty.
+    #[inline(never)]
+    fn set_emptied(&mut self, slot: Option<TopicSlot>) {
+        if let Some(previous) = std::mem::replace(&mut self.emptied, slot)
+            && let row = &mut self.rows[previous.0 as usize]
+            && let Some(state) = row.state.as_mut().filter(|_| !row.durability.is_stored())
+        {
+            state.buffers.shrink(self.cache.pool_mut());
         }
     }
 

@@ -161,13 +161,14 @@ impl Publisher {
             deadline_ms: deadline_ms(metadata).unwrap_or(0),
         };
         self.push(extras, now_ns, |slot| {
+            let body = slot.body.empty_buffer();
             if let Some((_, Some(renamed))) = chunk {
-                slot.body = renamed;
+                *body = renamed;
             } else {
                 if entry.checksum.is_none() {
-                    slot.body.extend_from_slice(&checksum_of(stored));
+                    body.extend_from_slice(&checksum_of(stored));
                 }
-                slot.body.extend_from_slice(stored);
+                body.extend_from_slice(stored);
             }
             slot.messages = metadata.message_count();
             slot.key_hash = u32::from(hash);
@@ -189,15 +190,17 @@ impl Publisher {
             }),
             ..PublishExtras::default()
         };
-        self.push(extras, now_ns, |slot| slot.messages = 0);
+        self.push(extras, now_ns, |slot| {
+            slot.body.resize(0);
+            slot.messages = 0;
+        });
     }
 
     #[inline]
     fn push(&mut self, extras: PublishExtras, now_ns: u64, fill: impl FnOnce(&mut Publish)) {
         self.handle.push(now_ns, |slot| {
             fill(slot);
-            // Reuses the allocation of the slot's previous entry.
-            **slot.extras.get_or_insert_default() = extras;
+            slot.set_extras(extras);
         });
         self.handle.notify();
     }

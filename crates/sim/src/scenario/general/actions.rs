@@ -481,7 +481,17 @@ impl World {
         };
         self.oracle
             .apply_command(consumer, of, command, self.now.mono_ns);
-        self.shards[shard].core.send(id, command, self.now);
+        // Half of the acks take each of the two routes that a handle has.
+        let is_counted = match *command {
+            Command::Ack(at) if at.entry % 2 == 0 => of.count_acks(at, 1),
+            Command::AckRun(at, entries) if at.entry % 2 == 0 => of.count_acks(at, entries),
+            _ => false,
+        };
+        let core = &mut self.shards[shard].core;
+        match is_counted {
+            true => core.acked(id, self.now),
+            false => core.send(id, command, self.now),
+        }
         self.pump(shard)
     }
 }

@@ -337,6 +337,8 @@ impl World {
             Output::Delivery(run) => {
                 let found = self.attached(at, run.consumer)?;
                 self.totals.delivered += run.entries.len() as u64;
+                let positions = run.entries.iter().map(|entry| entry.position);
+                self.consumers[found].remember(run.first_ordinal, positions);
                 let sync_failed = self.shards[at].disk.sync_failed;
                 self.oracle
                     .delivered(found, &mut self.consumers, &run, sync_failed)

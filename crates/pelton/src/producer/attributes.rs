@@ -1,0 +1,72 @@
+//! The attributes of an entry, combined from its messages.
+
+use crate::Clock;
+use crate::message::{Message, key_hash};
+use crate::port::{Numbered, ProducerSignal, PublishExtras};
+
+#[derive(Default)]
+pub(super) struct EntryAttributes {
+    pub(super) messages: u32,
+    pub(super) key_hash: u32,
+    pub(super) intended_ns: u64,
+    extras: Option<PublishExtras>,
+}
+
+impl EntryAttributes {
+    /// Returns the attributes of an entry of one message.
+    #[inline(always)]
+    pub(super) fn single(key: Option<&[u8]>, intended_ns: u64) -> EntryAttributes {
+        EntryAttributes {
+            messages: 1,
+            key_hash: key.map_or(0, key_hash),
+            intended_ns,
+            extras: None,
+        }
+    }
+
+    /// Includes the times and sequence id of a message that `messages` already counts.
+    #[inline(always)]
+    pub(super) fn add(&mut self, message: &Message<'_>, clock: &Clock) {
+        if message.has_extras() {
+            let extras = self.extras.unwrap_or_default();
+            self.extras = Some(combine(extras, *message, self.messages == 1, clock));
+        } else if let Some(extras) = &mut self.extras {
+            extras.deadline_ms = 0;
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn extras(&self, signal: &ProducerSignal) -> Option<PublishExtras> {
+        let mut extras = self.extras?;
+        if let Some(numbered) = &mut extras.numbered {
+            numbered.failures_seen = signal.failures_seen();
+        }
+        Some(extras)
+    }
+}
+
+/// Keeps the latest times, so that no message of a batch is delivered or dropped early.
+#[inline(never)]
+fn combine(
+    mut extras: PublishExtras,
+    message: Message<'_>,
+    is_first: bool,
+    clock: &Clock,
+) -> PublishExtras {
+    extras.deliver_at_ms = extras.deliver_at_ms.max(message.deliver.unix_ms(clock));
+    let deadline_ms = message.deadline.unix_ms(clock);
+    let none = deadline_ms == 0 || (!is_first && extras.deadline_ms == 0);
+    extras.deadline_ms = if none {
+        0
+    } else {
+        extras.deadline_ms.max(deadline_ms)
+    };
+    if let Some(sequence) = message.sequence {
+        let all = extras
+            .numbered
+            .get_or_insert(Numbered::new(sequence, sequence));
+        all.first = all.first.min(sequence);
+        all.last = all.last.max(sequence);
+    }
+    extras
+}

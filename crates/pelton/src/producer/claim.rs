@@ -1,0 +1,109 @@
+//! Sending a message that is written in place.
+
+use std::fmt;
+
+use super::attributes::EntryAttributes;
+use super::{Producer, Receipt};
+use crate::error::SendError;
+use crate::message::{frame_in_place, framed_bytes};
+
+/// Space for one message in a producer's queue. Created by [`Producer::claim`].
+///
+/// Write the [payload](Claim::payload_mut), then [commit](Claim::commit). Dropping the claim sends
+/// nothing.
+#[must_use = "a claim sends nothing until it is committed"]
+pub struct Claim<'a> {
+    producer: &'a mut Producer,
+    key: Option<&'a [u8]>,
+    payload_bytes: usize,
+}
+
+impl Producer {
+    /// Reserves space for a payload of `bytes`, so that it can be serialized straight into the
+    /// queue. Blocks while the queue is full; [`Producer::ready`] waits for room asynchronously.
+    ///
+    /// # Errors
+    /// Same as [`Producer::send`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("prices").open()?;
+    /// # let mut consumer = topic.subscribe("chart").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let mut claim = producer.claim(8)?;
+    /// claim.payload_mut().copy_from_slice(&1999_u64.to_le_bytes());
+    /// claim.commit().wait()?;
+    /// # assert_eq!(consumer.recv()?.payload(), 1999_u64.to_le_bytes());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub fn claim(&mut self, bytes: usize) -> Result<Claim<'_>, SendError> {
+        Claim::new(self, None, bytes)
+    }
+
+    /// Like [`Producer::claim`], for a message with a [key](crate::Message::key).
+    ///
+    /// # Errors
+    /// Same as [`Producer::send_message`].
+    #[inline]
+    pub fn claim_with_key<'a>(
+        &'a mut self,
+        key: &'a [u8],
+        bytes: usize,
+    ) -> Result<Claim<'a>, SendError> {
+        Claim::new(self, Some(key), bytes)
+    }
+}
+
+impl<'a> Claim<'a> {
+    #[inline]
+    fn new(
+        producer: &'a mut Producer,
+        key: Option<&'a [u8]>,
+        payload_bytes: usize,
+    ) -> Result<Claim<'a>, SendError> {
+        producer.check(key, payload_bytes)?;
+        producer.wait_for_room()?;
+        Ok(Claim {
+            producer,
+            key,
+            payload_bytes,
+        })
+    }
+
+    /// Returns the payload. Overwrite all of it: it starts out with bytes of this producer's
+    /// earlier messages.
+    #[inline]
+    pub fn payload_mut(&mut self) -> &mut [u8] {
+        let body = &mut self.producer.handle.next_slot().body;
+        &mut body.resize(framed_bytes(self.key, self.payload_bytes))[framed_bytes(self.key, 0)..]
+    }
+
+    /// Shortens the payload to `bytes`. Does nothing if it is no longer than that.
+    #[inline]
+    pub fn truncate(&mut self, bytes: usize) {
+        self.payload_bytes = self.payload_bytes.min(bytes);
+    }
+
+    /// Sends the message. Failures since the claim are reported by the [`Receipt`].
+    #[inline]
+    pub fn commit(self) -> Receipt {
+        let (key, bytes) = (self.key, framed_bytes(self.key, self.payload_bytes));
+        self.producer
+            .push(&EntryAttributes::single(key, 0), |_, body| {
+                frame_in_place(body.resize(bytes), key);
+            });
+        self.producer.handle.notify();
+        self.producer.receipt()
+    }
+}
+
+impl fmt::Debug for Claim<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Claim")
+            .field("topic", &self.producer.topic())
+            .field("payload_bytes", &self.payload_bytes)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,211 @@
+//! The slots of a producer's ring.
+
+use std::sync::Arc;
+
+use pelton_broker::{Chunk, Numbered, Publish as Entry};
+use pelton_rings::prefetch_for_write;
+
+use super::ReceiptPage;
+
+/// The largest buffer that a slot retains, so that a ring of 1,024 slots holds at most 64 MiB of
+/// idle memory.
+pub const BODY_KEPT_MAX: usize = 64 * 1024;
+
+/// The largest body that is stored in its slot.
+const INLINE_BYTES: usize = 94;
+
+/// A slot of a producer's ring. It is filled in place, so that its allocations are reused.
+#[derive(Debug, Default)]
+#[repr(C)]
+pub struct Publish {
+    /// The encoded messages.
+    pub body: Body,
+    /// Messages in `body`, 1 or more.
+    pub messages: u32,
+    /// Hash of the entry's key, 0 without one.
+    pub key_hash: u32,
+    /// The actual or intended send time, on the engine's monotonic clock.
+    pub arrived_ns: u64,
+    rare: Option<Box<Rare>>,
+}
+
+const _: () = assert!(
+    size_of::<Publish>() + size_of::<usize>() <= 128,
+    "a slot and the ring's word in it take two cache lines"
+);
+
+#[derive(Debug, Default)]
+struct Rare {
+    extras: PublishExtras,
+    page: Option<Arc<ReceiptPage>>,
+}
+
+impl Publish {
+    /// Sets the entry's optional attributes.
+    pub fn set_extras(&mut self, extras: PublishExtras) {
+        self.rare.get_or_insert_default().extras = extras;
+    }
+
+    /// Removes the attributes of the slot's previous entry.
+    #[inline(always)]
+    pub(crate) fn clear_extras(&mut self) {
+        if let Some(rare) = &mut self.rare {
+            rare.extras = PublishExtras::default();
+        }
+    }
+
+    /// Attaches the page for this and the following receipts. The first of every
+    /// [`super::RECEIPTS_PER_PAGE`] entries carries one.
+    pub(crate) fn set_page(&mut self, page: Arc<ReceiptPage>) {
+        self.rare.get_or_insert_default().page = Some(page);
+    }
+
+    pub(crate) fn take_page(&mut self) -> Option<Arc<ReceiptPage>> {
+        // `Option::take` would write to every slot and steal its cache line from the producer.
+        self.rare.as_mut()?.page.take_if(|_| true)
+    }
+
+    /// Returns `true` if the entry has neither attributes nor a page.
+    #[inline(always)]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.rare.is_none()
+    }
+
+    /// Returns the entry for the broker, as the producer's entry number `sequence`.
+    #[inline(always)]
+    pub(crate) fn entry(&self, sequence: u64) -> Entry<'_> {
+        let extras = self.rare.as_ref().map(|it| it.extras).unwrap_or_default();
+        Entry {
+            body: self.body.as_slice(),
+            messages: self.messages,
+            key_hash: self.key_hash,
+            sequence,
+            numbered: extras.numbered,
+            arrived_ns: self.arrived_ns,
+            deliver_at_ms: extras.deliver_at_ms,
+            deadline_ms: extras.deadline_ms,
+            chunk: extras.chunk,
+        }
+    }
+}
+
+/// The body in a slot. A small one is stored inline, which saves the shard a dependent cache miss.
+/// Once a slot has a buffer it keeps using it, so that mixed sizes cause no allocations.
+#[derive(Debug)]
+pub struct Body(Storage);
+
+#[derive(Debug)]
+enum Storage {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    Heap(Vec<u8>),
+}
+
+impl Default for Body {
+    fn default() -> Body {
+        let bytes = [0; INLINE_BYTES];
+        Body(Storage::Inline { len: 0, bytes })
+    }
+}
+
+impl Body {
+    /// Sets the length and returns the bytes to overwrite, if the body can be inline.
+    #[inline(always)]
+    pub fn inline(&mut self, new_len: usize) -> Option<&mut [u8]> {
+        let Storage::Inline { len, bytes } = &mut self.0 else {
+            return None;
+        };
+        let bytes = bytes.get_mut(..new_len)?;
+        *len = new_len as u8;
+        Some(bytes)
+    }
+
+    /// Returns the body as a buffer, with unspecified contents.
+    #[inline]
+    pub fn buffer(&mut self) -> &mut Vec<u8> {
+        if let Storage::Inline { .. } = self.0 {
+            self.0 = Storage::Heap(Vec::new());
+        }
+        match &mut self.0 {
+            Storage::Heap(buffer) => buffer,
+            Storage::Inline { .. } => unreachable!("it was just replaced"),
+        }
+    }
+
+    /// Returns the body as an empty buffer.
+    #[inline]
+    pub fn empty_buffer(&mut self) -> &mut Vec<u8> {
+        let buffer = self.buffer();
+        buffer.clear();
+        buffer
+    }
+
+    /// Sets the length and returns the bytes to overwrite. Calling it again with the same or a
+    /// smaller length keeps the contents.
+    #[inline]
+    pub fn resize(&mut self, len: usize) -> &mut [u8] {
+        if len <= INLINE_BYTES && matches!(self.0, Storage::Inline { .. }) {
+            return self.inline(len).expect("it fits");
+        }
+        let buffer = self.buffer();
+        buffer.resize(len, 0);
+        buffer
+    }
+
+    #[inline(always)]
+    fn as_slice(&self) -> &[u8] {
+        match &self.0 {
+            Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Storage::Heap(buffer) => buffer,
+        }
+    }
+
+    /// Frees a buffer that is larger than [`BODY_KEPT_MAX`].
+    #[inline(always)]
+    pub(crate) fn free_large(&mut self) {
+        if matches!(&self.0, Storage::Heap(buffer) if buffer.capacity() > BODY_KEPT_MAX) {
+            *self = Body::default();
+        }
+    }
+
+    /// Prefetches the start of the buffer for writing.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        if let Storage::Heap(buffer) = &self.0 {
+            prefetch_for_write(buffer.as_ptr());
+            prefetch_for_write(buffer.as_ptr().wrapping_add(64));
+        }
+    }
+}
+
+/// Optional attributes of an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PublishExtras {
+    /// The earliest delivery time in Unix milliseconds, or 0.
+    pub deliver_at_ms: u64,
+    /// The delivery deadline in Unix milliseconds, or 0.
+    pub deadline_ms: u64,
+    /// The sequence ids used for deduplication.
+    pub numbered: Option<Numbered>,
+    /// Identifies the entry as one chunk of a larger message.
+    pub chunk: Option<Chunk>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_stays_in_its_buffer_until_that_is_too_large_to_keep() {
+        let mut body = Body::default();
+        body.inline(INLINE_BYTES).unwrap().fill(1);
+        assert_eq!(body.resize(3), [1; 3]);
+        assert_eq!(body.inline(INLINE_BYTES + 1), None);
+        body.resize(INLINE_BYTES + 1).fill(2);
+        body.free_large();
+        assert_eq!(body.inline(1), None);
+        assert_eq!(body.resize(2), [2; 2]);
+        body.resize(BODY_KEPT_MAX + 1);
+        body.free_large();
+        assert!(body.inline(1).is_some());
+    }
+}

@@ -12,6 +12,7 @@ mod baseline;
 #[path = "../disk.rs"]
 mod disk;
 mod dispatch;
+mod engine;
 mod limits;
 mod rings;
 mod storage;
@@ -22,14 +23,15 @@ mod world;
 use gungraun::prelude::*;
 
 use crate::{
-    dispatch::dispatch_group, limits::limit_group, rings::ring_group, storage::storage_group,
-    wire::wire_group,
+    dispatch::dispatch_group, engine::engine_group, limits::limit_group, rings::ring_group,
+    storage::storage_group, wire::wire_group,
 };
 
 main!(
     library_benchmark_groups = [
         ring_group,
         dispatch_group,
+        engine_group,
         limit_group,
         storage_group,
         wire_group

@@ -1,0 +1,95 @@
+//! A 64-byte message through the library: the handles, the event loop and the core.
+
+use std::hint::black_box;
+
+use gungraun::prelude::*;
+use pelton::{Clock, Consumer, Driver, Engine, ManualClock, Producer};
+
+use crate::baseline::limit;
+
+/// A memory topic on an engine that this thread drives.
+struct Driven {
+    producer: Producer,
+    consumer: Consumer,
+    driver: Driver,
+    clock: ManualClock,
+    now_ns: u64,
+    _engine: Engine,
+}
+
+impl Driven {
+    /// Creates the engine, and runs it until its rings and pools have their final size.
+    fn warm() -> Driven {
+        let (engine_clock, clock) = Clock::manual();
+        let builder = Engine::in_memory().clock(engine_clock);
+        let (engine, mut driver) = builder.open_driven().expect("it needs no resources");
+        let topic = driver.run_until(engine.topic("t").begin()).expect("opens");
+        let consumer = driver.run_until(topic.subscribe("s").begin());
+        let producer = driver.run_until(topic.producer().begin());
+        let mut driven = Driven {
+            producer: producer.expect("opens"),
+            consumer: consumer.expect("opens"),
+            driver,
+            clock,
+            now_ns: 0,
+            _engine: engine,
+        };
+        (0..4_096).for_each(|_| driven.pass_message());
+        driven.turn();
+        driven
+    }
+
+    /// Runs a turn, and returns its items. Time passes, so that histograms and sampling are counted.
+    #[inline(always)]
+    fn turn(&mut self) -> u32 {
+        self.now_ns += 1_000;
+        self.clock.set_ns(self.now_ns);
+        self.driver.run_once().items
+    }
+
+    /// Sends, delivers, receives and acks one message.
+    #[inline(always)]
+    fn pass_message(&mut self) {
+        assert!(self.producer.send(black_box(&[7; 64])).is_ok());
+        self.turn();
+        match self.consumer.try_recv() {
+            Ok(Some(delivery)) => delivery.ack(),
+            _ => panic!("a message is delivered in the turn that appends it"),
+        }
+    }
+}
+
+// The turn for each message also collects the previous ack.
+#[library_benchmark(config = limit("lone_message_x1000"))]
+#[bench::run(Driven::warm())]
+fn lone_message_x1000(mut driven: Driven) -> Driven {
+    (0..1_000).for_each(|_| driven.pass_message());
+    driven
+}
+
+// When no message follows within a microsecond, the ack takes a turn.
+#[library_benchmark(config = limit("lone_message_and_ack_turn_x1000"))]
+#[bench::run(Driven::warm())]
+fn lone_message_and_ack_turn_x1000(mut driven: Driven) -> Driven {
+    for _ in 0..1_000 {
+        driven.pass_message();
+        assert!(driven.turn() > 0);
+    }
+    driven
+}
+
+#[library_benchmark(config = limit("empty_turn_x1000"))]
+#[bench::run(Driven::warm())]
+fn empty_turn_x1000(mut driven: Driven) -> Driven {
+    (0..1_000).for_each(|_| assert_eq!(driven.turn(), 0));
+    driven
+}
+
+library_benchmark_group!(
+    name = engine_group,
+    benchmarks = [
+        lone_message_x1000,
+        lone_message_and_ack_turn_x1000,
+        empty_turn_x1000
+    ]
+);

@@ -106,3 +106,26 @@ fn acks_from_several_threads_are_all_counted() {
     let stats = eventually(&engine, ("t", "s"), |it| it.backlog_entries == 0);
     assert_eq!(stats.acked_messages, MESSAGES);
 }
+
+#[test]
+fn a_turn_that_spends_its_budget_on_polled_producers_leaves_the_rest_for_the_next() {
+    let (engine, mut driver) = pelton::Engine::in_memory().open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut open = |_| driver.run_until(topic.producer().begin()).unwrap();
+    let mut producers = [0; 5].map(&mut open);
+    for counts in [[1; 5], [1; 5], [16, 16, 16, 16, 1], [1, 16, 16, 16, 16]] {
+        let mut receipts = Vec::new();
+        for (producer, count) in producers.iter_mut().zip(counts) {
+            receipts.extend((0..count).map(|_| producer.send("x").unwrap()));
+        }
+        driver.run_once();
+        let answered = receipts.iter().filter(|it| it.try_get().is_some());
+        assert_eq!(answered.count(), receipts.len().min(64));
+        while driver.run_once().items > 0 {}
+        assert!(
+            receipts
+                .iter()
+                .all(|it| matches!(it.try_get(), Some(Ok(_))))
+        );
+    }
+}

@@ -183,6 +183,7 @@ impl Producers {
         more: impl Fn() -> bool,
         mut sink: impl FnMut(ProducerId, &Entry<'_>) -> Handled,
     ) -> (u32, Popped) {
+        debug_assert!(max > 0, "the limit is checked only after an entry");
         let Some(port) = self.ports.get_mut(slot) else {
             return (0, Popped::Empty);
         };

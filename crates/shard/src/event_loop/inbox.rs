@@ -261,6 +261,9 @@ impl Inbox {
             }
             let lanes = &self.lanes;
             let more = || !lanes.ring_has_control();
+            if *budget == 0 || !more() {
+                return false;
+            }
             let (count, last) = self.producers.pop_run(
                 slot,
                 QUANTUM.min(*budget),

@@ -40,7 +40,8 @@ impl AckCounter {
             }
             let new = first.wrapping_add(entries) << COUNT_BITS | count;
             // Release: the work that an ack confirms happens before a later delivery of its key.
-            match (self.0).compare_exchange_weak(word, new, Ordering::Release, Ordering::Relaxed) {
+            // Acquire: after a shard has taken the range, the caller sees where the topic has moved.
+            match (self.0).compare_exchange_weak(word, new, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => return true,
                 Err(found) => word = found,
             }
@@ -50,7 +51,7 @@ impl AckCounter {
     /// Removes and returns the range, which may be empty.
     #[inline(always)]
     pub(crate) fn take(&self) -> Range<u64> {
-        let word = self.0.swap(0, Ordering::Acquire);
+        let word = self.0.swap(0, Ordering::AcqRel);
         let end = word >> COUNT_BITS;
         end.wrapping_sub(word & COUNT_MAX)..end
     }

@@ -52,10 +52,7 @@ impl Broker {
 
     fn execute(&mut self, id: RequestId, request: Request) -> Response {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
-        if let Request::CloseConsumer { consumer }
-        | Request::ConsumerStats { consumer }
-        | Request::FlushAcks { consumer } = request
-        {
+        if let Request::CloseConsumer { consumer } | Request::ConsumerStats { consumer } = request {
             subs.collect_earlier_acks(Port(consumer.slot), cx);
         }
         match request {

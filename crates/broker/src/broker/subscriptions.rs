@@ -146,6 +146,7 @@ impl Broker {
 
     /// Replies once every ack so far is as durable as the topic.
     pub(super) fn flush_acks(&mut self, id: RequestId, sub: SubId) -> Response {
+        self.subs.collect_all_acks(sub, &mut self.cx);
         self.record_acks();
         let sub = &self.subs[sub];
         let Some(ticket) = sub.ack_ticket() else {

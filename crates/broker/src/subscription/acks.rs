@@ -10,12 +10,33 @@ use super::stats::Removal;
 use super::window::State;
 use crate::api::{AckSet, Acks, Reply, RequestError, Resource, SkipTo};
 use crate::context::Ctx;
+use crate::ids::Port;
 use crate::selector::Selector;
 
 /// The most entries that one skip request acks, to keep the turn short.
 const SKIP_ENTRIES_MAX: u64 = 10_000;
 
 impl Subscription {
+    /// Applies the acks in the counter of the consumer at `port`.
+    #[inline(always)]
+    pub(super) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
+        let consumer = &mut cx.consumers[port];
+        let acked = consumer.account().take_acks();
+        if acked.is_empty() {
+            return;
+        }
+        if self.is_seeking() {
+            return cx.metrics.count(Counter::AcksOfNobody);
+        }
+        consumer.count_ack(cx.now.mono_ns);
+        // The counter holds only ordinals that were delivered, so none lies beyond the end.
+        if acked.end > self.floor() {
+            self.ack(acked.start.max(self.floor())..acked.end, cx);
+        } else if acked.end <= cx.log.first(self.info.topic.slot) {
+            cx.metrics.count(Counter::AcksOfNoEntry);
+        }
+    }
+
     #[inline(always)]
     pub(super) fn ack(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
         // Acks usually come in order, and only these parts track single entries.

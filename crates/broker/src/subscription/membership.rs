@@ -184,6 +184,7 @@ impl Subscription {
     fn take_over(&mut self, active: Port, cx: &mut Ctx) {
         for at in 0..self.dispatcher.consumers.len() {
             let port = self.dispatcher.consumers[at];
+            self.collect_acks(port, cx);
             if port != active && cx.consumers[port].unacked() > 0 {
                 self.take_back_all(Some(port), Return::Rewound, cx);
             }

@@ -122,27 +122,13 @@ impl Subscriptions {
     /// Applies the acks in the counter of the consumer at `port`.
     #[inline(always)]
     pub(crate) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
-        let Some(consumer) = cx.consumers.get_mut(port) else {
-            return;
-        };
-        let acked = consumer.account().take_acks();
-        if acked.is_empty() {
-            return;
-        }
-        let sub = &mut self[consumer.sub()];
-        if sub.is_seeking() {
-            return cx.metrics.count(Counter::AcksOfNobody);
-        }
-        consumer.count_ack(cx.now.mono_ns);
-        // The counter holds only ordinals that were delivered, so none lies beyond the end.
-        if acked.end > sub.floor() {
-            sub.ack(acked.start.max(sub.floor())..acked.end, cx);
-        } else if acked.end <= cx.log.first(sub.info.topic.slot) {
-            cx.metrics.count(Counter::AcksOfNoEntry);
+        if let Some(consumer) = cx.consumers.get_mut(port) {
+            self[consumer.sub()].collect_acks(port, cx);
         }
     }
 
-    /// Applies the counted acks that a nack or a request must not overtake.
+    /// Applies the counted acks that a nack or a request must not overtake. Not inlined, so that
+    /// these rare callers share one copy.
     #[inline(never)]
     pub(crate) fn collect_earlier_acks(&mut self, port: Port, cx: &mut Ctx) {
         self.collect_acks(port, cx);

@@ -55,6 +55,15 @@ fn requests_do_not_overtake_counted_acks() {
 
     let (mut world, _) = three_of_four_acked();
     let (topic, subscription) = (world.topic, "s".to_owned());
+    let flush = Request::FlushSubscription {
+        topic,
+        subscription,
+    };
+    world.ask(flush).unwrap();
+    assert_eq!(world.stats().acked_messages, 6);
+
+    let (mut world, _) = three_of_four_acked();
+    let (topic, subscription) = (world.topic, "s".to_owned());
     let reply = world.ask(Request::LastPosition {
         topic,
         subscription,

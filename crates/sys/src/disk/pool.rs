@@ -124,6 +124,13 @@ impl IoPool {
         })))
     }
 
+    /// Makes dropping the last clone wait for `thread` too.
+    pub(crate) fn join_on_drop(&self, thread: JoinHandle<()>) {
+        if let Ok(mut threads) = self.0.threads.lock() {
+            threads.push(thread);
+        }
+    }
+
     /// Queues a job, or returns it if the queue is full.
     pub(crate) fn try_send(&self, job: Job) -> Result<(), Job> {
         let queues = self
@@ -268,5 +275,27 @@ impl fmt::Debug for Port {
         f.debug_struct("Port")
             .field("armed", &self.armed)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropping_the_pool_waits_for_an_adopted_thread() {
+        let pool = IoPool::new(2).unwrap();
+        let (done, finished) = bounded(1);
+        // The channel disconnects when the pool's drop has begun.
+        let (fast, closed) = bounded::<Job>(0);
+        let mut inner = Arc::into_inner(pool.0).unwrap();
+        inner.queues.as_mut().unwrap().fast = fast;
+        let pool = IoPool(Arc::new(inner));
+        pool.join_on_drop(std::thread::spawn(move || {
+            assert!(closed.recv().is_err());
+            done.send(()).unwrap();
+        }));
+        drop(pool);
+        assert_eq!(finished.try_recv(), Ok(()));
     }
 }

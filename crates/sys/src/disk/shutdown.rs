@@ -60,9 +60,11 @@ impl Disk {
             std::mem::forget(std::mem::replace(&mut self.table, OpTable::new(0)));
             self.waiting.clear();
         }
-        // The thread may be stuck in a leaked commit.
-        if let Some(thread) = self.committer.stop().filter(|_| leaked == 0) {
-            let _ = thread.join();
+        match self.committer.stop() {
+            Some(thread) if leaked == 0 => drop(thread.join()),
+            // It may be stuck in a commit, which must end before the data directory is unlocked.
+            Some(thread) => self.pool.join_on_drop(thread),
+            None => {}
         }
         Shutdown { completed, leaked }
     }

@@ -308,7 +308,6 @@ impl Disk {
                 segment,
                 offset,
                 bytes,
-                ..
             } => {
                 if self.take_fault(|fault| fault == Fault::Create).is_some() {
                     return done(id, Err(error(DiskError::EIO, "prewrite failed")), None);

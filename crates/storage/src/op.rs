@@ -91,8 +91,6 @@ pub enum DiskOpKind {
         offset: u64,
         /// Bytes of zeros.
         bytes: u64,
-        /// Whether to bypass the page cache if possible.
-        direct: bool,
     },
     /// Unlink the file and sync the directory.
     Unlink {

@@ -220,14 +220,12 @@ impl LocalDisk {
                 segment,
                 offset,
                 bytes,
-                direct,
             } => (
                 Kind::Task,
                 task(FileTask::Prewrite {
                     path: path(segment),
                     offset,
                     bytes,
-                    direct,
                 }),
             ),
             DiskOpKind::Unlink { segment } => {
@@ -345,6 +343,7 @@ impl LocalDisk {
         self.start(token, Kind::Meta, op, now_ns);
     }
 
+    /// Completes the reaped operations, except for reads beyond `read_bytes_left`.
     fn complete_reaped(
         &mut self,
         mut read_bytes_left: usize,
@@ -352,19 +351,25 @@ impl LocalDisk {
         metrics: &mut ShardMetrics,
         done: &mut VecDeque<BackendDone>,
     ) {
-        while read_bytes_left > 0
-            && let Some(completion) = self.reaped.pop_front()
-        {
+        for _ in 0..self.reaped.len() {
+            let Some(completion) = self.reaped.pop_front() else {
+                break;
+            };
             let key = usize::try_from(completion.user).unwrap_or(usize::MAX);
-            match self.operations.try_remove(key) {
-                Some(operation) => {
-                    if let (Kind::Read(_), Ok(bytes)) = (operation.kind, &completion.result) {
-                        read_bytes_left = read_bytes_left.saturating_sub(*bytes);
-                    }
-                    done.push_back(self.complete(operation, completion, now_ns, metrics))
+            let Some(operation) = self.operations.get(key) else {
+                metrics.counters.increment(Counter::StaleCompletions);
+                continue;
+            };
+            if let Kind::Read(_) = operation.kind {
+                if read_bytes_left == 0 {
+                    self.reaped.push_back(completion);
+                    continue;
                 }
-                None => metrics.counters.increment(Counter::StaleCompletions),
+                let bytes = completion.result.as_ref().map_or(0, |&bytes| bytes);
+                read_bytes_left = read_bytes_left.saturating_sub(bytes);
             }
+            let operation = self.operations.remove(key);
+            done.push_back(self.complete(operation, completion, now_ns, metrics));
         }
     }
 

@@ -6,8 +6,9 @@
 //! A chunk starts when a commit has just completed, so it usually ends before the next one.
 //!
 //! A block that would overlap the chunk in flight waits for it. Large commits do not gain from
-//! zeros, so zeroing pauses while the writer is fast. An error ends it for the segment, which only
-//! costs speed. Recovery is not affected, because only space after the last block is zeroed.
+//! zeros, so zeroing pauses while the writer is fast. It ends once the log writes through the page
+//! cache, because those receipts must not wait for the disk. An error ends it for the segment, which
+//! only costs speed. Recovery is not affected, because only space after the last block is zeroed.
 
 use crate::op::DiskOpKind;
 use crate::page::PAGE_BYTES;
@@ -39,7 +40,6 @@ pub(crate) struct Tail {
 struct Chunk {
     slot: SegmentSlot,
     offset: u64,
-    direct: bool,
 }
 
 #[derive(Debug, Default)]
@@ -47,13 +47,16 @@ pub(super) struct Prezero {
     in_flight: Option<Chunk>,
     /// When the next chunk is considered.
     due_ns: u64,
-    /// The bytes that the log had written when the last one was.
+    /// The bytes that the log had written when the last chunk was considered.
     written: u64,
 }
 
 impl Prezero {
     /// Issues the next chunk if one is due.
     pub(super) fn submit(&mut self, tail: Tail, io: &mut Io) -> Option<OpId> {
+        if tail.uses_page_cache {
+            return None;
+        }
         let late_ns = io.now_ns.checked_sub(self.due_ns)?;
         // Commits that follow each other without a pause leave no better moment.
         if self.in_flight.is_some() || tail.is_syncing && late_ns < INTERVAL_NS {
@@ -63,24 +66,17 @@ impl Prezero {
         let total = io.stats.bytes_written;
         let written = total - std::mem::replace(&mut self.written, total);
         self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);
+        // The writer uses up space faster than it can be zeroed.
         if written / PREZERO_BYTES > late_ns / INTERVAL_NS {
             return None;
         }
         let bytes = PREZERO_BYTES.min(io.segments.bytes(slot) - offset);
-        // A direct write fails to evict cached pages that are dirtied at the same time, and the
-        // kernel reports that as an error of the next sync.
-        let direct = !tail.uses_page_cache;
         io.segments.set_zeroed(slot, offset + bytes);
-        self.in_flight = Some(Chunk {
-            slot,
-            offset,
-            direct,
-        });
+        self.in_flight = Some(Chunk { slot, offset });
         Some(io.ops.push(DiskOpKind::Prewrite {
             segment: io.segments.id(slot),
             offset,
             bytes,
-            direct,
         }))
     }
 
@@ -90,7 +86,9 @@ impl Prezero {
         let chunk = self
             .in_flight
             .filter(|it| segments.active() == Some(it.slot))?;
-        if chunk.direct && tail.uses_page_cache {
+        // A direct write fails to evict cached pages that are dirtied at the same time, and the
+        // kernel reports that as an error of the next sync.
+        if tail.uses_page_cache {
             return Some(0);
         }
         Some((chunk.offset as usize / PAGE_BYTES).saturating_sub(tail.page as usize))

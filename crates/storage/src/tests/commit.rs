@@ -290,7 +290,7 @@ fn large_commits_are_not_preceded_by_zeros() {
 }
 
 #[test]
-fn a_buffered_write_waits_for_direct_zeros_and_later_zeros_are_buffered() {
+fn a_buffered_write_waits_for_zeros_in_flight_and_ends_zeroing() {
     let mut world = with_long_segments();
     for _ in 0..2 {
         turn_except_zeroing(&mut world);
@@ -303,8 +303,7 @@ fn a_buffered_write_waits_for_direct_zeros_and_later_zeros_are_buffered() {
     assert_eq!(world.log.ready_end(slot), 1);
     world.now_ns += 1_000_000_000;
     world.turn();
-    let mut ops = world.in_flight.iter().map(|it| &it.op.kind);
-    assert!(ops.any(|op| matches!(op, DiskOpKind::Prewrite { direct: false, .. })));
+    assert!(!world.in_flight.iter().any(is_prewrite));
 }
 
 #[test]

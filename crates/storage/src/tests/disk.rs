@@ -290,7 +290,6 @@ impl Disk {
                 segment,
                 offset,
                 bytes,
-                ..
             } => {
                 let file = self.files.get_mut(&segment).unwrap();
                 let range = offset as usize..(offset + bytes) as usize;

@@ -93,8 +93,6 @@ pub enum FileTask {
         offset: u64,
         /// The length of the range.
         bytes: u64,
-        /// Whether to use O_DIRECT if the file and alignment allow it.
-        direct: bool,
     },
     /// Removes a file if it exists and syncs the directory.
     Unlink {

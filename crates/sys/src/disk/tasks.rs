@@ -43,10 +43,9 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             path,
             offset,
             bytes,
-            direct,
         } => {
             let range = offset..offset.saturating_add(bytes);
-            (prewrite(&path, range, direct, closing), None)
+            (prewrite(&path, range, closing), None)
         }
         FileTask::Unlink { path } => (unlink(&path), None),
         FileTask::DropCache { .. } => (
@@ -104,13 +103,8 @@ fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
     })
 }
 
-fn prewrite(
-    path: &Path,
-    range: Range<u64>,
-    direct: bool,
-    closing: &AtomicBool,
-) -> io::Result<usize> {
-    let file = SegmentFile::open(path, Access::ReadWrite, direct)?;
+fn prewrite(path: &Path, range: Range<u64>, closing: &AtomicBool) -> io::Result<usize> {
+    let file = SegmentFile::open(path, Access::ReadWrite, true)?;
     write_zeros(&file, range, closing)
         .map(|()| 0)
         .map_err(|error| with_path("write zeros to", path, &error))

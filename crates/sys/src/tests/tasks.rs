@@ -148,11 +148,6 @@ fn mount_small(path: &Path) -> std::io::Result<()> {
 
 #[test]
 fn prewrite_zeroes_and_syncs_only_its_range() {
-    check_prewrite(false);
-    check_prewrite(true);
-}
-
-fn check_prewrite(direct: bool) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("a");
     fs::write(&path, pattern(1 << 20)).expect("written");
@@ -163,7 +158,6 @@ fn check_prewrite(direct: bool) {
             path,
             offset,
             bytes,
-            direct,
         })
         .expect("zeros");
     });
@@ -175,7 +169,6 @@ fn check_prewrite(direct: bool) {
         path: dir.path().join("b"),
         offset,
         bytes,
-        direct,
     };
     let error = run_inline(gone).expect_err("no such file").to_string();
     assert!(error.contains("/b"), "{error}");

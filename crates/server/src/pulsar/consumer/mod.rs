@@ -637,8 +637,7 @@ impl Consumers {
     /// Sends CLOSE_CONSUMER for all consumers, but keeps them attached for their last acks.
     pub(crate) fn announce_shutdown(&self, session: &mut Session) {
         for &key in self.open.keys() {
-            session.out().revoke(key);
-            session.send_close(key.into());
+            session.send_close_after_messages(key);
         }
     }
 

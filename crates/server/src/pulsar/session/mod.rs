@@ -26,7 +26,9 @@ use super::topic::Topic;
 use super::transport::Outbox;
 use crate::auth::{AuthError, Principal, Right};
 use crate::error::Refusal;
-use crate::registry::{Attached, Claim, ConnectionId, Endpoint, Owner, OwnerRequest, Registration};
+use crate::registry::{
+    Attached, Claim, ConnectionId, ConsumerKey, Endpoint, Owner, OwnerRequest, Registration,
+};
 use crate::topic::TopicPath;
 pub(crate) use client::Client;
 pub(crate) use deferred::{Deferred, OwnedCommand};
@@ -275,6 +277,12 @@ impl Session {
 
     pub(crate) fn send_close(&mut self, endpoint: Endpoint) {
         self.send(close_command(endpoint, None, None));
+    }
+
+    /// Closes a consumer behind its queued messages, which a restart may not bring back.
+    pub(crate) fn send_close_after_messages(&mut self, key: ConsumerKey) {
+        self.out
+            .push_notice(key, close_command(key.into(), None, None));
     }
 
     /// Returns the endpoints whose close requests are in flight.

@@ -62,7 +62,7 @@ impl Outbox {
         self.batch_bytes + self.reply_bytes()
     }
 
-    /// Returns how far replies are ahead of the client's reads. Messages are bounded separately.
+    /// Returns the bytes of replies not yet written.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.replies.len() - self.replies_written
     }

@@ -57,12 +57,17 @@ pub const TOKIO: Channel = Channel {
     },
 };
 
+/// Returns the CPU on which the spinning handlers run.
+fn last_cpu() -> Result<usize> {
+    let cpu = core_affinity::get_core_ids().and_then(|mut cpus| cpus.pop());
+    Ok(cpu.context("the allowed CPUs are unknown")?.id)
+}
+
 pub const DISRUPTOR: Channel = Channel {
     label: "disruptor, spinning",
     connect: |source, mut sink| {
-        let cpu = core_affinity::get_core_ids().and_then(|mut cpus| cpus.pop());
         let mut producer = disruptor::build_single_producer(CAPACITY, || [0; BYTES], BusySpin)
-            .pin_at_core(cpu.context("the allowed CPUs are unknown")?.id)
+            .pin_at_core(last_cpu()?)
             .handle_events_with(move |message: &Message, _, _| sink.receive(message))
             .build();
         source.drive(|message| {
@@ -75,7 +80,8 @@ pub const DISRUPTOR: Channel = Channel {
 pub const PELTON_HANDLER: Channel = Channel {
     label: "Pelton handler, spinning",
     connect: |source, mut sink| {
-        let engine = Engine::in_memory().idle(Idle::Busy).pin(true).open()?;
+        let builder = Engine::in_memory().idle(Idle::Busy);
+        let engine = builder.cpus([last_cpu()?]).open()?;
         let topic = engine.topic("peers").open()?;
         let _guard = topic.subscribe("peers").handler(move |entry| {
             sink.receive(entry.payload());

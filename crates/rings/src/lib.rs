@@ -69,4 +69,4 @@ pub use priority::{
 pub use ready::ReadyWords;
 pub use slots::{SlotReceiver, SlotSender, slots};
 pub use spsc::{Receiver, Sender, spsc};
-pub use sync::{CachePadded, Full, prefetch_for_read, prefetch_for_write};
+pub use sync::{CachePadded, Full, prefetch_for_write};

@@ -45,6 +45,8 @@ pub(crate) fn starting_at<T: Default>(
     )
 }
 
+const _: () = assert!(usize::BITS >= 64, "see `Slot::tail`");
+
 /// Slots from head up to the published tail are the consumer's, all others the producer's; all are
 /// initialised.
 struct Ring<T> {
@@ -58,7 +60,8 @@ struct Ring<T> {
 struct Slot<T> {
     value: UnsafeCell<T>,
     /// The end of the last burst that began in this slot. A burst is at most one lap long, so the
-    /// end of one from an earlier lap never lies after the slot's current position.
+    /// end of one from an earlier lap never lies after the slot's current position. It would seem
+    /// to after half the range of a position, which 64 bits never reach.
     tail: AtomicUsize,
 }
 

@@ -10,11 +10,14 @@
 //!                                     |                                   turn/input.rs
 //!   Backend: completions ---> Broker::handle(Event)                       turn/control.rs
 //!                                     |
-//!                            Broker::poll_effect                          turn/effects.rs
+//!                  Broker::dispatch, then Broker::poll_effect             turn/effects.rs
 //!        +----------------------+-----+------------+--------------+
 //!    Producers              Consumers           Backend         Outbox
 //!    (receipts)         (rings, handlers)   (disk, metadata)    (mesh)
 //! ```
+//!
+//! Most acks bypass the lanes. They are added to a counter per consumer, which the turn collects
+//! after its deliveries.
 
 mod control;
 mod effects;
@@ -279,8 +282,8 @@ impl Shard {
         let items = work.items();
         // Disk completions and events handled after the commit may need another turn, and a blocked
         // publish may fit after this turn's trims.
-        let needs_tick = work.to_itself > 0 || work.written_bytes > 0 || work.completions > 0;
-        let more = needs_tick
+        let has_follow_up = work.to_itself > 0 || work.written_bytes > 0 || work.completions > 0;
+        let more = has_follow_up
             || self.broker.has_work()
             || self.shutdown.as_ref().is_some_and(Shutdown::wants_turn)
             || (items > 0 && self.inbox.producers().any_blocked());

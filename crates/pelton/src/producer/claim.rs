@@ -86,7 +86,8 @@ impl<'a> Claim<'a> {
         self.payload_bytes = self.payload_bytes.min(bytes);
     }
 
-    /// Sends the message. Failures since the claim are reported by the [`Receipt`].
+    /// Sends the message. Failures since the claim are reported by the [`Receipt`]; if the engine
+    /// has stopped, its outcome is unknown.
     #[inline]
     pub fn commit(self) -> Receipt {
         let (key, bytes) = (self.key, framed_bytes(self.key, self.payload_bytes));

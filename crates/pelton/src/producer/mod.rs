@@ -168,6 +168,8 @@ impl Producer {
     /// This is cheaper than repeated sends because it notifies the shard once. Messages that do not
     /// fit stay in the iterator. Returns the number sent and the receipt of the last one.
     ///
+    /// The shard may see no message before the call returns, so the iterator should not block.
+    ///
     /// # Errors
     /// Stops at the first message that cannot be sent. Earlier messages stay queued, and
     /// [`Producer::sent`] counts them.

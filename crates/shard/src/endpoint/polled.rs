@@ -2,7 +2,7 @@
 //!
 //! A ready bit costs a lone message two extra cache-line transfers: one to set it and one to clear
 //! it. So the bit of a recently active producer stays set, which its handle sees in its own cache,
-//! and the shard polls the tail of its ring in each turn and before each sleep.
+//! and the shard polls its ring in each turn and before each sleep.
 
 use crate::endpoint::producers::Producers;
 use crate::port::{ReadyBits, for_each_bit};

@@ -1,7 +1,8 @@
 //! The control and data lanes that handles push to, and the fences that order them.
 //!
 //! Control normally overtakes data. A request that closes, flushes or seeks must not overtake the
-//! acks sent before it, so it waits behind a fence until they have been popped.
+//! acks sent before it, so it waits behind a fence until they have been popped. Acks in a
+//! consumer's counter need no fence, because the broker collects them before such a request.
 
 use std::collections::VecDeque;
 

@@ -74,13 +74,13 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<P
 
 /// Sleeps until each time of `schedule` before `end_ns` and returns the durations of `call`.
 ///
-/// Time spent behind a slow call counts, but oversleeping does not, since it is the timer's.
+/// These are service times: a slow call is not charged for the calls that it delays.
 fn time_calls(
     bench: &Bench<'_>,
     (mut schedule, end_ns): (Schedule, u64),
     mut call: impl FnMut() -> Result<(), LoadError>,
 ) -> Result<Histogram, LoadError> {
-    let (mut durations, mut woke_ns) = (Histogram::new(DIGITS), 0);
+    let mut durations = Histogram::new(DIGITS);
     while let now_ns = bench.clock.now_ns()
         && let Some(due_ns) = schedule.next_ns(now_ns)
         && now_ns.max(due_ns) < end_ns
@@ -88,11 +88,10 @@ fn time_calls(
     {
         if due_ns > now_ns {
             thread::park_timeout(Duration::from_nanos((due_ns - now_ns).min(STOP_POLL_NS)));
-            woke_ns = bench.clock.now_ns();
             continue;
         }
         call()?;
-        durations.record(bench.clock.now_ns().saturating_sub(due_ns.max(woke_ns)));
+        durations.record(bench.clock.now_ns() - now_ns);
         schedule.advance();
     }
     Ok(durations)

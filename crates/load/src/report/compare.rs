@@ -149,6 +149,7 @@ impl Comparison {
         // Name the method, because the ratio differs from the quotient of the printed medians.
         let rounds = match self.rounds - self.noisy {
             1 => "one round".to_owned(),
+            0 if self.rounds == 1 => "one noisy round".to_owned(),
             0 => format!("median of the ratios of {} noisy rounds", self.rounds),
             n => format!("median of the ratios of {n} rounds"),
         };
@@ -167,12 +168,17 @@ impl Comparison {
     #[must_use]
     pub fn noise(&self) -> Option<String> {
         if self.noisy * 2 > self.rounds {
+            let cause = match self.others * 100.0 {
+                share if self.others > OTHERS_MAX => {
+                    format!(
+                        "other processes used {share:.0} % of the CPUs; stop them and run again"
+                    )
+                }
+                _ => "so the host's speed is changing; use a longer --duration".to_owned(),
+            };
+            let (noisy, rounds) = (self.noisy, self.rounds);
             return Some(format!(
-                "too noisy to judge: {} of {} rounds were noisy, other processes used {:.0} % of \
-                 the CPUs; stop them and run again",
-                self.noisy,
-                self.rounds,
-                self.others * 100.0
+                "too noisy to judge: {noisy} of {rounds} rounds were noisy, {cause}"
             ));
         }
         (self.spread > SPREAD_MAX).then(|| {
@@ -259,6 +265,7 @@ mod tests {
         assert!(varied.noise().unwrap().contains("varied by 40 %"));
         let noisy = compare(&[(1.0, 1.0), (1.0, 5.0), (1.0, 10.0), (1.0, 100.0)]);
         assert!(noisy.noise().unwrap().contains("too noisy to judge"));
+        assert!(!noisy.noise().unwrap().contains("other processes"));
     }
 
     #[test]

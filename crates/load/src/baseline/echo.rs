@@ -29,11 +29,13 @@ pub(crate) fn round_trips(
     let (to_echo, from_client) = bounded(CAPACITY);
     let (to_client, from_echo) = bounded(CAPACITY);
     let client = thread::current();
+    // A handle is monotonic only for one thread, and sharing it would bounce its cache line.
+    let echo_clock = clock.clone();
     thread::scope(|scope| {
         let echo = thread::Builder::new()
             .name("pelton-load-mid".into())
             .spawn_scoped(scope, move || {
-                echo(clock, idle, &from_client, &to_client, &client)
+                echo(&echo_clock, idle, &from_client, &to_client, &client)
             })
             .expect("failed to spawn the baseline thread");
         let latency = send(clock, schedule, (&to_echo, &from_echo), echo.thread(), over);

@@ -12,9 +12,10 @@ use crate::backend::InFlight;
 pub enum Idle {
     /// Sleeps at once.
     Park,
-    /// Spins for up to `ceiling_ns` if recent idle periods were shorter, then sleeps.
+    /// Spins for up to `ceiling_ns` if recent idle periods were shorter, then sleeps. After
+    /// sustained work it may spin for up to 50 times as long, but not for longer than it worked.
     Adaptive {
-        /// Longest spin, in nanoseconds.
+        /// Longest regular spin, in nanoseconds.
         ceiling_ns: u64,
     },
     /// Never sleeps. Intended for a dedicated CPU.
@@ -39,6 +40,52 @@ const COMMIT_SPIN_NS: u64 = 400_000;
 /// Consecutive unsuccessful spins after which spinning is suspended for [`NO_SPIN_NS`].
 const MISSES_MAX: u32 = 8;
 const NO_SPIN_NS: u64 = 10_000_000;
+/// Work below this earns no spin, so that occasional messages cost no extra CPU time.
+const SUSTAINED_NS: u64 = 100_000;
+/// The longest earned spin, as a multiple of the ceiling.
+const EARNED_CEILINGS_MAX: u64 = 50;
+
+/// Spin time that the shard has earned by working.
+///
+/// A client that stalls briefly would make a busy shard park. Waking the shard can take so long that
+/// the client parks too, and the two then keep waking each other while a backlog builds up.
+#[derive(Debug)]
+struct SpinCredit {
+    ceiling_ns: u64,
+    credit_ns: u64,
+    /// The end of the previous gap.
+    busy_since_ns: u64,
+}
+
+impl SpinCredit {
+    fn new(policy: Idle) -> SpinCredit {
+        let ceiling_ns = match policy {
+            Idle::Adaptive { ceiling_ns } => ceiling_ns,
+            Idle::Park | Idle::Busy => 0,
+        };
+        SpinCredit {
+            ceiling_ns,
+            credit_ns: 0,
+            busy_since_ns: u64::MAX,
+        }
+    }
+
+    /// Credits the work before a gap, and debits the part of the gap that exceeds a regular spin.
+    #[inline]
+    fn on_gap(&mut self, since_ns: u64, until_ns: u64) {
+        let worked_ns = since_ns.saturating_sub(self.busy_since_ns);
+        let gap_ns = until_ns.saturating_sub(since_ns);
+        let credit_ns = self.credit_ns.saturating_add(worked_ns);
+        self.credit_ns = credit_ns
+            .min(self.ceiling_ns.saturating_mul(EARNED_CEILINGS_MAX))
+            .saturating_sub(gap_ns.saturating_sub(self.ceiling_ns));
+        self.busy_since_ns = until_ns;
+    }
+
+    fn spin_ns(&self) -> u64 {
+        self.credit_ns.saturating_sub(SUSTAINED_NS)
+    }
+}
 
 /// A shard's poller, and the statistics of its idle periods (gaps) that decide whether to spin.
 #[derive(Debug)]
@@ -53,6 +100,7 @@ pub(crate) struct Parker {
     misses: u32,
     no_spin_until_ns: u64,
     gaps: u32,
+    credit: SpinCredit,
     /// Ready sockets, for the frontend.
     ready: Vec<Ready>,
     /// The gap that the next turn will end.
@@ -83,6 +131,7 @@ impl Parker {
             misses: 0,
             no_spin_until_ns: 0,
             gaps: 0,
+            credit: SpinCredit::new(policy),
             ready: Vec::new(),
             gap: None,
         }
@@ -136,6 +185,7 @@ impl Parker {
         };
         let gap_ns = now_ns.saturating_sub(gap.since_ns);
         self.gaps = self.gaps.wrapping_add(1);
+        self.credit.on_gap(gap.since_ns, now_ns);
         let average_ns = match gap.commit {
             true => &mut self.commit_gap_average_ns,
             false => &mut self.gap_average_ns,
@@ -162,8 +212,16 @@ impl Parker {
             return 0;
         };
         // The commit thread needs a CPU: spinning beside it costs 2.6 ms at p99.
-        if in_flight.sync || now_ns < self.no_spin_until_ns {
+        if in_flight.sync || self.spin_max_ns == Some(0) {
             return 0;
+        }
+        // A spin for a commit yields, which gives away the time slice on a busy host.
+        let earned_ns = match in_flight.commit {
+            true => 0,
+            false => self.credit.spin_ns(),
+        };
+        if now_ns < self.no_spin_until_ns {
+            return earned_ns;
         }
         let spin_max_ns = match self.spin_max_ns {
             // This spin yields, so it starves no other thread even on two CPUs.
@@ -183,9 +241,9 @@ impl Parker {
         // Parked gaps include the wake-up latency. Without an occasional trial, a shard that has
         // parked once would never spin again.
         if self.gaps.is_multiple_of(PROBE_EVERY) || average_ns < ceiling_ns {
-            ceiling_ns
+            ceiling_ns.max(earned_ns)
         } else {
-            0
+            earned_ns
         }
     }
 
@@ -226,6 +284,25 @@ mod tests {
             assert_eq!(parker.spin_until_ns(0, commit), spin_ns);
             assert_eq!(parker.spin_until_ns(0, pause), 0);
         }
+    }
+
+    #[test]
+    fn only_sustained_work_earns_a_longer_spin_and_a_pause_spends_it() {
+        let spin_after = |verdict, work_ns: u64, gap_ns: u64| {
+            let mut parker = Parker::new(Idle::default(), verdict, Poller::new().unwrap());
+            for turn in 1..=2_001 {
+                let end_ns = turn * (work_ns + gap_ns);
+                parker.record_gap(end_ns - gap_ns, false, InFlight::default());
+                parker.end_gap(end_ns, &mut Counters::default());
+            }
+            parker.spin_until_ns(0, InFlight::default())
+        };
+        let two_cpus = SpinVerdict::Limited { max_us: 5 };
+        assert_eq!(spin_after(two_cpus, 1_000, 1_000), 900_000);
+        assert_eq!(spin_after(two_cpus, 30_000, 1_000_000), 0);
+        assert_eq!(spin_after(two_cpus, 5_000_000, 2_000_000), 0);
+        let one_cpu = SpinVerdict::Off(pelton_sys::SpinOff::OneCpu);
+        assert_eq!(spin_after(one_cpu, 1_000, 1_000), 0);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use pelton::{
 use pelton_metrics::{Counter, Histogram};
 
 use crate::baseline::crossbeam::pipeline_per_s;
-use crate::baseline::limits;
+use crate::baseline::{let_shards_park, limits};
 use crate::client::embedded::Client;
 use crate::client::recorder::{Content, Recorder};
 use crate::client::sender::queue;
@@ -248,6 +248,7 @@ impl<'a> Bench<'a> {
 
     /// Measures and records the crossbeam baseline, in messages per second.
     pub(crate) fn crossbeam(&mut self, message_bytes: usize, for_ns: u64) -> f64 {
+        let_shards_park();
         let per_s = pipeline_per_s(&self.clock, message_bytes, for_ns.min(BASELINE_NS_MAX));
         keep_highest(&mut self.limits.crossbeam_pipeline_per_s, per_s);
         per_s
@@ -255,6 +256,7 @@ impl<'a> Bench<'a> {
 
     /// Measures and records the median round trip over two rings.
     pub(crate) fn ring_rtt_ns(&mut self, for_ns: u64) -> Result<f64, LoadError> {
+        let_shards_park();
         let trips = limits::ring_round_trips(for_ns.min(BASELINE_NS_MAX))?;
         if keep_lowest(&mut self.limits.ring_rtt_ns_p50, trips.p50_ns) {
             self.limits.ring_rtt_noisy = trips.are_noisy();
@@ -284,6 +286,7 @@ impl<'a> Bench<'a> {
 
     /// Measures and records the throughput of bare rings.
     pub(crate) fn ring_per_s(&mut self, for_ns: u64) -> Result<(), LoadError> {
+        let_shards_park();
         let per_s = limits::ring_per_s(for_ns.min(BASELINE_NS_MAX))?;
         keep_highest(&mut self.limits.ring_per_s, per_s);
         Ok(())

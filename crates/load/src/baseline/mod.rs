@@ -6,3 +6,9 @@ pub(crate) mod echo;
 pub(crate) mod limits;
 pub(crate) mod neighbours;
 pub(crate) mod server_cpu;
+
+/// Outlasts the spin of a shard that has just been busy. A baseline's thread that started meanwhile
+/// could be placed on the client's CPU, and would flatter the engine.
+pub(crate) fn let_shards_park() {
+    std::thread::sleep(std::time::Duration::from_millis(2));
+}

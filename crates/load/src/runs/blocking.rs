@@ -46,12 +46,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<P
         let (others, start_ns) = (target.neighbours(), bench.clock.now_ns());
         let round = |now_ns| (paced.schedule(now_ns), paced.end_ns(now_ns));
         let measured = time_calls(bench, round(start_ns), || target.remote.send_and_wait())?;
-        let took_ns = bench.clock.now_ns() - start_ns;
-        measured_ns += if bench.stopped() {
-            took_ns
-        } else {
-            took_ns.max(paced.round_ns())
-        };
+        measured_ns += paced.round_ns(bench.clock.now_ns() - start_ns, bench.stopped());
         // Receiving between rounds checks every message and keeps deliveries out of the timing.
         target.remote.receive_backlog()?;
         let raw = time_calls(bench, round(bench.clock.now_ns()), || log.commit(bytes))?;

@@ -93,8 +93,14 @@ impl Paced {
         self.rounds
     }
 
-    pub(crate) fn round_ns(&self) -> u64 {
-        self.round_ns
+    /// Returns the length of a round whose sends took `took_ns`. A complete round lasts beyond its
+    /// last send, or a low rate would appear to be exceeded.
+    pub(crate) fn round_ns(&self, took_ns: u64, stopped: bool) -> u64 {
+        if stopped {
+            took_ns
+        } else {
+            took_ns.max(self.round_ns)
+        }
     }
 
     /// Returns the schedule of one round, starting just after `now_ns`.

@@ -5,8 +5,8 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::baseline::commit::RawLog;
-use crate::baseline::echo;
 use crate::baseline::neighbours::Neighbours;
+use crate::baseline::{echo, let_shards_park};
 use crate::bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns};
 use crate::client::embedded::Client;
 use crate::error::LoadError;
@@ -198,13 +198,8 @@ fn at_rate(
         let start_ns = client.now_ns();
         client.run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
         client.drain()?;
-        let took_ns = client.now_ns() - start_ns;
-        // A round lasts beyond its last send, or a low rate would appear to be exceeded.
-        measured_ns += if bench.stopped() {
-            took_ns
-        } else {
-            took_ns.max(paced.round_ns())
-        };
+        measured_ns += paced.round_ns(client.now_ns() - start_ns, bench.stopped());
+        let_shards_park();
         let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
         let over = |now_ns| now_ns >= end_ns || bench.stopped();
         let (measured, raw) = match &mut log {

@@ -147,7 +147,7 @@ impl Peer for Channel {
     }
 }
 
-/// What the sink has seen, and when the last message arrived.
+/// The sink's results, and the arrival time of the last message.
 type Received = (Checker<BYTES>, Histogram, Instant);
 
 /// The sending side of a round, and afterwards its results.

@@ -1,4 +1,4 @@
-//! What every peer shares: the schedule, the messages and their check.
+//! The schedule, messages and verification that all peers share.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -136,8 +136,8 @@ impl Subscriptions {
 
     /// Like [`Subscriptions::collect_earlier_acks`], for every consumer of a subscription.
     pub(crate) fn collect_all_acks(&mut self, id: SubId, cx: &mut Ctx) {
-        for port in self[id].ports().to_vec() {
-            self.collect_earlier_acks(port, cx);
+        for index in 0..self[id].ports().len() {
+            self.collect_earlier_acks(self[id].ports()[index], cx);
         }
     }
 

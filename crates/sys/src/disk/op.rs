@@ -37,7 +37,7 @@ pub enum Op {
         offset: u64,
         /// The data. Returned in the completion, even on error.
         memory: Memory,
-        /// What executes the write.
+        /// The executor of the write.
         route: CommitRoute,
     },
     /// Calls `fdatasync` on the commit thread. Never retried, because a second call may succeed
@@ -50,7 +50,7 @@ pub enum Op {
     Task(Box<FileTask>),
 }
 
-/// What executes an [`Op::Commit`].
+/// The executor of an [`Op::Commit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitRoute {
     /// io_uring, if the disk has a ring, and otherwise the thread.

@@ -41,11 +41,25 @@ pub struct TopicSlot(pub u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
+/// The format of an entry's body. The log stores it and does not interpret it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Encoding {
+    /// Not recorded, as in log format 3.
+    #[default]
+    Unknown = 0,
+    /// The library's framing.
+    Native = 1,
+    /// A Pulsar message with its metadata, which holds the producer's publish time.
+    Pulsar = 2,
+}
+
 /// An entry to append: one or more messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NewEntry<'a> {
     /// The body, as it will be stored.
     pub body: &'a [u8],
+    /// The format of the body.
+    pub encoding: Encoding,
     /// Number of messages, at least 1.
     pub messages: u32,
     /// Hash of its key, 0 if it has none.
@@ -141,9 +155,29 @@ pub struct EntryMeta {
     pub properties_bytes: u32,
     /// Whether the sequence is tracked for deduplication.
     pub is_numbered: bool,
+    /// The format of the body.
+    pub encoding: Encoding,
 }
 
 impl EntryMeta {
+    /// Returns the entry for appending it to another log.
+    pub(crate) fn to_new<'a>(self, properties: &'a [u8], body: &'a [u8]) -> NewEntry<'a> {
+        NewEntry {
+            body,
+            encoding: self.encoding,
+            messages: self.messages,
+            key_hash: self.key_hash,
+            producer: self.producer,
+            sequence: self.sequence,
+            is_numbered: self.is_numbered,
+            publish_ms: self.publish_ms,
+            arrived_ns: self.arrived_ns,
+            deliver_at_ms: self.deliver_at_ms,
+            deadline_ms: self.deadline_ms,
+            properties,
+        }
+    }
+
     /// Returns the size of the properties and body.
     #[must_use]
     pub fn payload_bytes(&self) -> u32 {

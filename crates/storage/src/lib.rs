@@ -1,4 +1,5 @@
-//! The segment log of one shard as a state machine: append, group commit, read and recover.
+//! The segment log of one shard as a state machine: append, group commit, read, collect and
+//! recover.
 //!
 //! The crate does no I/O and uses no threads, clocks or randomness. The caller supplies entries and
 //! the time, executes the [`DiskOp`]s that [`Log`] returns, and reports their results.
@@ -8,6 +9,9 @@
 //! - An *entry* holds one or more messages. It is *live* until it is trimmed.
 //! - A [`Position`] is an entry's durable address, and an *ordinal* is its dense number in memory.
 //! - A *segment* is a file, and a *block* is a checksummed unit of whole pages in it.
+//! - A *pack* is an immutable file of the entries that were still live when their segment grew old.
+//!   It consists of *extents*, each with an *index page* that is read on demand.
+//! - A *hole* is an ordinal whose entry was removed although an earlier one is live.
 //! - An *entry buffer* holds entries in memory, and a *run* is consecutive entries of one buffer.
 //! - A *mark* is a cursor's mark-delete position.
 //! - A *barrier* is a block written on open and close, even if there is nothing to commit.
@@ -15,9 +19,11 @@
 #![forbid(unsafe_code)]
 
 mod cache;
+mod collect;
 mod entry;
 mod event;
 mod format;
+mod links;
 mod log;
 mod op;
 mod options;
@@ -36,13 +42,15 @@ mod write;
 mod tests;
 
 pub use cache::buffer::EntryBuf;
-pub use entry::{Durability, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
+pub use collect::Readers;
+pub use collect::sweep::{AckedExtent, Removal};
+pub use entry::{Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Fill, SegmentId};
-pub use options::Options;
+pub use options::{Options, PublishTime};
 pub use page::{PAGE_BYTES, PageBuf};
 pub use position::Position;
 pub use recovery::scan::ReadAt;

@@ -2,13 +2,44 @@
 
 use crate::page::PageBuf;
 
-/// A segment's id, which is never reused within a log. Its file is `seg-{:016x}.log`.
+/// The id of a segment or pack, which is never reused within a log. It displays as the file's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
+const PACK_BIT: u64 = 1 << 63;
+
+impl SegmentId {
+    /// Returns the id of the pack with this number.
+    #[must_use]
+    pub const fn pack(number: u64) -> SegmentId {
+        SegmentId(number | PACK_BIT)
+    }
+
+    /// Returns whether the file is a pack.
+    #[must_use]
+    pub fn is_pack(self) -> bool {
+        self.0 & PACK_BIT != 0
+    }
+
+    /// Parses a file name. Accepts only the canonical form.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<SegmentId> {
+        let (kind, rest) = name.split_once('-')?;
+        let number = u64::from_str_radix(rest.split_once('.')?.0, 16).ok()?;
+        let id = match kind {
+            "pack" => SegmentId::pack(number),
+            _ => SegmentId(number),
+        };
+        (id.to_string() == name).then_some(id)
+    }
+}
+
 impl std::fmt::Display for SegmentId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "seg-{:016x}.log", self.0)
+        match self.is_pack() {
+            true => write!(f, "pack-{:016x}.pack", self.0 & !PACK_BIT),
+            false => write!(f, "seg-{:016x}.log", self.0),
+        }
     }
 }
 
@@ -92,7 +123,24 @@ pub enum DiskOpKind {
         /// Bytes of zeros.
         bytes: u64,
     },
-    /// Unlink the file and sync the directory.
+    /// Append `buffer` to a new pack and sync it, without delaying commits. Offset 0 creates the
+    /// file and syncs the directory. Return the buffer.
+    Store {
+        /// Pack written to.
+        segment: SegmentId,
+        /// Byte offset in its file.
+        offset: u64,
+        /// The data.
+        buffer: PageBuf,
+    },
+    /// Give packs of another log a name in this one, and sync the directory.
+    Link {
+        /// The shard of the other log.
+        shard: u32,
+        /// The id of each pack there and here.
+        packs: Vec<(SegmentId, SegmentId)>,
+    },
+    /// Unlink the file, if it exists, and sync the directory.
     Unlink {
         /// Segment to remove.
         segment: SegmentId,

@@ -6,11 +6,17 @@ use crate::page::PAGE_BYTES;
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
 
+/// Returns the producer's publish time in a body, in Unix milliseconds.
+pub type PublishTime = fn(&[u8]) -> Option<u64>;
+
 /// Sizes and limits of one shard's log.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Length of a new segment; at least 64 KiB, a multiple of 4 KiB, below 4 GiB.
     pub segment_bytes: u64,
+    /// A segment's live entries are moved to packs once this many bytes of newer segments are
+    /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
+    pub log_bytes: u64,
     /// Memory for caching recently written entries of durable topics.
     pub tail_bytes: u64,
     /// Read buffers of `read_buffer_bytes` each, in flight or cached.
@@ -27,7 +33,8 @@ pub struct Options {
     pub commit_bytes: u32,
     /// Maximum buffered write per turn. With `Written` topics it also limits the block size.
     pub slice_bytes: u32,
-    /// Spare segments to keep: at least one for the next roll and one for acks on a full disk.
+    /// Spare segments to keep: one for the next roll, and the rest for acks on a full disk. With two
+    /// for acks, each can replace the other indefinitely.
     pub spares_min: u32,
     /// Consumed segments beyond this many are unlinked, not recycled.
     pub spares_max: u32,
@@ -36,6 +43,10 @@ pub struct Options {
     pub memory_backlog_bytes: u64,
     /// Limit on released memory that deliveries still hold; see [`crate::Log::exceeds_lent_limit`].
     pub lent_bytes_max: u64,
+    /// Memory for the index pages of packs. Pages that subscriptions are using stay beyond it.
+    pub index_bytes: u64,
+    /// Size of the collector's buffer; a multiple of 4 KiB.
+    pub collect_bytes: u32,
     /// Maximum size of an entry's properties and body.
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
@@ -47,12 +58,15 @@ pub struct Options {
     pub reached: u64,
     /// Reports missing segments or a missing tail instead of failing to open.
     pub accept_loss: bool,
+    /// Reads the producer's publish time from a body, so that packs can record its bounds.
+    pub publish_time: Option<PublishTime>,
 }
 
 impl Default for Options {
     fn default() -> Options {
         Options {
             segment_bytes: 64 << 20,
+            log_bytes: 128 << 20,
             tail_bytes: 32 << 20,
             read_buffers: 64,
             read_buffer_bytes: 256 << 10,
@@ -61,15 +75,18 @@ impl Default for Options {
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
             slice_bytes: 64 << 10,
-            spares_min: 2,
-            spares_max: 8,
+            spares_min: 3,
+            spares_max: 4,
             memory_backlog_bytes: 256 << 20,
             lent_bytes_max: 64 << 20,
+            index_bytes: 16 << 20,
+            collect_bytes: 8 << 20,
             entry_bytes_max: (5 << 20) + (16 << 10),
             ack_delay_ns: 100_000_000,
             log_id: 0,
             reached: 0,
             accept_loss: false,
+            publish_time: None,
         }
     }
 }
@@ -92,6 +109,7 @@ impl Options {
         let lengths = [
             ("segment_bytes", self.segment_bytes),
             ("read_buffer_bytes", u64::from(self.read_buffer_bytes)),
+            ("collect_bytes", u64::from(self.collect_bytes)),
             ("block_bytes", u64::from(self.block_bytes)),
             ("commit_bytes", u64::from(self.commit_bytes)),
             ("slice_bytes", u64::from(self.slice_bytes)),

@@ -17,6 +17,8 @@ pub(crate) enum OpClass {
     Sync,
     Read,
     Allocation,
+    Store,
+    Link,
     Advice,
 }
 
@@ -27,6 +29,8 @@ impl OpClass {
             DiskOpKind::Commit { .. } => OpClass::Commit,
             DiskOpKind::Sync { .. } => OpClass::Sync,
             DiskOpKind::Read { .. } => OpClass::Read,
+            DiskOpKind::Store { .. } => OpClass::Store,
+            DiskOpKind::Link { .. } => OpClass::Link,
             DiskOpKind::DropCache { .. } => OpClass::Advice,
             DiskOpKind::Create { .. }
             | DiskOpKind::Recycle { .. }

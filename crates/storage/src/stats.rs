@@ -65,4 +65,22 @@ pub struct LogStats {
     pub disk_full: u64,
     /// Gauge: 1 once the log is poisoned.
     pub poisoned: u64,
+    /// Gauge: size of all segments and packs, bytes.
+    pub disk_bytes: u64,
+    /// Gauge: stored size of the live entries, bytes.
+    pub live_bytes: u64,
+    /// Gauge: packs.
+    pub packs: u64,
+    /// Gauge: size of the packs, bytes.
+    pub pack_bytes: u64,
+    /// Gauge: memory of the index, bytes.
+    pub index_bytes: u64,
+    /// Packs written.
+    pub packs_written: u64,
+    /// Bytes of entries copied into packs.
+    pub collected_bytes: u64,
+    /// Packs that could not be written.
+    pub collections_failed: u64,
+    /// Index pages read from packs.
+    pub index_pages_read: u64,
 }

@@ -1,11 +1,15 @@
 //! The durable half of a log: admits appends, drives the parts each turn and routes completions.
 
+use crate::collect::evict::Evictor;
+use crate::collect::sweep::Removal;
+use crate::collect::{Collector, Parts, Readers};
 use crate::entry::{Durability, NewEntry, Ticket, TopicSlot};
 use crate::event::{Appended, Events, Fetch, LogEvent, Refused};
 use crate::format::builder::CursorKey;
 use crate::format::{BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES};
 use crate::op::{DiskDone, DiskError, DiskOp, SegmentId};
 use crate::options::Options;
+use crate::links::Links;
 use crate::queue::{OpClass, OpId};
 use crate::read::Fetcher;
 use crate::read::plan::Demand;
@@ -15,7 +19,8 @@ use crate::segment::table::Segments;
 use crate::stats::LogStats;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
-use crate::topic::table::Topics;
+use crate::topic::index::Location;
+use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
 /// How often a starved log checks whether other threads have dropped buffers.
@@ -59,6 +64,11 @@ pub(crate) struct Store {
     writer: Writer,
     fetcher: Fetcher,
     admission: Admission,
+    collector: Collector,
+    evictor: Evictor,
+    links: Links,
+    /// The segments sealed, and whether the disk was full, when the collector was last told.
+    observed: (u64, bool),
 }
 
 impl Store {
@@ -69,6 +79,10 @@ impl Store {
         writer: Writer,
     ) -> Store {
         Store {
+            collector: Collector::new(options, &segments),
+            evictor: Evictor::new(options.index_bytes),
+            links: Links::default(),
+            observed: (0, false),
             io: Io {
                 segments,
                 ..Io::default()
@@ -119,7 +133,7 @@ impl Store {
         if self.io.ops.is_poisoned() {
             return self.io.ops.is_idle();
         }
-        self.writer.is_idle() && self.fetcher.in_flight() == 0
+        self.writer.is_idle() && self.fetcher.in_flight() == 0 && self.links.is_idle()
     }
 
     pub(crate) fn on_topic_opened(&mut self, durability: Durability) {
@@ -128,7 +142,7 @@ impl Store {
         }
         if durability == Durability::Written {
             self.writer.use_page_cache();
-            self.fetcher.use_page_cache();
+            self.io.uses_page_cache = true;
         }
     }
 
@@ -150,12 +164,13 @@ impl Store {
             return Err(Refused::TooLarge);
         }
         let unsynced = self.writer.unsynced_bytes();
-        if unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max {
+        let is_gathered = unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max;
+        if is_gathered || self.holds_appends() {
             self.admission.starved = true;
             self.io.stats.held_appends += 1;
             return Err(Refused::NoMemory);
         }
-        if self.allocator.is_full() && !self.writer.has_room_for(block_bytes, &self.io.segments) {
+        if self.allocator.is_full() && !self.writer.has_room_for(block_bytes, &self.allocator, &self.io.segments) {
             self.admission.refused_bytes = self.admission.refused_bytes.max(block_bytes);
             self.admission.report_disk_full(true, events);
             return Err(Refused::DiskFull);
@@ -178,7 +193,66 @@ impl Store {
                 .get(key.1)
                 .map(|_| self.writer.next_ticket());
         }
+        if topic.index().has_extents() || self.allocator.is_full() {
+            self.collector.on_acks();
+        }
         self.writer.ack(key, topic, delta)
+    }
+
+    /// On a full disk an append is refused instead.
+    #[inline]
+    fn holds_appends(&self) -> bool {
+        self.collector.holds_appends() && !self.allocator.is_full()
+    }
+
+    /// Returns whether records can still be added.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.writer.is_open() && !self.io.ops.is_poisoned()
+    }
+
+    #[inline]
+    pub(crate) fn is_maintenance_due(&self, now_ns: u64) -> bool {
+        self.collector.due_ns() <= now_ns || self.evictor.is_due(now_ns, &self.io.segments)
+    }
+
+    pub(crate) fn maintain(
+        &mut self,
+        now_ns: u64,
+        topics: &mut Topics,
+        readers: &impl Readers,
+    ) -> Option<Removal> {
+        self.io.now_ns = now_ns;
+        if self.evictor.is_due(now_ns, &self.io.segments) {
+            self.evictor.step(topics, &mut self.io, readers);
+        }
+        if self.collector.due_ns() > now_ns || !self.is_writable() {
+            return None;
+        }
+        let mut parts = Parts {
+            topics,
+            io: &mut self.io,
+            fetcher: &mut self.fetcher,
+            writer: &mut self.writer,
+            is_disk_full: self.allocator.is_full(),
+        };
+        self.collector.step(&mut parts, readers)
+    }
+
+    pub(crate) fn collect_soon(&mut self) {
+        self.collector.on_acks();
+    }
+
+    pub(crate) fn is_collecting(&self, topic: TopicRef) -> bool {
+        self.collector.is_copying(topic)
+    }
+
+    pub(crate) fn links(&mut self) -> (&mut Links, &mut Io) {
+        (&mut self.links, &mut self.io)
+    }
+
+    pub(crate) fn load_page(&mut self, slot: TopicSlot, ordinal: u64, topics: &mut Topics) -> Fetch {
+        self.fetcher
+            .load_page(slot, ordinal, true, topics, &mut self.io)
     }
 
     pub(crate) fn fetch(
@@ -227,11 +301,20 @@ impl Store {
                 self.admission.report_disk_full(true, events);
             }
         }
+        let state = (self.io.stats.segments_sealed, self.allocator.is_full());
+        if std::mem::replace(&mut self.observed, state) != state {
+            self.collector.on_roll(&self.io.segments, state.1);
+        }
+        if self.io.segments.packs_mut().take_changed() {
+            self.collector.on_acks();
+        }
         if self.admission.disk_full {
             self.recover_space(topics, events);
         }
         // Reads must not wait for appends: on a full disk, only acks of what is read free space.
-        let can_append = self.admission.poll_room(self.writer.unsynced_bytes());
+        let can_append = self.admission.starved
+            && !self.holds_appends()
+            && self.admission.poll_room(self.writer.unsynced_bytes());
         let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
         if can_append || can_read {
             events.push_back(LogEvent::Room);
@@ -243,9 +326,9 @@ impl Store {
     fn recover_space(&mut self, topics: &Topics, events: &mut Events) {
         let (writer, segments) = (&mut self.writer, &self.io.segments);
         // An entry that no ack can make room for must not keep smaller ones out forever.
-        let awaits_room = !writer.has_room_for(self.admission.refused_bytes, segments)
+        let awaits_room = !writer.has_room_for(self.admission.refused_bytes, &self.allocator, segments)
             && (segments.can_free_space() || !writer.is_idle());
-        if !self.allocator.is_full() || writer.has_room_for_batch(segments) && !awaits_room {
+        if !self.allocator.is_full() || writer.has_room_for_batch(&self.allocator, segments) && !awaits_room {
             self.admission.refused_bytes = 0;
             self.admission.report_disk_full(false, events);
         } else if !self.io.ops.is_poisoned() {
@@ -262,6 +345,12 @@ impl Store {
         let mut wake_by = |ns: u64| deadline = Some(deadline.map_or(ns, |old| old.min(ns)));
         if let Some(retry_ns) = self.allocator.next_deadline(&self.io.segments) {
             wake_by(retry_ns);
+        }
+        if self.collector.due_ns() != u64::MAX && self.is_writable() {
+            wake_by(self.collector.due_ns());
+        }
+        if let Some(evict_ns) = self.evictor.next_deadline(&self.io.segments) {
+            wake_by(evict_ns);
         }
         if self.admission.starved || self.fetcher.is_starved() {
             wake_by(poll_ns);
@@ -295,7 +384,12 @@ impl Store {
                 self.writer.on_synced(done, topics, io, events)?;
                 self.allocator.reclaim(self.writer.synced_seq(), io);
             }
-            OpClass::Read => self.fetcher.on_done(done, topics, io, events),
+            OpClass::Read | OpClass::Store => {
+                if let Some(done) = self.collector.on_done(done, &io.segments) {
+                    self.fetcher.on_done(done, topics, io, events);
+                }
+            }
+            OpClass::Link => self.links.on_done(done, &mut self.writer, io),
             OpClass::Allocation => {
                 let result = self.allocator.on_done(done, io);
                 // Without any segment, accepted entries could wait indefinitely.
@@ -316,7 +410,7 @@ impl Store {
             poisoned: self.io.ops.is_poisoned().into(),
             ..self.io.stats
         };
-        self.io.segments.fill_stats(&mut stats);
+        (self.io.segments).fill_stats(&mut stats, size_of::<Location>() as u64);
         stats
     }
 }

@@ -141,6 +141,7 @@ impl EntryBuf {
             deadline_ms: entry.deadline_ms,
             properties_bytes: entry.properties.len() as u32,
             is_numbered: entry.is_numbered,
+            encoding: entry.encoding,
         });
     }
 

@@ -1,6 +1,6 @@
 //! Encoding of a stored entry.
 
-use crate::entry::{EntryMeta, NewEntry};
+use crate::entry::{Encoding, EntryMeta, Hints, NewEntry};
 use crate::position::Position;
 
 /// Bytes of the header before each stored entry.
@@ -12,7 +12,8 @@ use crate::position::Position;
 /// 16 u64 entry                                      56 u32 hash of the key
 /// 24 u32 epoch of the ledger                        60 u32 length of the properties; the top bit
 /// 28 u32 messages                                          is set if the times follow, the next
-///                                                          if the sequence is deduplicated
+///                                                          if the sequence is deduplicated; the
+///                                                          next two are the body's encoding
 /// 64 .. optional: u64 deliver-at, u64 deadline, ms; then the properties; then the body
 /// ```
 /// All numbers are little endian. The checksum covers the position and the epoch, so an entry that
@@ -23,13 +24,21 @@ const TIMES_BYTES: usize = 16;
 const HAS_TIMES: u32 = 1 << 31;
 /// Flag at offset 60: the sequence is tracked for deduplication.
 const IS_NUMBERED: u32 = 1 << 30;
+/// Position of the encoding's two bits at offset 60.
+const ENCODING_SHIFT: u32 = 28;
 /// The largest payload whose length does not overlap the flags.
-pub(crate) const PAYLOAD_BYTES_MAX: usize = IS_NUMBERED as usize - 1;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = (1 << ENCODING_SHIFT) - 1;
 
 /// Returns the size of the optional times.
 #[inline]
 pub(crate) fn times_bytes(is_timed: bool) -> usize {
     if is_timed { TIMES_BYTES } else { 0 }
+}
+
+/// Returns the encoded size of an entry whose properties and body take `payload_bytes`.
+#[inline]
+pub(crate) fn stored_bytes(payload_bytes: u32, hints: &Hints) -> usize {
+    ENTRY_HEADER_BYTES + times_bytes(hints.is_timed()) + payload_bytes as usize
 }
 
 impl NewEntry<'_> {
@@ -45,8 +54,7 @@ impl EntryMeta {
     /// Returns the encoded size.
     #[inline]
     pub(crate) fn stored_bytes(&self) -> usize {
-        let times = times_bytes(self.hints().is_timed());
-        ENTRY_HEADER_BYTES + times + self.payload_bytes() as usize
+        stored_bytes(self.payload_bytes(), &self.hints())
     }
 }
 
@@ -65,7 +73,7 @@ pub(crate) fn encode_entry(out: &mut [u8], meta: &EntryMeta, epoch: u32, payload
     header[56..60].copy_from_slice(&meta.key_hash.to_le_bytes());
     let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
     let flags = flag(is_timed, HAS_TIMES) | flag(meta.is_numbered, IS_NUMBERED);
-    let extra = meta.properties_bytes | flags;
+    let extra = meta.properties_bytes | flags | (meta.encoding as u32) << ENCODING_SHIFT;
     header[60..64].copy_from_slice(&extra.to_le_bytes());
     let (times, rest) = rest.split_at_mut(times_bytes(is_timed));
     if is_timed {
@@ -91,7 +99,7 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
     let u32_at = |at: usize| u32::from_le_bytes(header.as_chunks().0[at / 4]);
     let u64_at = |at: usize| u64::from_le_bytes(header.as_chunks().0[at / 8]);
     let body_bytes = u32_at(4);
-    let properties_bytes = u32_at(60) & !(HAS_TIMES | IS_NUMBERED);
+    let properties_bytes = u32_at(60) & PAYLOAD_BYTES_MAX as u32;
     let is_timed = u32_at(60) & HAS_TIMES != 0;
     let body_at =
         (ENTRY_HEADER_BYTES + times_bytes(is_timed)).checked_add(properties_bytes as usize)?;
@@ -131,6 +139,11 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
         deadline_ms,
         properties_bytes,
         is_numbered: u32_at(60) & IS_NUMBERED != 0,
+        encoding: match u32_at(60) >> ENCODING_SHIFT & 3 {
+            1 => Encoding::Native,
+            2 => Encoding::Pulsar,
+            _ => Encoding::Unknown,
+        },
         arrived_ns: 0,
         appended_ns: 0,
     };
@@ -152,6 +165,7 @@ mod tests {
             (deliver_at_ms, deadline_ms) in (prop::option::of(any::<u64>()), prop::option::of(any::<u64>())),
             (key_hash, publish_ms, messages) in (any::<u32>(), any::<u64>(), any::<u32>()),
             is_numbered in any::<bool>(),
+            encoding in prop::sample::select(&[Encoding::Unknown, Encoding::Native, Encoding::Pulsar][..]),
             properties in prop::collection::vec(any::<u8>(), 0..40),
             body in prop::collection::vec(any::<u8>(), 0..200),
             flip in any::<prop::sample::Index>(),
@@ -166,6 +180,7 @@ mod tests {
                 publish_ms,
                 messages,
                 is_numbered,
+                encoding,
                 ..EntryMeta::default()
             };
             let payload = [&properties[..], &body].concat();

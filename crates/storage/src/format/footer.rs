@@ -9,7 +9,7 @@ use crate::format::{
 };
 
 /// Collects the footer while the segment is written (or scanned): a few bytes per entry.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct FooterBuilder {
     /// Finished group sections.
     groups: Vec<u8>,
@@ -56,8 +56,9 @@ const HAS_PUBLISH_TIME: u8 = 2;
 const HAS_TIMES: u8 = 4;
 
 impl FooterBuilder {
-    /// Continues the footer of a partly written segment. The caller adds its groups again.
+    /// Continues the footer of a partly written segment, whose groups this holds.
     pub(crate) fn resume(
+        &self,
         first: &BlockHeader,
         blocks: u32,
         starts: &[u64],
@@ -69,8 +70,52 @@ impl FooterBuilder {
             first_prev_crc: first.prev_crc,
             starts: starts.to_vec(),
             ends: ends.to_vec(),
-            ..FooterBuilder::default()
+            ..self.clone()
         }
+    }
+
+    /// Returns a state that [`FooterBuilder::roll_back`] restores.
+    pub(crate) fn save(&self) -> (usize, u32, u64) {
+        (self.groups.len(), self.sections, self.last_ms)
+    }
+
+    pub(crate) fn roll_back(&mut self, (len, sections, last_ms): (usize, u32, u64)) {
+        self.groups.truncate(len);
+        (self.sections, self.last_ms) = (sections, last_ms);
+    }
+
+    /// Adds a stored group section. Returns `None` if it is malformed or `is_valid` rejects an entry.
+    pub(crate) fn push_group(
+        &mut self,
+        payload: &[u8],
+        is_valid: impl Fn(&GroupEntry) -> bool,
+    ) -> Option<()> {
+        let (head, entries) = Group::decode(payload)?;
+        let mut are_valid = head.ledger != 0;
+        entries.for_each(&mut self.last_ms, |it| are_valid &= is_valid(&it))?;
+        for word in [section::GROUP, payload.len() as u32] {
+            self.groups.extend_from_slice(&word.to_le_bytes());
+        }
+        self.groups.extend_from_slice(payload);
+        self.sections += 1;
+        are_valid.then_some(())
+    }
+
+    pub(crate) fn has_groups(&self) -> bool {
+        self.sections > 0
+    }
+
+    pub(crate) fn has_same_groups(&self, other: &FooterBuilder) -> bool {
+        self.groups == other.groups
+    }
+
+    /// Returns the groups, whose entries must be visited in order.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupHead, Group<'_>)> {
+        let mut r = Reader::new(&self.groups);
+        std::iter::from_fn(move || {
+            let (_, bytes) = (r.u32()?, r.u32()?);
+            Group::decode(r.bytes(bytes as usize)?)
+        })
     }
 
     /// Records whether checkpoint `number` starts or ends in the latest block.
@@ -106,39 +151,8 @@ impl FooterBuilder {
     /// Adds an entry: bytes of its properties and body, messages, hints.
     #[inline(always)]
     pub(crate) fn entry(&mut self, bytes: u32, messages: u32, hints: &Hints) {
-        let is_plain = hints.key_hash == 0 && hints.publish_ms == self.last_ms && !hints.is_timed();
-        push_varint(&mut self.groups, u64::from(bytes));
-        push_varint(
-            &mut self.groups,
-            u64::from(messages) << 1 | u64::from(!is_plain),
-        );
-        if !is_plain {
-            self.entry_hints(hints);
-        }
+        push_indexed(&mut self.groups, &mut self.last_ms, bytes, messages, hints);
         self.open_count += 1;
-    }
-
-    fn entry_hints(&mut self, hints: &Hints) {
-        let out = &mut self.groups;
-        let at = out.len();
-        out.push(0);
-        let mut flags = 0;
-        if hints.key_hash != 0 {
-            flags |= HAS_KEY_HASH;
-            out.extend_from_slice(&hints.key_hash.to_le_bytes());
-        }
-        if hints.publish_ms != self.last_ms {
-            flags |= HAS_PUBLISH_TIME;
-            let delta = hints.publish_ms.wrapping_sub(self.last_ms).cast_signed();
-            push_varint(out, (delta << 1 ^ delta >> 63).cast_unsigned());
-            self.last_ms = hints.publish_ms;
-        }
-        if hints.is_timed() {
-            flags |= HAS_TIMES;
-            out.extend_from_slice(&hints.deliver_at_ms.to_le_bytes());
-            out.extend_from_slice(&hints.deadline_ms.to_le_bytes());
-        }
-        out[at] = flags;
     }
 
     pub(crate) fn end_group(&mut self) {
@@ -189,6 +203,64 @@ impl FooterBuilder {
     }
 }
 
+/// Appends the index record of an entry. `last_ms` is the publish time of the previous one.
+#[inline(always)]
+pub(super) fn push_indexed(
+    out: &mut Vec<u8>,
+    last_ms: &mut u64,
+    bytes: u32,
+    messages: u32,
+    hints: &Hints,
+) {
+    let is_plain = hints.key_hash == 0 && hints.publish_ms == *last_ms && !hints.is_timed();
+    push_varint(out, u64::from(bytes));
+    push_varint(out, u64::from(messages) << 1 | u64::from(!is_plain));
+    if !is_plain {
+        push_hints(out, last_ms, hints);
+    }
+}
+
+fn push_hints(out: &mut Vec<u8>, last_ms: &mut u64, hints: &Hints) {
+    let at = out.len();
+    out.push(0);
+    let mut flags = 0;
+    if hints.key_hash != 0 {
+        flags |= HAS_KEY_HASH;
+        out.extend_from_slice(&hints.key_hash.to_le_bytes());
+    }
+    if hints.publish_ms != *last_ms {
+        flags |= HAS_PUBLISH_TIME;
+        let delta = hints.publish_ms.wrapping_sub(*last_ms).cast_signed();
+        push_varint(out, (delta << 1 ^ delta >> 63).cast_unsigned());
+        *last_ms = hints.publish_ms;
+    }
+    if hints.is_timed() {
+        flags |= HAS_TIMES;
+        out.extend_from_slice(&hints.deliver_at_ms.to_le_bytes());
+        out.extend_from_slice(&hints.deadline_ms.to_le_bytes());
+    }
+    out[at] = flags;
+}
+
+/// Decodes the index record of the entry at `offset`, and advances that past the entry.
+#[inline]
+pub(super) fn decode_indexed(
+    r: &mut Reader<'_>,
+    last_ms: &mut u64,
+    offset: &mut u32,
+) -> Option<GroupEntry> {
+    let (bytes, messages) = (r.varint_u32()?, r.varint()?);
+    let hints = decode_hints(r, messages & 1 == 1, last_ms)?;
+    let header = ENTRY_HEADER_BYTES + times_bytes(hints.is_timed());
+    let end = offset.checked_add(bytes)?.checked_add(header as u32)?;
+    Some(GroupEntry {
+        offset: std::mem::replace(offset, end),
+        bytes,
+        messages: u32::try_from(messages >> 1).ok()?,
+        hints,
+    })
+}
+
 /// Reads a summary section.
 pub(crate) fn decode_summary(payload: &[u8]) -> Option<Summary> {
     let mut r = Reader::new(payload);
@@ -221,46 +293,50 @@ pub(crate) struct GroupEntry {
     pub(crate) hints: Hints,
 }
 
-/// Decodes a group section. `last_ms` is the publish time of the previous entry in the footer,
-/// initially 0. Returns `None` if it is malformed, and the caller must then discard what it
-/// received.
-pub(crate) fn decode_group(
-    payload: &[u8],
-    last_ms: &mut u64,
-    mut head: impl FnMut(&GroupHead),
-    mut entry: impl FnMut(GroupEntry),
-) -> Option<()> {
-    let mut r = Reader::new(payload);
-    let group = GroupHead {
-        topic: r.u64()?,
-        ledger: r.u64()?,
-        first_entry: r.u64()?,
-        offset: r.u32()?,
-        count: r.u32()?,
-        epoch: r.u32()?,
-    };
-    r.u32()?;
-    // Each entry takes two bytes at least.
-    if u64::from(group.count) * 2 > r.rest.len() as u64 {
-        return None;
-    }
-    group.first_entry.checked_add(u64::from(group.count))?;
-    head(&group);
-    let mut offset = group.offset;
-    for _ in 0..group.count {
-        let bytes = u32::try_from(r.varint()?).ok()?;
-        let messages = r.varint()?;
-        let hints = decode_hints(&mut r, messages & 1 == 1, last_ms)?;
-        entry(GroupEntry {
+/// The encoded entries of a group section.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Group<'a> {
+    records: Reader<'a>,
+    offset: u32,
+    count: u32,
+}
+
+impl<'a> Group<'a> {
+    fn decode(payload: &'a [u8]) -> Option<(GroupHead, Group<'a>)> {
+        let mut r = Reader::new(payload);
+        let head = GroupHead {
+            topic: r.u64()?,
+            ledger: r.u64()?,
+            first_entry: r.u64()?,
+            offset: r.u32()?,
+            count: r.u32()?,
+            epoch: r.u32()?,
+        };
+        r.u32()?;
+        head.first_entry.checked_add(u64::from(head.count))?;
+        let (records, GroupHead { offset, count, .. }) = (r, head);
+        let group = Group {
+            records,
             offset,
-            bytes,
-            messages: u32::try_from(messages >> 1).ok()?,
-            hints,
-        });
-        let header = ENTRY_HEADER_BYTES + times_bytes(hints.is_timed());
-        offset = offset.checked_add(bytes)?.checked_add(header as u32)?;
+            count,
+        };
+        // Each entry takes two bytes at least.
+        (u64::from(count) * 2 <= r.rest.len() as u64).then_some((head, group))
     }
-    r.rest.is_empty().then_some(())
+
+    /// Decodes the entries. `last_ms` is the publish time of the previous entry in the footer,
+    /// initially 0. Returns `None` if they are malformed, and the caller must then discard what it
+    /// received.
+    pub(crate) fn for_each(
+        mut self,
+        last_ms: &mut u64,
+        mut entry: impl FnMut(GroupEntry),
+    ) -> Option<()> {
+        for _ in 0..self.count {
+            entry(decode_indexed(&mut self.records, last_ms, &mut self.offset)?);
+        }
+        self.records.rest.is_empty().then_some(())
+    }
 }
 
 fn decode_hints(r: &mut Reader<'_>, follow: bool, last_ms: &mut u64) -> Option<Hints> {
@@ -293,6 +369,10 @@ mod tests {
 
     use super::*;
 
+    fn decode_group(payload: &[u8], last_ms: &mut u64, each: impl FnMut(GroupEntry)) -> Option<()> {
+        Group::decode(payload)?.1.for_each(last_ms, each)
+    }
+
     #[test]
     fn a_group_locates_its_entries_and_rejects_a_wrong_count() {
         let mut footer = FooterBuilder::default();
@@ -314,7 +394,6 @@ mod tests {
             decode_group(
                 payload,
                 &mut 0,
-                |_| (),
                 |entry| entries.push((entry.offset, entry.bytes, entry.messages)),
             )
         };
@@ -365,7 +444,7 @@ mod tests {
                 let bytes = rest.u32().unwrap() as usize;
                 let payload = rest.bytes(bytes).unwrap();
                 let (mut entries, mut offset) = (Vec::new(), 4096);
-                decode_group(payload, &mut last_ms, |_| (), |entry| entries.push(entry)).unwrap();
+                decode_group(payload, &mut last_ms, |entry| entries.push(entry)).unwrap();
                 prop_assert_eq!(entries.len(), group.len());
                 for (entry, (bytes, messages, hints)) in entries.iter().zip(group) {
                     let expected = GroupEntry {
@@ -381,7 +460,7 @@ mod tests {
         fn any_bytes_are_read_without_a_panic(payload in prop::collection::vec(any::<u8>(), 40..200)) {
             let mut payload = payload;
             put_u32(&mut payload, 28, 20);
-            let _ = decode_group(&payload, &mut 7, |_| (), |_| ());
+            let _ = decode_group(&payload, &mut 7, |_| ());
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The on-disk format. Everything read is bounds-checked before use or allocation.
 //!
+//! Format 4 adds packs (`pack.rs`), the sections from 14 on and the encoding of entries. Segments and
+//! blocks of format 3 are read as they are, and a log may hold both.
+//!
 //! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
 //!
 //! ```text
@@ -13,7 +16,7 @@
 //! ```text
 //!  0 u32 magic "PSG1"      16 u128 identity of the log     48 u64 longest block, bytes
 //!  4 u32 crc32c of 8..64   32 u64  segment number          56 u64 zero
-//!  8 u32 version, 3        40 u64  segment length, bytes
+//!  8 u32 version           40 u64  segment length, bytes
 //! 12 u32 zero
 //! ```
 //!
@@ -22,7 +25,7 @@
 //!  0 u32 magic "PBK1"                       48 u64 sequence number of the block, rising by 1
 //!  4 u32 crc32c of bytes 8..used            56 u64 last sequence known to be synced
 //!  8 u16 kind: 1 commit, 2 footer           64 u64 next ledger id
-//! 10 u16 version, 3                         72 u32 crc of the block before (0 for the first)
+//! 10 u16 version                            72 u32 crc of the block before (0 for the first)
 //! 12 u32 bytes used, header included        76 u32 page it starts at
 //! 16 u32 length in pages                    80 u32 number of sections
 //! 20 u32 epoch: count of opens              84 u32 zero
@@ -40,7 +43,7 @@
 //!  3 acked        u64 topic, u64 subscription, u64 ledger, u64 base, u32 count, u32 zero,
 //!                 count x (u32 first entry - base, u32 entries)
 //!  4 reset        u64 topic, u64 subscription, u64 1 if there is a position, u64 ledger, u64 entry
-//!  5 freed        n x u64 segment: reusable once this block is synced
+//!  5 freed        n x u64 segment or pack: reusable once this block is synced
 //!  6 checkpoint starts   u64 number
 //!  7 live segments       n x u64 segment: must exist (part of a checkpoint)
 //!  8 cursor       u64 topic, u64 subscription, u32 1 if it has a mark, u32 bitmaps, u64 ledger,
@@ -57,6 +60,11 @@
 //! 12 partial      u64 topic, u64 subscription, u64 ledger, u64 entry, u32 number of the first
 //!                 word, u32 words of the whole set, words x u64 bits: 1 is a message not acked
 //! 13 sequences    u64 topic, n x (u64 producer, u64 highest sequence): part of a checkpoint
+//! 14 packs        n x (u64 pack, u64 crc of its directory, u64 a topic's key in the pack, u64 its
+//!                 key here): must exist. With keys other than 0, only that topic's entries count.
+//! 15 trimmed      u64 topic, u64 ledger, u64 entry: no entry up to here is live
+//! 16 description  u64 topic, u32 crc and u32 length of the whole text, u32 offset, a part of the
+//!                 text: the topic's metadata record, or nothing once it is deleted
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):
@@ -68,8 +76,10 @@
 
 pub(crate) mod ack_set;
 pub(crate) mod builder;
+pub(crate) mod description;
 pub(crate) mod entry;
 pub(crate) mod footer;
+pub(crate) mod pack;
 
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
@@ -84,7 +94,9 @@ pub(crate) const GROUP_ENTRY_BYTES_MAX: usize = 5 + 5 + 1 + 4 + 10 + 16;
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"PSG1");
 const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"PBK1");
 const TRAILER_MAGIC: u32 = u32::from_le_bytes(*b"PTR1");
-pub(crate) const VERSION: u16 = 3;
+pub(crate) const VERSION: u16 = 4;
+/// The formats that can be read.
+pub(crate) const VERSIONS: std::ops::RangeInclusive<u32> = 3..=VERSION as u32;
 const SMALL_BYTES: usize = 64;
 
 /// Kinds of sections.
@@ -102,6 +114,9 @@ pub(crate) mod section {
     pub(crate) const GROUP: u32 = 11;
     pub(crate) const PARTIAL: u32 = 12;
     pub(crate) const SEQUENCES: u32 = 13;
+    pub(crate) const PACKS: u32 = 14;
+    pub(crate) const TRIMMED: u32 = 15;
+    pub(crate) const DESCRIPTION: u32 = 16;
 }
 
 /// Returns the number of pages needed for `bytes`.
@@ -171,7 +186,7 @@ impl BlockHeader {
             2 => BlockKind::Footer,
             _ => return None,
         };
-        if r.u16()? != VERSION {
+        if !VERSIONS.contains(&r.u16()?.into()) {
             return None;
         }
         let header = BlockHeader {
@@ -291,7 +306,7 @@ impl SegmentHeader {
     }
 
     pub(crate) fn decode(page: &[u8]) -> Option<SegmentHeader> {
-        if SegmentHeader::version(page)? != u32::from(VERSION) {
+        if !VERSIONS.contains(&SegmentHeader::version(page)?) {
             return None;
         }
         let mut r = Reader::new(&page[16..SMALL_BYTES]);
@@ -403,6 +418,10 @@ impl<'a> Reader<'a> {
     pub(crate) fn position(&mut self) -> Option<Position> {
         let (ledger, entry) = (self.u64()?, self.u64()?);
         Some(Position { ledger, entry })
+    }
+
+    pub(crate) fn varint_u32(&mut self) -> Option<u32> {
+        self.varint()?.try_into().ok()
     }
 
     /// Reads an unsigned LEB128 number.

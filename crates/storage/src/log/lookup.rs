@@ -51,7 +51,7 @@ impl Log {
 
     /// Returns the live ordinals among `entries` (at least 1) consecutive entries of one ledger.
     #[must_use]
-    pub fn ordinals(&self, slot: TopicSlot, first: Position, entries: u32) -> Range<u64> {
+    pub fn ordinals(&self, slot: TopicSlot, first: Position, entries: u64) -> Range<u64> {
         self.topics.get(slot).map_or(0..0, |it| {
             it.ledgers().ordinals(first, entries, it.first(), it.end())
         })
@@ -100,6 +100,7 @@ impl Log {
         let topic = self.topics.get(slot)?;
         match topic.index().get(ordinal) {
             Some(location) => Some(location.messages),
+            None if ordinal < topic.index().tail().first() => None,
             None => topic.meta(ordinal).map(|meta| meta.messages),
         }
     }
@@ -110,6 +111,7 @@ impl Log {
         let topic = self.topics.get(slot)?;
         match topic.index().get(ordinal) {
             Some(location) => Some(location.bytes),
+            None if ordinal < topic.index().tail().first() => None,
             None => topic.meta(ordinal).map(EntryMeta::payload_bytes),
         }
     }
@@ -118,8 +120,17 @@ impl Log {
     #[must_use]
     pub fn hints(&self, slot: TopicSlot, ordinal: u64) -> Option<Hints> {
         let topic = self.topics.get(slot).filter(|it| it.contains(ordinal))?;
-        let indexed = topic.index().hints(ordinal);
-        indexed.or_else(|| topic.meta(ordinal).map(EntryMeta::hints))
+        match self.topics.durability(slot).is_stored() {
+            true => topic.index().hints(ordinal),
+            false => topic.meta(ordinal).map(EntryMeta::hints),
+        }
+    }
+
+    /// Returns the publish time of a live entry. Without its page, returns that of the page's first.
+    #[must_use]
+    pub fn publish_ms(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
+        let indexed = self.topics.get(slot)?.index().publish_ms(ordinal);
+        indexed.or_else(|| Some(self.hints(slot, ordinal)?.publish_ms))
     }
 
     /// Returns when an entry was appended, in monotonic nanoseconds, if it has stayed in memory.
@@ -128,8 +139,8 @@ impl Log {
         Some(self.topics.get(slot)?.meta(ordinal)?.appended_ns).filter(|&ns| ns > 0)
     }
 
-    /// Returns the live entries that have a delivery time or deadline, in order, for rebuilding
-    /// timers. Scans all entries of a memory topic, but only these of a durable one.
+    /// Returns the entries from [`Log::tail_start`] on that have a delivery time or deadline, for
+    /// rebuilding timers. Scans all entries of a memory topic, but only these of a durable one.
     #[must_use]
     pub fn timed(&self, slot: TopicSlot) -> Vec<(u64, Hints)> {
         let Some(topic) = self.topics.get(slot) else {
@@ -137,7 +148,7 @@ impl Log {
         };
         if self.topics.durability(slot).is_stored() {
             let with_hints = |ordinal| Some((ordinal, topic.index().hints(ordinal)?));
-            return topic.index().timed().filter_map(with_hints).collect();
+            return topic.index().tail().timed().filter_map(with_hints).collect();
         }
         let entries = topic.metas().map(|(ordinal, meta)| (ordinal, meta.hints()));
         entries.filter(|(_, hints)| hints.is_timed()).collect()
@@ -164,7 +175,7 @@ impl Log {
     }
 
     /// Returns the first live ordinal published at or after `publish_ms`, or [`Log::end`]. Publish
-    /// times may be out of order.
+    /// times may be out of order. If the result is [`Log::unloaded`], it is only a lower bound.
     ///
     /// A memory topic is scanned. A durable one costs one comparison per 256 entries and a scan of
     /// at most 512.

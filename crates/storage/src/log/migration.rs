@@ -1,18 +1,21 @@
 //! Moves a topic to another log. Its entries keep their ordinals and positions.
 //!
-//! A memory topic hands over its buffers. A durable topic's live entries and cursors are copied
-//! under a new key, so that after a crash at any point the metadata selects one of the two and the
+//! A memory topic hands over its buffers. A durable topic's packs are linked, and its other
+//! entries and its cursors are copied. That happens under a new key, so that after a crash at any point the metadata selects one of the two and the
 //! other is discarded.
 
 use crate::cache::buffer::EntryBuf;
-use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
 use crate::log::Log;
-use crate::position::Position;
+use crate::op::DiskError;
+use crate::segment::packs::PackFile;
 use crate::store::Store;
 use crate::topic::TopicState;
 use crate::topic::cursor::{AckDelta, CursorState};
-use crate::topic::index::Totals;
+use crate::topic::index::extent::Extent;
+use crate::topic::index::{Index, Totals};
+use crate::topic::ledgers::LedgerList;
 
 /// A memory topic in transit between two logs.
 #[derive(Debug)]
@@ -31,13 +34,20 @@ impl ExportedTopic {
 }
 
 /// The starting point of a copy.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CopyStart {
-    /// Ordinal of its first entry.
+    /// Ordinal of the first entry to copy. The earlier ones are in packs.
     pub first: u64,
-    /// Position of the last entry before it.
-    before: Option<Position>,
-    totals: Totals,
+    /// The topic's first live ordinal.
+    live_from: u64,
+    /// The source's shard, and the topic's key there.
+    origin: (u32, TopicKey),
+    /// The spans before `first`.
+    ledgers: LedgerList,
+    /// Sorted by id.
+    packs: Vec<PackFile>,
+    /// Each with its index in `packs`.
+    extents: Vec<(usize, Extent)>,
     /// A ledger id above all that the entries and cursors refer to.
     next_ledger: u64,
 }
@@ -50,6 +60,10 @@ pub struct CopyState {
     sequences: Vec<(u64, u64)>,
     /// The source's publish totals, so that copied entries are not counted twice.
     totals: Totals,
+    /// The first packed entry that is still live, or the end of them.
+    packed_from: u64,
+    /// The first extent and those that have their page, which subscriptions may be using.
+    extents: Vec<Extent>,
 }
 
 impl Log {
@@ -88,17 +102,45 @@ impl Log {
         slot
     }
 
-    /// Returns the starting point for a copy. Entries trimmed during the copy will be missing from
-    /// it.
+    /// Keeps the collector away from a durable topic until [`Log::cancel_copy`]. Returns whether
+    /// the copy can start: the collector first completes what it has begun.
+    pub fn prepare_copy(&mut self, slot: TopicSlot) -> bool {
+        let (reference, topic) = (self.topics.reference(slot), self.topics.get_or_default(slot));
+        topic.set_exported(true);
+        let is_collecting = (self.store.as_ref()).is_some_and(|it| it.is_collecting(reference));
+        !is_collecting && !topic.index().has_unpacked()
+    }
+
+    /// Lets the collector work on the topic again.
+    pub fn cancel_copy(&mut self, slot: TopicSlot) {
+        self.topics.get_or_default(slot).set_exported(false);
+    }
+
+    /// Returns the starting point for a copy from this log, which is that of `shard`. The topic must
+    /// be prepared, and must not be trimmed until the target has linked its packs. Entries trimmed
+    /// later will be missing from the copy.
     #[must_use]
-    pub fn copy_start(&self, slot: TopicSlot) -> CopyStart {
-        let (first, topic) = (self.first(slot), self.topics.get(slot));
-        CopyStart {
-            first,
-            before: self.position_before(slot, first),
-            totals: topic.map(TopicState::totals).unwrap_or_default(),
+    pub fn copy_start(&self, slot: TopicSlot, shard: u32) -> CopyStart {
+        let mut start = CopyStart {
+            origin: (shard, self.topics.key(slot)),
             next_ledger: self.topics.next_ledger(),
+            ..CopyStart::default()
+        };
+        let (Some(topic), Some(store)) = (self.topics.get(slot), &self.store) else {
+            return start;
+        };
+        (start.first, start.live_from) = (topic.index().tail().first(), topic.first());
+        start.ledgers = topic.ledgers().below(start.first);
+        let file_of = |extent: &Extent| *store.segments().packs().file(extent.file());
+        start.packs = topic.index().extents_from(0).map(file_of).collect();
+        start.packs.sort_by_key(|file| file.reference.id);
+        start.packs.dedup_by_key(|file| file.reference.id);
+        for extent in topic.index().extents_from(0) {
+            let id = file_of(extent).reference.id;
+            let pack = start.packs.partition_point(|file| file.reference.id < id);
+            start.extents.push((pack, extent.summary()));
         }
+        start
     }
 
     /// Returns a snapshot of the topic's cursors and producer sequences.
@@ -108,14 +150,19 @@ impl Log {
             return CopyState::default();
         };
         let subs = topic.cursors().keys();
+        let extents = topic.index().extents_from(0).enumerate();
+        let extents = extents.filter(|(at, extent)| *at == 0 || extent.is_loaded());
         CopyState {
+            packed_from: topic.first().min(topic.index().tail().first()),
+            extents: extents.map(|(_, extent)| extent.clone()).collect(),
             cursors: subs.filter_map(|sub| self.cursor(slot, sub)).collect(),
             sequences: topic.sequences().all().collect(),
             totals: topic.totals(),
         }
     }
 
-    /// Opens the destination of a copy. `key` must be new to this log.
+    /// Opens the destination of a copy, and starts linking its packs. `key` must be new to this log.
+    /// The copy may continue or be dropped once [`Log::poll_links`] has a result.
     pub fn open_copy(
         &mut self,
         key: TopicKey,
@@ -123,10 +170,25 @@ impl Log {
         start: &CopyStart,
     ) -> TopicSlot {
         self.topics.skip_ledgers_below(start.next_ledger);
-        let slot = self.open_topic(key, durability);
-        let state = TopicState::starting_at(start.first, start.before, start.totals);
+        let (slot, mut index) = (self.open_topic(key, durability), Index::starting_at(start.first));
+        if let Some(store) = &mut self.store {
+            let ((links, io), (shard, theirs)) = (store.links(), start.origin);
+            let packs = links.start(slot, (shard, &start.packs), (theirs, key), io);
+            for (pack, extent) in &start.extents {
+                index.append(extent.in_file(packs[*pack]), &mut io.segments);
+            }
+        }
+        let state = TopicState::stored(start.live_from, start.ledgers.clone(), index);
         self.topics.import(slot, Box::new(state));
         slot
+    }
+
+    /// Returns the result of linking a copy's packs once, or `None` while that is in progress.
+    pub fn poll_links(&mut self, slot: TopicSlot) -> Option<Result<(), DiskError>> {
+        match &mut self.store {
+            Some(store) => store.links().0.poll(slot),
+            None => Some(Ok(())),
+        }
     }
 
     /// Appends the next entry of the source topic.
@@ -141,19 +203,7 @@ impl Log {
     ) -> Result<Appended, Refused> {
         let meta = buf.meta(at);
         self.topics.continue_at(slot, meta.position);
-        let entry = NewEntry {
-            body: buf.body(at),
-            messages: meta.messages,
-            key_hash: meta.key_hash,
-            producer: meta.producer,
-            sequence: meta.sequence,
-            is_numbered: meta.is_numbered,
-            publish_ms: meta.publish_ms,
-            arrived_ns: meta.arrived_ns,
-            deliver_at_ms: meta.deliver_at_ms,
-            deadline_ms: meta.deadline_ms,
-            properties: buf.properties(at),
-        };
+        let entry = meta.to_new(buf.properties(at), buf.body(at));
         self.append(slot, &entry, now_ns)
     }
 
@@ -161,6 +211,13 @@ impl Log {
     pub fn end_copy(&mut self, slot: TopicSlot, state: &CopyState) -> Ticket {
         let topic = self.topics.get_or_default(slot);
         topic.finish_copy(state.totals, &state.sequences);
+        if let Some(store) = &mut self.store {
+            let (index, _) = topic.index_mut();
+            for extent in &state.extents {
+                index.adopt(extent, store.segments_mut());
+            }
+            self.trim(slot, state.packed_from);
+        }
         for cursor in &state.cursors {
             let sub = cursor.sub;
             self.open_sub(slot, sub, None);
@@ -182,6 +239,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entry::NewEntry;
     use crate::options::Options;
 
     #[test]

@@ -5,9 +5,11 @@ mod lookup;
 pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;
+mod upkeep;
 
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};
+use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
 use crate::op::{DiskDone, DiskError, DiskOp};
 use crate::options::Options;
@@ -80,7 +82,7 @@ impl Log {
                 .iter()
                 .flat_map(|(&key, it)| it.snapshots(key))
                 .collect(),
-            topics: found.keys().copied().collect(),
+            topics: with_state(found).collect(),
             log: Log::new(options, parts.topics, Some(Box::new(parts.store))),
             repairs: parts.repairs,
             report: parts.report,
@@ -109,13 +111,27 @@ impl Log {
     /// Removes a topic with its entries and cursors, and frees its slot. Buffers held by deliveries
     /// stay valid.
     pub fn drop_topic(&mut self, slot: TopicSlot) {
+        if self.topics.description(slot).is_some() {
+            self.describe(slot, &[]);
+        }
         let segments = self.store.as_deref_mut().map(Store::segments_mut);
         self.topics.remove(slot, segments, &mut self.events);
     }
 
+    /// Records a durable topic's metadata, unless it is unchanged. The log only keeps it for repair.
+    /// It precedes every later entry, and is committed like an ack.
+    pub fn describe(&mut self, slot: TopicSlot, text: &[u8]) {
+        let is_known = (self.topics.description(slot)).is_some_and(|it| it.text() == text);
+        if let Some(store) = self.store.as_mut().filter(|it| !is_known && it.is_writable()) {
+            let (key, description) = (self.topics.key(slot), Description::new(text));
+            store.writer_mut().record_description(key, &description);
+            self.topics.set_description(slot, description);
+        }
+    }
+
     /// Returns the recovered topics that have not been opened.
     pub fn unopened(&self) -> impl Iterator<Item = TopicKey> {
-        self.topics.unopened().keys().copied()
+        with_state(self.topics.unopened())
     }
 
     /// Discards the recovered topics and cursors that have not been opened. Call it after opening
@@ -272,6 +288,11 @@ impl Log {
         self.topics.cache().fill_stats(&mut stats);
         stats
     }
+}
+
+fn with_state(topics: &RecoveredTopics) -> impl Iterator<Item = TopicKey> {
+    let topics = topics.iter().filter(|(_, topic)| topic.has_state());
+    topics.map(|(&key, _)| key)
 }
 
 #[cfg(test)]

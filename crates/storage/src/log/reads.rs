@@ -45,7 +45,8 @@ impl Log {
     }
 
     /// Starts reading entries from `ordinal` on: at least `want_entries`, and then up to
-    /// `read_ahead_bytes` in all. [`crate::LogEvent::Fetched`] follows for each read.
+    /// `read_ahead_bytes` in all. [`crate::LogEvent::Fetched`] follows for each read. If the
+    /// entry's index page is not loaded, only that is read.
     pub fn fetch(
         &mut self,
         slot: TopicSlot,
@@ -80,7 +81,7 @@ impl Log {
             return false;
         };
         let both = index.get(earlier).zip(index.get(later));
-        both.is_some_and(|(from, to)| is_near(from.segment, index.stored_end(earlier, from), to))
+        both.is_some_and(|(from, to)| is_near(from.segment, index.stored_end(earlier, &from), &to))
     }
 
     /// Returns the topic, file and byte offset of the next entry that failed verification. Each

@@ -51,7 +51,7 @@ impl RecentSegments {
 
     fn contains(&self, log: &Log, slot: TopicSlot, ordinal: u64) -> bool {
         let location = log.topics.get(slot).and_then(|it| it.index().get(ordinal));
-        let (Some(&Location { segment, .. }), Some(store)) = (location, &log.store) else {
+        let (Some(Location { segment, .. }), Some(store)) = (location, &log.store) else {
             return false;
         };
         segment == SegmentSlot::PENDING

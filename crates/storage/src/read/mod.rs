@@ -1,5 +1,6 @@
 //! Reads entries from disk and verifies each one before it is served.
 
+mod pages;
 pub(crate) mod plan;
 
 use std::collections::VecDeque;
@@ -13,9 +14,11 @@ use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
 use crate::options::Options;
 use crate::page::PageBuf;
 use crate::queue::{OpId, take_op};
+use crate::read::pages::PageReader;
 use crate::read::plan::{Demand, ReadPlan};
 use crate::segment::Io;
 use crate::topic::TopicState;
+use crate::topic::reads::Place;
 use crate::topic::table::{TopicRef, Topics};
 
 /// Reads in flight per log.
@@ -57,12 +60,11 @@ impl Request {
 #[derive(Debug, Default)]
 pub(crate) struct Fetcher {
     in_flight: Vec<(OpId, Request)>,
+    pages: PageReader,
     in_flight_bytes_max: u64,
     read_bytes_max: u64,
     /// A fetch returned `NoBuffer` and waits for a `Room` event.
     starved: bool,
-    /// Blocks are written through the page cache, so it may hold those of the active segment.
-    uses_page_cache: bool,
     /// Damaged entries that have not been polled.
     damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Scratch space for the entries of the read being verified.
@@ -78,12 +80,8 @@ impl Fetcher {
         }
     }
 
-    pub(crate) fn use_page_cache(&mut self) {
-        self.uses_page_cache = true;
-    }
-
     pub(crate) fn in_flight(&self) -> usize {
-        self.in_flight.len()
+        self.in_flight.len() + self.pages.in_flight()
     }
 
     /// Returns the bytes in flight and their limit, if the limit is reached.
@@ -106,6 +104,7 @@ impl Fetcher {
         self.starved
             && (cache.pool().has_read_buffer() || cache.read_victim(now_ns).is_some())
             && self.saturation().is_none()
+            && self.pages.has_room()
             && std::mem::take(&mut self.starved)
     }
 
@@ -113,7 +112,34 @@ impl Fetcher {
         self.damage.pop_front()
     }
 
-    /// Starts reads of a durable topic from `ordinal` on.
+    /// Starts reading the index page of an entry, and with `ahead` some that follow.
+    pub(crate) fn load_page(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        ahead: bool,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) -> Fetch {
+        let topic = topics.get(slot);
+        let Some(topic) = topic.filter(|it| it.index().unloaded(ordinal).is_some()) else {
+            return Fetch::NotNeeded;
+        };
+        match topic.reads().place(ordinal) {
+            Place::Reading => Fetch::AlreadyReading,
+            Place::Backoff => Fetch::NotNeeded,
+            _ if self.pages.has_room() => {
+                self.pages.start(slot, ordinal, ahead, topics, io);
+                Fetch::Started
+            }
+            _ => {
+                self.starved = true;
+                Fetch::NoBuffer
+            }
+        }
+    }
+
+    /// Starts reads of a durable topic from `ordinal` on, or of that entry's index page.
     pub(crate) fn fetch(
         &mut self,
         slot: TopicSlot,
@@ -128,10 +154,13 @@ impl Fetcher {
         else {
             return Fetch::NotNeeded;
         };
+        if topic.index().unloaded(ordinal).is_some() {
+            return self.load_page(slot, ordinal, demand.bytes > 0, topics, io);
+        }
         if topic.reads().is_reading(ordinal) {
             return Fetch::AlreadyReading;
         }
-        if topic.unread_end(ordinal) == ordinal {
+        if topic.unread_end(ordinal) == ordinal || topic.index().get(ordinal).is_none() {
             return Fetch::NotNeeded;
         }
         if let Some(limit) = topic.reads().fetch_limit() {
@@ -188,6 +217,9 @@ impl Fetcher {
                 covered + demand.bytes.max(plan.len.into()),
             );
         }
+        if self.pages.has_room() {
+            self.load_page(slot, next, true, topics, io);
+        }
     }
 
     /// Starts one read from `ordinal` on, if there is anything to read and the limits allow it.
@@ -224,11 +256,26 @@ impl Fetcher {
         io: &mut Io,
         events: &mut Events,
     ) {
-        let Some(mut request) = take_op(&mut self.in_flight, OpId(done.id)) else {
-            return;
-        };
+        if self.pages.awaits(&done) {
+            let damage = self.pages.on_done(done, topics, io, events);
+            return self.damage.extend(damage);
+        }
+        if let Some(request) = take_op(&mut self.in_flight, OpId(done.id)) {
+            self.complete(request, done, topics, io, events);
+            // Only now, because a retry must not pin a pack that was consumed meanwhile.
+            io.segments.end_read(request.plan.segment);
+        }
+    }
+
+    fn complete(
+        &mut self,
+        mut request: Request,
+        done: DiskDone,
+        topics: &mut Topics,
+        io: &mut Io,
+        events: &mut Events,
+    ) {
         let (slot, plan) = (request.topic.slot(), request.plan);
-        io.segments.end_read(plan.segment);
         if let Some(topic) = topics.resolve(request.topic) {
             topic.reads_mut().end(plan.ordinals());
         }
@@ -248,7 +295,9 @@ impl Fetcher {
             Err(_) => 0,
         };
         let intact = self.verify(topic, &plan, &buffer.as_slice()[..read]);
-        let unused = if !intact && read < buffer.len() {
+        let unused = if !intact && !is_current(topic, &plan) {
+            Some(buffer)
+        } else if !intact && read < buffer.len() {
             // The bytes were not read, so no entry is known to be damaged.
             request.errors += 1;
             if request.errors < ATTEMPTS_MAX && topic.reads().failure(plan.first).is_none() {
@@ -285,7 +334,7 @@ impl Fetcher {
     fn submit(&mut self, request: Request, buffer: PageBuf, io: &mut Io) {
         let is_sealed = io.segments.begin_read(request.plan.segment);
         io.stats.reads_active_segment += u64::from(!is_sealed);
-        let direct = is_sealed || !self.uses_page_cache;
+        let direct = is_sealed || !io.uses_page_cache;
         let op = io.ops.push(DiskOpKind::Read {
             segment: io.segments.id(request.plan.segment),
             offset: request.plan.offset,
@@ -359,7 +408,8 @@ impl Fetcher {
                 if let Some(location) = topic.index().get(ordinal) {
                     self.damage.push_back((slot, id, location.offset));
                 }
-                if io.segments.quarantine(request.plan.segment) {
+                // Merging a pack copies a damaged entry as it is.
+                if !id.is_pack() && io.segments.quarantine(request.plan.segment) {
                     events.push_back(LogEvent::Quarantined(id));
                 }
             }
@@ -401,6 +451,13 @@ impl Fetcher {
     }
 }
 
+/// Returns whether the index still has the live entries of a read where it looked for them. They
+/// may have been packed or removed, or their page evicted.
+fn is_current(topic: &TopicState, plan: &ReadPlan) -> bool {
+    let mut ordinals = plan.first.max(topic.first())..plan.ordinals().end;
+    ordinals.all(|at| (topic.index().get(at)).is_some_and(|it| it.segment == plan.segment))
+}
+
 /// Returns whether `meta` is the placeholder for an entry that failed verification.
 fn is_bad(meta: &EntryMeta) -> bool {
     meta.position.ledger == 0
@@ -416,7 +473,8 @@ fn verify_entry(
     let location = topic.index().get(ordinal)?;
     let span = topic.ledgers().span_of(ordinal)?;
     let at = usize::try_from(u64::from(location.offset).checked_sub(plan.offset)?).ok()?;
-    let StoredEntry { mut meta, epoch } = decode_entry(bytes.get(at..)?)?;
+    let bytes = bytes.get(at..).filter(|_| location.segment == plan.segment);
+    let StoredEntry { mut meta, epoch } = decode_entry(bytes?)?;
     meta.offset += at as u32;
     let matches = (meta.position, epoch) == (span.position(ordinal), span.epoch)
         && meta.payload_bytes() == location.bytes

@@ -41,12 +41,12 @@ impl ReadPlan {
             return None;
         }
         let offset = u64::from(location.offset) / page * page;
-        let (mut stop, mut next) = (index.stored_end(first, location), first + 1);
+        let (mut stop, mut next) = (index.stored_end(first, &location), first + 1);
         while next < ordinals.end
             && (next - first < u64::from(demand.entries) || stop - offset < demand.bytes)
             && let Some(location) = index.get(next)
-            && is_near(segment, stop, location)
-            && let end = index.stored_end(next, location)
+            && is_near(segment, stop, &location)
+            && let end = index.stored_end(next, &location)
             && end.next_multiple_of(page) - offset <= len_max
         {
             stop = end;
@@ -109,7 +109,7 @@ mod tests {
                 for ordinal in plan.first..plan.first + u64::from(plan.count) {
                     let location = index.get(ordinal).unwrap();
                     let (from, to) =
-                        (u64::from(location.offset), index.stored_end(ordinal, location));
+                        (u64::from(location.offset), index.stored_end(ordinal, &location));
                     prop_assert!(plan.offset <= from && to <= plan.offset + u64::from(plan.len));
                     if let Some(before) = last_end {
                         prop_assert!(from - before <= GAP_BYTES_MAX);

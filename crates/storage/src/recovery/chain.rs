@@ -4,9 +4,10 @@
 //! sequence number up to S is damage. Above S it is the torn tail of an unsynced commit, and is
 //! discarded with everything after it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::format::{BlockHeader, Reader, SegmentHeader, VERSION, section};
+use crate::format::pack::PackRef;
+use crate::format::{BlockHeader, Reader, SegmentHeader, VERSION, VERSIONS, section};
 use crate::op::SegmentId;
 use crate::page::PAGE_BYTES;
 use crate::recovery::scan::{ReadAt, Record, SegmentScan, Window, read_footer, scan_blocks};
@@ -49,9 +50,11 @@ pub(crate) struct ReplayPlan {
     pub(crate) checkpoint: u64,
     /// The highest checkpoint number started. Reusing it could match a later end to this start.
     pub(crate) last_started: u64,
-    /// Segments that were freed but not yet recycled.
+    /// The packs that must exist.
+    pub(crate) packs: Vec<PackRef>,
+    /// Segments and packs that were freed but may still exist.
     pub(crate) freed: BTreeSet<u64>,
-    /// Missing segments that were accepted as lost.
+    /// Missing segments and packs that were accepted as lost.
     pub(crate) lost: Vec<SegmentId>,
 }
 
@@ -72,7 +75,7 @@ impl ScannedFiles {
             let empty = info.bytes < PAGE_BYTES as u64 || page.iter().all(|&byte| byte == 0);
             if header.is_none()
                 && let Some(found) = SegmentHeader::version(page)
-                && found != u32::from(VERSION)
+                && !VERSIONS.contains(&found)
             {
                 return Err(RecoverError::Version {
                     segment: info.id,
@@ -114,13 +117,22 @@ impl ScannedFiles {
         read: &mut ReadAt<'_>,
         accept_loss: bool,
     ) -> Result<(ScannedFiles, ChainEnd, ReplayPlan), RecoverError> {
-        let mut files = ScannedFiles::scan(infos, read)?;
+        let (packs, segments): (Vec<_>, Vec<_>) = infos.iter().partition(|it| it.id.is_pack());
+        let mut files = ScannedFiles::scan(&segments, read)?;
         files.order();
         let synced = files.synced_through();
         files.rescan_unsynced(read, synced)?;
         files.order();
         let end = files.find_end(synced)?;
-        let plan = files.find_records(read, end, accept_loss)?;
+        let mut plan = files.find_records(read, end)?;
+        let here = BTreeSet::from_iter(packs.iter().map(|info: &SegmentInfo| info.id));
+        let missing = plan.packs.extract_if(.., |pack| !here.contains(&pack.id));
+        plan.lost.extend(missing.map(|pack| pack.id));
+        if !plan.lost.is_empty() && !accept_loss {
+            return Err(RecoverError::Missing {
+                segments: plan.lost,
+            });
+        }
         Ok((files, end, plan))
     }
 
@@ -226,13 +238,12 @@ impl ScannedFiles {
             .find(|file| file.info.id.0 == id && file.header.is_some() && !file.scan.has_blocks())
     }
 
-    /// Finds the last complete checkpoint, reads the records since, and checks that all required
-    /// segments exist.
+    /// Finds the last complete checkpoint, reads the records since, and lists the missing
+    /// segments.
     fn find_records(
         &mut self,
         read: &mut ReadAt<'_>,
         end: ChainEnd,
-        accept_loss: bool,
     ) -> Result<ReplayPlan, RecoverError> {
         let mut plan = ReplayPlan::default();
         let chain = &self.list[..end.files];
@@ -277,6 +288,8 @@ impl ScannedFiles {
             missing.insert(0);
         }
         let (live, freed) = segment_records(&chain[from.min(chain.len())..], plan.floor_seq);
+        plan.packs = pack_records(&chain[from.min(chain.len())..], plan.floor_seq);
+        plan.packs.retain(|pack| !freed.contains(&pack.id.0));
         let here: BTreeSet<u64> = chain.iter().map(|file| file.info.id.0).collect();
         missing.extend(live.difference(&freed).filter(|id| !here.contains(id)));
         plan.freed = chain[..from]
@@ -286,11 +299,6 @@ impl ScannedFiles {
             .chain(freed)
             .collect();
         plan.lost = missing.into_iter().map(SegmentId).collect();
-        if !plan.lost.is_empty() && !accept_loss {
-            return Err(RecoverError::Missing {
-                segments: plan.lost,
-            });
-        }
         Ok(plan)
     }
 
@@ -412,4 +420,13 @@ fn segment_records(chain: &[ScannedFile], floor_seq: u64) -> (BTreeSet<u64>, BTr
         }
     }
     (live, freed)
+}
+
+/// Returns the packs that are listed or added from block `floor_seq` on, by id.
+fn pack_records(chain: &[ScannedFile], floor_seq: u64) -> Vec<PackRef> {
+    let records = chain.iter().flat_map(|file| &file.scan.records);
+    let records = records.filter(|it| it.seq >= floor_seq && it.kind == section::PACKS);
+    let packs = records.flat_map(|it| it.payload.chunks(PackRef::PAYLOAD_BYTES));
+    let packs = packs.filter_map(PackRef::decode).map(|it| (it.id, it));
+    BTreeMap::from_iter(packs).into_values().collect()
 }

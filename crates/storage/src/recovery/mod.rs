@@ -1,13 +1,15 @@
-//! Rebuilds the state of a log from its segment files, without modifying them.
+//! Rebuilds the state of a log from its segments and packs, without modifying them.
 
 pub(crate) mod chain;
+mod index;
+mod packs;
 pub(crate) mod rebuild;
 mod replay;
 pub(crate) mod scan;
 
 use crate::op::{DiskError, SegmentId};
 
-/// A segment file found in the directory.
+/// A segment or pack found in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
     /// The id in the file's name.
@@ -41,11 +43,13 @@ pub struct RecoverReport {
     pub segments: u64,
     /// Of these, how many were read block by block, because they had no good footer.
     pub segments_scanned: u64,
+    /// Packs in use.
+    pub packs: u64,
     /// Ready spares.
     pub spares: u64,
     /// Blocks accepted by scanning.
     pub blocks_scanned: u64,
-    /// Entries indexed.
+    /// Live entries in segments and packs.
     pub entries: u64,
     /// Ledgers with entries.
     pub ledgers: u64,
@@ -67,7 +71,7 @@ pub enum RecoverError {
     /// Synced data is damaged.
     #[error(
         "{segment} is damaged at byte {offset}: {why} (ledgers {ledgers:?}); restore the \
-         directory from a backup"
+         directory from a backup, or run `pelton log repair`"
     )]
     Damaged {
         /// File.
@@ -81,8 +85,8 @@ pub enum RecoverError {
     },
     /// Segments with live entries are missing.
     #[error(
-        "segments with live entries are missing: {}; restore them, or open with \
-         accept_loss to discard their entries",
+        "segments with live entries are missing: {}; restore them, or discard their \
+         entries with `pelton log repair` or Builder::accept_loss",
         names(segments)
     )]
     Missing {
@@ -93,7 +97,7 @@ pub enum RecoverError {
     #[error(
         "the log ends at block {found} but had reached {reached} when the engine was last opened or \
          closed: files were truncated or removed; restore them from a backup, or open the \
-         remaining data with Builder::accept_loss"
+         remaining data with `pelton log repair` or Builder::accept_loss"
     )]
     Short {
         /// Sequence of its last block, 0 if it has none.
@@ -115,14 +119,14 @@ pub enum RecoverError {
         expected: u128,
     },
     /// A file is named like a segment but is not one.
-    #[error("{segment} is not a log segment: move it out of the directory")]
+    #[error("{segment} is not a log segment: move it out of the directory, or run `pelton log repair` if it is a damaged one")]
     NotASegment {
         /// File.
         segment: SegmentId,
     },
     /// A file was written in another format.
     #[error(
-        "{segment} has format {found} and this version reads and writes format {expected}: open the \
+        "{segment} has format {found} and this version reads formats 3 to {expected}: open the \
          directory with the version that wrote it, or start with an empty one"
     )]
     Version {

@@ -1,15 +1,21 @@
 //! Builds the segment table, indexes and cursors from the scanned files, and lists the repairs.
 
+use std::collections::BTreeMap;
+
 use crate::entry::TopicKey;
-use crate::format::BlockHeader;
-use crate::format::footer::FooterBuilder;
+use crate::format::pack::PackRef;
 use crate::op::SegmentId;
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::recovery::chain::{ChainEnd, ReplayPlan, ScannedFile, ScannedFiles};
+use crate::position::Position;
+use crate::recovery::index::{Found, IndexBuilder};
+use crate::recovery::packs::{damaged, read_directory};
 use crate::recovery::replay::replay;
-use crate::recovery::scan::{ReadAt, SegmentScan};
+use crate::recovery::scan::ReadAt;
 use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
+use crate::segment::packs::PackFile;
+use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::store::Store;
 use crate::topic::index::Location;
@@ -18,6 +24,8 @@ use crate::topic::table::Topics;
 use crate::write::Writer;
 use crate::write::chain::Chain;
 use crate::write::checkpoint::Checkpoint;
+
+const NOT_IN_ORDER: &str = "entries of a topic are not in order";
 
 /// The parts of a recovered log.
 pub(crate) struct Rebuilt {
@@ -55,6 +63,7 @@ pub(crate) fn rebuild(
         segments: Segments::default(),
         chain: Chain::new(log_id, epoch, last),
         topics: RecoveredTopics::new(),
+        indexes: BTreeMap::new(),
         next_ledger,
         repairs: Vec::new(),
         report: RecoverReport {
@@ -66,6 +75,11 @@ pub(crate) fn rebuild(
         },
     };
 
+    // The records come first, because they tell which entries need no index.
+    for file in chained.iter().skip(plan.records_from) {
+        replay(&file.scan, plan.floor_seq, &mut state.topics);
+    }
+    let packs = state.add_packs(infos, &plan.packs, read)?;
     let successor = chained
         .last()
         .and_then(|file| Some(file.scan.sealed.as_ref()?.next_segment));
@@ -80,8 +94,9 @@ pub(crate) fn rebuild(
         state.segments.reserve_id(SegmentId(id));
     }
     state.segments.request_scan();
-    for file in chained.iter().skip(plan.records_from) {
-        replay(&file.scan, plan.floor_seq, &mut state.topics);
+    state.finish_indexes(read)?;
+    for pack in packs {
+        state.segments.end_read(pack);
     }
 
     let has_active = state.segments.active().is_some();
@@ -109,12 +124,69 @@ struct Rebuilder {
     segments: Segments,
     chain: Chain,
     topics: RecoveredTopics,
+    indexes: BTreeMap<TopicKey, IndexBuilder>,
     next_ledger: u64,
     repairs: Vec<Repair>,
     report: RecoverReport,
 }
 
 impl Rebuilder {
+    /// Adds the packs that the log refers to, and discards the others. Returns the former, pinned.
+    fn add_packs(
+        &mut self,
+        infos: &[SegmentInfo],
+        listed: &[PackRef],
+        read: &mut ReadAt<'_>,
+    ) -> Result<Vec<SegmentSlot>, RecoverError> {
+        let (mut slots, mut extents) = (Vec::new(), BTreeMap::<_, Vec<Found>>::new());
+        for &info in infos.iter().filter(|info| info.id.is_pack()) {
+            let Ok(at) = listed.binary_search_by_key(&info.id, |pack| pack.id) else {
+                self.repairs.push(Repair::Unlink(info.id));
+                self.segments.reserve_id(info.id);
+                continue;
+            };
+            let (reference, (crc, summaries)) = (listed[at], read_directory(read, info)?);
+            if crc != reference.crc {
+                return Err(damaged(info, 0, "it is not the pack that the log recorded"));
+            }
+            let sizes = summaries.iter().map(|it| Live::new(it.entries(), it.bytes).bytes);
+            let slot = self.segments.packs_mut().insert(PackFile {
+                reference,
+                bytes: info.bytes,
+                entry_bytes: sizes.sum(),
+            });
+            self.segments.packs_mut().list(slot);
+            slots.push(slot);
+            for summary in summaries {
+                if let Some(key) = reference.key_of(summary.topic) {
+                    let pack = (info.id, slot);
+                    extents.entry(key).or_default().push(Found { pack, summary });
+                }
+            }
+        }
+        for &key in self.topics.keys() {
+            extents.entry(key).or_default();
+        }
+        for (key, found) in extents {
+            let trimmed = self.topics.get(&key).and_then(|topic| topic.trimmed());
+            self.indexes.insert(key, IndexBuilder::new(trimmed, found));
+        }
+        self.report.packs = slots.len() as u64;
+        Ok(slots)
+    }
+
+    fn finish_indexes(&mut self, read: &mut ReadAt<'_>) -> Result<(), RecoverError> {
+        for (key, mut index) in std::mem::take(&mut self.indexes) {
+            index.complete(&mut self.segments).map_err(|id| {
+                damaged(SegmentInfo { id, bytes: 0 }, 0, NOT_IN_ORDER)
+            })?;
+            self.next_ledger = self.next_ledger.max(index.next_ledger());
+            let topic = self.topics.entry(key).or_default();
+            index.finish(topic, &mut self.segments, read, &mut self.report)?;
+        }
+        Ok(())
+    }
+
     /// Adds a segment whose blocks are part of the chain.
     fn add_chained(
         &mut self,
@@ -139,13 +211,13 @@ impl Rebuilder {
         let state = if scan.sealed.is_some() {
             SegmentState::Sealed
         } else {
-            self.chain
-                .resume(scan.end_page, rebuild_footer(scan, &first));
+            let footer = (scan.footer).resume(&first, scan.blocks, &scan.starts, &scan.ends);
+            self.chain.resume(scan.end_page, footer);
             SegmentState::Active
         };
         let slot = self.segments.insert(id, header.bytes, state);
         self.segments
-            .extend(slot, last.seq, scan.entries.len() as u64);
+            .extend(slot, last.seq, scan.footer.has_groups());
         self.segments.on_synced(slot);
         self.index(file, slot)?;
         self.truncate(file, true);
@@ -214,19 +286,19 @@ impl Rebuilder {
     }
 
     fn index(&mut self, file: &ScannedFile, slot: SegmentSlot) -> Result<(), RecoverError> {
-        for group in &file.scan.groups {
-            let head = &group.head;
-            let entries = file
-                .scan
-                .entries_of(group)
-                .map(|(it, hints)| (Location::new(slot, it.offset, it.bytes, it.messages), hints));
-            let topic = self.topics.entry(TopicKey(head.topic)).or_default();
-            let Some(starts_ledger) = topic.push_group(head, entries) else {
-                return Err(file.damaged("entries of a topic are not in order"));
-            };
-            self.report.ledgers += u64::from(starts_ledger);
-            self.report.entries += u64::from(head.count);
-            self.next_ledger = self.next_ledger.max(head.ledger.saturating_add(1));
+        let mut last_ms = 0;
+        for (head, entries) in file.scan.footer.groups() {
+            let index = self.indexes.entry(TopicKey(head.topic)).or_default();
+            let (ledger, mut entry, mut in_order) = (head.ledger, head.first_entry, true);
+            entries.for_each(&mut last_ms, |it| {
+                let location = Location::new(slot, it.offset, it.bytes, it.messages);
+                let at = (Position { ledger, entry }, head.epoch);
+                in_order &= (index.push(at, (location, &it.hints), &mut self.segments)).is_some();
+                entry += 1;
+            });
+            if !in_order {
+                return Err(file.damaged(NOT_IN_ORDER));
+            }
         }
         Ok(())
     }
@@ -244,16 +316,4 @@ fn is_clean(chain: &[ScannedFile]) -> bool {
     };
     let unsynced = last.seq - last.synced_through.min(last.seq);
     last.sections == 0 && unsynced <= 1 + u64::from(first.seq == last.seq)
-}
-
-fn rebuild_footer(scan: &SegmentScan, first: &BlockHeader) -> FooterBuilder {
-    let mut footer = FooterBuilder::resume(first, scan.blocks, &scan.starts, &scan.ends);
-    for group in &scan.groups {
-        footer.begin_group(&group.head);
-        for (entry, hints) in scan.entries_of(group) {
-            footer.entry(entry.bytes, entry.messages, &hints);
-        }
-        footer.end_group();
-    }
-    footer
 }

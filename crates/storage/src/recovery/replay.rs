@@ -1,7 +1,8 @@
-//! Replays cursor and sequence records.
+//! Replays the records of cursors, sequences and topics.
 
 use crate::entry::{SubKey, TopicKey};
 use crate::format::ack_set::decode_fragment;
+use crate::format::description::DescriptionPart;
 use crate::format::{Reader, section};
 use crate::position::Position;
 use crate::recovery::scan::{Record, SegmentScan};
@@ -71,6 +72,14 @@ fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()> {
             while !r.rest.is_empty() {
                 topic.restore_sequence(r.u64()?, r.u64()?);
             }
+        }
+        section::TRIMMED => {
+            let topic = topics.entry(TopicKey(r.u64()?)).or_default();
+            topic.trim_through(r.position()?);
+        }
+        section::DESCRIPTION => {
+            let part = DescriptionPart::decode(&record.payload)?;
+            topics.entry(part.topic).or_default().describe(&part);
         }
         section::PARTIAL => {
             let fragment = decode_fragment(&record.payload)?;

@@ -1,11 +1,13 @@
 //! Reads and validates one segment, from its footer or block by block.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use crate::entry::Hints;
 use crate::format::ack_set::decode_fragment;
 use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
-use crate::format::footer::{GroupEntry, GroupHead, Summary, decode_group, decode_summary};
+use crate::format::description::DescriptionPart;
+use crate::format::footer::{FooterBuilder, GroupEntry, GroupHead, Summary, decode_summary};
+use crate::format::pack::PackRef;
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Reader, SegmentHeader, Trailer, section,
 };
@@ -54,6 +56,12 @@ impl<'a, 'b> Window<'a, 'b> {
         Ok(&self.buffer.as_slice()[from..from + len])
     }
 
+    /// Like [`Window::get`], without reading ahead. The range must be within the file.
+    pub(crate) fn get_exact(&mut self, range: Range<u64>) -> Result<&[u8], RecoverError> {
+        self.fill(range.start, (range.end - range.start) as usize)?;
+        Ok(self.buffer.as_slice())
+    }
+
     fn fill(&mut self, offset: u64, len: usize) -> Result<(), RecoverError> {
         // Clear first, so that growing does not copy stale bytes.
         self.buffer.set_len(0);
@@ -78,25 +86,6 @@ impl<'a, 'b> Window<'a, 'b> {
     }
 }
 
-/// Entries of one ledger that are adjacent in a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ScannedGroup {
-    pub(crate) head: GroupHead,
-    /// Its entries are `SegmentScan::entries[first..first + head.count]`.
-    pub(crate) first: usize,
-}
-
-/// An entry's location, size and hints. The rarely used times are kept separately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ScannedEntry {
-    pub(crate) offset: u32,
-    /// Size of the properties and body.
-    pub(crate) bytes: u32,
-    pub(crate) messages: u32,
-    key_hash: u32,
-    publish_ms: u64,
-}
-
 /// A section with cursor or segment records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
@@ -116,10 +105,8 @@ pub(crate) struct Orphan {
 /// The contents of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentScan {
-    pub(crate) groups: Vec<ScannedGroup>,
-    pub(crate) entries: Vec<ScannedEntry>,
-    /// Entries that have times, by their index: deliver-at and deadline.
-    timed: Vec<(usize, u64, u64)>,
+    /// The index of its entries, kept encoded because most may turn out to be trimmed.
+    pub(crate) footer: FooterBuilder,
     pub(crate) records: Vec<Record>,
     /// Topic, producer, and the highest sequence of its numbered entries in a group. Not in the
     /// footer.
@@ -156,43 +143,6 @@ impl SegmentScan {
             .unwrap_or(0)
     }
 
-    fn push_entry(&mut self, entry: &GroupEntry) {
-        let GroupEntry { hints, .. } = entry;
-        if hints.is_timed() {
-            let times = (self.entries.len(), hints.deliver_at_ms, hints.deadline_ms);
-            self.timed.push(times);
-        }
-        self.entries.push(ScannedEntry {
-            offset: entry.offset,
-            bytes: entry.bytes,
-            messages: entry.messages,
-            key_hash: hints.key_hash,
-            publish_ms: hints.publish_ms,
-        });
-    }
-
-    /// Returns the entries of a group with their hints.
-    pub(crate) fn entries_of(
-        &self,
-        group: &ScannedGroup,
-    ) -> impl Iterator<Item = (&ScannedEntry, Hints)> {
-        let range = group.first..group.first + group.head.count as usize;
-        (group.first..)
-            .zip(&self.entries[range])
-            .map(|(at, entry)| {
-                let timed = self.timed.binary_search_by_key(&at, |timed| timed.0);
-                let (_, deliver_at_ms, deadline_ms) =
-                    timed.map_or((at, 0, 0), |index| self.timed[index]);
-                let hints = Hints {
-                    key_hash: entry.key_hash,
-                    publish_ms: entry.publish_ms,
-                    deliver_at_ms,
-                    deadline_ms,
-                };
-                (entry, hints)
-            })
-    }
-
     /// Returns whether the file has blocks with its current id.
     pub(crate) fn has_blocks(&self) -> bool {
         self.first.is_some() || !self.orphans.is_empty()
@@ -214,7 +164,7 @@ impl SegmentScan {
             .iter()
             .flat_map(|orphan| orphan.ledgers.iter().copied());
         let mut ledgers = Vec::new();
-        for ledger in orphans.chain(self.groups.iter().map(|group| group.head.ledger)) {
+        for ledger in orphans.chain(self.footer.groups().map(|(head, _)| head.ledger)) {
             if !ledgers.contains(&ledger) && ledgers.len() < 64 {
                 ledgers.push(ledger);
             }
@@ -382,20 +332,18 @@ fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
 impl SegmentScan {
     /// Adds an intact block to the chain. Returns `None` and adds nothing if it is malformed.
     fn accept(&mut self, block: &BlockHeader, bytes: &[u8], segment_bytes: u64) -> Option<()> {
-        let before = (self.groups.len(), self.entries.len(), self.records.len());
-        let lengths = (self.starts.len(), self.ends.len(), self.timed.len());
+        let (footer, records) = (self.footer.save(), self.records.len());
+        let lengths = (self.starts.len(), self.ends.len());
         let numbered = self.numbered.len();
         let accepted = match block.kind {
             BlockKind::Commit => self.accept_sections(block, bytes),
             BlockKind::Footer => self.check_footer(block, bytes, segment_bytes),
         };
         if accepted.is_none() {
-            self.groups.truncate(before.0);
-            self.entries.truncate(before.1);
-            self.records.truncate(before.2);
+            self.footer.roll_back(footer);
+            self.records.truncate(records);
             self.starts.truncate(lengths.0);
             self.ends.truncate(lengths.1);
-            self.timed.truncate(lengths.2);
             self.numbered.truncate(numbered);
             self.sealed = None;
             return None;
@@ -451,7 +399,7 @@ impl SegmentScan {
             return None;
         }
         first_entry.checked_add(u64::from(count))?;
-        let mut offset = at + (payload.len() - r.rest.len()) as u32;
+        let offset = at + (payload.len() - r.rest.len()) as u32;
         let head = GroupHead {
             topic,
             ledger,
@@ -460,7 +408,7 @@ impl SegmentScan {
             count,
             epoch,
         };
-        let first = self.entries.len();
+        self.footer.begin_group(&head);
         let mut highest = BTreeMap::new();
         for index in 0..u64::from(count) {
             let stored = decode_entry(r.rest)?;
@@ -476,18 +424,14 @@ impl SegmentScan {
                 let sequence = highest.entry(stored.meta.producer).or_default();
                 *sequence = stored.meta.sequence.max(*sequence);
             }
-            self.push_entry(&GroupEntry {
-                offset,
-                bytes: stored.meta.payload_bytes(),
-                messages: stored.meta.messages,
-                hints: stored.meta.hints(),
-            });
-            offset += bytes as u32;
+            let meta = stored.meta;
+            self.footer
+                .entry(meta.payload_bytes(), meta.messages, &meta.hints());
         }
         if !r.rest.is_empty() || ledger == 0 {
             return None;
         }
-        self.groups.push(ScannedGroup { head, first });
+        self.footer.end_group();
         let numbered = highest.into_iter();
         self.numbered
             .extend(numbered.map(|(producer, sequence)| (topic, producer, sequence)));
@@ -498,10 +442,7 @@ impl SegmentScan {
     fn check_footer(&mut self, block: &BlockHeader, bytes: &[u8], segment: u64) -> Option<()> {
         let mut footer = SegmentScan::default();
         footer.accept_footer(block, bytes, segment)?;
-        let same = footer.groups == self.groups
-            && footer.entries == self.entries
-            && footer.timed == self.timed;
-        if !same {
+        if !footer.footer.has_same_groups(&self.footer) {
             return None;
         }
         self.sealed = footer.sealed;
@@ -509,25 +450,13 @@ impl SegmentScan {
     }
 
     fn accept_footer(&mut self, block: &BlockHeader, bytes: &[u8], segment: u64) -> Option<()> {
-        let mut last_ms = 0;
         for section in block.sections(bytes) {
             let section = section?;
             match section.kind {
                 section::SUMMARY => self.sealed = Some(decode_summary(section.payload)?),
-                section::GROUP => {
-                    let (first, mut group, mut inside) = (self.entries.len(), None, true);
-                    decode_group(
-                        section.payload,
-                        &mut last_ms,
-                        |&head| group = Some(ScannedGroup { head, first }),
-                        |entry| {
-                            inside &= is_inside(&entry, segment);
-                            self.push_entry(&entry);
-                        },
-                    )?;
-                    let group = group.filter(|group| inside && group.head.ledger != 0)?;
-                    self.groups.push(group);
-                }
+                section::GROUP => self
+                    .footer
+                    .push_group(section.payload, |entry| is_inside(entry, segment))?,
                 _ => return None,
             }
         }
@@ -549,6 +478,9 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
         section::MARKS => words(4),
         section::FREED | section::LIVE_SEGMENTS => words(1),
         section::RESET => (payload.len() == 40).then_some(()),
+        section::PACKS => words(PackRef::PAYLOAD_BYTES / 8),
+        section::TRIMMED => (payload.len() == 24).then_some(()),
+        section::DESCRIPTION => DescriptionPart::decode(payload).map(drop),
         section::PARTIAL => decode_fragment(payload).map(|_| ()),
         section::SEQUENCES => (payload.len() % 16 == 8).then_some(()),
         section::ACKED => {

@@ -24,7 +24,7 @@ enum Job {
 /// Keeps spare segments ready.
 ///
 /// Every segment that is preparing or being removed has a job. While the disk is full, the last
-/// spare is reserved for records, so that acks can still free space.
+/// spares are reserved for records, so that acks can still free space.
 #[derive(Debug)]
 pub(crate) struct Allocator {
     /// Template for the headers of new segments.
@@ -77,10 +77,15 @@ impl Allocator {
 
     /// Returns the spare that the next block may use.
     pub(crate) fn spare_for(&self, has_entries: bool, segments: &Segments) -> Option<SegmentSlot> {
-        if has_entries && self.is_full() && segments.count(SegmentState::Ready) < 2 {
+        if has_entries && self.is_full() && !self.has_spare_for_entries(segments) {
             return None;
         }
         segments.next_spare()
+    }
+
+    /// Returns whether there is a spare beyond those reserved for records.
+    pub(crate) fn has_spare_for_entries(&self, segments: &Segments) -> bool {
+        segments.count(SegmentState::Ready) >= self.spares_min
     }
 
     /// Creates missing spares, one at a time.
@@ -110,8 +115,12 @@ impl Allocator {
         }
     }
 
-    /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound.
+    /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound. Packs
+    /// are always unlinked.
     pub(crate) fn reclaim(&mut self, synced_seq: u64, io: &mut Io) {
+        while let Some(segment) = io.segments.packs_mut().reclaim_next(synced_seq) {
+            io.ops.push(DiskOpKind::Unlink { segment });
+        }
         while let Some(from) = io.segments.reclaim_next(synced_seq) {
             let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
             if bytes == self.header.bytes && spare_count(&io.segments) < self.spares_max {

@@ -1,7 +1,9 @@
-//! Segment files: their life cycle, creation and reuse.
+//! Segment and pack files: their life cycle, creation and reuse.
 
 pub(crate) mod allocator;
+pub(crate) mod packs;
 pub(crate) mod prezero;
+pub(crate) mod slot;
 pub(crate) mod table;
 
 use crate::queue::OpQueue;
@@ -16,4 +18,6 @@ pub(crate) struct Io {
     pub(crate) stats: LogStats,
     /// Monotonic time of the current turn.
     pub(crate) now_ns: u64,
+    /// Blocks are written through the page cache, so it may hold those of the active segment.
+    pub(crate) uses_page_cache: bool,
 }

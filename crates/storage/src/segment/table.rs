@@ -3,18 +3,10 @@
 use slab::Slab;
 
 use crate::op::SegmentId;
+use crate::segment::packs::Packs;
+use crate::segment::slot::Live;
+pub(crate) use crate::segment::slot::SegmentSlot;
 use crate::stats::LogStats;
-
-/// A segment's key in [`Segments`]. Unlike a [`SegmentId`], it is reused and never stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentSlot(u32);
-
-impl SegmentSlot {
-    /// Placeholder for an entry that is not in a block yet.
-    pub(crate) const PENDING: SegmentSlot = SegmentSlot(u32::MAX);
-    #[cfg(test)]
-    pub(crate) const FIRST: SegmentSlot = SegmentSlot(0);
-}
 
 /// The life cycle of a segment, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +34,11 @@ struct Segment {
     state: SegmentState,
     /// The offset below which nothing is left to zero. Recovery does not know it, and assumes 0.
     zeroed: u64,
-    live_entries: u64,
+    live: Live,
+    /// The total size of all segments that were sealed up to and including this one.
+    sealed_at: u64,
+    /// The index has moved some of its entries to extents, which should be packed soon.
+    has_extents: bool,
     /// Has stored entries, whether live or trimmed.
     has_entries: bool,
     reads_in_flight: u32,
@@ -57,14 +53,32 @@ struct Segment {
 impl Segment {
     fn is_consumed(&self) -> bool {
         self.state == SegmentState::Sealed
-            && self.live_entries == 0
+            && self.live.entries == 0
             && self.reads_in_flight == 0
             && self.synced
             && !self.quarantined
     }
 }
 
-/// All segments of a log.
+/// A sealed segment with live entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pinned {
+    pub(crate) slot: SegmentSlot,
+    /// The size of the segments that were sealed after it.
+    pub(crate) age: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) has_extents: bool,
+}
+
+/// The memory of the extents in all indexes, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ExtentMemory {
+    pub(crate) summaries: u64,
+    /// Pages that can be read again from a pack.
+    pub(crate) pages: u64,
+}
+
+/// All segments of a log, and its packs.
 ///
 /// At most one is active, and ids are never reused. A segment is freed only when it is sealed and
 /// synced, and no entry, read or checkpoint needs it.
@@ -75,24 +89,33 @@ pub(crate) struct Segments {
     last_id: u64,
     /// A segment may have become free since the last scan.
     needs_scan: bool,
+    sealed_bytes: u64,
+    live_bytes: u64,
+    packs: Packs,
+    extent_memory: ExtentMemory,
 }
 
 impl Segments {
     pub(crate) fn insert(&mut self, id: SegmentId, bytes: u64, state: SegmentState) -> SegmentSlot {
         self.reserve_id(id);
+        if state == SegmentState::Sealed {
+            self.sealed_bytes += bytes;
+        }
         let segment = Segment {
             id,
             bytes,
             state,
             zeroed: 0,
-            live_entries: 0,
+            live: Live::default(),
+            sealed_at: self.sealed_bytes,
+            has_extents: false,
             has_entries: false,
             reads_in_flight: 0,
             quarantined: false,
             synced: false,
             last_seq: 0,
         };
-        let slot = SegmentSlot(self.slab.insert(segment) as u32);
+        let slot = SegmentSlot::segment(self.slab.insert(segment));
         if state == SegmentState::Active {
             self.active = Some(slot);
         }
@@ -106,15 +129,61 @@ impl Segments {
 
     /// Ensures that new segments get ids above `id`.
     pub(crate) fn reserve_id(&mut self, id: SegmentId) {
-        self.last_id = self.last_id.max(id.0);
+        match id.is_pack() {
+            true => self.packs.reserve_id(id),
+            false => self.last_id = self.last_id.max(id.0),
+        }
+    }
+
+    pub(crate) fn packs(&self) -> &Packs {
+        &self.packs
+    }
+
+    pub(crate) fn packs_mut(&mut self) -> &mut Packs {
+        &mut self.packs
+    }
+
+    pub(crate) fn extent_memory(&self) -> ExtentMemory {
+        self.extent_memory
+    }
+
+    pub(crate) fn extent_memory_mut(&mut self) -> &mut ExtentMemory {
+        &mut self.extent_memory
+    }
+
+    /// Returns the segments that only their live entries keep from being freed.
+    pub(crate) fn pinned(&self) -> impl Iterator<Item = Pinned> {
+        let sealed = self.in_state(SegmentState::Sealed);
+        let pinned = sealed.filter(|(_, it)| it.synced && it.live.entries > 0);
+        pinned.map(|(slot, it)| Pinned {
+            slot,
+            age: self.age(slot),
+            live_bytes: it.live.bytes,
+            has_extents: it.has_extents,
+        })
+    }
+
+    /// Returns the size of the segments that were sealed after a sealed one.
+    fn age(&self, slot: SegmentSlot) -> u64 {
+        self.sealed_bytes - self.get(slot).sealed_at
+    }
+
+    /// Returns whether `slot` was sealed no later than the sealed segment `last`.
+    pub(crate) fn is_sealed_by(&self, slot: SegmentSlot, last: SegmentSlot) -> bool {
+        slot != SegmentSlot::PENDING
+            && self.get(slot).state == SegmentState::Sealed
+            && self.age(slot) >= self.age(last)
     }
 
     pub(super) fn remove(&mut self, slot: SegmentSlot) {
-        self.slab.remove(slot.0 as usize);
+        self.slab.remove(slot.index());
     }
 
     pub(crate) fn id(&self, slot: SegmentSlot) -> SegmentId {
-        self.get(slot).id
+        match slot.is_pack() {
+            true => self.packs.file(slot).reference.id,
+            false => self.get(slot).id,
+        }
     }
 
     pub(crate) fn bytes(&self, slot: SegmentSlot) -> u64 {
@@ -166,17 +235,31 @@ impl Segments {
     /// Activates a spare and seals the previously active segment.
     pub(crate) fn activate(&mut self, slot: SegmentSlot) {
         if let Some(previous) = self.active.replace(slot) {
-            self.get_mut(previous).state = SegmentState::Sealed;
+            self.sealed_bytes += self.bytes(previous);
+            let (sealed_at, previous) = (self.sealed_bytes, self.get_mut(previous));
+            (previous.state, previous.sealed_at) = (SegmentState::Sealed, sealed_at);
         }
         self.get_mut(slot).state = SegmentState::Active;
     }
 
-    /// Records that the segment now ends with block `seq` and has `entries` more entries.
-    pub(crate) fn extend(&mut self, slot: SegmentSlot, seq: u64, entries: u64) {
+    /// Records that the segment now ends with block `seq`, and whether that has entries.
+    pub(crate) fn extend(&mut self, slot: SegmentSlot, seq: u64, has_entries: bool) {
         let segment = self.get_mut(slot);
         segment.last_seq = seq;
-        segment.live_entries += entries;
-        segment.has_entries |= entries > 0;
+        segment.has_entries |= has_entries;
+    }
+
+    /// Records live entries in a file.
+    pub(crate) fn acquire(&mut self, slot: SegmentSlot, live: Live) {
+        self.live_bytes += live.bytes;
+        match slot.is_pack() {
+            true => self.packs.acquire(slot, live),
+            false => self.get_mut(slot).live += live,
+        }
+    }
+
+    pub(crate) fn note_extent(&mut self, segment: SegmentSlot) {
+        self.get_mut(segment).has_extents = true;
     }
 
     pub(crate) fn on_synced(&mut self, slot: SegmentSlot) {
@@ -184,34 +267,48 @@ impl Segments {
         self.needs_scan = true;
     }
 
-    /// Records that `entries` of the segment's entries were trimmed.
+    /// Records that entries of a file are no longer live.
     #[inline]
-    pub(crate) fn release(&mut self, slot: SegmentSlot, entries: u64) {
+    pub(crate) fn release(&mut self, slot: SegmentSlot, live: Live) {
         if slot == SegmentSlot::PENDING {
             return;
         }
+        self.live_bytes -= live.bytes;
+        if slot.is_pack() {
+            return self.packs.release(slot, live);
+        }
         let segment = self.get_mut(slot);
-        segment.live_entries -= entries;
-        if segment.live_entries == 0 {
+        segment.live -= live;
+        if segment.live.entries == 0 {
             self.needs_scan = true;
         }
     }
 
-    /// Pins the segment for a read. Returns whether it is sealed and synced.
+    /// Pins a file for reading. Returns whether it is complete and synced.
     pub(crate) fn begin_read(&mut self, slot: SegmentSlot) -> bool {
+        if slot.is_pack() {
+            self.packs.pin(slot);
+            return true;
+        }
         let segment = self.get_mut(slot);
         segment.reads_in_flight += 1;
         segment.state != SegmentState::Active && segment.synced
     }
 
     pub(crate) fn end_read(&mut self, slot: SegmentSlot) {
+        if slot.is_pack() {
+            return self.packs.unpin(slot);
+        }
         self.get_mut(slot).reads_in_flight -= 1;
         self.needs_scan = true;
     }
 
-    /// Excludes the segment from reuse. Returns true the first time.
+    /// Excludes a segment from reuse, or a pack from merges. Returns true the first time.
     pub(crate) fn quarantine(&mut self, slot: SegmentSlot) -> bool {
-        !std::mem::replace(&mut self.get_mut(slot).quarantined, true)
+        match slot.is_pack() {
+            true => self.packs.quarantine(slot),
+            false => !std::mem::replace(&mut self.get_mut(slot).quarantined, true),
+        }
     }
 
     pub(crate) fn request_scan(&mut self) {
@@ -219,11 +316,15 @@ impl Segments {
     }
 
     pub(crate) fn needs_scan(&self) -> bool {
-        self.needs_scan
+        self.needs_scan || self.packs.has_consumed()
     }
 
-    /// Starts freeing a consumed segment that ends before the checkpoint at `floor_seq`.
+    /// Starts freeing a consumed pack, or a consumed segment that ends before the checkpoint at
+    /// `floor_seq`.
     pub(crate) fn free_next(&mut self, floor_seq: u64) -> Option<SegmentSlot> {
+        if let Some(pack) = self.packs.pop_consumed() {
+            return Some(pack);
+        }
         let found = self.find(|segment| segment.is_consumed() && segment.last_seq < floor_seq);
         match found {
             Some(slot) => self.get_mut(slot).state = SegmentState::Freeing,
@@ -235,7 +336,7 @@ impl Segments {
     /// Returns whether sealing the active segment would free the space of its entries.
     pub(crate) fn is_active_consumed(&self) -> bool {
         let active = self.active.map(|slot| self.get(slot));
-        active.is_some_and(|it| it.has_entries && it.live_entries == 0 && !it.quarantined)
+        active.is_some_and(|it| it.has_entries && it.live.entries == 0 && !it.quarantined)
     }
 
     /// Returns whether acks, or reclamation that is under way, can still free space.
@@ -243,7 +344,7 @@ impl Segments {
         self.iter().any(|(_, segment)| match segment.state {
             SegmentState::Preparing | SegmentState::Ready => false,
             SegmentState::Active => {
-                segment.live_entries > 0 || self.is_active_consumed() && self.next_spare().is_some()
+                segment.live.entries > 0 || self.is_active_consumed() && self.next_spare().is_some()
             }
             _ => !segment.quarantined,
         })
@@ -257,7 +358,10 @@ impl Segments {
 
     /// Records that block `seq` has the segment's `freed` record.
     pub(crate) fn on_freed(&mut self, slot: SegmentSlot, seq: u64) {
-        self.get_mut(slot).state = SegmentState::Freed(seq);
+        match slot.is_pack() {
+            true => self.packs.on_freed(slot, seq),
+            false => self.get_mut(slot).state = SegmentState::Freed(seq),
+        }
     }
 
     /// Starts removing a segment whose `freed` record is synced.
@@ -268,8 +372,15 @@ impl Segments {
         Some(slot)
     }
 
-    pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
+    pub(crate) fn fill_stats(&self, stats: &mut LogStats, index_bytes_per_entry: u64) {
+        (stats.packs, stats.pack_bytes) = self.packs.usage();
+        (stats.disk_bytes, stats.live_bytes) = (stats.pack_bytes, self.live_bytes);
+        stats.index_bytes = self.extent_memory.summaries + self.extent_memory.pages;
         for (_, segment) in self.iter() {
+            stats.index_bytes += segment.live.entries * index_bytes_per_entry;
+            if segment.state != SegmentState::Removing {
+                stats.disk_bytes += segment.bytes;
+            }
             match segment.state {
                 SegmentState::Preparing | SegmentState::Removing => {}
                 SegmentState::Ready => stats.spares_ready += 1,
@@ -280,17 +391,17 @@ impl Segments {
     }
 
     fn get(&self, slot: SegmentSlot) -> &Segment {
-        &self.slab[slot.0 as usize]
+        &self.slab[slot.index()]
     }
 
     fn get_mut(&mut self, slot: SegmentSlot) -> &mut Segment {
-        &mut self.slab[slot.0 as usize]
+        &mut self.slab[slot.index()]
     }
 
     fn iter(&self) -> impl Iterator<Item = (SegmentSlot, &Segment)> {
         self.slab
             .iter()
-            .map(|(key, segment)| (SegmentSlot(key as u32), segment))
+            .map(|(key, segment)| (SegmentSlot::segment(key), segment))
     }
 
     fn in_state(&self, state: SegmentState) -> impl Iterator<Item = (SegmentSlot, &Segment)> {
@@ -310,11 +421,12 @@ mod tests {
     fn a_segment_is_reclaimed_only_when_nothing_needs_it() {
         let mut segments = Segments::default();
         let slot = segments.insert(SegmentId(7), 1 << 16, SegmentState::Sealed);
-        segments.extend(slot, 5, 2);
+        segments.extend(slot, 5, true);
+        segments.acquire(slot, Live::new(2, 0));
         segments.on_synced(slot);
         assert_eq!(segments.free_next(6), None, "live entries");
         assert!(segments.begin_read(slot));
-        segments.release(slot, 2);
+        segments.release(slot, Live::new(2, 0));
         assert_eq!(segments.free_next(6), None, "read in flight");
         segments.end_read(slot);
         assert_eq!(segments.free_next(5), None, "needed by the checkpoint");

@@ -1,11 +1,13 @@
 //! Ack state of subscriptions: mark-delete position and a bitmap of what is acked above it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::entry::{SubKey, Ticket, TopicKey};
 use crate::format::ack_set::{Fragment, RecoveredSet, merged};
 use crate::position::Position;
 use crate::topic::BatchSlot;
+use crate::topic::bitmap::Bitmap;
 use crate::topic::ledgers::LedgerList;
 
 /// A change of a subscription's ack state, as the broker reports it.
@@ -58,16 +60,15 @@ pub(crate) struct Cursors {
 
 /// The log's copy of a subscription's ack state, so that checkpoints do not involve the broker.
 ///
-/// The bitmap starts at the word that contains `mark`, and alternating acks cost one bit per entry.
+/// Alternating acks cost one bit per entry, and a long run of them a constant.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     key: SubKey,
     mark_at: Option<Position>,
     /// Ordinals below are acked.
     mark: u64,
-    /// Word `i` has the bits of ordinals `64 * (first_word + i)` and up.
-    first_word: u64,
-    words: VecDeque<u64>,
+    /// Acked ordinals above the mark. Those below it mean nothing.
+    acked: Bitmap,
     /// Ack sets of partly acked entries, by ordinal.
     partial: BTreeMap<u64, Box<[u64]>>,
     /// Its mark-delete record in the open batch.
@@ -126,6 +127,31 @@ impl Cursors {
         }
     }
 
+    /// Returns the first ordinals within `ordinals` that every cursor has acked, if there is a
+    /// cursor.
+    pub(crate) fn acked_by_all(&self, Range { mut start, end }: Range<u64>) -> Option<Range<u64>> {
+        while start < end && !self.list.is_empty() {
+            let mut common = start..end;
+            for cursor in &self.list {
+                let acked = cursor.acked_from(start)?;
+                common = common.start.max(acked.start)..common.end.min(acked.end);
+            }
+            if !common.is_empty() {
+                return Some(common);
+            }
+            start = common.start;
+        }
+        None
+    }
+
+    /// Returns an ordinal from `from` on before which no entry beyond the lowest mark is acked by
+    /// every cursor, or `None` if there is no such entry at all.
+    pub(crate) fn next_hole(&self, from: u64) -> Option<u64> {
+        let from = from.max(self.list.iter().map(|it| it.mark).min()?);
+        let mut starts = self.list.iter().map(|it| Some(it.acked_from(from)?.start));
+        starts.try_fold(from, |latest, start| Some(latest.max(start?)))
+    }
+
     /// Removes the recovered cursors that were not opened.
     pub(crate) fn retain_opened(&mut self) {
         self.list.retain(|cursor| cursor.opened);
@@ -146,8 +172,7 @@ impl Cursor {
             key,
             mark_at,
             mark,
-            first_word: mark / 64,
-            words: VecDeque::new(),
+            acked: Bitmap::default(),
             partial: BTreeMap::new(),
             batch_slot: BatchSlot::default(),
             ticket: Ticket(0),
@@ -184,7 +209,7 @@ impl Cursor {
     /// Returns the ack state by position.
     pub(super) fn snapshot(&self, topic: TopicKey, ledgers: &LedgerList) -> CursorState {
         let (mut acked, mut next) = (Vec::new(), 0);
-        while let Some((first, count)) = self.next_acked(next, u64::MAX) {
+        while let Some((first, count)) = self.next_acked(next) {
             next = first + count;
             for (span, first, count) in ledgers.split(first, next) {
                 acked.push((span.position(first), count));
@@ -218,9 +243,8 @@ impl Cursor {
     pub(crate) fn reset(&mut self, mark_at: Option<Position>, mark: u64) {
         self.mark_at = mark_at;
         self.mark = mark;
-        self.words.clear();
+        self.acked = Bitmap::default();
         self.partial.clear();
-        self.first_word = mark / 64;
     }
 
     /// Acks part of an entry and returns its new ack set, or `None` if nothing changes. If the set
@@ -256,29 +280,8 @@ impl Cursor {
             return;
         }
         remove_range(&mut self.partial, from, to);
-        let last_word = (to - 1) / 64;
-        let needed = usize::try_from(last_word + 1 - self.first_word).expect("a bitmap in memory");
-        if self.words.len() < needed {
-            self.words.resize(needed, 0);
-        }
-        for word in from / 64..=last_word {
-            let low = if word == from / 64 { from % 64 } else { 0 };
-            let high = if word == last_word { (to - 1) % 64 } else { 63 };
-            let mask = (u64::MAX >> (63 - high)) & (u64::MAX << low);
-            self.words[(word - self.first_word) as usize] |= mask;
-        }
-        self.advance(ledgers);
-    }
-
-    fn advance(&mut self, ledgers: &LedgerList) {
-        let mut mark = self.mark;
-        while let Some(&word) = self.words.get((mark / 64 - self.first_word) as usize) {
-            let acked = u64::from((word >> (mark % 64)).trailing_ones());
-            mark += acked;
-            if acked == 0 || !mark.is_multiple_of(64) {
-                break;
-            }
-        }
+        self.acked.insert(from..to);
+        let mark = self.acked.next_clear(self.mark);
         if mark > self.mark {
             self.mark = mark;
             self.mark_at = self.mark_at.max(ledgers.position(mark - 1));
@@ -288,62 +291,35 @@ impl Cursor {
 
     fn drop_below_mark(&mut self) {
         remove_range(&mut self.partial, 0, self.mark);
-        while self.first_word < self.mark / 64 {
-            self.first_word += 1;
-            if self.words.pop_front().is_none() {
-                self.first_word = self.mark / 64;
-            }
-        }
-        if let Some(word) = self.words.front_mut() {
-            *word &= u64::MAX << (self.mark % 64);
-        }
-        while self.words.back() == Some(&0) {
-            self.words.pop_back();
+        if !self.acked.is_empty() {
+            self.acked.forget_below(self.mark);
         }
     }
 
-    /// Returns the start and length (at most `limit`) of the first acked range from `from` on,
-    /// above the mark.
-    pub(crate) fn next_acked(&self, from: u64, limit: u64) -> Option<(u64, u64)> {
-        let mut at = from.max(self.mark);
-        let first = loop {
-            let word = self
-                .words
-                .get(usize::try_from(at / 64 - self.first_word).ok()?)?;
-            let rest = word >> (at % 64);
-            if rest != 0 {
-                break at + u64::from(rest.trailing_zeros());
-            }
-            at = (at / 64 + 1) * 64;
-        };
-        let mut end = first;
-        while end - first < limit
-            && let Some(word) = self.words.get((end / 64 - self.first_word) as usize)
-        {
-            let ones = u64::from((word >> (end % 64)).trailing_ones());
-            end += ones;
-            if ones == 0 || !end.is_multiple_of(64) {
-                break;
-            }
+    /// Returns the start and length of the first acked range from `from` on, above the mark.
+    pub(crate) fn next_acked(&self, from: u64) -> Option<(u64, u64)> {
+        let first = self.acked.next_set(from.max(self.mark))?;
+        Some((first, self.acked.next_clear(first) - first))
+    }
+
+    /// Like [`Cursor::next_acked`], including the ordinals below the mark.
+    fn acked_from(&self, from: u64) -> Option<Range<u64>> {
+        if from < self.mark {
+            return Some(from..self.mark);
         }
-        Some((first, (end - first).min(limit)))
+        let (first, count) = self.next_acked(from)?;
+        Some(first..first + count)
     }
 
     /// Returns the bits of 64 ordinals from `ordinal` on, which must not be below the mark.
     pub(crate) fn bits_at(&self, ordinal: u64) -> u64 {
-        let at = (ordinal / 64 - self.first_word) as usize;
-        let low = self.words.get(at).copied().unwrap_or(0) >> (ordinal % 64);
-        let high = self.words.get(at + 1).copied().unwrap_or(0);
-        if ordinal.is_multiple_of(64) {
-            low
-        } else {
-            low | high << (64 - ordinal % 64)
-        }
+        let (index, shift) = (ordinal / 64, (ordinal % 64) as u32);
+        self.acked.word(index) >> shift | self.acked.word(index + 1).unbounded_shl(64 - shift)
     }
 
     #[cfg(test)]
     pub(crate) fn bitmap_bytes(&self) -> usize {
-        self.words.len() * 8
+        self.acked.bytes()
     }
 }
 
@@ -389,6 +365,10 @@ impl RecoveredCursor {
         if set.is_acked() {
             self.ack(fragment.at, 1);
         }
+    }
+
+    pub(crate) fn partly_acked(&self) -> impl Iterator<Item = Position> {
+        (self.partial.keys()).map(|&(ledger, entry)| Position { ledger, entry })
     }
 
     /// Returns the ack sets from `(ledger, entry)` on. `messages` returns an entry's message count
@@ -504,7 +484,7 @@ mod tests {
         for ordinal in (1..n).step_by(2) {
             cursor.ack(ordinal, ordinal + 1, &ledgers);
         }
-        assert!(cursor.bitmap_bytes() <= n as usize / 8 + 8);
+        assert!(cursor.bitmap_bytes() <= (n as usize / 8).next_multiple_of(64));
         for ordinal in (0..n).step_by(2).collect::<Vec<_>>().into_iter().rev() {
             cursor.ack(ordinal, ordinal + 1, &ledgers);
         }
@@ -533,7 +513,7 @@ mod tests {
                 let mut from_sub = [false; 400];
                 from_sub[..cursor.mark as usize].fill(true);
                 let mut next = 0;
-                while let Some((first, count)) = cursor.next_acked(next, 40) {
+                while let Some((first, count)) = cursor.next_acked(next) {
                     from_sub[first as usize..(first + count) as usize].fill(true);
                     next = first + count;
                 }

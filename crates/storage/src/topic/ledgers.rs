@@ -28,7 +28,7 @@ impl LedgerSpan {
 ///
 /// A span ends where the next begins. The caller passes the `end` of the last one, so that appends
 /// need not update the list.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerList {
     spans: VecDeque<LedgerSpan>,
     /// The last position of the removed spans.
@@ -42,6 +42,20 @@ impl LedgerList {
             spans: VecDeque::new(),
             last_trimmed,
         }
+    }
+
+    /// Returns the list without the spans from `end` on.
+    pub(crate) fn below(&self, end: u64) -> LedgerList {
+        let spans = self.spans.iter().take_while(|it| it.first_ordinal < end);
+        LedgerList {
+            spans: spans.copied().collect(),
+            last_trimmed: self.last_trimmed,
+        }
+    }
+
+    /// Returns the last position that is not live, given the first ordinal that is.
+    pub(crate) fn trimmed(&self, first: u64) -> Option<Position> {
+        self.before(first).max(self.last_trimmed)
     }
 
     pub(crate) fn push(&mut self, span: LedgerSpan) {
@@ -127,8 +141,8 @@ impl LedgerList {
     }
 
     /// Returns the ordinals in `first..end` among `entries` consecutive entries of one ledger.
-    pub(crate) fn ordinals(&self, at: Position, entries: u32, first: u64, end: u64) -> Range<u64> {
-        let last = at.last_of(u64::from(entries));
+    pub(crate) fn ordinals(&self, at: Position, entries: u64, first: u64, end: u64) -> Range<u64> {
+        let last = at.last_of(entries);
         let from = self.ordinal_at_or_after(at, first, end);
         from..self.ordinal_after(last, first, end).max(from)
     }
@@ -209,10 +223,10 @@ mod tests {
         let at = |ledger, entry| Position { ledger, entry };
         assert_eq!(list.ordinals(at(3, 1), 2, 0, 8), 1..3);
         assert_eq!(list.ordinals(at(3, 1), 100, 3, 8), 3..6);
-        assert_eq!(list.ordinals(at(9, 1), u32::MAX, 0, 8), 7..8);
+        assert_eq!(list.ordinals(at(9, 1), u64::MAX, 0, 8), 7..8);
         assert!(list.ordinals(at(9, 2), 5, 0, 8).is_empty());
-        assert!(list.ordinals(at(1 << 40, 0), u32::MAX, 0, 8).is_empty());
-        assert!(list.ordinals(at(1, 0), u32::MAX, 0, 8).is_empty());
+        assert!(list.ordinals(at(1 << 40, 0), u64::MAX, 0, 8).is_empty());
+        assert!(list.ordinals(at(1, 0), u64::MAX, 0, 8).is_empty());
     }
 
     #[test]

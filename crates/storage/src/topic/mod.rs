@@ -1,5 +1,6 @@
 //! Per-topic state: entries in memory, the index of stored entries, cursors and producer sequences.
 
+mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
@@ -44,8 +45,8 @@ impl BatchSlot {
 
 /// The state of a topic that has been used.
 ///
-/// The live entries are the ordinals `first..end`. In a durable topic `first <= ready <= end`, the
-/// index covers the live entries, and those from `ready` on stay in memory. A memory topic has no
+/// The live entries are the ordinals `first..end`, except for holes in the index. In a durable topic
+/// `first <= ready <= end`, the index covers the live entries, and those from `ready` on stay in memory. A memory topic has no
 /// index or cursors and keeps all live entries in `buffers`.
 #[derive(Debug, Default)]
 pub(crate) struct TopicState {
@@ -69,18 +70,19 @@ pub(crate) struct TopicState {
     ready_queued: bool,
     /// The topic's group in the open batch.
     batch_slot: BatchSlot,
+    /// Another log is copying the topic, so it gets no new extents and its packs stay as they are.
+    is_exported: bool,
 }
 
 impl TopicState {
-    /// Creates an empty topic that continues at ordinal `first`, after position `before`.
-    pub(crate) fn starting_at(first: u64, before: Option<Position>, totals: Totals) -> TopicState {
+    /// Creates a topic whose live entries are those of `index` from ordinal `first` on.
+    pub(crate) fn stored(first: u64, ledgers: LedgerList, index: Index) -> TopicState {
         TopicState {
             first,
-            ready: first,
-            end: first,
-            totals,
-            ledgers: LedgerList::after(before),
-            index: Index::starting_at(first),
+            ready: index.end(),
+            end: index.end(),
+            ledgers,
+            index,
             ..TopicState::default()
         }
     }
@@ -105,6 +107,10 @@ impl TopicState {
         (self.first..self.end).contains(&ordinal)
     }
 
+    pub(crate) fn is_hole(&self, ordinal: u64) -> bool {
+        ordinal < self.index.tail().first() && self.index.run_from(ordinal).start > ordinal
+    }
+
     pub(crate) fn totals(&self) -> Totals {
         self.totals
     }
@@ -116,6 +122,19 @@ impl TopicState {
 
     pub(crate) fn index(&self) -> &Index {
         &self.index
+    }
+
+    /// Returns the index together with the table that resolves positions for it.
+    pub(crate) fn index_mut(&mut self) -> (&mut Index, &LedgerList) {
+        (&mut self.index, &self.ledgers)
+    }
+
+    pub(crate) fn is_exported(&self) -> bool {
+        self.is_exported
+    }
+
+    pub(crate) fn set_exported(&mut self, is_exported: bool) {
+        self.is_exported = is_exported;
     }
 
     pub(crate) fn cursors(&self) -> &Cursors {
@@ -297,7 +316,7 @@ impl TopicState {
     #[inline(never)]
     fn trim_stored(&mut self, before: u64, cache: &mut Cache, segments: &mut Segments) {
         self.trim_target = self.trim_target.max(before);
-        let before = before.min(self.ready);
+        let before = self.index.releasable(before.min(self.ready));
         if before <= self.first {
             return;
         }

@@ -99,7 +99,7 @@ impl ReadState {
     }
 
     /// Returns the status of a live entry that is not in memory.
-    pub(super) fn place(&self, ordinal: u64) -> Place<'static> {
+    pub(crate) fn place(&self, ordinal: u64) -> Place<'static> {
         if self.damaged.contains(&ordinal) {
             Place::Damaged
         } else if self.is_reading(ordinal) {

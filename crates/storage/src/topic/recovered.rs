@@ -2,56 +2,59 @@
 
 use std::collections::BTreeMap;
 
-use crate::entry::{Hints, SubKey, TopicKey};
-use crate::format::footer::GroupHead;
+use crate::entry::{SubKey, TopicKey};
+use crate::format::description::{Description, DescriptionPart};
 use crate::position::Position;
 use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, CursorState, Cursors, RecoveredCursor};
 use crate::topic::dedup::Sequences;
-use crate::topic::index::{Index, Location};
-use crate::topic::ledgers::{LedgerList, LedgerSpan};
+use crate::topic::index::Index;
+use crate::topic::ledgers::LedgerList;
 
 pub(crate) type RecoveredTopics = BTreeMap<TopicKey, RecoveredTopic>;
 
-/// The entries, cursors and producer sequences of an unopened topic. Positions only increase.
+/// The entries, cursors, producer sequences and description of an unopened topic.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredTopic {
+    /// The first live ordinal.
+    first: u64,
     ledgers: LedgerList,
     index: Index,
     cursors: BTreeMap<SubKey, RecoveredCursor>,
     sequences: Sequences,
+    trimmed: Option<Position>,
+    description: Option<Description>,
+    /// Descriptions of which only a part has been replayed.
+    assembling: Vec<(u32, Vec<u8>)>,
 }
 
 impl RecoveredTopic {
-    /// Indexes a group of entries. Returns whether it starts a ledger, or `None` if it is out of
-    /// order.
-    pub(crate) fn push_group(
-        &mut self,
-        head: &GroupHead,
-        entries: impl Iterator<Item = (Location, Hints)>,
-    ) -> Option<bool> {
-        let (last, end) = (self.ledgers.last().copied(), self.index.end());
-        let expected = last.map_or_else(Position::default, |span| span.position(end));
-        let first = Position {
-            ledger: head.ledger,
-            entry: head.first_entry,
-        };
-        if first < expected {
-            return None;
+    pub(crate) fn set_entries(&mut self, first: u64, ledgers: LedgerList, index: Index) {
+        (self.first, self.ledgers, self.index) = (first, ledgers, index);
+    }
+
+    /// Returns whether there is more to the topic than its description.
+    pub(crate) fn has_state(&self) -> bool {
+        self.index.end() > 0 || !self.cursors.is_empty() || !self.sequences.is_empty()
+    }
+
+    pub(crate) fn trimmed(&self) -> Option<Position> {
+        self.trimmed
+    }
+
+    pub(crate) fn trim_through(&mut self, last: Position) {
+        self.trimmed = self.trimmed.max(Some(last));
+    }
+
+    pub(crate) fn description(&self) -> Option<&Description> {
+        self.description.as_ref()
+    }
+
+    pub(crate) fn describe(&mut self, part: &DescriptionPart<'_>) {
+        if let Some(description) = part.assemble(&mut self.assembling) {
+            self.description = Some(description);
         }
-        if first != expected || last.is_none_or(|span| span.epoch != head.epoch) {
-            self.ledgers.push(LedgerSpan {
-                ledger: head.ledger,
-                epoch: head.epoch,
-                first_entry: head.first_entry,
-                first_ordinal: end,
-            });
-        }
-        for (location, hints) in entries {
-            self.index.push(location, &hints);
-        }
-        Some(last.is_none_or(|span| span.ledger != head.ledger))
     }
 
     /// Returns a subscription's cursor, creating it if necessary.
@@ -93,28 +96,27 @@ impl RecoveredTopic {
         self.index.release(self.index.end(), segments);
     }
 
-    pub(super) fn open(self) -> TopicState {
+    pub(super) fn open(self) -> Option<TopicState> {
+        if !self.has_state() {
+            return None;
+        }
         let mut cursors = Cursors::default();
         for (&key, recovered) in &self.cursors {
             cursors.insert(self.open_cursor(key, recovered));
         }
-        TopicState {
-            end: self.index.end(),
-            ready: self.index.end(),
-            ledgers: self.ledgers,
-            index: self.index,
+        Some(TopicState {
             sequences: self.sequences,
             cursors,
-            ..TopicState::default()
-        }
+            ..TopicState::stored(self.first, self.ledgers, self.index)
+        })
     }
 
     /// Converts a cursor from positions to ordinals.
     fn open_cursor(&self, key: SubKey, recovered: &RecoveredCursor) -> Cursor {
-        let (first, end, ledgers) = (0, self.index.end(), &self.ledgers);
+        let (first, end, ledgers) = (self.first, self.index.end(), &self.ledgers);
         let mark = recovered
             .mark_position()
-            .map_or(first, |at| ledgers.ordinal_after(at, first, end));
+            .map_or(first, |at| ledgers.ordinal_after(at, first, end).max(first));
         let mut cursor = Cursor::new(key, recovered.mark_position(), mark);
         for (at, count) in recovered.acked() {
             let from = ledgers.ordinal_at_or_after(at, first, end);

@@ -5,6 +5,7 @@ use crate::cache::pool::{BufPool, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
+use crate::format::description::Description;
 use crate::options::Options;
 use crate::page::PageBuf;
 use crate::position::Position;
@@ -38,6 +39,7 @@ pub(crate) struct Topic {
     durability: Durability,
     generation: u32,
     state: Option<Box<TopicState>>,
+    description: Option<Description>,
 }
 
 impl Topic {
@@ -104,9 +106,13 @@ impl Topics {
             durability,
             generation: 0,
             state: None,
+            description: None,
         };
-        if durability.is_stored() {
-            topic.state = self.unopened.remove(&key).map(|it| Box::new(it.open()));
+        if durability.is_stored()
+            && let Some(recovered) = self.unopened.remove(&key)
+        {
+            topic.description = recovered.description().cloned();
+            topic.state = recovered.open().map(Box::new);
         }
         let Some(slot) = self.vacant.pop() else {
             self.rows.push(topic);
@@ -159,6 +165,7 @@ impl Topics {
         self.vacant.push(slot);
         let topic = &mut self.rows[slot.0 as usize];
         topic.generation = topic.generation.wrapping_add(1);
+        topic.description = None;
         topic.state.take()
     }
 
@@ -226,6 +233,26 @@ impl Topics {
     ) -> impl Iterator<Item = (TopicSlot, TopicKey, &TopicState)> {
         let rows = self.rows.iter().enumerate().skip(from.0 as usize);
         rows.filter_map(|(slot, it)| Some((TopicSlot(slot as u32), it.key, it.state.as_deref()?)))
+    }
+
+    /// Returns all rows from slot `from` on, including vacant ones.
+    pub(crate) fn keys_from(&self, from: TopicSlot) -> impl Iterator<Item = (TopicSlot, TopicKey)> {
+        let slots = (from.0..self.rows.len() as u32).map(TopicSlot);
+        slots.map(|slot| (slot, self.key(slot)))
+    }
+
+    /// Returns the last position of a durable topic that is not live.
+    pub(crate) fn trimmed(&self, slot: TopicSlot) -> Option<Position> {
+        let state = self.get(slot).filter(|_| self.durability(slot).is_stored())?;
+        state.ledgers.trimmed(state.first)
+    }
+
+    pub(crate) fn description(&self, slot: TopicSlot) -> Option<&Description> {
+        self.row(slot).description.as_ref()
+    }
+
+    pub(crate) fn set_description(&mut self, slot: TopicSlot, description: Description) {
+        self.rows[slot.0 as usize].description = Some(description);
     }
 
     #[inline]
@@ -404,7 +431,7 @@ impl Topics {
             let durable = row.durability.is_stored();
             state.buffers.freeze(slot, durable, false, &mut self.cache);
         }
-        if ordinal < state.first {
+        if ordinal < state.first || state.is_hole(ordinal) {
             return Place::Absent;
         }
         let Some(buf) = state.buffers.get(ordinal) else {

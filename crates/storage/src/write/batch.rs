@@ -48,7 +48,7 @@ pub(super) struct Batch {
     groups: Vec<Group>,
     /// Encoded size of the groups.
     entry_bytes: usize,
-    /// Encoded ack, reset and sequence sections, in order of arrival.
+    /// Encoded sections other than marks and freed files, in order of arrival.
     records: Vec<u8>,
     record_sections: u32,
     ranges: Option<OpenRanges>,
@@ -285,7 +285,7 @@ impl Batch {
     }
 
     /// Returns the buffer to append exactly one section to.
-    fn begin_record(&mut self) -> &mut Vec<u8> {
+    pub(super) fn begin_record(&mut self) -> &mut Vec<u8> {
         self.record_sections += 1;
         self.ranges = None;
         self.needs_sync = true;

@@ -8,6 +8,7 @@ use crate::format::{BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Trailer, pages, 
 use crate::op::SegmentId;
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::segment::Io;
+use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::topic::TopicState;
 use crate::topic::table::Topics;
@@ -118,23 +119,26 @@ impl Chain {
         let mut out = BlockBuilder::new(buffer);
         batch.encode_records(&mut out, &io.segments);
         part.encode(&mut out, &mut self.footer);
-        let mut entries = 0;
+        let (mut entries, mut payload_bytes) = (0, 0);
         for group in batch.groups() {
             let key = topics.key(group.topic.slot());
             // Skipping a removed topic leaves a gap in a ledger that is never read again.
             if let Some(topic) = topics.resolve(group.topic) {
                 entries += u64::from(group.count);
-                io.stats.body_bytes_written += self.put_group(&mut out, group, key, topic, segment);
+                payload_bytes += self.put_group(&mut out, group, key, topic, segment);
             }
         }
         self.footer.note_block(self.next_seq, self.prev_crc);
         let id = io.segments.id(segment);
         let header = self.link(out, BlockKind::Commit, id, topics.next_ledger());
-        io.segments.extend(segment, header.seq, entries);
+        io.segments.extend(segment, header.seq, entries > 0);
+        io.segments
+            .acquire(segment, Live::new(entries, payload_bytes));
         for &freed in batch.freed() {
             io.segments.on_freed(freed, header.seq);
         }
         io.stats.entries_written += entries;
+        io.stats.body_bytes_written += payload_bytes;
         io.stats.cursor_bytes_written += (part.len() + batch.record_bytes()) as u64;
         PendingBlock {
             seq: header.seq,
@@ -208,7 +212,7 @@ impl Chain {
             seq: header.seq,
         }
         .encode(trailer.as_mut_slice());
-        io.segments.extend(segment, header.seq, 0);
+        io.segments.extend(segment, header.seq, false);
         io.segments.activate(next);
         io.stats.segments_sealed += 1;
         self.page = 1;

@@ -21,6 +21,8 @@ mod sync;
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events};
 use crate::format::builder::CursorKey;
+use crate::format::description::{self, Description};
+use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, pages};
 use crate::op::{DiskDone, DiskError};
 use crate::options::Options;
@@ -28,7 +30,7 @@ use crate::page::PAGE_BYTES;
 use crate::segment::Io;
 use crate::segment::allocator::{Allocator, block_bytes_max};
 use crate::segment::prezero::Tail;
-use crate::segment::table::{SegmentSlot, SegmentState, Segments};
+use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
@@ -184,7 +186,12 @@ impl Writer {
 
     /// Returns whether the waiting batches and another block of `bytes` fit the existing segments
     /// without using the reserve.
-    pub(crate) fn has_room_for(&self, bytes: usize, segments: &Segments) -> bool {
+    pub(crate) fn has_room_for(
+        &self,
+        bytes: usize,
+        allocator: &Allocator,
+        segments: &Segments,
+    ) -> bool {
         let waiting = self.batches.iter().map(|it| pages(it.encoded_bytes()));
         let needed = waiting.sum::<usize>() + pages(bytes) + 1;
         let size = BlockSize {
@@ -192,12 +199,12 @@ impl Writer {
             pages: needed + needed * 4 / 5,
             ..BlockSize::default()
         };
-        segments.count(SegmentState::Ready) >= 2
+        allocator.has_spare_for_entries(segments)
             || self.chain.fits(size, reserve_pages(segments), segments)
     }
 
-    pub(crate) fn has_room_for_batch(&self, segments: &Segments) -> bool {
-        self.has_room_for(self.batches.bytes_max(), segments)
+    pub(crate) fn has_room_for_batch(&self, allocator: &Allocator, segments: &Segments) -> bool {
+        self.has_room_for(self.batches.bytes_max(), allocator, segments)
     }
 
     #[inline(always)]
@@ -225,7 +232,21 @@ impl Writer {
         self.batches.push_sequences(topic, all)
     }
 
-    /// Records consumed segments as freed. The allocator reclaims them once the record is synced.
+    /// Records that a pack exists. Recovery sees this before any file that it replaces is freed.
+    pub(crate) fn record_pack(&mut self, pack: PackRef) {
+        let batch = self.batches.reserve(PackRef::SECTION_BYTES);
+        pack.push_section(batch.begin_record());
+    }
+
+    pub(crate) fn record_description(&mut self, topic: TopicKey, description: &Description) {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let batch = self.batches.reserve(description::SECTION_BYTES_MAX);
+            next = description.push_section(batch.begin_record(), topic, from);
+        }
+    }
+
+    /// Records consumed segments and packs as freed. The allocator reclaims them once the record is synced.
     pub(crate) fn free_consumed(&mut self, allocator: &mut Allocator, io: &mut Io) {
         if !io.segments.needs_scan() || self.schedule.lifecycle == Lifecycle::Closed {
             return;

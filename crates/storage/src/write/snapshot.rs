@@ -1,12 +1,14 @@
-//! Encodes the contents of a checkpoint incrementally: live segments, cursors and producer
-//! sequences.
+//! Encodes the contents of a checkpoint incrementally: live segments and packs, cursors, producer
+//! sequences, and each topic's description and trimmed position.
 
 use crate::entry::{SubKey, TopicKey, TopicSlot};
 use crate::format::ack_set::{PARTIAL_HEAD_BYTES, push_fragment};
 use crate::format::builder::{
     ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, push_acked_section,
-    push_cursor_section, push_sequences_section,
+    push_cursor_section, push_sequences_section, TRIMMED_SECTION_BYTES, push_trimmed_section,
 };
+use crate::format::description::{self, Description};
+use crate::format::pack::PackRef;
 use crate::format::footer::FooterBuilder;
 use crate::format::{SECTION_HEADER_BYTES, push_section, put_u32, section};
 use crate::position::Position;
@@ -18,6 +20,8 @@ use crate::topic::recovered::RecoveredTopic;
 use crate::topic::table::Topics;
 
 const BITMAP_HEADER_BYTES: usize = 24;
+/// Words of acked entries from which a range is shorter than a bitmap.
+const LONG_RUN_WORDS: u64 = 16;
 
 /// The sections of a checkpoint that go into one block. They never exceed `limit` bytes.
 #[derive(Debug, Default)]
@@ -95,34 +99,63 @@ impl Part {
         topic: &TopicState,
         from: u64,
     ) -> Option<u64> {
-        let at = self.len();
-        let Ok(out) = self.section(CURSOR_SECTION_BYTES + BITMAP_HEADER_BYTES + 8) else {
+        let Ok(out) = self.section(CURSOR_SECTION_BYTES) else {
             return Some(from);
         };
         push_cursor_section(out, section::CURSOR, key, cursor.mark_position());
-        let (mut next, mut bitmaps) = (from, 0);
-        let rest = loop {
-            let Some((first, _)) = cursor.next_acked(next, 1) else {
-                break None;
-            };
-            if self.room() < BITMAP_HEADER_BYTES + 8 {
-                break Some(next);
+        // The `cursor` section at the end, which further bitmaps can join, and their number.
+        let (mut open, mut next) = (Some((self.len() - CURSOR_SECTION_BYTES, 0)), from);
+        loop {
+            let (first, acked) = cursor.next_acked(next)?;
+            let (span, first, count) = topic.ledgers().split(first, topic.end()).next()?;
+            if self.room() < CURSOR_SECTION_BYTES + BITMAP_HEADER_BYTES + 8 {
+                return Some(next);
             }
-            let Some((span, first, count)) = topic.ledgers().split(first, topic.end()).next()
-            else {
-                break None;
-            };
+            if acked >= LONG_RUN_WORDS * 64 {
+                let count = u32::try_from(acked.min(count)).unwrap_or(u32::MAX);
+                push_acked_section(&mut self.bytes, key, span.position(first), count);
+                (self.sections, open) = (self.sections + 1, None);
+                next = first + u64::from(count);
+                continue;
+            }
+            let (at, bitmaps) = open.get_or_insert_with(|| {
+                self.sections += 1;
+                push_cursor_section(&mut self.bytes, section::CURSOR, key, None);
+                (self.len() - CURSOR_SECTION_BYTES, 0)
+            });
             next = first + self.put_bitmap(cursor, span.position(first), first, count);
-            bitmaps += 1;
-        };
-        let payload = self.len() - at - SECTION_HEADER_BYTES;
-        put_u32(&mut self.bytes, at + 4, payload as u32);
-        put_u32(&mut self.bytes, at + SECTION_HEADER_BYTES + 20, bitmaps);
-        rest
+            *bitmaps += 1;
+            let payload = self.len() - *at - SECTION_HEADER_BYTES;
+            put_u32(&mut self.bytes, *at + 4, payload as u32);
+            put_u32(&mut self.bytes, *at + SECTION_HEADER_BYTES + 20, *bitmaps);
+        }
     }
 
-    /// Writes a bitmap of up to `count` ordinals, stopping after two empty words. Returns the
-    /// number of ordinals covered.
+    /// Writes a topic's trimmed position and description. If suspended, `resume` holds the
+    /// description's checksum and where to continue in it.
+    fn put_topic(
+        &mut self,
+        (key, trimmed, description): (TopicKey, Option<Position>, Option<&Description>),
+        resume: &mut Option<(u32, usize)>,
+    ) -> Result<(), Suspended> {
+        if let Some(description) = description {
+            let resumed = resume.filter(|&(crc, _)| crc == description.crc());
+            let mut next = Some(resumed.map_or(0, |(_, from)| from));
+            while let Some(from) = next {
+                *resume = Some((description.crc(), from));
+                let out = self.section(description::SECTION_BYTES_MAX + TRIMMED_SECTION_BYTES)?;
+                next = description.push_section(out, key, from);
+            }
+        }
+        if let Some(last) = trimmed {
+            push_trimmed_section(self.section(TRIMMED_SECTION_BYTES)?, key, last);
+        }
+        *resume = None;
+        Ok(())
+    }
+
+    /// Writes a bitmap of up to `count` ordinals, stopping after two empty words or within a long
+    /// run. Returns the number of ordinals covered.
     fn put_bitmap(&mut self, cursor: &Cursor, at: Position, first: u64, count: u64) -> u64 {
         let room = (self.room() - BITMAP_HEADER_BYTES) / 8;
         let out = &mut self.bytes;
@@ -131,8 +164,8 @@ impl Part {
             out.extend_from_slice(&word.to_le_bytes());
         }
         let mut words = 0u64;
-        let mut empty = 0;
-        while words < room as u64 && words * 64 < count && empty < 2 {
+        let (mut empty, mut full) = (0, 0);
+        while words < room as u64 && words * 64 < count && empty < 2 && full < LONG_RUN_WORDS {
             let left = count - words * 64;
             let mask = if left >= 64 {
                 u64::MAX
@@ -141,6 +174,7 @@ impl Part {
             };
             let bits = cursor.bits_at(first + words * 64) & mask;
             empty = if bits == 0 { empty + 1 } else { 0 };
+            full = if bits == u64::MAX { full + 1 } else { 0 };
             out.extend_from_slice(&bits.to_le_bytes());
             words += 1;
         }
@@ -168,10 +202,12 @@ enum Resume {
 #[derive(Debug)]
 enum Phase {
     Start,
-    LiveSegments(Vec<u64>),
+    LiveFiles(Vec<u64>, Vec<PackRef>),
+    UnopenedTopics(TopicKey),
     UnopenedCursors(Option<CursorKey>),
     UnopenedSequences(TopicKey, u64),
     OpenCursors(TopicSlot, Option<SubKey>),
+    OpenTopics(TopicSlot),
     OpenSequences(TopicSlot, u64),
 }
 
@@ -183,6 +219,8 @@ pub(super) struct Snapshot {
     number: u64,
     phase: Phase,
     cursors: CursorEncoder,
+    /// See [`Part::put_topic`].
+    description: Option<(u32, usize)>,
 }
 
 impl Snapshot {
@@ -191,6 +229,7 @@ impl Snapshot {
             number,
             phase: Phase::Start,
             cursors: CursorEncoder::default(),
+            description: None,
         }
     }
 
@@ -213,14 +252,27 @@ impl Snapshot {
                     push_section(out, section::CHECKPOINT_START, &[self.number]);
                     part.is_first = true;
                     // Segments sealed later are found by following the chain.
-                    Phase::LiveSegments(segments.live_ids().collect())
+                    let packs = segments.packs().listed().collect();
+                    Phase::LiveFiles(segments.live_ids().collect(), packs)
                 }
-                Phase::LiveSegments(ids) => {
+                Phase::LiveFiles(ids, packs) => {
                     while !ids.is_empty() {
                         let room = part.room().saturating_sub(SECTION_HEADER_BYTES) / 8;
                         let out = part.section(SECTION_HEADER_BYTES + 8)?;
                         let ids = ids.drain(..room.min(ids.len()));
                         push_section(out, section::LIVE_SEGMENTS, ids.as_slice());
+                    }
+                    while let Some(pack) = packs.last() {
+                        pack.push_section(part.section(PackRef::SECTION_BYTES)?);
+                        packs.pop();
+                    }
+                    Phase::UnopenedTopics(TopicKey(0))
+                }
+                Phase::UnopenedTopics(from) => {
+                    for (&key, topic) in topics.unopened().range(*from..) {
+                        *from = key;
+                        let topic = (key, topic.trimmed(), topic.description());
+                        part.put_topic(topic, &mut self.description)?;
                     }
                     Phase::UnopenedCursors(None)
                 }
@@ -258,6 +310,14 @@ impl Snapshot {
                             self.cursors.put_open(part, key, cursor, topic)?;
                             *last = Some(key.1);
                         }
+                    }
+                    Phase::OpenTopics(TopicSlot(0))
+                }
+                Phase::OpenTopics(from) => {
+                    for (slot, key) in topics.keys_from(*from) {
+                        *from = slot;
+                        let topic = (key, topics.trimmed(slot), topics.description(slot));
+                        part.put_topic(topic, &mut self.description)?;
                     }
                     Phase::OpenSequences(TopicSlot(0), 0)
                 }

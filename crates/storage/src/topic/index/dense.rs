@@ -1,9 +1,11 @@
-//! The index of a durable topic: location, size and hints of each live entry, and their sums.
+//! The location, size and hints of consecutive entries, and their sums.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::entry::Hints;
 use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
+use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, Segments};
 
 /// The index record of an entry, 24 bytes in size.
@@ -21,11 +23,11 @@ pub(crate) struct Location {
     published: i32,
 }
 
-/// The publish time is in [`Index::far`].
+/// The publish time is in [`Dense::far`].
 const FAR: i32 = i32::MIN;
 
 impl Location {
-    /// Creates a location. [`Index::push`] fills in the hints.
+    /// Creates a location. [`Dense::push`] fills in the hints.
     #[inline]
     pub(crate) fn new(segment: SegmentSlot, offset: u32, bytes: u32, messages: u32) -> Location {
         Location {
@@ -51,6 +53,17 @@ impl Totals {
     pub(crate) fn count(&mut self, messages: u32, bytes: u32) {
         self.messages = self.messages.wrapping_add(messages.into());
         self.bytes = self.bytes.wrapping_add(bytes.into());
+    }
+}
+
+impl std::ops::Add for Totals {
+    type Output = Totals;
+
+    fn add(self, more: Totals) -> Totals {
+        Totals {
+            messages: self.messages + more.messages,
+            bytes: self.bytes + more.bytes,
+        }
     }
 }
 
@@ -88,7 +101,7 @@ struct Timed {
 
 /// The locations of consecutive ordinals from `first` on. Each is covered by a chunk.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct Dense {
     locations: VecDeque<Location>,
     first: u64,
     /// Chunk `i` covers the ordinals from `CHUNK * (first_chunk + i)` on.
@@ -102,13 +115,39 @@ pub(crate) struct Index {
     far: VecDeque<(u64, u64)>,
 }
 
-impl Index {
+impl Dense {
     /// Creates an empty index that starts at ordinal `first`.
-    pub(crate) fn starting_at(first: u64) -> Index {
-        Index {
+    pub(crate) fn starting_at(first: u64) -> Dense {
+        Dense {
             first,
             first_chunk: first / CHUNK,
-            ..Index::default()
+            ..Dense::default()
+        }
+    }
+
+    /// Creates an empty index for exactly `entries`, from ordinal 0 on.
+    pub(super) fn with_capacity(entries: u64) -> Dense {
+        Dense {
+            locations: VecDeque::with_capacity(entries as usize),
+            chunks: VecDeque::with_capacity(entries.div_ceil(CHUNK) as usize),
+            ..Dense::default()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn first(&self) -> u64 {
+        self.first
+    }
+
+    /// Returns the entries among `ordinals` with their hints.
+    pub(crate) fn entries(&self, ordinals: Range<u64>) -> impl Iterator<Item = (Location, Hints)> {
+        ordinals.filter_map(|ordinal| Some((*self.get(ordinal)?, self.hints(ordinal)?)))
+    }
+
+    /// Frees the capacity that an earlier backlog left behind.
+    pub(super) fn shrink(&mut self) {
+        if self.locations.len() < self.locations.capacity() / 8 {
+            self.locations.shrink_to(self.locations.len() * 2);
         }
     }
 
@@ -202,7 +241,7 @@ impl Index {
         self.timed.get(at.ok()?)
     }
 
-    fn publish_ms(&self, ordinal: u64) -> Option<u64> {
+    pub(super) fn publish_ms(&self, ordinal: u64) -> Option<u64> {
         let published = self.get(ordinal)?.published;
         if published == FAR {
             let at = self.far.binary_search_by_key(&ordinal, |&(far, _)| far);
@@ -238,15 +277,16 @@ impl Index {
 
     /// Removes the entries below `before` and releases them from their segments.
     pub(crate) fn release(&mut self, before: u64, segments: &mut Segments) {
-        let (mut segment, mut count) = (SegmentSlot::PENDING, 0);
+        let (mut segment, mut count, mut bytes) = (SegmentSlot::PENDING, 0_u64, 0_u64);
         self.trim(before, |location| {
             if location.segment != segment {
-                segments.release(segment, count);
-                (segment, count) = (location.segment, 0);
+                segments.release(segment, Live::new(count, bytes));
+                (segment, count, bytes) = (location.segment, 0, 0);
             }
-            count += 1;
+            count = count.wrapping_add(1);
+            bytes = bytes.wrapping_add(location.bytes.into());
         });
-        segments.release(segment, count);
+        segments.release(segment, Live::new(count, bytes));
     }
 
     /// Sums the entries from `ordinal` on. Scans at most one chunk.
@@ -266,15 +306,15 @@ impl Index {
         totals
     }
 
-    /// Returns the first ordinal published at or after `since_ms`, or the end. Checks each chunk's
-    /// maximum and scans at most two chunks.
-    pub(crate) fn first_published_since(&self, since_ms: u64) -> u64 {
+    /// Returns the first ordinal from `from` on that was published at or after `since_ms`, or the
+    /// end. Checks each chunk's maximum and scans at most two chunks.
+    pub(crate) fn first_published_since(&self, from: u64, since_ms: u64) -> u64 {
         for (number, chunk) in (self.first_chunk..).zip(&self.chunks) {
             if chunk.max_ms < since_ms {
                 continue;
             }
             // The first chunk's latest entry may have been trimmed.
-            let first = (number * CHUNK).max(self.first);
+            let first = (number * CHUNK).max(self.first).max(from);
             let found = (first..self.end().min((number + 1) * CHUNK))
                 .find(|&ordinal| self.publish_ms(ordinal).is_some_and(|ms| ms >= since_ms));
             if let Some(found) = found {
@@ -285,7 +325,6 @@ impl Index {
     }
 
     /// Returns the memory used by the records.
-    #[cfg(test)]
     pub(crate) fn state_bytes(&self) -> usize {
         self.locations.len() * size_of::<Location>()
             + self.chunks.len() * size_of::<Chunk>()
@@ -338,7 +377,7 @@ mod tests {
             trims in prop::collection::vec((0..900u64, 0..900u64), 0..6),
             queries in prop::collection::vec((0..1_000u64, times()), 1..20),
         ) {
-            let mut index = Index::default();
+            let mut index = Dense::default();
             let mut first = 0;
             for (ordinal, &(publish_ms, key_hash, bytes, deadline_ms)) in (0..).zip(&entries) {
                 let hints = Hints { key_hash, publish_ms, deadline_ms, deliver_at_ms: deadline_ms / 2 };
@@ -365,7 +404,7 @@ mod tests {
                 prop_assert_eq!(totals.messages, from().map(|bytes| u64::from(bytes % 7)).sum::<u64>());
                 let found = live().find(|(_, entry)| entry.0 >= since_ms);
                 let expected = found.map_or(entries.len() as u64, |(ordinal, _)| ordinal);
-                prop_assert_eq!(index.first_published_since(since_ms), expected);
+                prop_assert_eq!(index.first_published_since(0, since_ms), expected);
             }
         }
     }
@@ -373,7 +412,7 @@ mod tests {
     #[test]
     fn a_large_index_is_compact_and_searchable_by_time() {
         const N: u64 = 4_000_000;
-        let mut index = Index::default();
+        let mut index = Dense::default();
         for ordinal in 0..N {
             // Increasing, but out of order by up to 10 s.
             let publish_ms = 1_700_000_000_000 + ordinal + ordinal * 7919 % 10_000;
@@ -385,7 +424,7 @@ mod tests {
             index.push(Location::new(SegmentSlot::FIRST, 0, 100, 1), &hints);
         }
         let per_entry = index.state_bytes() as f64 / N as f64;
-        let found = index.first_published_since(1_700_000_000_000 + N - 1);
+        let found = index.first_published_since(0, 1_700_000_000_000 + N - 1);
         let totals = index.totals_from(N / 2 + 1);
         assert!(found > N - 10_100 && found < N);
         assert_eq!(totals.messages, N / 2 - 1);

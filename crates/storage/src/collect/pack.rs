@@ -1,0 +1,352 @@
+//! Writes a pack and points the index at it.
+//!
+//! The pack is sorted by topic and its sources are not. It is therefore written one *window* at a
+//! time: the entries of a window are read in the order of their files, and each is copied to its
+//! place in the buffer.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::ops::Range;
+
+use crate::collect::gather::{Piece, Source};
+use crate::collect::{Parts, STEP_WORK, Step};
+use crate::format::ENTRIES_HEADER_BYTES;
+use crate::format::entry::{decode_entry, stored_bytes};
+use crate::format::pack::{PackRef, PageBuilder, Region, push_trailer};
+use crate::op::{DiskDone, DiskOpKind, SegmentId};
+use crate::options::PublishTime;
+use crate::page::{PAGE_BYTES, PageBuf};
+use crate::queue::OpId;
+use crate::read::plan::is_near;
+use crate::segment::Io;
+use crate::segment::packs::PackFile;
+use crate::segment::slot::{Live, SegmentSlot};
+use crate::topic::table::TopicRef;
+
+/// The size of a read, which bounds the work of copying its entries in one turn.
+const READ_BYTES: u64 = 256 << 10;
+/// Attempts at a read that fails or does not verify.
+const ATTEMPTS_MAX: u8 = 4;
+
+/// A source of the current window, and where its next entry goes.
+#[derive(Debug)]
+struct Cursor {
+    source: Source,
+    piece: usize,
+    to: usize,
+}
+
+/// An entry of the read in flight.
+#[derive(Clone, Debug)]
+struct Copy {
+    from: Range<usize>,
+    to: usize,
+    piece: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    /// Assigning pieces to the window.
+    Layout,
+    Read {
+        file: SegmentSlot,
+        offset: u64,
+        attempts: u8,
+    },
+    /// Writing the window.
+    Store,
+    /// Writing the index, whose directory has this checksum.
+    StoreIndex(u32),
+    Install(SegmentSlot),
+}
+
+#[derive(Debug)]
+pub(super) struct PackWriter {
+    id: SegmentId,
+    pieces: Vec<Piece>,
+    /// The first piece that is not laid out, or later not installed.
+    next: usize,
+    state: State,
+    in_flight: Option<OpId>,
+    done: Option<DiskDone>,
+    /// Bytes of the file that are stored.
+    stored: u64,
+    window: PageBuf,
+    window_bytes: usize,
+    read: PageBuf,
+    cursors: Vec<Cursor>,
+    /// The file and offset of each cursor's next entry.
+    order: BinaryHeap<Reverse<(SegmentSlot, u32, usize)>>,
+    copies: Vec<Copy>,
+    /// The index pages, which follow the entries from `index_at` on.
+    index: Vec<u8>,
+    index_at: u64,
+    publish_time: Option<PublishTime>,
+}
+
+impl PackWriter {
+    pub(super) fn new(
+        pieces: Vec<Piece>,
+        (mut window, window_bytes): (PageBuf, usize),
+        publish_time: Option<PublishTime>,
+        io: &mut Io,
+    ) -> PackWriter {
+        let bytes: usize = pieces.iter().map(|it| it.stored_bytes).sum();
+        let capacity = bytes.next_multiple_of(PAGE_BYTES).min(window_bytes);
+        if window.capacity() < capacity {
+            window = PageBuf::new(capacity);
+        }
+        window.set_len(0);
+        PackWriter {
+            id: io.segments.packs_mut().new_id(),
+            pieces,
+            next: 0,
+            state: State::Layout,
+            in_flight: None,
+            done: None,
+            stored: 0,
+            window,
+            window_bytes,
+            read: PageBuf::default(),
+            cursors: Vec::new(),
+            order: BinaryHeap::new(),
+            copies: Vec::new(),
+            index: Vec::new(),
+            index_at: 0,
+            publish_time,
+        }
+    }
+
+    pub(super) fn includes(&self, topic: TopicRef) -> bool {
+        self.pieces.iter().any(|piece| piece.topic == topic)
+    }
+
+    /// Returns the buffer for reuse, unless a large extent has made it grow.
+    pub(super) fn take_window(&mut self) -> PageBuf {
+        let window = std::mem::take(&mut self.window);
+        Some(window).filter(|it| it.capacity() <= self.window_bytes + PAGE_BYTES).unwrap_or_default()
+    }
+
+    /// Keeps its own completion for the next step, and returns any other.
+    pub(super) fn on_done(&mut self, done: DiskDone) -> Option<DiskDone> {
+        match self.in_flight.take_if(|id| id.0 == done.id) {
+            Some(_) => self.done.replace(done),
+            None => Some(done),
+        }
+    }
+
+    /// The result is whether the pack was written.
+    pub(super) fn step(&mut self, parts: &mut Parts<'_>) -> Step<bool> {
+        let done = self.done.take().and_then(|done| {
+            let buffer = done.buffer?;
+            Some((done.result == Ok(buffer.len()), buffer))
+        });
+        match (self.state, done) {
+            (State::Layout, _) => self.lay_out(parts.io),
+            (State::Install(pack), _) => self.install(pack, parts),
+            (State::Read { file, offset, attempts }, Some((is_complete, buffer))) => {
+                // An entry that never verifies is copied as it is, and stays a damaged entry.
+                let is_last = attempts + 1 == ATTEMPTS_MAX;
+                let is_intact = is_complete && self.copy(buffer.as_slice(), parts.io);
+                self.read = buffer;
+                match (is_intact, is_last, is_complete) {
+                    (false, false, _) => self.submit_read(file, offset, attempts + 1, parts.io),
+                    (false, true, false) => self.fail(parts.io),
+                    _ => self.read_or_store(parts.io),
+                }
+            }
+            (State::Store, Some((true, buffer))) => {
+                self.stored += buffer.len() as u64;
+                (self.window, self.state) = (buffer, State::Layout);
+                self.window.set_len(0);
+                Step::Continue
+            }
+            (State::StoreIndex(crc), Some((true, buffer))) => {
+                self.stored += buffer.len() as u64;
+                self.record(crc, parts);
+                Step::Continue
+            }
+            _ => self.fail(parts.io),
+        }
+    }
+
+    fn lay_out(&mut self, io: &mut Io) -> Step<bool> {
+        let mut work = 0;
+        while let Some(piece) = self.pieces.get(self.next)
+            && (self.window.is_empty() || self.window.len() + piece.stored_bytes <= self.window_bytes)
+        {
+            if work >= STEP_WORK {
+                return Step::Continue;
+            }
+            work += piece.summary.entries() + 16;
+            self.lay_out_next();
+        }
+        match self.window.is_empty() {
+            true => self.store_index(io),
+            false => self.read_or_store(io),
+        }
+    }
+
+    /// Gives the next piece its place in the window, and encodes its head and page.
+    fn lay_out_next(&mut self) {
+        let (piece, at) = (&mut self.pieces[self.next], self.window.len());
+        self.window.set_len(at + piece.stored_bytes);
+        let summary = &mut piece.summary;
+        summary.encode_head(&mut self.window.as_mut_slice()[at..]);
+        summary.times.produced_ms = self.publish_time.map_or(u64::MAX, |_| 0);
+        let mut to = at + ENTRIES_HEADER_BYTES;
+        let mut page = PageBuilder::new(&mut self.index, (self.stored + to as u64) as u32);
+        let mut numbers = summary.runs.iter().cloned().flatten();
+        for source in piece.sources.drain(..) {
+            let (start, mut first) = (to, None);
+            for (location, hints) in source.page.entries(source.records.clone()) {
+                let entry = numbers.next().expect("the runs list every entry");
+                page.push(entry, location.bytes, location.messages, &hints);
+                first.get_or_insert(location.offset);
+                to += stored_bytes(location.bytes, &hints);
+            }
+            let (first, index) = (first.unwrap_or(0), self.cursors.len());
+            self.order.push(Reverse((source.file, first, index)));
+            self.cursors.push(Cursor {
+                source,
+                piece: self.next,
+                to: start,
+            });
+        }
+        summary.page = page.finish();
+        self.next += 1;
+    }
+
+    /// Reads the next entries of the window, or stores it if it is complete.
+    fn read_or_store(&mut self, io: &mut Io) -> Step<bool> {
+        let Some(&Reverse((file, first, _))) = self.order.peek() else {
+            self.cursors.clear();
+            let used = self.window.len();
+            self.window.set_len(used.next_multiple_of(PAGE_BYTES));
+            self.window.as_mut_slice()[used..].fill(0);
+            let window = std::mem::take(&mut self.window);
+            return self.submit_store(window, State::Store, io);
+        };
+        let offset = u64::from(first) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+        let mut stop = u64::from(first);
+        self.copies.clear();
+        while let Some(mut next) = self.order.peek_mut() {
+            let cursor = &mut self.cursors[next.0.2];
+            let Source { page, records, .. } = &mut cursor.source;
+            let mut location = *page.get(records.start).expect("the cursor is not at its end");
+            location.segment = next.0.0;
+            let end = page.stored_end(records.start, &location);
+            let fits = self.copies.is_empty() || end <= offset + READ_BYTES;
+            if !fits || !is_near(file, stop, &location) {
+                break;
+            }
+            let from = (u64::from(location.offset) - offset) as usize..(end - offset) as usize;
+            let (to, piece) = (cursor.to, cursor.piece);
+            (cursor.to, stop, records.start) = (to + from.len(), end, records.start + 1);
+            self.copies.push(Copy { from, to, piece });
+            match page.get(records.start) {
+                Some(location) => next.0.1 = location.offset,
+                None => drop(PeekMut::pop(next)),
+            }
+        }
+        self.read.set_len(0);
+        let len = (stop - offset) as usize;
+        self.read.set_len(len.next_multiple_of(PAGE_BYTES));
+        self.submit_read(file, offset, 0, io)
+    }
+
+    fn submit_read(&mut self, file: SegmentSlot, offset: u64, attempts: u8, io: &mut Io) -> Step<bool> {
+        self.state = State::Read { file, offset, attempts };
+        self.in_flight = Some(io.ops.push(DiskOpKind::Read {
+            segment: io.segments.id(file),
+            offset,
+            buffer: std::mem::take(&mut self.read),
+            direct: true,
+        }));
+        Step::Wait
+    }
+
+    /// Copies the entries of a read to the window. Returns whether all are intact.
+    fn copy(&mut self, read: &[u8], io: &mut Io) -> bool {
+        let (window, mut are_intact) = (self.window.as_mut_slice(), true);
+        for Copy { from, to, piece } in self.copies.iter().cloned() {
+            let (stored, summary) = (&read[from], &mut self.pieces[piece].summary);
+            window[to..to + stored.len()].copy_from_slice(stored);
+            io.stats.collected_bytes += stored.len() as u64;
+            let meta = decode_entry(stored).map(|it| it.meta).filter(|meta| {
+                (meta.stored_bytes(), meta.position.ledger) == (stored.len(), summary.ledger)
+            });
+            are_intact &= meta.is_some();
+            if let Some(publish_time) = self.publish_time {
+                let own = meta.map(|it| publish_time(&stored[it.offset as usize..]).unwrap_or(it.publish_ms));
+                let times = &mut summary.times;
+                times.produced_ms = times.produced_ms.max(own.unwrap_or(times.max_ms));
+            }
+        }
+        are_intact
+    }
+
+    fn store_index(&mut self, io: &mut Io) -> Step<bool> {
+        let pages = self.index.len();
+        self.index_at = self.stored;
+        for piece in &mut self.pieces {
+            piece.summary.page.offset += self.index_at as u32;
+            piece.summary.encode(&mut self.index);
+        }
+        let directory = Region::of(self.index_at as usize + pages, &self.index[pages..]);
+        push_trailer(&mut self.index, directory);
+        let mut buffer = PageBuf::new(self.index.len());
+        buffer.as_mut_slice().copy_from_slice(&self.index);
+        self.submit_store(buffer, State::StoreIndex(directory.crc), io)
+    }
+
+    fn submit_store(&mut self, buffer: PageBuf, state: State, io: &mut Io) -> Step<bool> {
+        self.state = state;
+        self.in_flight = Some(io.ops.push(DiskOpKind::Store {
+            segment: self.id,
+            offset: self.stored,
+            buffer,
+        }));
+        Step::Wait
+    }
+
+    /// Adds the complete pack to the log.
+    fn record(&mut self, crc: u32, parts: &mut Parts<'_>) {
+        let summaries = self.pieces.iter().map(|it| &it.summary);
+        let (id, alias, packs) = (self.id, None, parts.io.segments.packs_mut());
+        let pack = packs.insert(PackFile {
+            reference: PackRef { id, crc, alias },
+            bytes: self.stored,
+            entry_bytes: summaries.map(|it| Live::new(it.entries(), it.bytes).bytes).sum(),
+        });
+        parts.writer.record_pack(packs.list(pack));
+        parts.io.stats.packs_written += 1;
+        (self.state, self.next) = (State::Install(pack), 0);
+    }
+
+    fn install(&mut self, pack: SegmentSlot, parts: &mut Parts<'_>) -> Step<bool> {
+        let mut work = 0;
+        while let Some(piece) = self.pieces.get(self.next) {
+            if work >= STEP_WORK {
+                return Step::Continue;
+            }
+            let Region { offset, bytes, .. } = piece.summary.page;
+            let page = &self.index[(u64::from(offset) - self.index_at) as usize..][..bytes as usize];
+            if let Some(topic) = parts.topics.resolve(piece.topic) {
+                let (index, ledgers) = topic.index_mut();
+                let copy = (pack, &piece.summary, page);
+                index.repack(piece.ordinals.clone(), copy, ledgers, &mut parts.io.segments);
+            }
+            work += 2 * piece.summary.entries() + 32;
+            self.next += 1;
+        }
+        parts.io.segments.end_read(pack);
+        Step::Done(true)
+    }
+
+    fn fail(&mut self, io: &mut Io) -> Step<bool> {
+        io.ops.push(DiskOpKind::Unlink { segment: self.id });
+        Step::Done(false)
+    }
+}

@@ -1,0 +1,95 @@
+//! Collection, and the index pages of packs.
+//!
+//! The record of a packed entry is in memory only while its page is loaded. Without the page,
+//! [`Log::messages`], [`Log::bytes`] and [`Log::hints`] return `None`, and sums that start within it
+//! are estimates.
+
+use std::ops::Range;
+
+use crate::collect::Readers;
+use crate::collect::sweep::Removal;
+use crate::entry::TopicSlot;
+use crate::event::Fetch;
+use crate::log::Log;
+use crate::topic::TopicState;
+use crate::topic::index::Index;
+
+impl Log {
+    /// Returns whether [`Log::maintain`] has work. [`Log::next_deadline`] covers it.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_maintenance_due(&self, now_ns: u64) -> bool {
+        (self.store.as_ref()).is_some_and(|store| store.is_maintenance_due(now_ns))
+    }
+
+    /// Does a bounded amount of collection and eviction. The caller must pass a removal to
+    /// [`Log::remove`] before anything changes a cursor.
+    pub fn maintain(&mut self, now_ns: u64, readers: &impl Readers) -> Option<Removal> {
+        (self.store.as_mut()?).maintain(now_ns, &mut self.topics, readers)
+    }
+
+    /// Turns entries into holes.
+    pub fn remove(&mut self, removal: &Removal) {
+        if let (Some(topic), Some(store)) = (self.topics.get_mut(removal.slot), &mut self.store) {
+            let (index, _) = topic.index_mut();
+            index.remove(&removal.ordinals, store.segments_mut());
+        }
+    }
+
+    fn index(&self, slot: TopicSlot) -> Option<&Index> {
+        self.topics.get(slot).map(TopicState::index)
+    }
+
+    /// Returns the ordinal from which there are no holes and every record is in memory.
+    #[inline(always)]
+    #[must_use]
+    pub fn tail_start(&self, slot: TopicSlot) -> u64 {
+        self.topics.get(slot).map_or(0, |it| it.index().tail().first())
+    }
+
+    /// Returns the ordinals of the page that has to be loaded for a live entry, if any.
+    #[inline]
+    #[must_use]
+    pub fn unloaded(&self, slot: TopicSlot, ordinal: u64) -> Option<Range<u64>> {
+        Some(self.index(slot)?.unloaded(ordinal)?.ordinals())
+    }
+
+    /// Starts loading the page of an entry. [`crate::LogEvent::Fetched`] follows.
+    pub fn load_page(&mut self, slot: TopicSlot, ordinal: u64) -> Fetch {
+        match &mut self.store {
+            Some(store) => store.load_page(slot, ordinal, &mut self.topics),
+            None => Fetch::NotNeeded,
+        }
+    }
+
+    /// Returns the first ordinal from `ordinal` on that is not a hole, and the end of the entries
+    /// that follow it on the same page without a hole.
+    #[must_use]
+    pub fn live_from(&self, slot: TopicSlot, ordinal: u64) -> Range<u64> {
+        match self.index(slot).filter(|it| ordinal < it.tail().first()) {
+            Some(index) => index.run_from(ordinal),
+            None => ordinal..self.end(slot).max(ordinal),
+        }
+    }
+
+    /// Returns the holes from `ordinal` on, in order.
+    pub fn holes(&self, slot: TopicSlot, ordinal: u64) -> impl Iterator<Item = Range<u64>> {
+        self.index(slot).into_iter().flat_map(move |it| it.holes(ordinal))
+    }
+
+    /// Returns the extents that have entries with a delivery time or deadline, each as its ordinals
+    /// and its earliest deadline or `u64::MAX`.
+    pub fn timed_extents(&self, slot: TopicSlot) -> impl Iterator<Item = (Range<u64>, u64)> {
+        let extents = self.index(slot).into_iter().flat_map(|it| it.extents_from(0));
+        let timed = extents.filter(|it| it.times().is_timed);
+        timed.map(|it| (it.ordinals(), it.times().deadline_ms))
+    }
+
+    /// Advances `ordinal` over the extents whose producers published everything before `since_ms`.
+    #[must_use]
+    pub fn skip_produced_before(&self, slot: TopicSlot, ordinal: u64, since_ms: u64) -> u64 {
+        let extents = self.index(slot).into_iter().flat_map(|it| it.extents_from(ordinal));
+        let older = extents.take_while(|it| it.times().produced_ms < since_ms);
+        self.live_from(slot, older.last().map_or(ordinal, |it| it.end())).start
+    }
+}

@@ -1,4 +1,4 @@
-//! Requests that have to read entry bodies before they can be executed.
+//! Requests that have to read entry bodies or index pages before they can be executed.
 //!
 //! Producers' clocks may be skewed in any way, so a seek by their time scans the topic in log
 //! order, a bounded number of entries per turn, and then continues as a seek by position. The topic
@@ -9,10 +9,11 @@ use std::collections::VecDeque;
 use pelton_storage::{Fetch, Log, Place};
 
 use crate::api::{
-    EntryFormat, InitialPosition, Request, RequestError, RequestId, Resource, SeekTo, TopicId,
+    EntryFormat, InitialPosition, Request, RequestError, RequestId, Resource, SeekTo, SkipTo,
+    TopicId,
 };
 use crate::context::Ctx;
-use crate::subscription::Subscriptions;
+use crate::subscription::{Start, Subscriptions};
 use crate::topic::{Topic, Topics};
 
 /// Entries that all scans together look at in one turn.
@@ -46,6 +47,8 @@ enum Goal {
     PublishedSince(u64),
     /// Checks that a new consumer can decode its first entry.
     CheckFormat,
+    /// Loads the index pages that the request refers to.
+    LoadPages,
 }
 
 enum Progress {
@@ -126,21 +129,23 @@ impl Scans {
         log: &Log,
     ) -> Option<(Goal, u64)> {
         let format = self.format;
-        match (*start_mut(request)?, request) {
-            (InitialPosition::Since(ms), _) if format.publish_time.is_some() => {
-                Some((Goal::PublishedSince(ms), 0))
+        let topic = topics.find(request.topic()?).ok()?;
+        match (start_mut(request).copied(), &*request) {
+            (Some(InitialPosition::Since(ms)), _) if format.publish_time.is_some() => {
+                return Some((Goal::PublishedSince(ms), 0));
             }
-            (initial, Request::Subscribe(request)) if format.check_on_subscribe => {
-                let topic = topics.find(request.topic).ok()?;
+            (Some(initial), Request::Subscribe(request)) if format.check_on_subscribe => {
                 let first = match topic.find_sub(&request.subscription, subs) {
                     Some(id) => subs[id].floor(),
                     None => topic.initial_ordinal(initial, log),
                 };
-                let may_be_foreign = topic.may_be_foreign(first);
-                may_be_foreign.then_some((Goal::CheckFormat, first))
+                if topic.may_be_foreign(first) {
+                    return Some((Goal::CheckFormat, first));
+                }
             }
-            _ => None,
+            _ => {}
         }
+        Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
     }
 
     /// Advances the scans round robin, until one finishes or `steps` are used up.
@@ -148,6 +153,7 @@ impl Scans {
         &mut self,
         steps: &mut u32,
         topics: &mut Topics,
+        subs: &Subscriptions,
         log: &mut Log,
     ) -> Option<Scanned> {
         while *steps > 0 {
@@ -155,7 +161,7 @@ impl Scans {
             let progress = loop {
                 *steps -= 1;
                 let topic = topics.find_mut(scan.topic);
-                match topic.and_then(|topic| scan.step(self.format, topic, log)) {
+                match topic.and_then(|topic| scan.step(self.format, topic, subs, log)) {
                     Ok(Progress::Runnable) if *steps > 0 => {}
                     progress => break progress,
                 }
@@ -211,11 +217,22 @@ impl Scan {
         &mut self,
         format: EntryFormat,
         topic: &mut Topic,
+        subs: &Subscriptions,
         log: &mut Log,
     ) -> Result<Progress, RequestError> {
         let slot = topic.info().slot;
-        let Goal::PublishedSince(since_ms) = self.goal else {
-            return self.check_first_entry(format, topic, log);
+        let since_ms = match self.goal {
+            Goal::PublishedSince(since_ms) => since_ms,
+            Goal::CheckFormat => return self.check_first_entry(format, topic, log),
+            Goal::LoadPages => {
+                return match missing_page(&self.request, topic, subs, log) {
+                    None => Ok(Progress::Done),
+                    Some(ordinal) => match log.load_page(slot, ordinal) {
+                        Fetch::NotNeeded => Err(read_failed(topic, ordinal, log)),
+                        _ => Ok(Progress::Blocked),
+                    },
+                };
+            }
         };
         let progress = self.step_by_time(since_ms, format, topic, log)?;
         if let (Progress::Done, Some(start)) = (&progress, start_mut(&mut self.request)) {
@@ -238,10 +255,14 @@ impl Scan {
         log: &mut Log,
     ) -> Result<Progress, RequestError> {
         let (slot, index) = (topic.info().slot, topic.time_index());
-        let first = log.first(slot);
-        index.trim(first);
-        let ordinal = self.next.max(first);
-        self.next = index.skip(ordinal, since_ms);
+        let ordinal = self.next.max(log.first(slot));
+        // Packs have their own bounds.
+        let indexed_from = log.first(slot).max(log.tail_start(slot));
+        index.trim(indexed_from);
+        self.next = match ordinal < indexed_from {
+            true => log.skip_produced_before(slot, ordinal, since_ms),
+            false => index.skip(ordinal, since_ms),
+        };
         if self.next >= log.ready_end(slot) {
             return Ok(Progress::Done);
         }
@@ -256,16 +277,10 @@ impl Scan {
                 log.fetch(slot, ordinal, 1, READ_AHEAD_BYTES);
                 return Ok(Progress::Blocked);
             }
-            Place::Backoff => {
-                let failure = log.read_failure(slot, ordinal);
-                return Err(RequestError::ReadFailed {
-                    topic: topic.info().name.to_string(),
-                    error: failure.map(|it| it.error.clone()).unwrap_or_default(),
-                });
-            }
+            Place::Backoff => return Err(read_failed(topic, ordinal, log)),
         };
         // Damaged and foreign entries have only the time at which they were stored.
-        let stored_ms = || log.hints(slot, ordinal).map_or(0, |it| it.publish_ms);
+        let stored_ms = || log.publish_ms(slot, ordinal).unwrap_or(0);
         let publish_ms = produced_ms.unwrap_or_else(stored_ms);
         index.record(ordinal, publish_ms);
         if publish_ms >= since_ms {
@@ -294,6 +309,60 @@ impl Scan {
             Fetch::Started | Fetch::AlreadyReading => Progress::Blocked,
             Fetch::NoBuffer | Fetch::NotNeeded => Progress::Done,
         })
+    }
+}
+
+fn read_failed(topic: &Topic, ordinal: u64, log: &Log) -> RequestError {
+    let failure = log.read_failure(topic.info().slot, ordinal);
+    RequestError::ReadFailed {
+        topic: topic.info().name.to_string(),
+        error: failure.map(|it| it.error.clone()).unwrap_or_default(),
+    }
+}
+
+/// Returns an entry whose index page the request needs and that is not loaded.
+fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Log) -> Option<u64> {
+    let slot = topic.info().slot;
+    if log.tail_start(slot) <= log.first(slot) {
+        return None;
+    }
+    let missing = |ordinal| {
+        let ordinal = log.live_from(slot, ordinal).start;
+        log.unloaded(slot, ordinal).map(|_| ordinal)
+    };
+    let skip = |name, to, after| {
+        let end = || match to {
+            SkipTo::Through(last) => missing(log.ordinal_after(slot, last)),
+            SkipTo::PublishedAt { unix_ms } => missing(log.first_published_since(slot, unix_ms)),
+            SkipTo::End | SkipTo::Messages(_) => None,
+        };
+        missing(subs[topic.find_sub(name, subs)?].skip_start(after, log)).or_else(end)
+    };
+    match request {
+        Request::Subscribe(it) if topic.find_sub(&it.subscription, subs).is_none() => {
+            missing(topic.initial_ordinal(it.initial, log))
+        }
+        Request::Seek { to, .. } => missing(match *to {
+            SeekTo::Start(_) => Start::resolve(log, slot, to).ordinal(),
+            SeekTo::Message { position, .. } | SeekTo::Part { position, .. } => {
+                log.ordinal_at_or_after(slot, position)
+            }
+        }),
+        Request::Skip {
+            subscription, to, ..
+        } => skip(subscription, *to, None),
+        Request::PlanSkip {
+            subscription,
+            to,
+            after,
+            ..
+        } => skip(subscription, *to, *after),
+        Request::LastPosition { .. } => missing(log.live_before(slot, log.ready_end(slot))?),
+        Request::Ack(acks) => {
+            let mut positions = acks.entries.iter().map(|(position, _)| *position);
+            positions.find_map(|position| missing(log.ordinal(slot, position)?))
+        }
+        _ => None,
     }
 }
 

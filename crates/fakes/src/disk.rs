@@ -52,7 +52,7 @@ pub enum Fault {
     ShortRead,
     /// A read is interrupted.
     Interrupt,
-    /// Creating or recycling a file fails.
+    /// Creating, recycling or linking a file fails, or writing a pack.
     Create,
     /// The disk has no space for new files until [`Fault::Room`].
     Full,
@@ -66,7 +66,9 @@ pub struct Disk {
     files: BTreeMap<SegmentId, File>,
     in_flight: Vec<InFlight>,
     next: Vec<(Fault, u64)>,
-    /// Capacity in files.
+    /// Packs of other disks that a `Link` in flight will find.
+    linkable: BTreeMap<SegmentId, File>,
+    /// Capacity in segments. Packs use reserved space.
     files_max: Option<usize>,
     /// Failed reads per range since the last restart.
     failures: BTreeMap<(SegmentId, u64), u8>,
@@ -90,7 +92,7 @@ impl Disk {
         // Bounded per kind, so that faults that find no operation do not displace the others.
         let queued = self.next.iter().filter(|next| next.0 == fault).count();
         match fault {
-            Fault::Full => self.files_max = Some(self.files.len() + (rng % 2) as usize),
+            Fault::Full => self.files_max = Some(self.segments() + (rng % 2) as usize),
             Fault::ReadOutage => self.outage = 8 + rng % 8,
             Fault::Room => self.files_max = None,
             fault if queued < 4 => self.next.push((fault, rng)),
@@ -109,6 +111,33 @@ impl Disk {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.files_max.is_none()
+    }
+
+    fn segments(&self) -> usize {
+        self.files.keys().filter(|id| !id.is_pack()).count()
+    }
+
+    /// Completes the in-flight operation at `index` of `disks[shard]`, which may link the packs of
+    /// another of them.
+    ///
+    /// # Panics
+    /// Panics if an index is out of range.
+    pub fn complete_among<T>(
+        disks: &mut [T],
+        disk_of: impl Fn(&mut T) -> &mut Disk,
+        (shard, index): (usize, usize),
+    ) -> DiskDone {
+        if let DiskOpKind::Link { shard: from, .. } =
+            disk_of(&mut disks[shard]).in_flight[index].op.kind
+        {
+            let packs = disk_of(&mut disks[from as usize])
+                .files
+                .iter()
+                .filter(|(id, _)| id.is_pack());
+            let packs = packs.map(|(&id, file)| (id, file.clone())).collect();
+            disk_of(&mut disks[shard]).linkable = packs;
+        }
+        disk_of(&mut disks[shard]).complete(index)
     }
 
     /// Returns the number of operations in flight.
@@ -285,7 +314,7 @@ impl Disk {
                 ..
             } => {
                 let failed = self.take_fault(|fault| fault == Fault::Create).is_some();
-                if failed || self.files_max.is_some_and(|max| self.files.len() >= max) {
+                if failed || self.files_max.is_some_and(|max| self.segments() >= max) {
                     self.was_full = true;
                     // A new log has no other segment for the entries it has accepted.
                     self.write_failed |= self.files.is_empty();
@@ -322,6 +351,31 @@ impl Disk {
                 }
                 done(id, Ok(0), None)
             }
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer,
+            } => {
+                let fault = self.take_fault(|fault| fault == Fault::Create);
+                let stored = fault.map_or(buffer.len(), |(_, rng)| rng as usize % buffer.len());
+                self.store(segment, offset, &buffer.as_slice()[..stored]);
+                let result = fault.map_or(Ok(stored), |_| Err(error(DiskError::ENOSPC, "no room")));
+                done(id, result, Some(buffer))
+            }
+            DiskOpKind::Link { packs, .. } => {
+                let mut theirs = std::mem::take(&mut self.linkable);
+                let fault = self.take_fault(|fault| fault == Fault::Create);
+                let most = fault.map_or(packs.len(), |(_, rng)| rng as usize % packs.len());
+                let found = packs[..most]
+                    .iter()
+                    .map_while(|&(from, to)| Some((to, theirs.remove(&from)?)));
+                let before = self.files.len();
+                self.files.extend(found);
+                match self.files.len() - before == packs.len() {
+                    true => done(id, Ok(0), None),
+                    false => done(id, Err(error(DiskError::EIO, "link failed")), None),
+                }
+            }
             DiskOpKind::Unlink { segment } => {
                 self.files.remove(&segment);
                 done(id, Ok(0), None)
@@ -329,6 +383,15 @@ impl Disk {
             DiskOpKind::DropCache { .. } => done(id, Ok(0), None),
             DiskOpKind::Write { .. } => unreachable!("writes complete inline"),
         }
+    }
+
+    fn store(&mut self, pack: SegmentId, offset: u64, bytes: &[u8]) {
+        let file = self.files.entry(pack).or_default();
+        if file.cached.len() as u64 != offset {
+            self.misuse = Some(format!("a write at {offset} does not append to {pack}"));
+        }
+        file.write(offset as usize, bytes);
+        file.sync_all();
     }
 
     /// A commit is a write and a sync in one operation, so the faults of both apply.
@@ -473,6 +536,14 @@ impl Disk {
             }
             DiskOpKind::Recycle { from, to, header } => {
                 self.rename(from, to, &header, rng.below(3));
+            }
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer,
+            } if rng.one_in(2) => {
+                let stored = rng.below(buffer.len() as u64 + 1) as usize;
+                self.store(segment, offset, &buffer.as_slice()[..stored]);
             }
             DiskOpKind::Unlink { segment } if rng.one_in(2) => {
                 self.files.remove(&segment);

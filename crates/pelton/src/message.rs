@@ -16,6 +16,7 @@ const NO_KEY: u16 = u16::MAX;
 /// Rejects the server's entries. They start with Pulsar's checksum marker, but so does a message of
 /// 270 bytes, so the framing decides.
 pub(crate) const FORMAT: EntryFormat = EntryFormat {
+    encoding: pelton_shard::broker::storage::Encoding::Native,
     accepts: |body| {
         let mut messages = Messages::of(body);
         if body.starts_with(&[0x0e, 0x01]) {

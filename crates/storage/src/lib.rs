@@ -44,7 +44,9 @@ mod tests;
 pub use cache::buffer::EntryBuf;
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};
-pub use entry::{Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
+pub use entry::{
+    Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot,
+};
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;

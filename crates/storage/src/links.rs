@@ -37,7 +37,10 @@ impl Links {
     ) -> Vec<SegmentSlot> {
         let (table, mut slots, mut ids) = (io.segments.packs_mut(), Vec::new(), Vec::new());
         for file in packs {
-            let original = file.reference.alias.map_or(theirs, |(original, _)| original);
+            let original = file
+                .reference
+                .alias
+                .map_or(theirs, |(original, _)| original);
             let reference = PackRef {
                 id: table.new_id(),
                 alias: Some((original, ours)),

@@ -7,9 +7,9 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicSlot};
 use crate::event::{Appended, Events, Fetch, LogEvent, Refused};
 use crate::format::builder::CursorKey;
 use crate::format::{BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES};
+use crate::links::Links;
 use crate::op::{DiskDone, DiskError, DiskOp, SegmentId};
 use crate::options::Options;
-use crate::links::Links;
 use crate::queue::{OpClass, OpId};
 use crate::read::Fetcher;
 use crate::read::plan::Demand;
@@ -164,13 +164,18 @@ impl Store {
             return Err(Refused::TooLarge);
         }
         let unsynced = self.writer.unsynced_bytes();
-        let is_gathered = unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max;
+        let is_gathered =
+            unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max;
         if is_gathered || self.holds_appends() {
             self.admission.starved = true;
             self.io.stats.held_appends += 1;
             return Err(Refused::NoMemory);
         }
-        if self.allocator.is_full() && !self.writer.has_room_for(block_bytes, &self.allocator, &self.io.segments) {
+        if self.allocator.is_full()
+            && !self
+                .writer
+                .has_room_for(block_bytes, &self.allocator, &self.io.segments)
+        {
             self.admission.refused_bytes = self.admission.refused_bytes.max(block_bytes);
             self.admission.report_disk_full(true, events);
             return Err(Refused::DiskFull);
@@ -212,7 +217,8 @@ impl Store {
 
     #[inline]
     pub(crate) fn is_maintenance_due(&self, now_ns: u64) -> bool {
-        self.collector.due_ns() <= now_ns || self.evictor.is_due(now_ns, &self.io.segments)
+        self.collector.due_ns() <= now_ns && self.is_writable()
+            || self.evictor.is_due(now_ns, &self.io.segments)
     }
 
     pub(crate) fn maintain(
@@ -250,7 +256,12 @@ impl Store {
         (&mut self.links, &mut self.io)
     }
 
-    pub(crate) fn load_page(&mut self, slot: TopicSlot, ordinal: u64, topics: &mut Topics) -> Fetch {
+    pub(crate) fn load_page(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        topics: &mut Topics,
+    ) -> Fetch {
         self.fetcher
             .load_page(slot, ordinal, true, topics, &mut self.io)
     }
@@ -326,9 +337,12 @@ impl Store {
     fn recover_space(&mut self, topics: &Topics, events: &mut Events) {
         let (writer, segments) = (&mut self.writer, &self.io.segments);
         // An entry that no ack can make room for must not keep smaller ones out forever.
-        let awaits_room = !writer.has_room_for(self.admission.refused_bytes, &self.allocator, segments)
-            && (segments.can_free_space() || !writer.is_idle());
-        if !self.allocator.is_full() || writer.has_room_for_batch(&self.allocator, segments) && !awaits_room {
+        let awaits_room =
+            !writer.has_room_for(self.admission.refused_bytes, &self.allocator, segments)
+                && (segments.can_free_space() || !writer.is_idle());
+        if !self.allocator.is_full()
+            || writer.has_room_for_batch(&self.allocator, segments) && !awaits_room
+        {
             self.admission.refused_bytes = 0;
             self.admission.report_disk_full(false, events);
         } else if !self.io.ops.is_poisoned() {

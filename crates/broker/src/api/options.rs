@@ -1,6 +1,7 @@
 //! Configuration of the core.
 
 use pelton_flow::DispatchRate;
+use pelton_storage::Encoding;
 
 use super::Retention;
 
@@ -50,6 +51,8 @@ pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
 /// How the clients of an engine encode entry bodies.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryFormat {
+    /// The tag that is stored with each entry.
+    pub encoding: Encoding,
     /// Whether consumers can decode a body. Must hold for everything that producers publish.
     pub accepts: fn(&[u8]) -> bool,
     /// Whether to refuse a consumer whose first entry is foreign, at the cost of reading that
@@ -63,6 +66,7 @@ impl Default for EntryFormat {
     /// Opaque bodies.
     fn default() -> Self {
         Self {
+            encoding: Encoding::Unknown,
             accepts: |_| true,
             check_on_subscribe: false,
             publish_time: None,

@@ -1,8 +1,8 @@
-//! Requests that wait for a log commit.
+//! Requests that wait for the log.
 
 use pelton_storage::{Durability, Log, SubKey, Ticket};
 
-use crate::api::{Effect, Reply, RequestError, RequestId, Resource, Response, TopicRecord};
+use crate::api::{CopyId, Effect, Reply, RequestError, RequestId, Resource, Response, TopicRecord};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::metadata::{Change, Metadata};
@@ -57,6 +57,8 @@ impl PendingSeek {
 #[derive(Debug, Default)]
 pub(super) struct CommitWaiters {
     flushes: Vec<Waiter<()>>,
+    /// Incoming migrations whose packs are being linked, with the topic's name.
+    links: Vec<(RequestId, CopyId, String)>,
     /// Incoming migrations, fully copied and waiting for fsync.
     imports: Vec<Waiter<TopicRecord>>,
     seeks: Vec<Waiter<PendingSeek>>,
@@ -65,11 +67,11 @@ pub(super) struct CommitWaiters {
 impl CommitWaiters {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
-        self.flushes.len() | self.imports.len() | self.seeks.len() == 0
+        self.flushes.len() | self.links.len() | self.imports.len() | self.seeks.len() == 0
     }
 
     pub(super) fn has_imports(&self) -> bool {
-        !self.imports.is_empty()
+        !self.imports.is_empty() || !self.links.is_empty()
     }
 
     /// Replies now if `ticket` is durable, and otherwise once it is.
@@ -87,6 +89,30 @@ impl CommitWaiters {
         cx.check_log()?;
         self.flushes.push(waiter);
         Ok(None)
+    }
+
+    /// Replies once the packs of a copy are linked. Drops the copy if that fails.
+    pub(super) fn link(
+        &mut self,
+        id: RequestId,
+        copy: CopyId,
+        name: &str,
+        cx: &mut Ctx,
+    ) -> Response {
+        let error = match (cx.log.poll_links(copy.slot), cx.check_log()) {
+            (Some(Ok(())), _) => return Ok(Some(Reply::Copy(copy))),
+            (None, Ok(())) => {
+                self.links.push((id, copy, name.to_owned()));
+                return Ok(None);
+            }
+            (None, Err(error)) => error,
+            (Some(Err(error)), _) => RequestError::Metadata {
+                name: name.to_owned(),
+                error: error.to_string(),
+            },
+        };
+        cx.log.drop_topic(copy.slot);
+        Err(error)
     }
 
     /// Stores `record` once the copy that it names is synced.
@@ -128,6 +154,10 @@ impl CommitWaiters {
         for Waiter { id, .. } in self.flushes.extract_if(.., |it| it.is_done(&cx.log)) {
             let reply = Ok(Reply::Done);
             cx.effects.push_back(Effect::Reply { id, reply });
+        }
+        for (id, copy, name) in std::mem::take(&mut self.links) {
+            let response = self.link(id, copy, &name, cx);
+            cx.respond(id, response);
         }
         for import in std::mem::take(&mut self.imports) {
             let (id, record) = (import.id, &import.then);

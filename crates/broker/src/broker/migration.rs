@@ -4,12 +4,13 @@
 //! serials, so events and effects in transit stay valid; the caller ensures that no two shards use
 //! a port at once. All shards share one monotonic clock, so timers only have to be set again.
 //!
-//! A durable topic is copied to the target's log first. The metadata always names a complete copy,
-//! so a crash loses nothing.
+//! A durable topic is copied to the target's log first; its packs are only linked. The metadata
+//! always names a complete copy, so a crash loses nothing.
 //!
 //! ```text
 //! source                                   target
-//! begin_copy: trimming stops ------------> BeginCopy: reserves a key and a log slot
+//! prepare_copy: collection stops
+//! begin_copy: trimming stops ------------> BeginCopy: reserves a key, links the packs
 //! to_copy, repeatedly, while serving ----> copy
 //! hold: publishes wait in their rings
 //! release_topic: everything is copied ---> EndCopy: cursors, fsync, then the metadata
@@ -198,10 +199,19 @@ impl Broker {
         }
     }
 
+    /// Returns whether [`Broker::begin_copy`] may be called, which has to wait while the topic is
+    /// being packed. That or [`Broker::abort_copy`] must follow.
+    pub fn prepare_copy(&mut self, name: &str) -> bool {
+        let topic = self.topics.named(name).filter(|it| it.is_stored());
+        topic.is_none_or(|topic| self.cx.log.prepare_copy(topic.info().slot))
+    }
+
     /// Starts copying a topic. Returns `None` if it does not exist or is not durable.
     pub fn begin_copy(&mut self, name: &str) -> Option<Box<CopyHead>> {
         let topic = self.topics.named_mut(name).filter(|it| it.is_stored())?;
-        Some(Box::new(topic.begin_export(&mut self.cx.log)))
+        Some(Box::new(
+            topic.begin_export(self.options.shard, &mut self.cx.log),
+        ))
     }
 
     /// Returns the entries to copy from ordinal `next` on. Earlier ones may then be trimmed.
@@ -221,7 +231,7 @@ impl Broker {
 
     /// Cancels the copy and resumes publishes and trimming.
     pub fn abort_copy(&mut self, name: &str) {
-        if let Some(topic) = self.topics.named_mut(name) {
+        if let Some(topic) = self.topics.named_mut(name).filter(|it| it.is_stored()) {
             topic.cancel_export(&mut self.cx);
         }
     }
@@ -318,12 +328,13 @@ impl Broker {
                 why,
             ));
         }
-        let ticket = self.cx.log.end_copy(copy.slot, &end.state);
         let record = TopicRecord {
             key: copy.key.0,
             shard: self.options.shard,
             ..end.record
         };
+        self.cx.log.describe(copy.slot, &record.encode());
+        let ticket = self.cx.log.end_copy(copy.slot, &end.state);
         self.commits.import(id, ticket, record);
         Ok(None)
     }

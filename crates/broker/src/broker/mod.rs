@@ -7,6 +7,7 @@ mod requests;
 mod subscriptions;
 mod topics;
 mod turn;
+mod upkeep;
 
 use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
@@ -50,7 +51,7 @@ impl Broker {
     pub fn new(log: Log, options: Options) -> Self {
         let mut broker = Self {
             options,
-            cx: Ctx::new(log),
+            cx: Ctx::new(log, options.format.encoding),
             topics: Topics::new(&options),
             subs: Subscriptions::default(),
             producers: Producers::default(),
@@ -93,6 +94,7 @@ impl Broker {
                     topic.restore(&record, &by_key, subs, cx);
                     topic.check_formats(self.options.format, subs, &cx.log);
                     self.rate_limits.configure(topic, subs, cx);
+                    self.describe(&record.name);
                 }
                 None => {}
             }

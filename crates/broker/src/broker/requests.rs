@@ -24,9 +24,9 @@ impl Broker {
     #[cold]
     pub(super) fn run_scans(&mut self) {
         let mut steps = STEPS_PER_TURN;
-        while let Some(scan) = self
-            .scans
-            .poll(&mut steps, &mut self.topics, &mut self.cx.log)
+        while let Some(scan) =
+            self.scans
+                .poll(&mut steps, &mut self.topics, &self.subs, &mut self.cx.log)
         {
             match scan.request {
                 Ok(request) => self.submit(scan.id, request),
@@ -219,6 +219,7 @@ impl Broker {
                 error,
             }),
         };
+        self.describe(&name);
         self.cx.respond(id, response);
         self.resume(&name, queue);
         self.close_log_if_idle();
@@ -300,7 +301,7 @@ impl Broker {
             }
             Change::BeginImport(key, head) => {
                 let slot = cx.log.open_copy(key, head.durability, &head.start);
-                return Ok(Some(Reply::Copy(CopyId { slot, key })));
+                return self.commits.link(id, CopyId { slot, key }, &head.name, cx);
             }
             Change::FinishImport => {}
             Change::Terminate(topic) => {

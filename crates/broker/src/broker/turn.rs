@@ -85,6 +85,9 @@ impl Broker {
         }
         self.record_acks();
         self.topics.trim(&mut self.subs, &mut self.cx);
+        if self.cx.log.is_maintenance_due(self.cx.now.mono_ns) {
+            self.maintain_log();
+        }
         self.cx.log.flush_turn(self.cx.now.mono_ns);
         self.drain_log();
         self.producers.receipts_mut().take_ready()
@@ -125,8 +128,8 @@ impl Broker {
         let cx = &mut self.cx;
         while let Some(id) = cx.scheduler.acked.pop() {
             if let Some(sub) = self.subs.get_mut(id) {
-                sub.record_acks(cx);
                 let topic = &mut self.topics[sub.info().topic.id];
+                sub.record_acks(topic.messages(), cx);
                 topic.schedule_trim(cx);
                 topic.notify_if_ended(sub, cx);
                 self.unacked_limit.arm(cx);

@@ -39,9 +39,8 @@ impl DueQueue {
         self.len() * size_of::<(u64, u64)>() as u64
     }
 
-    /// Removes the ordinals below `first`.
-    pub(crate) fn forget_below(&mut self, first: u64) {
-        self.queue.retain(|&(_, ordinal)| ordinal >= first);
+    pub(crate) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
+        self.queue.retain(|&(_, ordinal)| keeps(ordinal));
     }
 
     /// Removes the earliest ordinal if it is due.

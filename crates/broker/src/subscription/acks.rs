@@ -59,16 +59,28 @@ impl Subscription {
     }
 
     #[inline(never)]
-    fn ack_each(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
-        for ordinal in ordinals {
+    fn ack_each(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+        while let Some(ordinal) = ordinals.next() {
             let (before, mut messages) = self.cursor.begin_ack(ordinal);
             match before {
-                State::Acked => continue,
+                State::Acked if ordinals.is_empty() => continue,
+                State::Acked => {
+                    let next = self.cursor.window().find(ordinals.clone(), |_| true);
+                    ordinals.start = next.unwrap_or(ordinals.end);
+                    continue;
+                }
                 State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
                 waiting => {
-                    messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
-                    self.unlist(&cx.log, ordinal, waiting);
                     self.backpressure.request_pass();
+                    let Some(unacked) = self.unacked_in(&cx.log, ordinal) else {
+                        let (end, messages) = self.count_unloaded(ordinal..ordinals.end, &cx.log);
+                        self.cursor.ack_unread(ordinal..end);
+                        self.stats.count_acked(messages);
+                        ordinals.start = end;
+                        continue;
+                    };
+                    messages = unacked;
+                    self.unlist(&cx.log, ordinal, waiting);
                 }
             }
             self.redeliveries.forget(ordinal);
@@ -113,7 +125,13 @@ impl Subscription {
         if state == State::Acked {
             return;
         }
-        let full = || AckSet::full(cx.log.messages(self.slot(), ordinal).unwrap_or(0));
+        let messages = cx.log.messages(self.slot(), ordinal);
+        if messages.is_none() && unacked.iter().any(|&word| word != 0) {
+            // The batch is unread and its size is on disk. It is delivered whole, as it would be if
+            // the ack had come a moment later. A request with a receipt waits for the size.
+            return cx.metrics.count(Counter::AcksOfNoEntry);
+        }
+        let full = || AckSet::full(messages.unwrap_or(0));
         let mut set = self.cursor.partial(ordinal).cloned().unwrap_or_else(full);
         let acked = set.merge(unacked);
         let left = set.left();
@@ -163,7 +181,11 @@ impl Subscription {
             match cx.log.ordinal(self.slot(), *position) {
                 Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
                 Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
-                None => any_unknown |= !self.is_before_floor(*position, cx),
+                None => match self.removed_before(*position, &cx.log) {
+                    Some(last) if acks.cumulative => self.ack_cumulative(last, &[], cx),
+                    Some(_) => {}
+                    None => any_unknown |= !self.is_before_floor(*position, cx),
+                },
             }
         }
         if any_unknown {
@@ -178,6 +200,13 @@ impl Subscription {
         RequestError::not_possible(Resource::Subscription, &self.info.name, why)
     }
 
+    /// Returns the ordinal before a missing entry, if that may have been removed from between packed
+    /// entries because every subscription had acked it.
+    fn removed_before(&self, position: Position, log: &Log) -> Option<u64> {
+        let (slot, next) = (self.slot(), log.ordinal_after(self.slot(), position));
+        (log.first(slot) < next && next <= log.tail_start(slot)).then(|| next - 1)
+    }
+
     /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave
     /// no trace.
     fn is_before_floor(&self, position: Position, cx: &Ctx) -> bool {
@@ -188,9 +217,12 @@ impl Subscription {
         }
     }
 
-    /// Writes this turn's acks to the log.
+    /// Writes this turn's acks to the log, on a topic that has had `appended` messages.
     #[inline(always)]
-    pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
+    pub(crate) fn record_acks(&mut self, appended: u64, cx: &mut Ctx) {
+        if self.stats.is_estimated() {
+            self.correct_backlog(appended, &cx.log);
+        }
         self.wakeup.acks_queued = false;
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
@@ -221,34 +253,38 @@ impl Subscription {
 
     /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
     /// counts.
-    fn exclude_from_stats(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+    fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
         self.stats.samples.remove(&ordinals);
-        let window = self.cursor.window();
-        for ordinal in ordinals.start.max(window.floor())..ordinals.end.min(window.end()) {
-            if let State::Held(port) = window.get(ordinal) {
-                cx.consumers[port].count_discarded(window.messages(ordinal));
+        while let Some(ordinal) = self.cursor.first_pending(ordinals.clone()) {
+            if let State::Held(port) = self.cursor.state(ordinal) {
+                cx.consumers[port].count_discarded(self.cursor.window().messages(ordinal));
             }
+            ordinals.start = ordinal + 1;
         }
     }
 
-    /// Moves a non-durable cursor past the entries before `to`, which are being trimmed.
-    pub(crate) fn jump(&mut self, to: u64, cx: &mut Ctx) {
-        self.exclude_from_stats(0..to, cx);
-        for ordinal in self.floor()..to {
-            let messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
+    /// Moves a non-durable cursor past entries that are being trimmed or removed.
+    pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        self.exclude_from_stats(ordinals.clone(), cx);
+        let mut rest = ordinals.clone();
+        while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
+            let (end, messages) = match self.unacked_in(&cx.log, ordinal) {
+                Some(messages) => (ordinal + 1, messages.into()),
+                None => self.count_unloaded(ordinal..rest.end, &cx.log),
+            };
             match self.cursor.state(ordinal) {
-                State::Acked => continue,
-                State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
+                State::Held(port) => self.release_held(port, ordinal, messages, cx),
                 waiting => {
-                    self.stats.count_removed(Removal::Trimmed, messages.into());
+                    self.stats.count_removed(Removal::Trimmed, messages);
                     self.backpressure.request_pass();
                     self.unlist(&cx.log, ordinal, waiting);
                 }
             }
-            self.stats.count_skipped(messages.into());
+            self.stats.count_skipped(messages);
             self.redeliveries.forget(ordinal);
+            rest.start = end;
         }
-        self.cursor.skip_to(to);
+        self.cursor.forget(ordinals);
         self.wake_unblocked(cx);
         self.arm_timer(cx);
     }
@@ -266,6 +302,12 @@ impl Subscription {
         Ok(())
     }
 
+    /// Returns the first unacked ordinal after a position.
+    pub(crate) fn skip_start(&self, after: Option<Position>, log: &Log) -> u64 {
+        let from = after.map_or(0, |after| log.ordinal_after(self.slot(), after));
+        self.cursor.window().next_unacked(from)
+    }
+
     /// Returns the ordinal at which a skip from `from` ends, and what remains to be counted.
     fn skip_end(&self, from: u64, to: SkipTo, cx: &Ctx) -> (u64, Option<SkipTo>) {
         let (slot, ready_end) = (self.slot(), cx.log.ready_end(self.slot()));
@@ -278,7 +320,10 @@ impl Subscription {
                 let (mut at, most) = (from, (from + SKIP_ENTRIES_MAX).min(ready_end));
                 while at < most && left > 0 {
                     if self.cursor.state(at) != State::Acked {
-                        let messages = self.unacked_in(&cx.log, at).unwrap_or(1);
+                        // The next request loads the page.
+                        let Some(messages) = self.unacked_in(&cx.log, at) else {
+                            break;
+                        };
                         left = left.saturating_sub(messages.into());
                     }
                     at += 1;
@@ -297,8 +342,7 @@ impl Subscription {
         cx: &Ctx,
     ) -> Result<Reply, RequestError> {
         self.check_skippable(cx)?;
-        let from = after.map_or(0, |after| cx.log.ordinal_after(self.slot(), after));
-        let from = from.max(self.floor());
+        let from = self.skip_start(after, &cx.log);
         let (end, rest) = self.skip_end(from, to, cx);
         let last = cx
             .log
@@ -312,7 +356,13 @@ impl Subscription {
         self.check_skippable(cx)?;
         let (floor, before) = (self.floor(), self.stats.acked());
         let (target, rest) = self.skip_end(floor, to, cx);
-        let end = target.min(floor + SKIP_ENTRIES_MAX);
+        // Whole pages are counted exactly even if they are not loaded.
+        let most = floor + SKIP_ENTRIES_MAX;
+        let page = cx
+            .log
+            .unloaded(self.slot(), most)
+            .filter(|it| it.start > floor);
+        let end = target.min(page.map_or(most, |it| it.start));
         if end > floor {
             self.ack(floor..end, cx);
             self.schedule(cx);

@@ -101,20 +101,30 @@ impl Cursor {
     #[inline(always)]
     pub(super) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
         self.read = self.read.max(self.window.floor());
-        let known_end = ready_end.min(self.window.end());
-        while self.read < known_end && self.window.get(self.read) != State::Unread {
-            self.read += 1;
+        if self.read < self.window.end() {
+            self.read = self.first_unread().min(ready_end.max(self.read));
         }
         (self.read < ready_end).then_some(self.read)
     }
 
     /// Returns the first unread ordinal, which may not exist yet.
     pub(super) fn first_unread(&self) -> u64 {
-        let mut next = self.read.max(self.window.floor());
-        while self.window.get(next) != State::Unread {
-            next += 1;
-        }
-        next
+        let found = self
+            .window
+            .find(self.read..u64::MAX, |it| it == State::Unread);
+        found.expect("all entries after the window are unread")
+    }
+
+    /// Returns the first entry among `ordinals` that has been read and is not acked.
+    pub(super) fn first_pending(&self, ordinals: Range<u64>) -> Option<u64> {
+        self.window.find(ordinals, State::is_pending)
+    }
+
+    /// Returns whether the index page of these entries is needed to handle acks and returns.
+    pub(super) fn uses_page(&self, ordinals: Range<u64>) -> bool {
+        (ordinals.start + 1..ordinals.end).contains(&self.window.floor())
+            || self.partial.range(ordinals.clone()).next().is_some()
+            || self.first_pending(ordinals).is_some()
     }
 
     #[inline]
@@ -141,12 +151,21 @@ impl Cursor {
         self.first_unread() < self.window.end().max(partial_end)
     }
 
-    /// Counts the unacked entries before `end`, stopping at `most`.
+    /// Counts the unacked entries of a topic that ends at `end`, up to `most`.
     pub(super) fn backlog_entries(&self, end: u64, most: u64) -> u64 {
-        let known = self.window.end().min(end);
-        let unread = (end - known).min(most);
-        let open = (self.window.floor()..known).filter(|&at| self.window.get(at) != State::Acked);
-        unread + open.take((most - unread) as usize).count() as u64
+        let unacked = end.saturating_sub(self.window.floor()) - self.window.acked_entries();
+        unacked.min(most)
+    }
+
+    /// Counts the unacked messages.
+    pub(super) fn backlog_messages(&self, slot: TopicSlot, log: &Log) -> u64 {
+        let entries = self.window.unacked(log.end(slot));
+        let whole: u64 = entries.map(|run| log.messages_in(slot, run)).sum();
+        let acked_in = |(&ordinal, set): (&u64, &AckSet)| {
+            let messages = log.messages(slot, ordinal).unwrap_or(0);
+            u64::from(messages.saturating_sub(set.left()))
+        };
+        whole - self.partial.iter().map(acked_in).sum::<u64>()
     }
 
     /// Marks an entry acked. Returns its previous state and, if it was held, its messages. Unless
@@ -165,6 +184,13 @@ impl Cursor {
             Some((first, count)) if *first + *count == ordinal => *count += 1,
             _ => self.journal.acks.push((ordinal, 1)),
         }
+    }
+
+    /// Acks unread entries.
+    pub(super) fn ack_unread(&mut self, ordinals: Range<u64>) {
+        let count = ordinals.end - ordinals.start;
+        self.journal.acks.push((ordinals.start, count));
+        self.window.ack_range(ordinals);
     }
 
     /// See [`Window::ack_held`]. There must be no partial acks. The floor records these acks, so
@@ -198,14 +224,19 @@ impl Cursor {
         self.swept = ordinal;
     }
 
-    /// Forgets the entries before `ordinal` without recording acks.
-    pub(super) fn skip_to(&mut self, ordinal: u64) {
-        while let Some(first) = self.partial.first_entry()
-            && *first.key() < ordinal
-        {
-            first.remove();
+    /// Forgets entries without recording acks.
+    pub(super) fn forget(&mut self, ordinals: Range<u64>) {
+        while let Some((&first, _)) = self.partial.range(ordinals.clone()).next() {
+            self.partial.remove(&first);
         }
-        self.window.skip_to(ordinal);
+        self.window.ack_range(ordinals);
+    }
+
+    /// Forgets the entries that the log has removed, after the cursor was placed.
+    pub(super) fn skip_holes(&mut self, slot: TopicSlot, log: &Log) {
+        for hole in log.holes(slot, self.window.floor()) {
+            self.window.ack_range(hole);
+        }
     }
 
     /// Moves the cursor: everything before `ordinal` is acked, and nothing after it.
@@ -227,25 +258,14 @@ impl Cursor {
         self.journal.starts_after = Start::durable_predecessor(log, slot, floor);
     }
 
-    /// Applies a recovered cursor to a new one. Returns the number of acked messages.
-    pub(super) fn restore(&mut self, cursor: &CursorState, slot: TopicSlot, log: &Log) -> u64 {
-        let mut acked = 0;
+    /// Applies a recovered cursor to a new one.
+    pub(super) fn restore(&mut self, cursor: &CursorState, slot: TopicSlot, log: &Log) {
         if let Some(mark_delete) = cursor.mark_delete {
-            let floor = log
-                .ordinal_after(slot, mark_delete)
-                .max(self.window.floor());
-            for ordinal in self.window.floor()..floor {
-                acked += u64::from(log.messages(slot, ordinal).unwrap_or(0));
-            }
-            self.window.skip_to(floor);
+            self.window
+                .ack_range(0..log.ordinal_after(slot, mark_delete));
         }
-        for ordinal in cursor
-            .acked_positions()
-            .filter_map(|position| log.ordinal(slot, position))
-        {
-            if self.window.ack(ordinal).0 != State::Acked {
-                acked += u64::from(log.messages(slot, ordinal).unwrap_or(0));
-            }
+        for &(first, entries) in &cursor.acked {
+            self.window.ack_range(log.ordinals(slot, first, entries));
         }
         for (position, words) in &cursor.partial {
             let Some(ordinal) = log.ordinal(slot, *position) else {
@@ -254,13 +274,11 @@ impl Cursor {
             let messages = log.messages(slot, ordinal).unwrap_or(0);
             let set = AckSet::of(messages, words);
             if self.window.get(ordinal) != State::Acked && set.left() > 0 {
-                acked += u64::from(messages - set.left());
                 self.partial.insert(ordinal, set);
             }
         }
         self.read = self.window.floor();
         self.journal.floor = self.window.floor();
-        acked
     }
 
     /// Like [`Cursor::restore`], from the metadata, if a crash came before the first cursor record.
@@ -270,12 +288,13 @@ impl Cursor {
         slot: TopicSlot,
         key: SubKey,
         log: &mut Log,
-    ) -> u64 {
+    ) {
         let start = log.ordinal_after(slot, after);
         self.write_reset(start, None, slot, key, log);
         self.journal.starts_after = Start::durable_predecessor(log, slot, start);
-        log.cursor(slot, key)
-            .map_or(0, |state| self.restore(&state, slot, log))
+        if let Some(state) = log.cursor(slot, key) {
+            self.restore(&state, slot, log);
+        }
     }
 
     /// Writes a seek to the log without moving the cursor.

@@ -210,7 +210,14 @@ impl Subscription {
         let entries_per_turn = self.entries_per_turn();
         let mut chunk_owner = None;
         let ready_end = cx.log.ready_end(self.slot());
-        while let Some(candidate) = self.next_candidate(ready_end) {
+        let tail_start = cx.log.tail_start(self.slot());
+        while let Some(mut candidate) = self.next_candidate(ready_end) {
+            if candidate.ordinal < tail_start {
+                let Some(paged) = self.with_page(candidate, cx) else {
+                    break;
+                };
+                candidate = paged;
+            }
             if self.dispatcher.timed {
                 match self.screen(candidate, pass, cx) {
                     Screened::Due => {}

@@ -1,7 +1,7 @@
 //! Removes entries that are past their TTL or delivery deadline.
 
 use pelton_metrics::{Counter, Lapse};
-use pelton_storage::Log;
+use pelton_storage::{Hints, Log};
 
 use super::Subscription;
 use super::stats::Removal;
@@ -31,50 +31,66 @@ impl Subscription {
 
     /// Returns the earliest time at which the policy can make an entry undeliverable.
     pub(crate) fn next_sweep_ms(&self, log: &Log) -> u64 {
-        let life = |ordinal| {
-            Some(Lifetime::of(
-                &log.hints(self.slot(), ordinal)?,
-                &self.policy,
-            ))
-        };
+        let life = |ordinal| self.lifetime(log.live_from(self.slot(), ordinal).start, log);
         let ttl_ms = life(self.floor()).map_or(u64::MAX, |it| it.ttl_ms);
         ttl_ms.min(life(self.cursor.swept()).map_or(u64::MAX, |it| it.lag_ms))
     }
 
+    /// Returns what the policy allows an entry. Without its page, this is a lower bound.
+    fn lifetime(&self, ordinal: u64, log: &Log) -> Option<Lifetime> {
+        let hints = Hints {
+            publish_ms: log.publish_ms(self.slot(), ordinal)?,
+            ..Hints::default()
+        };
+        Some(Lifetime::of(&hints, &self.policy))
+    }
+
+    /// Returns the end of the entries from `from` on whose time has come, and whether there may be
+    /// more.
+    fn outlived(&self, mut from: u64, end_ms: fn(Lifetime) -> u64, cx: &mut Ctx) -> (u64, bool) {
+        let (slot, log) = (self.slot(), &mut cx.log);
+        for _ in 0..SWEEP_ENTRIES_MAX {
+            from = log.live_from(slot, from).start;
+            let life = self
+                .lifetime(from, log)
+                .filter(|_| from < log.ready_end(slot));
+            if life.is_none_or(|life| end_ms(life) > cx.now.wall_ms) {
+                return (from, false);
+            }
+            if !log.require_page(slot, from) {
+                break;
+            }
+            from += 1;
+        }
+        (from, true)
+    }
+
     /// Applies the TTL, also to entries that consumers hold.
     fn sweep_expired(&mut self, cx: &mut Ctx) -> bool {
-        let (slot, policy) = (self.info.topic.slot, &self.policy);
-        if policy.message_ttl_seconds == 0 {
+        if self.policy.message_ttl_seconds == 0 {
             return false;
         }
         let floor = self.floor();
-        let most = (floor + SWEEP_ENTRIES_MAX).min(cx.log.ready_end(slot));
-        let expired = |ordinal: &u64| {
-            let hints = cx.log.hints(slot, *ordinal);
-            hints.is_some_and(|hints| Lifetime::of(&hints, policy).ttl_ms <= cx.now.wall_ms)
-        };
-        let end = floor + (floor..most).take_while(expired).count() as u64;
+        let (end, more) = self.outlived(floor, |it| it.ttl_ms, cx);
         if end > floor {
             self.discard(floor..end, Removal::Expired, cx);
         }
-        end == floor + SWEEP_ENTRIES_MAX
+        more
     }
 
     /// Applies the maximum delivery lag. Held entries are checked if they are returned.
     fn sweep_lag(&mut self, cx: &mut Ctx) -> bool {
-        let slot = self.info.topic.slot;
         if self.policy.max_delivery_lag_millis == 0 {
             return false;
         }
-        let first = self.cursor.swept();
-        let most = (first + SWEEP_ENTRIES_MAX).min(cx.log.ready_end(slot));
-        let mut at = first;
-        while at < most && self.timing(at, cx) == Timing::Undeliverable(Undeliverable::Late) {
-            self.discard_if_late(at, cx);
-            at += 1;
+        let mut next = self.cursor.swept();
+        let (end, more) = self.outlived(next, |it| it.lag_ms, cx);
+        while let Some(ordinal) = self.cursor.window().find(next..end, |_| true) {
+            self.discard_if_late(ordinal, cx);
+            next = ordinal + 1;
         }
-        self.cursor.sweep_from(at);
-        at == first + SWEEP_ENTRIES_MAX
+        self.cursor.sweep_from(end);
+        more
     }
 
     fn discard_if_late(&mut self, ordinal: u64, cx: &mut Ctx) {

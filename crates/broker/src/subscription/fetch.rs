@@ -61,12 +61,16 @@ impl Subscription {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
                 if first == next.ordinal {
-                    self.reads.set_starved(true);
-                    cx.scheduler.starved.push(self.info.id);
+                    self.wait_for_buffer(cx);
                 }
                 return;
             }
         }
+    }
+
+    pub(super) fn wait_for_buffer(&mut self, cx: &mut Ctx) {
+        self.reads.set_starved(true);
+        cx.scheduler.starved.push(self.info.id);
     }
 
     /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from
@@ -104,7 +108,12 @@ impl Subscription {
         }
         match next.state {
             State::Replay => self.plan(next, self.replay.iter_from(next.ordinal), budget, cx),
-            _ => self.plan(next, next.ordinal..next.end, budget, cx),
+            _ => self.plan(
+                next,
+                next.ordinal..cx.log.ready_end(self.slot()),
+                budget,
+                cx,
+            ),
         }
     }
 

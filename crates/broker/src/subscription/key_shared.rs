@@ -35,7 +35,11 @@ impl Subscription {
     pub(super) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let look_ahead = self.look_ahead();
         let ready_end = cx.log.ready_end(self.slot());
+        let tail_start = cx.log.tail_start(self.slot());
         while let Some(next) = self.next_keyed_candidate(ready_end, look_ahead) {
+            if next.ordinal < tail_start && self.with_page(next, cx).is_none() {
+                return;
+            }
             if pass.is_exhausted() {
                 return self.schedule(cx);
             }
@@ -139,7 +143,9 @@ impl Subscription {
         let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
             return;
         };
-        for ordinal in self.cursor.window().floor()..self.cursor.window().end() {
+        let mut next = 0;
+        while let Some(ordinal) = self.cursor.first_pending(next..u64::MAX) {
+            next = ordinal + 1;
             let hash = || hash_of(log, self.info.topic.slot, ordinal);
             match self.cursor.state(ordinal) {
                 State::Replay => order.insert_replay(ordinal, hash()),

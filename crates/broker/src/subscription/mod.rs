@@ -19,9 +19,11 @@ mod fetch;
 mod key_shared;
 mod membership;
 mod non_persistent;
+mod pages;
 mod reads;
 mod redelivery;
 mod replay;
+mod runs;
 mod seek;
 mod stages;
 mod stats;
@@ -160,23 +162,24 @@ impl Subscription {
 
     /// Opens the cursor of a new subscription on a topic that has had `appended` messages.
     pub(crate) fn open(&mut self, appended: u64, serials: Serials, log: &mut Log) {
-        let backlog = log.backlog_messages(self.slot(), self.floor());
-        self.stats.set_backlog(appended, backlog);
+        self.on_placed(appended, log);
         self.seeks.fence(serials);
         if self.info.durable {
             self.cursor.open(self.info.topic.slot, self.info.key, log);
         }
     }
 
-    /// Restores the stored settings and the recovered cursor.
+    /// Restores the stored settings and the recovered cursor, on a topic that holds `appended`
+    /// messages.
     pub(crate) fn restore(
         &mut self,
         record: &SubscriptionRecord,
         state: Option<&CursorState>,
+        appended: u64,
         cx: &mut Ctx,
     ) {
         cx.log.open_sub(self.slot(), self.info.key, None);
-        let acked = match (state, record.starts_after) {
+        match (state, record.starts_after) {
             (Some(state), _) => self.cursor.restore(state, self.info.topic.slot, &cx.log),
             (None, Some((ledger, entry))) => self.cursor.restore_start(
                 Position { ledger, entry },
@@ -184,10 +187,10 @@ impl Subscription {
                 self.info.key,
                 &mut cx.log,
             ),
-            (None, None) => 0,
-        };
+            (None, None) => {}
+        }
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
-        self.stats.count_skipped(acked);
+        self.on_placed(appended, &cx.log);
         self.set_own_rate(record.dispatch_rate);
         self.set_paused(record.paused, cx);
     }

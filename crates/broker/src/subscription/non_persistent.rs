@@ -95,7 +95,7 @@ impl Subscription {
             cx.effects.push_back(Effect::HandOver { consumer, run });
         }
         cx.metrics.plan(delivered);
-        self.cursor.skip_to(end);
+        self.cursor.forget(0..end);
         self.dispatcher.selector.end_of_pass();
     }
 

@@ -162,7 +162,9 @@ impl Subscription {
 
     /// Takes back the entries of one consumer, or of all.
     pub(super) fn take_back_all(&mut self, port: Option<Port>, why: Return, cx: &mut Ctx) {
-        for ordinal in self.floor()..self.cursor.window().end() {
+        let mut next = 0;
+        while let Some(ordinal) = self.cursor.first_pending(next..u64::MAX) {
+            next = ordinal + 1;
             if let State::Held(holder) = self.cursor.state(ordinal)
                 && port.is_none_or(|port| port == holder)
             {

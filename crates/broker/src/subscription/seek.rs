@@ -215,20 +215,17 @@ impl Subscription {
         appended: u64,
         cx: &mut Ctx,
     ) {
-        for waiting in self.floor()..self.cursor.window().end() {
+        let mut next = 0;
+        while let Some(waiting) = self.cursor.first_pending(next..u64::MAX) {
             self.unlist(&cx.log, waiting, self.cursor.state(waiting));
-        }
-        let mut backlog = cx.log.backlog_messages(self.slot(), ordinal);
-        if let Some(set) = &part {
-            let messages = cx.log.messages(self.slot(), ordinal).unwrap_or(0);
-            backlog -= u64::from(messages.saturating_sub(set.left()));
+            next = waiting + 1;
         }
         self.cursor.reset(ordinal, part);
         cx.dead_letters.cancel(self.info.id);
         self.dispatcher.chunks = Chunks::default();
         self.redeliveries = Redeliveries::default();
         self.stats.on_seek(ordinal);
-        self.stats.set_backlog(appended, backlog);
+        self.on_placed(appended, &cx.log);
         self.arm_timer(cx);
         self.check_ack_ranges(cx);
         self.arm_delayed(cx);
@@ -245,15 +242,15 @@ impl Subscription {
     /// Returns the last entry that dispatch would not discard, with its message count.
     fn last_deliverable(&self, cx: &Ctx) -> Option<(Position, u32)> {
         let (slot, policy) = (self.slot(), &self.policy);
-        let end = cx.log.ready_end(slot);
-        for ordinal in (cx.log.first(slot)..end).rev() {
+        let mut ordinal = cx.log.ready_end(slot);
+        for passed in 0.. {
+            ordinal = cx.log.live_before(slot, ordinal)?;
             let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
             let is_discarded = is_expired || self.reads.damaged().contains(&ordinal);
-            if !is_discarded || end - ordinal > LOOK_BACK_ENTRIES_MAX {
-                return cx
-                    .log
-                    .position(slot, ordinal)
-                    .zip(cx.log.messages(slot, ordinal));
+            if !is_discarded || passed >= LOOK_BACK_ENTRIES_MAX {
+                // The request has loaded only the last page.
+                let messages = cx.log.messages(slot, ordinal).unwrap_or(1);
+                return Some((cx.log.position(slot, ordinal)?, messages));
             }
             // If the policy alone expires it, all earlier entries have expired too.
             let mut hints = cx.log.hints(slot, ordinal)?;

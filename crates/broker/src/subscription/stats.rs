@@ -35,6 +35,8 @@ pub(super) struct Stats {
     acked: u64,
     /// Messages that are neither backlog nor acked in this run. Negative after a backward seek.
     skipped: i64,
+    /// The backlog includes an estimate for entries without their index page.
+    is_estimated: bool,
     /// The time of the last delivery, or of creation.
     sent_ns: u64,
     /// The last observed floor, and when acks moved it there.
@@ -71,6 +73,7 @@ impl Stats {
             delivered_bytes: 0,
             acked: 0,
             skipped: 0,
+            is_estimated: false,
             sent_ns: now_ns,
             floor,
             floor_ns: 0,
@@ -135,6 +138,15 @@ impl Stats {
         let messages = std::mem::replace(&mut self.acked, before) - before;
         self.count_skipped(messages);
         self.count_removed(cause, messages);
+    }
+
+    #[inline]
+    pub(super) fn is_estimated(&self) -> bool {
+        self.is_estimated
+    }
+
+    pub(super) fn set_estimated(&mut self, is_estimated: bool) {
+        self.is_estimated = is_estimated;
     }
 
     pub(super) fn set_backlog(&mut self, appended: u64, backlog: u64) {

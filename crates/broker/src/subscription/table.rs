@@ -112,7 +112,7 @@ impl Subscriptions {
         let Some(sub) = self.of_consumer(id, true, cx) else {
             return;
         };
-        let ordinals = cx.log.ordinals(sub.info.topic.slot, first, entries);
+        let ordinals = cx.log.ordinals(sub.info.topic.slot, first, entries.into());
         if ordinals.is_empty() {
             return cx.metrics.count(Counter::AcksOfNoEntry);
         }

@@ -85,7 +85,10 @@ impl Subscription {
         if !self.dispatcher.timed {
             return Timing::Due;
         }
-        let hints = cx.log.hints(self.slot(), ordinal).unwrap_or_default();
+        // Dispatch loads the page of an entry before it acts on the answer.
+        let Some(hints) = cx.log.hints(self.slot(), ordinal) else {
+            return Timing::Due;
+        };
         Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
     }
 

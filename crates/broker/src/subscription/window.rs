@@ -1,10 +1,15 @@
 //! The state of each entry after a subscription's mark-delete position.
 //!
-//! Each entry takes eight bytes in one deque: its state and its message count, so an ack needs no
-//! lookup. Nothing is allocated once the deque has grown to the range in flight.
+//! A recent entry takes eight bytes in one deque: its state and its message count, so an ack needs
+//! no lookup. Nothing is allocated once the deque has grown to the range in flight.
+//!
+//! Entries that acks have left far behind move to a map of runs, where acked ones take no space. One
+//! old entry therefore does not make the window grow with all that follow it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
+use super::runs::Runs;
 use crate::ids::Port;
 
 /// The state of an entry in one subscription.
@@ -38,7 +43,15 @@ const DEAD_LETTERING: u64 = 5;
 const DAMAGED: u64 = 6;
 const HELD: u64 = 7;
 
+/// An ack this far from the start of the deque moves a quarter of it to the runs.
+const RECENT_MAX: u64 = if cfg!(test) { 16 } else { 1 << 15 };
+
 impl State {
+    /// Returns whether the entry has been read and is not acked.
+    pub(crate) fn is_pending(self) -> bool {
+        !matches!(self, State::Unread | State::Acked)
+    }
+
     #[inline]
     fn pack(self, messages: u32) -> u64 {
         self.code() << STATE_SHIFT | u64::from(messages)
@@ -76,6 +89,10 @@ impl State {
 pub(crate) struct Window {
     /// First entry that is not acked: one past the mark-delete.
     floor: u64,
+    /// The unacked entries of `floor..base`.
+    old: Runs,
+    /// The ordinal of the first of `states`. It is usually the floor.
+    base: u64,
     states: VecDeque<u64>,
     /// The number of acked entries after the floor, and of the ranges they form.
     acked: u64,
@@ -86,6 +103,8 @@ impl Window {
     pub(crate) fn new(floor: u64) -> Self {
         Self {
             floor,
+            old: Runs::default(),
+            base: floor,
             states: VecDeque::new(),
             acked: 0,
             ranges: 0,
@@ -98,7 +117,7 @@ impl Window {
 
     /// Returns the ordinal from which all entries are unread.
     pub(crate) fn end(&self) -> u64 {
-        self.floor.wrapping_add(self.states.len() as u64)
+        self.base.wrapping_add(self.states.len() as u64)
     }
 
     pub(crate) fn acked_entries(&self) -> u64 {
@@ -109,11 +128,43 @@ impl Window {
         self.ranges
     }
 
+    #[inline]
     pub(crate) fn get(&self, ordinal: u64) -> State {
-        if ordinal < self.floor {
-            return State::Acked;
+        State::unpack(self.word(ordinal))
+    }
+
+    /// Returns the first unacked entry among `ordinals` whose state is selected.
+    #[inline(never)]
+    pub(crate) fn find(
+        &self,
+        ordinals: Range<u64>,
+        selects: impl Fn(State) -> bool,
+    ) -> Option<u64> {
+        let selects = |word| word != State::Acked.pack(0) && selects(State::unpack(word));
+        let Range { start, end } = ordinals;
+        let mut old = self.old.from(start).take_while(|(run, _)| run.start < end);
+        if let Some((run, _)) = old.find(|&(_, word)| selects(word)) {
+            return Some(run.start);
         }
-        self.word(ordinal).map_or(State::Unread, State::unpack)
+        // The first entry after the deque stands for all that follow.
+        let from = start.max(self.base);
+        (from..end.min(from.max(self.end()) + 1)).find(|&at| selects(self.word(at)))
+    }
+
+    /// Returns the first unacked ordinal from `ordinal` on, which may not exist yet.
+    pub(crate) fn next_unacked(&self, ordinal: u64) -> u64 {
+        let found = self.find(ordinal..u64::MAX, |_| true);
+        found.expect("all entries after the end are unread")
+    }
+
+    /// Returns the unacked entries before `end`, as ranges that may touch.
+    pub(crate) fn unacked(&self, end: u64) -> impl Iterator<Item = Range<u64>> {
+        let recent = (self.base..self.end()).filter(|&at| self.get(at) != State::Acked);
+        (self.old.from(0).map(|(run, _)| run))
+            .chain(recent.map(|at| at..at + 1))
+            .chain(std::iter::once(self.end()..end))
+            .map(move |run| run.start..run.end.min(end))
+            .take_while(|run| !run.is_empty())
     }
 
     /// Counts up to `most` consecutive entries in `state` from `ordinal`, which must not be below
@@ -124,7 +175,7 @@ impl Window {
         if ordinal >= self.end() {
             return if code == UNREAD { most } else { 0 };
         }
-        let words = (ordinal..).map(|at| self.word(at).map_or(UNREAD, |word| word >> STATE_SHIFT));
+        let words = (ordinal..).map(|at| self.word(at) >> STATE_SHIFT);
         let same = words.take(most as usize).take_while(|&found| found == code);
         same.count() as u32
     }
@@ -139,47 +190,58 @@ impl Window {
     ) {
         let held = State::Held(port).code() << STATE_SHIFT;
         let mut words = messages.map(|count| held | u64::from(count));
-        let offset = (ordinal - self.floor) as usize;
         if words.len() == 1
             && let Some(word) = words.next()
         {
-            self.put(offset, word);
-        } else if offset == self.states.len() {
+            self.put(ordinal, word);
+        } else if ordinal == self.end() {
             self.states.extend(words);
         } else {
             words
-                .zip(offset..)
+                .zip(ordinal..)
                 .for_each(|(word, at)| self.put(at, word));
         }
     }
 
     #[inline]
-    fn word(&self, ordinal: u64) -> Option<u64> {
-        let offset = usize::try_from(ordinal.checked_sub(self.floor)?).ok()?;
-        self.states.get(offset).copied()
+    fn word(&self, ordinal: u64) -> u64 {
+        match ordinal.checked_sub(self.base) {
+            Some(offset) => self
+                .states
+                .get(offset as usize)
+                .copied()
+                .unwrap_or_default(),
+            None => self.old_word(ordinal),
+        }
+    }
+
+    #[cold]
+    fn old_word(&self, ordinal: u64) -> u64 {
+        self.old.get(ordinal).unwrap_or(State::Acked.pack(0))
     }
 
     /// Sets the state of an unacked entry. Use [`Window::ack`] to ack it.
     #[inline]
     pub(crate) fn set(&mut self, ordinal: u64, state: State, messages: u32) {
         debug_assert!(ordinal >= self.floor && state != State::Acked);
-        self.put((ordinal - self.floor) as usize, state.pack(messages));
+        self.put(ordinal, state.pack(messages));
     }
 
     /// Returns the unacked messages of a held entry.
     pub(crate) fn messages(&self, ordinal: u64) -> u32 {
-        self.word(ordinal).map_or(0, |word| word as u32)
+        self.word(ordinal) as u32
     }
 
     /// Acks an entry and advances the floor. Returns its previous state and message count.
     #[inline]
     pub(crate) fn ack(&mut self, ordinal: u64) -> (State, u32) {
-        if ordinal != self.floor {
-            return self.ack_out_of_order(ordinal);
-        }
-        let word = self.states.pop_front().unwrap_or_default();
-        self.floor += 1;
-        self.pass_acked();
+        let word = if ordinal == self.floor && ordinal == self.base {
+            let word = self.states.pop_front().unwrap_or_default();
+            self.advance(1);
+            word
+        } else {
+            self.ack_out_of_order(ordinal)
+        };
         (State::unpack(word), word as u32)
     }
 
@@ -187,7 +249,7 @@ impl Window {
     /// consumer, the number of entries and their messages.
     #[inline(always)]
     pub(crate) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
-        let first = *self.states.front()?;
+        let first = *self.states.front().filter(|_| self.floor == self.base)?;
         let code = first >> STATE_SHIFT;
         let port = Port(code.checked_sub(HELD)? as u32);
         let (entries, messages) = match most {
@@ -197,8 +259,7 @@ impl Window {
             }
             _ => self.pop_run(code, most),
         };
-        self.floor = self.floor.wrapping_add(entries);
-        self.pass_acked();
+        self.advance(entries);
         Some((port, entries, messages))
     }
 
@@ -217,60 +278,135 @@ impl Window {
         (entries as u64, messages)
     }
 
-    fn ack_out_of_order(&mut self, ordinal: u64) -> (State, u32) {
-        let Some(offset) = ordinal.checked_sub(self.floor) else {
-            return (State::Acked, 0);
+    /// Returns the entry's previous word.
+    fn ack_out_of_order(&mut self, ordinal: u64) -> u64 {
+        let (word, acked) = (self.word(ordinal), State::Acked.pack(0));
+        if word == acked {
+            return word;
+        }
+        let Some(offset) = ordinal.checked_sub(self.base) else {
+            self.ack_old(ordinal..ordinal + 1);
+            return word;
         };
-        let (offset, acked) = (offset as usize, State::Acked.pack(0));
-        if offset >= self.states.len() {
-            self.put(offset, State::Unread.pack(0));
+        self.put(ordinal, acked);
+        self.count_acked(ordinal..ordinal + 1);
+        if offset >= RECENT_MAX {
+            self.spill(ordinal - RECENT_MAX / 4 * 3);
         }
-        let word = std::mem::replace(&mut self.states[offset], acked);
-        if word != acked {
-            let joins = |at| u64::from(self.states.get(at) == Some(&acked));
-            self.ranges = self.ranges + 1 - joins(offset - 1) - joins(offset + 1);
-            self.acked += 1;
-        }
-        (State::unpack(word), word as u32)
+        word
     }
 
-    /// Advances the floor to at least `ordinal`.
-    pub(crate) fn skip_to(&mut self, ordinal: u64) {
-        while self.floor < ordinal {
-            self.states.pop_front();
-            self.floor += 1;
-            self.pass_acked();
+    /// Acks entries in any state, in time that does not depend on the number of unread ones.
+    pub(crate) fn ack_range(&mut self, Range { mut start, end }: Range<u64>) {
+        while start < end {
+            start = self.next_unacked(start).min(end);
+            let length = end - start;
+            if start >= self.base && length > 0 {
+                if self.states.is_empty() && start == self.floor {
+                    return self.advance(length);
+                }
+                if start < self.end() || length < RECENT_MAX.min(256) / 4 {
+                    self.ack(start);
+                    continue;
+                }
+                self.spill(end);
+            }
+            let run = self.old.from(start).next();
+            if let Some((run, _)) = run.filter(|_| length > 0) {
+                self.ack_old(start..run.end.min(end));
+            }
         }
     }
 
+    /// Acks entries of one run.
+    #[cold]
+    fn ack_old(&mut self, ordinals: Range<u64>) {
+        self.old.remove(ordinals.clone());
+        self.count_acked(ordinals.clone());
+        if ordinals.start == self.floor {
+            self.pass_range();
+        }
+    }
+
+    /// Accounts for entries that have just been acked.
     #[inline]
-    fn pass_acked(&mut self) {
+    fn count_acked(&mut self, Range { start, end }: Range<u64>) {
+        let joins = |at| u64::from(self.word(at) == State::Acked.pack(0));
+        let joined = if start > self.floor {
+            joins(start - 1)
+        } else {
+            0
+        } + joins(end);
+        self.ranges = self.ranges + 1 - joined;
+        self.acked += end - start;
+    }
+
+    /// Moves the floor past entries that have left the deque.
+    #[inline(always)]
+    fn advance(&mut self, entries: u64) {
+        self.floor = self.floor.wrapping_add(entries);
+        self.base = self.floor;
         if self.acked > 0 && self.states.front() == Some(&State::Acked.pack(0)) {
             self.pass_range();
         }
     }
 
+    /// Moves the floor past the acked range that starts there.
     #[inline(never)]
     fn pass_range(&mut self) {
-        let first = self.floor;
-        while self.states.front() == Some(&State::Acked.pack(0)) {
-            self.states.pop_front();
-            self.floor += 1;
-        }
-        self.acked -= self.floor - first;
+        let old = (self.floor < self.base).then(|| self.old.from(0).next());
+        let floor = old.flatten().map(|(run, _)| run.start).unwrap_or_else(|| {
+            while self.states.front() == Some(&State::Acked.pack(0)) {
+                self.states.pop_front();
+                self.base += 1;
+            }
+            self.base
+        });
+        self.acked -= floor - self.floor;
         self.ranges -= 1;
+        self.floor = floor;
+    }
+
+    /// Moves the entries before `base` out of the deque.
+    #[cold]
+    fn spill(&mut self, base: u64) {
+        while self.base < base {
+            let word = self.states.front().copied();
+            let words = self.states.iter().take((base - self.base) as usize);
+            let same = words.take_while(|&&other| Some(other) == word).count();
+            let end = word.map_or(base, |_| self.base + same as u64);
+            if word != Some(State::Acked.pack(0)) {
+                self.old.insert(self.base..end, word.unwrap_or_default());
+            }
+            self.states.drain(..same);
+            self.base = end;
+        }
     }
 
     #[inline(always)]
-    fn put(&mut self, offset: usize, word: u64) {
+    fn put(&mut self, ordinal: u64, word: u64) {
+        let offset = ordinal.wrapping_sub(self.base) as usize;
         if offset == self.states.len() {
             self.states.push_back(word);
-            return;
+        } else if let Some(state) = self.states.get_mut(offset) {
+            *state = word;
+        } else {
+            self.put_outside(ordinal, word);
         }
-        while self.states.len() <= offset {
-            self.states.push_back(State::Unread.pack(0));
+    }
+
+    #[cold]
+    fn put_outside(&mut self, ordinal: u64, word: u64) {
+        if ordinal < self.base {
+            self.old.remove(ordinal..ordinal + 1);
+            return self.old.insert(ordinal..ordinal + 1, word);
         }
-        self.states[offset] = word;
+        if ordinal - self.end() > RECENT_MAX {
+            self.spill(ordinal);
+        }
+        let offset = (ordinal - self.base) as usize;
+        self.states.resize(offset, State::Unread.pack(0));
+        self.states.push_back(word);
     }
 }
 
@@ -309,6 +445,21 @@ mod tests {
         assert_eq!((window.floor(), window.end()), (1_000_000, 1_000_000));
     }
 
+    #[test]
+    fn an_old_entry_does_not_keep_the_acked_ones_after_it() {
+        let mut window = Window::new(0);
+        window.set(0, State::DeliveryDelay, 0);
+        for ordinal in 1..10_000 {
+            window.set(ordinal, State::Held(Port(0)), 1);
+            window.ack(ordinal);
+        }
+        window.ack_range(1 << 40..1 << 41);
+        assert_eq!((window.old.len(), window.acked_ranges()), (2, 2));
+        assert!(window.states.capacity() as u64 <= 2 * RECENT_MAX);
+        assert_eq!(window.ack(0).0, State::DeliveryDelay);
+        assert_eq!(window.floor(), 10_000);
+    }
+
     proptest! {
         #[test]
         fn runs_are_held_and_found_as_one_by_one(
@@ -331,12 +482,16 @@ mod tests {
         }
 
         #[test]
-        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..4), 1..300)) {
+        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..5), 1..300)) {
             let (mut window, mut model) = (Window::new(0), BTreeMap::new());
             for (ordinal, op) in ops {
                 if op == 0 {
                     let before = model.insert(ordinal, State::Acked).unwrap_or(State::Unread);
                     prop_assert_eq!(window.ack(ordinal).0, before);
+                } else if op == 4 {
+                    let range = ordinal..(ordinal + ordinal % 11).min(40);
+                    model.extend(range.clone().map(|at| (at, State::Acked)));
+                    window.ack_range(range);
                 } else if model.get(&ordinal) != Some(&State::Acked) {
                     let state = [State::Unread, State::Replay, State::Held(Port(7))][op as usize - 1];
                     window.set(ordinal, state, 1);
@@ -345,12 +500,16 @@ mod tests {
                 for ordinal in 0..41 {
                     let expected = model.get(&ordinal).copied().unwrap_or(State::Unread);
                     prop_assert_eq!(window.get(ordinal), expected);
+                    let pending = (ordinal..30).find(|&at| window.get(at).is_pending());
+                    prop_assert_eq!(window.find(ordinal..30, State::is_pending), pending);
                 }
                 prop_assert!(window.get(window.floor()) != State::Acked);
                 let acked = (window.floor()..41).filter(|&at| window.get(at) == State::Acked);
                 let firsts = acked.clone().filter(|&at| window.get(at - 1) != State::Acked);
                 prop_assert_eq!(window.acked_entries(), acked.count() as u64);
                 prop_assert_eq!(window.acked_ranges(), firsts.count() as u64);
+                let unacked = (0..35).filter(|&at| window.get(at) != State::Acked);
+                prop_assert!(window.unacked(35).flatten().eq(unacked));
             }
         }
     }

@@ -18,6 +18,7 @@ fn open(disk: FakeDisk) -> World {
         accepts: |body| body != FOREIGN.to_le_bytes(),
         check_on_subscribe: true,
         publish_time: Some(|body| body.try_into().ok().map(u64::from_le_bytes)),
+        ..EntryFormat::default()
     };
     let options = Options {
         format,

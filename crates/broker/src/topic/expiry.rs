@@ -3,7 +3,9 @@
 //! Dispatch never delivers such entries. The sweep covers those that dispatch does not reach:
 //! entries that wait for permits and, for the TTL, entries that consumers hold.
 
-use pelton_storage::{Durability, Hints};
+use std::collections::BTreeSet;
+
+use pelton_storage::{Durability, Hints, Log, TopicSlot};
 
 use super::Topic;
 use crate::api::TopicId;
@@ -21,6 +23,8 @@ const DEADLINES_SPARE: u64 = 1_024;
 pub(super) struct Expiry {
     /// Entries that have a deadline of their own.
     deadlines: DueQueue,
+    /// Packed entries that are not in `deadlines` yet: their earliest deadline, start and end.
+    packed: BTreeSet<(u64, u64, u64)>,
     next_sweep: Deadline,
     not_before_ms: u64,
 }
@@ -33,23 +37,58 @@ impl Expiry {
             .set(timer, &mut self.next_sweep, at_ms);
     }
 
+    fn next_deadline_ms(&self) -> Option<u64> {
+        let packed = self.packed.first().map(|&(due_ms, ..)| due_ms);
+        packed.into_iter().chain(self.deadlines.next_due()).min()
+    }
+
+    /// Reads the deadlines of some packed entries, of which one has passed. Returns true if there
+    /// may be more.
+    fn unpack(&mut self, slot: TopicSlot, now_ms: u64, log: &mut Log) -> bool {
+        let mut budget = SWEEP_ENTRIES_MAX;
+        while let Some(&(due_ms, start, end)) = self.packed.first().filter(|it| it.0 <= now_ms) {
+            let run = log.live_from(slot, start);
+            if budget == 0 || run.start < end && !log.require_page(slot, run.start) {
+                return true;
+            }
+            self.packed.pop_first();
+            for ordinal in run.start..run.end.min(end) {
+                if let Some(hints) = log.hints(slot, ordinal).filter(|it| it.deadline_ms != 0) {
+                    self.deadlines.arm(hints.deadline_ms, ordinal);
+                }
+                budget = budget.saturating_sub(1);
+            }
+            if !run.is_empty() && run.end < end {
+                self.packed.insert((due_ms, run.end, end));
+            }
+        }
+        false
+    }
+
     /// Removes the entries past their own deadline, except for those that are not yet durable.
-    fn take_late(&mut self, ready_end: u64, now_ms: u64) -> Vec<u64> {
+    /// Also returns whether there may be more.
+    fn take_late(&mut self, slot: TopicSlot, now_ms: u64, log: &mut Log) -> (Vec<u64>, bool) {
+        let mut more = self.unpack(slot, now_ms, log);
         let (mut late, mut not_ready) = (Vec::new(), Vec::new());
         while (late.len() as u64) < SWEEP_ENTRIES_MAX
             && let Some(due_ms) = self.deadlines.next_due()
             && let Some(ordinal) = self.deadlines.pop_due(now_ms)
         {
-            if ordinal < ready_end {
-                late.push(ordinal);
-            } else {
+            if !log.require_page(slot, ordinal) {
                 not_ready.push((due_ms, ordinal));
+                more = true;
+                break;
+            }
+            match ordinal < log.ready_end(slot) {
+                true => late.push(ordinal),
+                false => not_ready.push((due_ms, ordinal)),
             }
         }
         for (due_ms, ordinal) in not_ready {
             self.deadlines.arm(due_ms, ordinal);
         }
-        late
+        more |= late.len() as u64 == SWEEP_ENTRIES_MAX;
+        (late, more)
     }
 }
 
@@ -72,9 +111,10 @@ impl Topic {
         });
         if hints.deadline_ms != 0 {
             expiry.deadlines.arm(hints.deadline_ms, ordinal);
-            let (first, end) = (cx.log.first(self.info.slot), cx.log.end(self.info.slot));
-            if expiry.deadlines.len() > 2 * (end - first) + DEADLINES_SPARE {
-                expiry.deadlines.forget_below(first);
+            let (slot, log) = (self.info.slot, &cx.log);
+            if expiry.deadlines.len() > 2 * log.entries(slot) + DEADLINES_SPARE {
+                let is_live = |at| at >= log.first(slot) && log.live_from(slot, at).start == at;
+                expiry.deadlines.retain(is_live);
             }
         }
         let end_ms = Lifetime::of(hints, &self.policy).end_ms();
@@ -89,12 +129,18 @@ impl Topic {
             return;
         }
         let timed = cx.log.timed(self.info.slot);
+        let packed = Vec::from_iter(cx.log.timed_extents(self.info.slot));
         let limits_age =
             self.policy.message_ttl_seconds > 0 || self.policy.max_delivery_lag_millis > 0;
-        if self.expiry.is_none() && timed.is_empty() && !limits_age {
+        if self.expiry.is_none() && timed.is_empty() && packed.is_empty() && !limits_age {
             return;
         }
-        self.expiry.get_or_insert_default().deadlines = timed
+        let expiry = self.expiry.get_or_insert_default();
+        let packed = packed.into_iter().filter(|&(_, due_ms)| due_ms != u64::MAX);
+        expiry.packed = packed
+            .map(|(it, due_ms)| (due_ms, it.start, it.end))
+            .collect();
+        expiry.deadlines = timed
             .into_iter()
             .filter(|(_, hints)| hints.deadline_ms != 0)
             .map(|(ordinal, hints)| (hints.deadline_ms, ordinal))
@@ -116,8 +162,7 @@ impl Topic {
         if is_seeking {
             return expiry.arm(self.info.id, now_ms, cx);
         }
-        let late = expiry.take_late(cx.log.ready_end(self.info.slot), now_ms);
-        let mut more = late.len() as u64 == SWEEP_ENTRIES_MAX;
+        let (late, mut more) = expiry.take_late(self.info.slot, now_ms, &mut cx.log);
         for &id in &self.subs {
             more |= subs[id].sweep(&late, cx);
         }
@@ -132,7 +177,7 @@ impl Topic {
     pub(super) fn arm_next_sweep(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
         if let Some(expiry) = &mut self.expiry {
             let by_policy = self.subs.iter().map(|&id| subs[id].next_sweep_ms(&cx.log));
-            let at_ms = by_policy.chain(expiry.deadlines.next_due()).min();
+            let at_ms = by_policy.chain(expiry.next_deadline_ms()).min();
             expiry.arm(self.info.id, at_ms.unwrap_or(u64::MAX), cx);
         }
     }

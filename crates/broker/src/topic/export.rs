@@ -13,7 +13,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// The progress of a copy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Export {
-    /// The first entry that is not copied yet. Trimming stops here.
+    /// The first entry that is not linked or copied yet. Trimming stops here.
     next: u64,
     /// True while publishes are held.
     frozen: bool,
@@ -29,10 +29,10 @@ impl Topic {
         self.gate.export.map_or(u64::MAX, |export| export.next)
     }
 
-    pub(crate) fn begin_export(&mut self, log: &mut Log) -> CopyHead {
-        let start = log.copy_start(self.info.slot);
+    pub(crate) fn begin_export(&mut self, shard: u32, log: &mut Log) -> CopyHead {
+        let start = log.copy_start(self.info.slot, shard);
         self.gate.export = Some(Export {
-            next: start.first,
+            next: log.first(self.info.slot),
             frozen: false,
         });
         CopyHead {
@@ -74,6 +74,7 @@ impl Topic {
 
     pub(crate) fn cancel_export(&mut self, cx: &mut Ctx) {
         self.gate.export = None;
+        cx.log.cancel_copy(self.info.slot);
         self.update_gate();
         self.schedule_trim(cx);
     }

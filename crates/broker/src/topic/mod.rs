@@ -6,6 +6,7 @@ mod access;
 mod expiry;
 mod export;
 mod load;
+mod packed;
 mod publish;
 mod quota;
 mod receipts;
@@ -172,9 +173,9 @@ impl Topic {
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {
-            let key = SubKey(stored.key);
+            let (key, messages) = (SubKey(stored.key), self.messages());
             let sub = self.insert_sub(&stored.name, key, true, first, subs, cx.now);
-            sub.restore(stored, cursors.get(&(self.key, key)).copied(), cx);
+            sub.restore(stored, cursors.get(&(self.key, key)).copied(), messages, cx);
         }
         self.recheck_entries(subs, cx);
     }
@@ -399,7 +400,7 @@ impl Topic {
             producers: self.access.attached() as usize,
             messages: self.messages(),
             published_bytes: self.load.bytes_in(),
-            entries: cx.log.end(self.info.slot) - cx.log.first(self.info.slot),
+            entries: cx.log.entries(self.info.slot),
             bytes: cx.log.bytes_from(self.info.slot, 0),
             terminated: self.gate.terminated,
             subscriptions,

@@ -9,7 +9,7 @@ use super::refusals::Barrier;
 use super::table::Topics;
 use crate::api::{
     BacklogPolicy, Chunk, ChunkAction, Effect, EntryFormat, Handled, Letter,
-    MESSAGES_PER_ENTRY_MAX, Now, Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks,
+    MESSAGES_PER_ENTRY_MAX, Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks,
     Refusal, RequestError, Resource, StopOn, TopicId,
 };
 use crate::context::Ctx;
@@ -96,7 +96,7 @@ impl Producers {
         if !has_valid_count(entry) || topic.gate.slow_path || is_timed || entry.chunk.is_some() {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
-        let new = new_entry(entry, producer.name_hash(), cx.now);
+        let new = new_entry(entry, producer.name_hash(), cx);
         match self.append(id, entry.sequence, &new, topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
@@ -132,7 +132,7 @@ impl Producers {
             properties: &properties,
             deliver_at_ms: entry.deliver_at_ms,
             deadline_ms: entry.deadline_ms,
-            ..new_entry(entry, name_hash, cx.now)
+            ..new_entry(entry, name_hash, cx)
         };
         // The chunks of a message share one sequence, which is stored with the last.
         let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
@@ -381,8 +381,14 @@ impl Topic {
         if self.check_quota(subs, cx).is_some() {
             return refuse("is at its backlog quota: the append will be retried");
         }
+        let is_foreign = !(format.accepts)(&letter.body);
         let entry = NewEntry {
             body: &letter.body,
+            encoding: if is_foreign {
+                Default::default()
+            } else {
+                format.encoding
+            },
             messages: letter.messages,
             key_hash: letter.key_hash,
             publish_ms: cx.now.wall_ms,
@@ -403,7 +409,7 @@ impl Topic {
                 return refuse("has no room now: the append will be retried");
             }
         };
-        if !(format.accepts)(&letter.body) {
+        if is_foreign {
             self.check_formats(format, subs, &cx.log);
         }
         self.on_appended(appended.ordinal, &entry, subs, cx);
@@ -420,14 +426,15 @@ fn has_valid_count(entry: &Publish<'_>) -> bool {
 }
 
 #[inline(always)]
-fn new_entry<'a>(entry: &Publish<'a>, producer: u64, now: Now) -> NewEntry<'a> {
+fn new_entry<'a>(entry: &Publish<'a>, producer: u64, cx: &Ctx) -> NewEntry<'a> {
     NewEntry {
         body: entry.body,
+        encoding: cx.encoding,
         messages: entry.messages,
         key_hash: entry.key_hash,
         producer,
         sequence: entry.sequence,
-        publish_ms: now.wall_ms,
+        publish_ms: cx.now.wall_ms,
         arrived_ns: entry.arrived_ns,
         ..NewEntry::default()
     }

@@ -117,8 +117,10 @@ impl Topic {
         let end = cx.log.end(self.info.slot);
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
         let floor = durable.map(Subscription::floor).min().unwrap_or(end);
-        let first = cx.log.hints(self.info.slot, floor);
-        let oldest_ms = first.map_or(cx.now.wall_ms, |first| first.publish_ms);
+        let oldest_ms = cx
+            .log
+            .publish_ms(self.info.slot, floor)
+            .unwrap_or(cx.now.wall_ms);
         self.quota.young_until_ms = oldest_ms.saturating_add(limits.age_max_ms());
         self.quota.bytes = cx.log.bytes_from(self.info.slot, floor);
         let action = if floor >= end {
@@ -218,14 +220,14 @@ fn evict_from(sub: &mut Subscription, quota: BacklogQuota, cx: &mut Ctx) -> Evic
         old_at_ms: u64::MAX,
         again: false,
     };
-    let mut to = floor;
-    while let Some(hints) = cx.log.hints(slot, to) {
-        let old_at_ms = hints.publish_ms.saturating_add(quota.age_max_ms());
+    let (mut to, mut entries) = (floor, 0);
+    while let Some(publish_ms) = cx.log.publish_ms(slot, to) {
+        let old_at_ms = publish_ms.saturating_add(quota.age_max_ms());
         if evicted.bytes <= quota.bytes_max() && old_at_ms > cx.now.wall_ms {
             evicted.old_at_ms = old_at_ms;
             break;
         }
-        if to - floor == EVICTED_MAX {
+        if entries == EVICTED_MAX || !cx.log.require_page(slot, to) {
             evicted.old_at_ms = cx.now.wall_ms + 1; // Yield to other topics.
             break;
         }
@@ -234,7 +236,7 @@ fn evict_from(sub: &mut Subscription, quota: BacklogQuota, cx: &mut Ctx) -> Evic
             break;
         }
         evicted.bytes -= u64::from(cx.log.bytes(slot, to).unwrap_or(0));
-        to += 1;
+        (to, entries) = (cx.log.live_from(slot, to + 1).start, entries + 1);
     }
     if to > floor {
         sub.discard(floor..to, Removal::Evicted, cx);

@@ -1,8 +1,8 @@
 //! Trims the entries that every durable subscription has acked and that retention does not keep.
 //!
 //! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
-//! Topics share segments, so one entry of an idle topic would pin a whole file. Tails are therefore
-//! limited to the log's recent segments, and together pin at most one sealed segment.
+//! Topics share segments, and an entry that outlives its segment has to be copied. Tails are
+//! therefore limited to the log's recent segments, and together pin at most one sealed segment.
 
 use std::collections::BTreeSet;
 
@@ -119,21 +119,29 @@ impl Trimmer {
             _ => cx.log.bytes_from(topic.info.slot, kept),
         };
         let mut due_ms = u64::MAX;
-        while kept < acked_to
-            && let Some(hints) = cx.log.hints(topic.info.slot, kept)
+        let slot = topic.info.slot;
+        while let ordinal = cx.log.live_from(slot, kept).start
+            && let Some(publish_ms) = cx
+                .log
+                .publish_ms(slot, ordinal)
+                .filter(|_| ordinal < acked_to)
         {
-            if hints.publish_ms >= oldest_ms && bytes <= bytes_max {
-                let age_max_ms = retention.age_max_ms();
+            kept = ordinal;
+            if publish_ms >= oldest_ms && bytes <= bytes_max {
                 // It exceeds the maximum age one millisecond after reaching it.
-                due_ms = hints
-                    .publish_ms
-                    .saturating_add(age_max_ms)
+                due_ms = publish_ms
+                    .saturating_add(retention.age_max_ms())
                     .saturating_add(1);
                 break;
             }
-            bytes = bytes.saturating_sub(cx.log.bytes(topic.info.slot, kept).unwrap_or(0).into());
+            if !cx.log.require_page(slot, kept) {
+                due_ms = cx.now.wall_ms + 1;
+                break;
+            }
+            bytes = bytes.saturating_sub(cx.log.bytes(slot, kept).unwrap_or(0).into());
             kept += 1;
         }
+        kept = kept.max(cx.log.live_from(slot, kept).start.min(acked_to));
         let timer = WallTimer::Retention(topic.info.id);
         cx.scheduler
             .wall_timers
@@ -217,7 +225,7 @@ impl Topic {
         for &id in &self.subs {
             let sub = &mut subs[id];
             if sub.floor() < to {
-                sub.jump(to, cx);
+                sub.jump(0..to, cx);
                 self.notify_if_ended(sub, cx);
             }
         }

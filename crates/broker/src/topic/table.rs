@@ -73,6 +73,10 @@ impl Topics {
         self.get_mut(*self.by_slot.get(slot)?)
     }
 
+    pub(crate) fn of_slot(&self, slot: TopicSlot) -> Option<&Topic> {
+        self.by_id.get(*self.by_slot.get(slot)?)
+    }
+
     /// Iterates in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.values().map(|&id| &self[id])

@@ -1,10 +1,12 @@
 //! How the engine recognizes Pulsar entries and reads their publish time.
 
 use pelton_shard::broker::EntryFormat;
+use pelton_shard::broker::storage::Encoding;
 use pelton_wire::Entry;
 
 /// The format of entries that Pulsar clients publish.
 pub(crate) const PULSAR: EntryFormat = EntryFormat {
+    encoding: Encoding::Pulsar,
     accepts: is_pulsar_entry,
     // The protocol has no error for an attached consumer that reaches the application.
     check_on_subscribe: true,

@@ -305,7 +305,8 @@ impl Inner {
             .position(|&other| other == due_ns)
         {
             self.devices[shard].due_ns.remove(at);
-            done.push_back(BackendDone::Disk(self.devices[shard].disk.complete(at)));
+            let result = Disk::complete_among(&mut self.devices, |it| &mut it.disk, (shard, at));
+            done.push_back(BackendDone::Disk(result));
         } else if let Some(written) = self.meta.complete(shard) {
             done.push_back(BackendDone::Meta(written));
             self.devices[shard].meta_due_ns = self.random_due_ns();

@@ -1,8 +1,9 @@
-//! Copies a durable topic from log to log before it moves, while it stays in use.
+//! Copies a durable topic from log to log before it moves, while it stays in use. Entries in packs
+//! are not copied.
 //!
 //! ```text
 //!  source                                      target
-//!     |-- Offer, with the first position ------>|  allocates and persists an id for the copy
+//!     |-- Offer, with the packs --------------->|  persists an id for the copy, links the packs
 //!     |-- Batch, two in flight ---------------->|  appends them
 //!  pauses publishes, copies the last commit     |
 //!  and detaches the topic                       |

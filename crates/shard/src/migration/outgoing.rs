@@ -16,6 +16,8 @@ use crate::port::{Barrier, Control, MoveError, MoveRecord, MoveTopic, ReplyTo, S
 /// How long to wait for the target, or for the topic to become movable. It is generous because
 /// nothing is paused during the offer, and the target may just have been preempted.
 const TIMEOUT_NS: u64 = 2_000_000_000;
+/// How long to wait for the pack that is being written of a topic. Nothing is paused meanwhile.
+const PACKING_TIMEOUT_NS: u64 = 30_000_000_000;
 /// Interval between attempts to detach the topic.
 const RETRY_NS: u64 = 100_000;
 
@@ -24,6 +26,8 @@ const RETRY_NS: u64 = 100_000;
 pub(crate) struct Outgoing {
     /// Requests not yet started, with the time of each.
     queue: VecDeque<(MoveTopic, u64)>,
+    /// Set while the first of them waits for the collector.
+    packing_deadline_ns: Option<u64>,
     active: Option<Migration>,
     last_id: MoveId,
 }
@@ -75,7 +79,10 @@ impl Outgoing {
     }
 
     pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
-        match self.active.as_ref()?.phase {
+        let Some(active) = &self.active else {
+            return self.packing_deadline_ns;
+        };
+        match active.phase {
             Phase::Offered { deadline_ns } => Some(deadline_ns),
             Phase::Accepted { retry_ns, .. } => Some(retry_ns),
             Phase::Committing | Phase::Transferred { .. } => None,
@@ -130,6 +137,9 @@ impl Outgoing {
             && let Some((request, requested_ns)) = self.queue.pop_front()
         {
             self.start(cx, request, requested_ns);
+            if self.packing_deadline_ns.is_some() {
+                break;
+            }
         }
         let Some(active) = &mut self.active else {
             return;
@@ -149,6 +159,7 @@ impl Outgoing {
     /// Keeps every topic that is still attached. Dropping the replies reports the shutdown.
     pub(super) fn stop(&mut self, cx: &mut MoveCtx<'_>) {
         self.queue.clear();
+        self.packing_deadline_ns = None;
         let Some(active) = &self.active else { return };
         match active.phase {
             Phase::Offered { .. } | Phase::Accepted { .. } => {
@@ -292,8 +303,24 @@ impl Outgoing {
         };
         let memory_bytes = match checked {
             Ok(memory_bytes) => memory_bytes,
-            Err(error) => return request.reply.send(Err(error)),
+            Err(error) => return self.give_up(cx, request, error),
         };
+        if !cx.broker.prepare_copy(topic) {
+            let now_ns = cx.now.mono_ns;
+            if now_ns
+                < *self
+                    .packing_deadline_ns
+                    .get_or_insert(now_ns + PACKING_TIMEOUT_NS)
+            {
+                return self.queue.push_front((request, requested_ns));
+            }
+            let (topic, why) = (
+                topic.clone(),
+                "its entries cannot be packed at present".to_owned(),
+            );
+            return self.give_up(cx, request, MoveError::Refused { topic, to, why });
+        }
+        self.packing_deadline_ns = None;
         cx.observer.counters().increment(Counter::MovesBegun);
         self.last_id.0 += 1;
         let target = MovePeer {
@@ -317,6 +344,14 @@ impl Outgoing {
         });
         cx.outbox
             .send_move(target, MoveMessage::Offer { memory_bytes, copy });
+    }
+
+    /// Fails a request that has not started.
+    fn give_up(&mut self, cx: &mut MoveCtx<'_>, request: MoveTopic, error: MoveError) {
+        if self.packing_deadline_ns.take().is_some() {
+            cx.broker.abort_copy(&request.topic);
+        }
+        request.reply.send(Err(error));
     }
 
     fn fail(&mut self, cx: &mut MoveCtx<'_>, error: MoveError) {

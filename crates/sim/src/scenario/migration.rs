@@ -476,7 +476,7 @@ impl World {
     fn complete(&mut self, shard: usize, pick: usize) -> Check {
         let in_flight = self.disks[shard].in_flight();
         if in_flight > 0 {
-            let done = self.disks[shard].complete(pick % in_flight);
+            let done = Disk::complete_among(&mut self.disks, |it| it, (shard, pick % in_flight));
             self.cores[shard].disk_done(done, self.now);
         } else if let Some(done) = self.meta.complete(shard) {
             self.cores[shard].meta_done(done, self.now);

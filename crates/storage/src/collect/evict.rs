@@ -33,7 +33,8 @@ impl Evictor {
 
     #[inline]
     pub(crate) fn is_due(&self, now_ns: u64, segments: &Segments) -> bool {
-        self.walk.is_some() || segments.extent_memory().pages > self.bytes_max && now_ns >= self.rested_ns
+        self.walk.is_some()
+            || segments.extent_memory().pages > self.bytes_max && now_ns >= self.rested_ns
     }
 
     pub(crate) fn next_deadline(&self, segments: &Segments) -> Option<u64> {

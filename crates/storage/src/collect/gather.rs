@@ -62,7 +62,11 @@ impl Gather {
     }
 
     /// Looks for extents in `files`, which are sorted. The result is empty if none can be copied.
-    pub(super) fn step(&mut self, files: &[SegmentSlot], parts: &mut Parts<'_>) -> Step<Vec<Piece>> {
+    pub(super) fn step(
+        &mut self,
+        files: &[SegmentSlot],
+        parts: &mut Parts<'_>,
+    ) -> Step<Vec<Piece>> {
         let (mut work, merges) = (0, files[0].is_pack());
         while work < STEP_WORK {
             let slot = self.walk.topic(parts.topics);
@@ -82,12 +86,16 @@ impl Gather {
                 continue;
             };
             let (first, end, file) = (extent.first(), extent.end(), extent.file());
-            if files.binary_search(&file).is_err() || parts.io.segments.packs().is_quarantined(file) {
+            if files.binary_search(&file).is_err() || parts.io.segments.packs().is_quarantined(file)
+            {
                 self.can_join = false;
             } else if extent.is_loaded() {
                 work += self.add((reference, key), topic, extent);
             } else {
-                return match parts.fetcher.load_page(slot, first, true, parts.topics, parts.io) {
+                return match parts
+                    .fetcher
+                    .load_page(slot, first, true, parts.topics, parts.io)
+                {
                     // The page cannot be read at present.
                     Fetch::NotNeeded => Step::Done(self.finish()),
                     _ => Step::Poll,
@@ -99,9 +107,17 @@ impl Gather {
     }
 
     /// Adds a loaded extent to the last piece or a new one. Returns the work done.
-    fn add(&mut self, (reference, key): (TopicRef, TopicKey), topic: &TopicState, extent: &Extent) -> u64 {
+    fn add(
+        &mut self,
+        (reference, key): (TopicRef, TopicKey),
+        topic: &TopicState,
+        extent: &Extent,
+    ) -> u64 {
         let (page, records) = extent.page().expect("the extent is loaded");
-        let span = *topic.ledgers().span_of(extent.first()).expect("a live entry has a ledger");
+        let span = *topic
+            .ledgers()
+            .span_of(extent.first())
+            .expect("a live entry has a ledger");
         let joins = |piece: &Piece| {
             let summary = &piece.summary;
             (piece.topic, summary.ledger, summary.epoch) == (reference, span.ledger, span.epoch)
@@ -147,7 +163,11 @@ impl Gather {
         piece.stored_bytes += bytes;
         self.bytes += bytes as u64;
         let (file, page) = (extent.file(), Arc::clone(page));
-        piece.sources.push(Source { file, page, records });
+        piece.sources.push(Source {
+            file,
+            page,
+            records,
+        });
         work
     }
 

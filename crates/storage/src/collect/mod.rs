@@ -197,7 +197,11 @@ impl Collector {
     }
 
     /// Does a bounded amount of work. The caller must apply a removal before the next step.
-    pub(crate) fn step(&mut self, parts: &mut Parts<'_>, readers: &impl Readers) -> Option<Removal> {
+    pub(crate) fn step(
+        &mut self,
+        parts: &mut Parts<'_>,
+        readers: &impl Readers,
+    ) -> Option<Removal> {
         let now_ns = parts.io.now_ns;
         let waited_ns = match std::mem::take(&mut self.waiting_since_ns) {
             0 => 0,

@@ -125,7 +125,9 @@ impl PackWriter {
     /// Returns the buffer for reuse, unless a large extent has made it grow.
     pub(super) fn take_window(&mut self) -> PageBuf {
         let window = std::mem::take(&mut self.window);
-        Some(window).filter(|it| it.capacity() <= self.window_bytes + PAGE_BYTES).unwrap_or_default()
+        Some(window)
+            .filter(|it| it.capacity() <= self.window_bytes + PAGE_BYTES)
+            .unwrap_or_default()
     }
 
     /// Keeps its own completion for the next step, and returns any other.
@@ -145,7 +147,14 @@ impl PackWriter {
         match (self.state, done) {
             (State::Layout, _) => self.lay_out(parts.io),
             (State::Install(pack), _) => self.install(pack, parts),
-            (State::Read { file, offset, attempts }, Some((is_complete, buffer))) => {
+            (
+                State::Read {
+                    file,
+                    offset,
+                    attempts,
+                },
+                Some((is_complete, buffer)),
+            ) => {
                 // An entry that never verifies is copied as it is, and stays a damaged entry.
                 let is_last = attempts + 1 == ATTEMPTS_MAX;
                 let is_intact = is_complete && self.copy(buffer.as_slice(), parts.io);
@@ -174,7 +183,8 @@ impl PackWriter {
     fn lay_out(&mut self, io: &mut Io) -> Step<bool> {
         let mut work = 0;
         while let Some(piece) = self.pieces.get(self.next)
-            && (self.window.is_empty() || self.window.len() + piece.stored_bytes <= self.window_bytes)
+            && (self.window.is_empty()
+                || self.window.len() + piece.stored_bytes <= self.window_bytes)
         {
             if work >= STEP_WORK {
                 return Step::Continue;
@@ -234,7 +244,9 @@ impl PackWriter {
         while let Some(mut next) = self.order.peek_mut() {
             let cursor = &mut self.cursors[next.0.2];
             let Source { page, records, .. } = &mut cursor.source;
-            let mut location = *page.get(records.start).expect("the cursor is not at its end");
+            let mut location = *page
+                .get(records.start)
+                .expect("the cursor is not at its end");
             location.segment = next.0.0;
             let end = page.stored_end(records.start, &location);
             let fits = self.copies.is_empty() || end <= offset + READ_BYTES;
@@ -256,8 +268,18 @@ impl PackWriter {
         self.submit_read(file, offset, 0, io)
     }
 
-    fn submit_read(&mut self, file: SegmentSlot, offset: u64, attempts: u8, io: &mut Io) -> Step<bool> {
-        self.state = State::Read { file, offset, attempts };
+    fn submit_read(
+        &mut self,
+        file: SegmentSlot,
+        offset: u64,
+        attempts: u8,
+        io: &mut Io,
+    ) -> Step<bool> {
+        self.state = State::Read {
+            file,
+            offset,
+            attempts,
+        };
         self.in_flight = Some(io.ops.push(DiskOpKind::Read {
             segment: io.segments.id(file),
             offset,
@@ -279,7 +301,8 @@ impl PackWriter {
             });
             are_intact &= meta.is_some();
             if let Some(publish_time) = self.publish_time {
-                let own = meta.map(|it| publish_time(&stored[it.offset as usize..]).unwrap_or(it.publish_ms));
+                let own = meta
+                    .map(|it| publish_time(&stored[it.offset as usize..]).unwrap_or(it.publish_ms));
                 let times = &mut summary.times;
                 times.produced_ms = times.produced_ms.max(own.unwrap_or(times.max_ms));
             }
@@ -318,7 +341,9 @@ impl PackWriter {
         let pack = packs.insert(PackFile {
             reference: PackRef { id, crc, alias },
             bytes: self.stored,
-            entry_bytes: summaries.map(|it| Live::new(it.entries(), it.bytes).bytes).sum(),
+            entry_bytes: summaries
+                .map(|it| Live::new(it.entries(), it.bytes).bytes)
+                .sum(),
         });
         parts.writer.record_pack(packs.list(pack));
         parts.io.stats.packs_written += 1;
@@ -332,11 +357,17 @@ impl PackWriter {
                 return Step::Continue;
             }
             let Region { offset, bytes, .. } = piece.summary.page;
-            let page = &self.index[(u64::from(offset) - self.index_at) as usize..][..bytes as usize];
+            let page =
+                &self.index[(u64::from(offset) - self.index_at) as usize..][..bytes as usize];
             if let Some(topic) = parts.topics.resolve(piece.topic) {
                 let (index, ledgers) = topic.index_mut();
                 let copy = (pack, &piece.summary, page);
-                index.repack(piece.ordinals.clone(), copy, ledgers, &mut parts.io.segments);
+                index.repack(
+                    piece.ordinals.clone(),
+                    copy,
+                    ledgers,
+                    &mut parts.io.segments,
+                );
             }
             work += 2 * piece.summary.entries() + 32;
             self.next += 1;

@@ -62,10 +62,12 @@ impl Sweep {
                 continue;
             }
             let topic = parts.topics.get(slot).filter(|it| !it.is_exported());
-            let next = topic.filter(|it| it.index().has_extents()).and_then(|topic| {
-                let from = topic.cursors().next_hole(self.walk.ordinal)?;
-                Some((topic, topic.index().extent_from(from)?))
-            });
+            let next = topic
+                .filter(|it| it.index().has_extents())
+                .and_then(|topic| {
+                    let from = topic.cursors().next_hole(self.walk.ordinal)?;
+                    Some((topic, topic.index().extent_from(from)?))
+                });
             let Some((topic, extent)) = next else {
                 self.walk.next_topic();
                 continue;
@@ -107,7 +109,9 @@ impl Sweep {
         let (topic, segments) = (parts.topics.get_or_default(slot), &mut parts.io.segments);
         let tail = topic.index().tail();
         let first = tail.get(tail.first()).zip(self.through);
-        if topic.is_exported() || !first.is_some_and(|(it, by)| segments.is_sealed_by(it.segment, by)) {
+        if topic.is_exported()
+            || !first.is_some_and(|(it, by)| segments.is_sealed_by(it.segment, by))
+        {
             return 0;
         }
         let (index, ledgers) = topic.index_mut();

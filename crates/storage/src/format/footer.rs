@@ -333,7 +333,11 @@ impl<'a> Group<'a> {
         mut entry: impl FnMut(GroupEntry),
     ) -> Option<()> {
         for _ in 0..self.count {
-            entry(decode_indexed(&mut self.records, last_ms, &mut self.offset)?);
+            entry(decode_indexed(
+                &mut self.records,
+                last_ms,
+                &mut self.offset,
+            )?);
         }
         self.records.rest.is_empty().then_some(())
     }
@@ -391,11 +395,9 @@ mod tests {
         let payload = footer.groups[SECTION_HEADER_BYTES..].to_vec();
         let mut entries = Vec::new();
         let read = |payload: &[u8], entries: &mut Vec<_>| {
-            decode_group(
-                payload,
-                &mut 0,
-                |entry| entries.push((entry.offset, entry.bytes, entry.messages)),
-            )
+            decode_group(payload, &mut 0, |entry| {
+                entries.push((entry.offset, entry.bytes, entry.messages))
+            })
         };
         read(&payload, &mut entries).unwrap();
         assert_eq!(entries, [(4096, 10, 1), (4096 + 74, 300, 7)]);

@@ -142,7 +142,12 @@ impl Summary {
     /// Writes the head that precedes the extent's entries.
     pub(crate) fn encode_head(&self, out: &mut [u8]) {
         let epoch_and_count = u64::from(self.epoch) | self.entries() << 32;
-        let words = [self.topic.0, self.ledger, self.runs[0].start, epoch_and_count];
+        let words = [
+            self.topic.0,
+            self.ledger,
+            self.runs[0].start,
+            epoch_and_count,
+        ];
         for (word, at) in words.into_iter().zip((0..ENTRIES_HEADER_BYTES).step_by(8)) {
             put_u64(out, at, word);
         }

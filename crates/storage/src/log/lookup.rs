@@ -148,7 +148,12 @@ impl Log {
         };
         if self.topics.durability(slot).is_stored() {
             let with_hints = |ordinal| Some((ordinal, topic.index().hints(ordinal)?));
-            return topic.index().tail().timed().filter_map(with_hints).collect();
+            return topic
+                .index()
+                .tail()
+                .timed()
+                .filter_map(with_hints)
+                .collect();
         }
         let entries = topic.metas().map(|(ordinal, meta)| (ordinal, meta.hints()));
         entries.filter(|(_, hints)| hints.is_timed()).collect()
@@ -159,6 +164,19 @@ impl Log {
     #[must_use]
     pub fn backlog_messages(&self, slot: TopicSlot, ordinal: u64) -> u64 {
         self.topics.totals_from(slot, ordinal).messages
+    }
+
+    /// Returns the number of messages in the live entries among `ordinals`.
+    #[must_use]
+    pub fn messages_in(&self, slot: TopicSlot, ordinals: Range<u64>) -> u64 {
+        let from = |ordinal| self.backlog_messages(slot, ordinal);
+        // The sums scan up to a few hundred entries each.
+        let is_short = ordinals.end.saturating_sub(ordinals.start) <= 32;
+        let each = ordinals
+            .clone()
+            .map(|it| self.messages(slot, it).map(u64::from));
+        let sum = is_short.then(|| each.sum::<Option<u64>>()).flatten();
+        sum.unwrap_or_else(|| from(ordinals.start) - from(ordinals.end))
     }
 
     /// Returns the payload bytes of the live entries from `ordinal` on. Scans at most 512 entries.

@@ -1,8 +1,8 @@
 //! Moves a topic to another log. Its entries keep their ordinals and positions.
 //!
 //! A memory topic hands over its buffers. A durable topic's packs are linked, and its other
-//! entries and its cursors are copied. That happens under a new key, so that after a crash at any point the metadata selects one of the two and the
-//! other is discarded.
+//! entries and its cursors are copied. That happens under a new key, so that after a crash at any
+//! point the metadata selects one of the two and the other is discarded.
 
 use crate::cache::buffer::EntryBuf;
 use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
@@ -105,10 +105,22 @@ impl Log {
     /// Keeps the collector away from a durable topic until [`Log::cancel_copy`]. Returns whether
     /// the copy can start: the collector first completes what it has begun.
     pub fn prepare_copy(&mut self, slot: TopicSlot) -> bool {
-        let (reference, topic) = (self.topics.reference(slot), self.topics.get_or_default(slot));
+        let (reference, topic) = (
+            self.topics.reference(slot),
+            self.topics.get_or_default(slot),
+        );
         topic.set_exported(true);
         let is_collecting = (self.store.as_ref()).is_some_and(|it| it.is_collecting(reference));
         !is_collecting && !topic.index().has_unpacked()
+    }
+
+    /// Returns the payload bytes that a move would copy.
+    #[must_use]
+    pub fn copy_bytes(&self, slot: TopicSlot) -> u64 {
+        match self.topics.durability(slot).is_stored() {
+            true => self.bytes_from(slot, self.tail_start(slot)),
+            false => 0,
+        }
     }
 
     /// Lets the collector work on the topic again.
@@ -170,7 +182,10 @@ impl Log {
         start: &CopyStart,
     ) -> TopicSlot {
         self.topics.skip_ledgers_below(start.next_ledger);
-        let (slot, mut index) = (self.open_topic(key, durability), Index::starting_at(start.first));
+        let (slot, mut index) = (
+            self.open_topic(key, durability),
+            Index::starting_at(start.first),
+        );
         if let Some(store) = &mut self.store {
             let ((links, io), (shard, theirs)) = (store.links(), start.origin);
             let packs = links.start(slot, (shard, &start.packs), (theirs, key), io);

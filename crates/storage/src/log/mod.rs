@@ -122,7 +122,11 @@ impl Log {
     /// It precedes every later entry, and is committed like an ack.
     pub fn describe(&mut self, slot: TopicSlot, text: &[u8]) {
         let is_known = (self.topics.description(slot)).is_some_and(|it| it.text() == text);
-        if let Some(store) = self.store.as_mut().filter(|it| !is_known && it.is_writable()) {
+        if let Some(store) = self
+            .store
+            .as_mut()
+            .filter(|it| !is_known && it.is_writable())
+        {
             let (key, description) = (self.topics.key(slot), Description::new(text));
             store.writer_mut().record_description(key, &description);
             self.topics.set_description(slot, description);

@@ -44,7 +44,9 @@ impl Log {
     #[inline(always)]
     #[must_use]
     pub fn tail_start(&self, slot: TopicSlot) -> u64 {
-        self.topics.get(slot).map_or(0, |it| it.index().tail().first())
+        self.topics
+            .get(slot)
+            .map_or(0, |it| it.index().tail().first())
     }
 
     /// Returns the ordinals of the page that has to be loaded for a live entry, if any.
@@ -62,6 +64,40 @@ impl Log {
         }
     }
 
+    /// Returns whether an entry needs no page to be loaded. If it does, starts loading it.
+    pub fn require_page(&mut self, slot: TopicSlot, ordinal: u64) -> bool {
+        let is_missing = self.unloaded(slot, ordinal).is_some();
+        if is_missing {
+            self.load_page(slot, ordinal);
+        }
+        !is_missing
+    }
+
+    /// Returns whether the sums from `ordinal` on are exact.
+    #[must_use]
+    pub fn is_exact_from(&self, slot: TopicSlot, ordinal: u64) -> bool {
+        let next = self.index(slot).and_then(|it| it.extent_from(ordinal));
+        next.is_none_or(|it| it.is_loaded() || ordinal <= it.first())
+    }
+
+    /// Returns the number of live entries.
+    #[must_use]
+    pub fn entries(&self, slot: TopicSlot) -> u64 {
+        let holes = self
+            .index(slot)
+            .map_or(0, |it| it.count_holes(self.first(slot)));
+        self.end(slot) - self.first(slot) - holes
+    }
+
+    /// Returns the last live entry before `ordinal`, which must not be beyond the end.
+    #[must_use]
+    pub fn live_before(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
+        match ordinal > self.tail_start(slot).max(self.first(slot)) {
+            true => Some(ordinal - 1),
+            false => self.index(slot)?.last_before(ordinal),
+        }
+    }
+
     /// Returns the first ordinal from `ordinal` on that is not a hole, and the end of the entries
     /// that follow it on the same page without a hole.
     #[must_use]
@@ -74,13 +110,18 @@ impl Log {
 
     /// Returns the holes from `ordinal` on, in order.
     pub fn holes(&self, slot: TopicSlot, ordinal: u64) -> impl Iterator<Item = Range<u64>> {
-        self.index(slot).into_iter().flat_map(move |it| it.holes(ordinal))
+        self.index(slot)
+            .into_iter()
+            .flat_map(move |it| it.holes(ordinal))
     }
 
     /// Returns the extents that have entries with a delivery time or deadline, each as its ordinals
     /// and its earliest deadline or `u64::MAX`.
     pub fn timed_extents(&self, slot: TopicSlot) -> impl Iterator<Item = (Range<u64>, u64)> {
-        let extents = self.index(slot).into_iter().flat_map(|it| it.extents_from(0));
+        let extents = self
+            .index(slot)
+            .into_iter()
+            .flat_map(|it| it.extents_from(0));
         let timed = extents.filter(|it| it.times().is_timed);
         timed.map(|it| (it.ordinals(), it.times().deadline_ms))
     }
@@ -88,8 +129,12 @@ impl Log {
     /// Advances `ordinal` over the extents whose producers published everything before `since_ms`.
     #[must_use]
     pub fn skip_produced_before(&self, slot: TopicSlot, ordinal: u64, since_ms: u64) -> u64 {
-        let extents = self.index(slot).into_iter().flat_map(|it| it.extents_from(ordinal));
+        let extents = self
+            .index(slot)
+            .into_iter()
+            .flat_map(|it| it.extents_from(ordinal));
         let older = extents.take_while(|it| it.times().produced_ms < since_ms);
-        self.live_from(slot, older.last().map_or(ordinal, |it| it.end())).start
+        self.live_from(slot, older.last().map_or(ordinal, |it| it.end()))
+            .start
     }
 }

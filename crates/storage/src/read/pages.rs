@@ -64,7 +64,11 @@ impl PageReader {
         let first = extents.next().expect("the entry is in an extent");
         let mut last = first;
         let is_failing = topic.reads().fetch_limit().is_some();
-        for next in extents.take(if ahead && !is_failing { PAGES_AHEAD - 1 } else { 0 }) {
+        for next in extents.take(if ahead && !is_failing {
+            PAGES_AHEAD - 1
+        } else {
+            0
+        }) {
             let follows = u64::from(next.region().offset) == last.region().end();
             let is_wanted = !next.is_loaded() && !topic.reads().is_reading(next.first());
             if next.file() != first.file() || !follows || !is_wanted {
@@ -136,7 +140,10 @@ impl PageReader {
                 Err(error) => error.to_string(),
             };
             topic.reads_mut().on_failure(request.wanted, error);
-            events.extend([LogEvent::ReadFailed(slot, request.wanted), LogEvent::Fetched(slot)]);
+            events.extend([
+                LogEvent::ReadFailed(slot, request.wanted),
+                LogEvent::Fetched(slot),
+            ]);
             return None;
         };
         let (index, ledgers) = topic.index_mut();
@@ -144,7 +151,11 @@ impl PageReader {
         let extents = extents.take_while(|it| it.first() < request.ordinals.end);
         // A merge may have moved an extent since the read began.
         let is_wanted = |it: &&Extent| !it.is_loaded() && it.file() == request.pack;
-        let pages = Vec::from_iter(extents.filter(is_wanted).map(|it| (it.first(), it.region())));
+        let pages = Vec::from_iter(
+            extents
+                .filter(is_wanted)
+                .map(|it| (it.first(), it.region())),
+        );
         for (first, region) in pages {
             let page = region.verified(buffer.as_slice(), request.bytes.start);
             if page.is_some_and(|it| index.load(first, it, ledgers, io.now_ns, &mut io.segments)) {

@@ -119,7 +119,9 @@ pub enum RecoverError {
         expected: u128,
     },
     /// A file is named like a segment but is not one.
-    #[error("{segment} is not a log segment: move it out of the directory, or run `pelton log repair` if it is a damaged one")]
+    #[error(
+        "{segment} is not a log segment: move it out of the directory, or run `pelton log repair` if it is a damaged one"
+    )]
     NotASegment {
         /// File.
         segment: SegmentId,

@@ -7,8 +7,8 @@ use crate::format::pack::PackRef;
 use crate::op::SegmentId;
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
-use crate::recovery::chain::{ChainEnd, ReplayPlan, ScannedFile, ScannedFiles};
 use crate::position::Position;
+use crate::recovery::chain::{ChainEnd, ReplayPlan, ScannedFile, ScannedFiles};
 use crate::recovery::index::{Found, IndexBuilder};
 use crate::recovery::packs::{damaged, read_directory};
 use crate::recovery::replay::replay;
@@ -149,7 +149,9 @@ impl Rebuilder {
             if crc != reference.crc {
                 return Err(damaged(info, 0, "it is not the pack that the log recorded"));
             }
-            let sizes = summaries.iter().map(|it| Live::new(it.entries(), it.bytes).bytes);
+            let sizes = summaries
+                .iter()
+                .map(|it| Live::new(it.entries(), it.bytes).bytes);
             let slot = self.segments.packs_mut().insert(PackFile {
                 reference,
                 bytes: info.bytes,
@@ -160,7 +162,10 @@ impl Rebuilder {
             for summary in summaries {
                 if let Some(key) = reference.key_of(summary.topic) {
                     let pack = (info.id, slot);
-                    extents.entry(key).or_default().push(Found { pack, summary });
+                    extents
+                        .entry(key)
+                        .or_default()
+                        .push(Found { pack, summary });
                 }
             }
         }
@@ -177,9 +182,9 @@ impl Rebuilder {
 
     fn finish_indexes(&mut self, read: &mut ReadAt<'_>) -> Result<(), RecoverError> {
         for (key, mut index) in std::mem::take(&mut self.indexes) {
-            index.complete(&mut self.segments).map_err(|id| {
-                damaged(SegmentInfo { id, bytes: 0 }, 0, NOT_IN_ORDER)
-            })?;
+            index
+                .complete(&mut self.segments)
+                .map_err(|id| damaged(SegmentInfo { id, bytes: 0 }, 0, NOT_IN_ORDER))?;
             self.next_ledger = self.next_ledger.max(index.next_ledger());
             let topic = self.topics.entry(key).or_default();
             index.finish(topic, &mut self.segments, read, &mut self.report)?;

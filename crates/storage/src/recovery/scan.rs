@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::format::ack_set::decode_fragment;
-use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
 use crate::format::description::DescriptionPart;
+use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
 use crate::format::footer::{FooterBuilder, GroupEntry, GroupHead, Summary, decode_summary};
 use crate::format::pack::PackRef;
 use crate::format::{

@@ -188,6 +188,8 @@ impl Packs {
             total += pack.used_bytes();
             total <= pack_bytes
         });
-        fitting.map(|&(index, _)| SegmentSlot::pack(index)).collect()
+        fitting
+            .map(|&(index, _)| SegmentSlot::pack(index))
+            .collect()
     }
 }

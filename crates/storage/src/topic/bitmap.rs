@@ -131,7 +131,10 @@ fn for_each_mask(Range { start, end }: Range<u64>, mut each: impl FnMut(usize, u
     for word in start / 64..end.div_ceil(64) {
         let low = start.saturating_sub(word * 64);
         let high = (end - word * 64).min(64);
-        each(word as usize % WORDS, u64::MAX >> (64 - high) & u64::MAX << low);
+        each(
+            word as usize % WORDS,
+            u64::MAX >> (64 - high) & u64::MAX << low,
+        );
     }
 }
 

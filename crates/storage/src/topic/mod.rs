@@ -46,8 +46,8 @@ impl BatchSlot {
 /// The state of a topic that has been used.
 ///
 /// The live entries are the ordinals `first..end`, except for holes in the index. In a durable topic
-/// `first <= ready <= end`, the index covers the live entries, and those from `ready` on stay in memory. A memory topic has no
-/// index or cursors and keeps all live entries in `buffers`.
+/// `first <= ready <= end`, the index covers the live entries, and those from `ready` on stay in
+/// memory. A memory topic has no index or cursors and keeps all live entries in `buffers`.
 #[derive(Debug, Default)]
 pub(crate) struct TopicState {
     first: u64,

@@ -243,7 +243,9 @@ impl Topics {
 
     /// Returns the last position of a durable topic that is not live.
     pub(crate) fn trimmed(&self, slot: TopicSlot) -> Option<Position> {
-        let state = self.get(slot).filter(|_| self.durability(slot).is_stored())?;
+        let state = self
+            .get(slot)
+            .filter(|_| self.durability(slot).is_stored())?;
         state.ledgers.trimmed(state.first)
     }
 

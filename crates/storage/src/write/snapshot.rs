@@ -4,12 +4,12 @@
 use crate::entry::{SubKey, TopicKey, TopicSlot};
 use crate::format::ack_set::{PARTIAL_HEAD_BYTES, push_fragment};
 use crate::format::builder::{
-    ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, push_acked_section,
-    push_cursor_section, push_sequences_section, TRIMMED_SECTION_BYTES, push_trimmed_section,
+    ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES,
+    push_acked_section, push_cursor_section, push_sequences_section, push_trimmed_section,
 };
 use crate::format::description::{self, Description};
-use crate::format::pack::PackRef;
 use crate::format::footer::FooterBuilder;
+use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, push_section, put_u32, section};
 use crate::position::Position;
 use crate::segment::table::Segments;

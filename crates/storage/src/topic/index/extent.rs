@@ -63,7 +63,9 @@ impl Extent {
 
     /// Creates an extent of a pack whose first entry has the ordinal `first`.
     pub(crate) fn recovered(file: SegmentSlot, first: u64, summary: &Summary) -> Extent {
-        let Summary { messages, bytes, .. } = *summary;
+        let Summary {
+            messages, bytes, ..
+        } = *summary;
         let ordinal = |entry| first + (entry - summary.runs[0].start);
         let runs = summary.runs.iter();
         Extent {
@@ -270,7 +272,8 @@ impl Extent {
             }
         });
         let expected = (self.entries().into(), self.totals);
-        let agrees = is_inside && decoded.is_some() && (page.end(), page.totals_from(0)) == expected;
+        let agrees =
+            is_inside && decoded.is_some() && (page.end(), page.totals_from(0)) == expected;
         if agrees {
             (self.page, self.loaded_ns) = (Some(Arc::new(page)), now_ns);
         }

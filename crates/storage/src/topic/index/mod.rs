@@ -36,6 +36,8 @@ pub(crate) struct Index {
     unpacked: u32,
     /// The number of extents in packs that have their page.
     loaded: u32,
+    /// The live entries in all extents.
+    extent_entries: u64,
 }
 
 /// Lookups. Those of a single entry return `None` for a hole and for a page that is not loaded.
@@ -69,6 +71,11 @@ impl Index {
 
     pub(crate) fn has_loaded(&self) -> bool {
         self.loaded > 0
+    }
+
+    /// Returns the number of holes, given the first live ordinal.
+    pub(crate) fn count_holes(&self, first: u64) -> u64 {
+        self.tail.first().saturating_sub(first) - self.extent_entries
     }
 
     /// Returns the index of the first extent that ends after `ordinal`.
@@ -144,9 +151,19 @@ impl Index {
     /// Returns the ordinals from `ordinal` or the next live one, up to the next hole or the end of
     /// their extent.
     pub(crate) fn run_from(&self, ordinal: u64) -> Range<u64> {
-        let run = self.extent_from(ordinal).and_then(|it| it.run_from(ordinal));
+        let run = self
+            .extent_from(ordinal)
+            .and_then(|it| it.run_from(ordinal));
         let tail = ordinal.max(self.tail.first())..self.end().max(ordinal);
         run.map_or(tail, |(run, _)| run)
+    }
+
+    /// Returns the last entry of an extent before `ordinal`.
+    pub(crate) fn last_before(&self, ordinal: u64) -> Option<u64> {
+        let extents = self.extents.partition_point(|it| it.first() < ordinal);
+        let runs = self.extents.get(extents.checked_sub(1)?)?.runs();
+        let last = runs.take_while(|run| run.start < ordinal).last()?;
+        Some(last.end.min(ordinal) - 1)
     }
 
     /// Returns the holes from `from` on.
@@ -211,6 +228,7 @@ impl Index {
         memory.summaries += summary;
         memory.pages += page;
         self.loaded += u32::from(page > 0);
+        self.extent_entries += u64::from(extent.entries());
         if !extent.file().is_pack() {
             self.unpacked += 1;
             segments.note_extent(extent.file());
@@ -223,6 +241,7 @@ impl Index {
         memory.summaries -= summary;
         memory.pages -= page;
         self.loaded -= u32::from(page > 0);
+        self.extent_entries -= u64::from(extent.entries());
         self.unpacked -= u32::from(!extent.file().is_pack());
     }
 
@@ -250,11 +269,7 @@ impl Index {
 
     /// Moves the first entries of the tail into an extent. They must be stored.
     /// Returns their number.
-    pub(crate) fn cut_tail(
-        &mut self,
-        ledgers: &LedgerList,
-        segments: &mut Segments,
-    ) -> u64 {
+    pub(crate) fn cut_tail(&mut self, ledgers: &LedgerList, segments: &mut Segments) -> u64 {
         let first = self.tail.first();
         let span = ledgers.split(first, self.end()).next();
         let (Some((_, _, count)), Some(&Location { segment, .. })) = (span, self.tail.get(first))
@@ -312,7 +327,8 @@ impl Index {
     pub(crate) fn remove(&mut self, removed: &[Range<u64>], segments: &mut Segments) {
         let index = self.find(removed[0].start);
         let rest = self.extents[index].without(removed);
-        let gone = self.extents[index].totals() - rest.as_ref().map(Extent::totals).unwrap_or_default();
+        let gone =
+            self.extents[index].totals() - rest.as_ref().map(Extent::totals).unwrap_or_default();
         for earlier in self.extents.range_mut(..index) {
             earlier.through = earlier.through + gone;
         }
@@ -356,7 +372,10 @@ impl Index {
         now_ns: u64,
         segments: &mut Segments,
     ) -> bool {
-        let (end, ledger) = (self.end(), ledgers.span_of(ordinal).map_or(0, |it| it.ledger));
+        let (end, ledger) = (
+            self.end(),
+            ledgers.span_of(ordinal).map_or(0, |it| it.ledger),
+        );
         let ordinal_of = |entry| ledgers.ordinal(Position { ledger, entry }, end);
         self.update(ordinal, segments, |it| it.load(page, ordinal_of, now_ns))
     }

@@ -1,0 +1,42 @@
+//! What a topic's subscriptions and retention need of its packed entries.
+
+use std::ops::Range;
+
+use pelton_storage::{AckedExtent, Removal};
+
+use super::Topic;
+use crate::context::Ctx;
+use crate::subscription::{Subscription, Subscriptions};
+
+impl Topic {
+    /// Returns whether the index page of these entries must stay in memory.
+    pub(crate) fn uses_page(&self, ordinals: &Range<u64>, subs: &Subscriptions) -> bool {
+        self.subs_in(subs)
+            .any(|sub| sub.uses_page(ordinals.clone()))
+    }
+
+    /// Returns whether the acked entries of an extent may be removed at Unix millisecond `now_ms`.
+    pub(crate) fn releases(&self, extent: &AckedExtent, subs: &Subscriptions, now_ms: u64) -> bool {
+        let retention = self.policy.retention;
+        let is_retained = retention.keeps()
+            && extent.max_ms >= retention.oldest_ms(now_ms)
+            && extent.later_bytes < retention.bytes_max();
+        // The log's cursor has moved already, but the seek can still fail.
+        !is_retained && !self.subs_in(subs).any(Subscription::is_seeking)
+    }
+
+    /// Removes entries that every durable subscription has acked.
+    pub(crate) fn remove(&self, removal: &Removal, subs: &mut Subscriptions, cx: &mut Ctx) {
+        for &id in &self.subs {
+            let sub = &mut subs[id];
+            if !sub.info().durable {
+                removal
+                    .ordinals
+                    .iter()
+                    .for_each(|it| sub.jump(it.clone(), cx));
+                self.notify_if_ended(sub, cx);
+            }
+        }
+        cx.log.remove(removal);
+    }
+}

@@ -1,4 +1,4 @@
-//! In-memory segment files that can be corrupted.
+//! In-memory segments and packs that can be corrupted.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,10 @@ impl Files {
     /// Creates a disk with a single segment.
     pub(crate) fn one(bytes: Vec<u8>) -> Files {
         Files(BTreeMap::from([(SegmentId(1), bytes)]))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (SegmentId, &mut Vec<u8>)> {
+        self.0.iter_mut().map(|(&id, file)| (id, file))
     }
 
     pub(crate) fn carry_out(&mut self, op: DiskOp) -> DiskDone {
@@ -69,6 +73,19 @@ impl Files {
                 assert!(self.0.insert(to, file).is_none(), "{to} created twice");
                 done(0, Some(header))
             }
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer,
+            } => {
+                write(
+                    self.0.entry(segment).or_default(),
+                    offset,
+                    buffer.as_slice(),
+                );
+                done(buffer.len(), Some(buffer))
+            }
+            DiskOpKind::Link { .. } => unreachable!("there is one log"),
             DiskOpKind::Prewrite { .. } => done(0, None),
             DiskOpKind::Unlink { segment } => {
                 self.0.remove(&segment);
@@ -189,7 +206,7 @@ impl Files {
     /// crate's on-disk format.
     pub(crate) fn seal(&mut self) {
         let mut previous = 0;
-        for file in self.0.values_mut() {
+        for (_, file) in self.iter_mut().filter(|(id, _)| !id.is_pack()) {
             let mut footer = 0;
             for at in (0..file.len().saturating_sub(PAGE_BYTES - 1)).step_by(PAGE_BYTES) {
                 match &file[at..at + 4] {

@@ -12,7 +12,7 @@
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-    use pelton_sim::{Failure, Totals, run_moves, run_seed, run_times};
+    use pelton_sim::{Failure, Totals, run_moves, run_packs, run_seed, run_times};
 
     const SEEDS: u64 = 2_000;
     const STEPS: u64 = 400;
@@ -55,10 +55,14 @@ mod tests {
         })
     }
 
-    fn run_all(run: Run) {
-        let count = number("PELTON_SIM_SEEDS").unwrap_or(SEEDS);
+    /// Runs one in `share` of the seeds.
+    fn run_all(run: Run, share: u64) -> Totals {
+        let count = number("PELTON_SIM_SEEDS").unwrap_or(SEEDS).div_ceil(share);
         match run_seeds(run, number("PELTON_SIM_FIRST").unwrap_or(0), count) {
-            Ok(totals) => println!("{count} seeds: {totals:?}"),
+            Ok(totals) => {
+                println!("{count} seeds: {totals:?}");
+                totals
+            }
             Err(failure) => panic!("{}", failure.shrink()),
         }
     }
@@ -74,17 +78,24 @@ mod tests {
 
     #[test]
     fn every_rule_holds_in_every_world() {
-        run_all(run_seed);
+        run_all(run_seed, 1);
     }
 
     #[test]
     fn every_rule_of_times_and_dead_letters_holds() {
-        run_all(run_times);
+        run_all(run_times, 1);
     }
 
     #[test]
     fn migration_keeps_confirmed_data_across_crashes() {
-        run_all(run_moves);
+        run_all(run_moves, 1);
+    }
+
+    #[test]
+    fn collection_keeps_confirmed_data_across_crashes() {
+        // Each seed writes several times as much as in the other scenarios.
+        let totals = run_all(run_packs, 4);
+        assert!(totals.packs > 0 && totals.pages > 0 && totals.moves > 0);
     }
 
     #[test]
@@ -101,6 +112,11 @@ mod tests {
     #[test]
     fn replay_moves() {
         run_again(run_moves);
+    }
+
+    #[test]
+    fn replay_packs() {
+        run_again(run_packs);
     }
 
     #[test]

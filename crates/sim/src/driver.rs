@@ -10,8 +10,8 @@ use pelton_broker::storage::{
 use pelton_broker::{
     Broker, BrokerStats, ConsumerId, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
     InitialPosition, Letter, LogState, MetaDone, Now, OpenProducer, Options, Policy, ProducerId,
-    Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, Subscribe, TOPIC_PREFIX,
-    TopicId, TopicRecord, Why, producer_number,
+    Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, SkipTo, Subscribe,
+    TOPIC_PREFIX, TopicId, TopicRecord, Why, producer_number,
 };
 use pelton_fakes::{Disk, Meta};
 
@@ -105,6 +105,7 @@ pub(crate) enum ClientRequest {
     Unsubscribe(TopicId, String),
     SetPolicy(TopicId, Box<Policy>),
     Seek(TopicId, String, SeekTo),
+    Skip(TopicId, String, SkipTo),
     LastPosition(TopicId, String),
     Terminate(TopicId),
     /// A dead letter, forwarded as if from another shard.
@@ -222,6 +223,11 @@ impl Driver {
             },
             ClientRequest::SetPolicy(topic, policy) => Request::SetPolicy { topic, policy },
             ClientRequest::Seek(topic, subscription, to) => Request::Seek {
+                topic,
+                subscription,
+                to,
+            },
+            ClientRequest::Skip(topic, subscription, to) => Request::Skip {
                 topic,
                 subscription,
                 to,
@@ -486,6 +492,7 @@ fn look(
         };
         let slot = log.open_topic(TopicKey(record.key), durability);
         let positions = (log.first(slot)..log.end(slot))
+            .filter(|&ordinal| log.live_from(slot, ordinal).start == ordinal)
             .filter_map(|ordinal| log.position(slot, ordinal))
             .collect();
         let of_topic = |c: &&CursorState| c.topic == TopicKey(record.key);

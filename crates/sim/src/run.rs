@@ -7,7 +7,7 @@ use std::sync::Once;
 
 use crate::check::Violation;
 use crate::scenario::general::World;
-use crate::scenario::{Totals, migration, timing};
+use crate::scenario::{Totals, migration, packs, timing};
 use crate::shrink;
 use crate::steps::{Step, from_bytes, from_seed, run_steps};
 
@@ -17,6 +17,7 @@ enum Kind {
     All,
     Times,
     Moves,
+    Packs,
 }
 
 /// A run that violated an invariant.
@@ -55,6 +56,14 @@ pub fn run_times(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
 /// Returns the first violated invariant.
 pub fn run_moves(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::Moves, seed, steps, from_seed(seed, steps))
+}
+
+/// Like [`run_seed`], for packs and the paged index.
+///
+/// # Errors
+/// Returns the first violated invariant.
+pub fn run_packs(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
+    run(Kind::Packs, seed, steps, from_seed(seed, steps))
 }
 
 /// Decodes fuzzer input into steps and runs them. The first two bytes are the seed.
@@ -111,6 +120,7 @@ impl fmt::Display for Failure {
             Kind::All => "replay",
             Kind::Times => "replay_times",
             Kind::Moves => "replay_moves",
+            Kind::Packs => "replay_packs",
         };
         writeln!(
             f,
@@ -133,6 +143,7 @@ fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Vi
             Kind::All => {}
             Kind::Times => return timing::run(seed, steps, &at),
             Kind::Moves => return migration::run(seed, steps, &at),
+            Kind::Packs => return packs::run(seed, steps, &at),
         }
         let mut world = World::new(seed)?;
         run_steps(steps, &at, |step| world.step(step))?;

@@ -98,6 +98,21 @@ impl TopicRecord {
         serde_json::to_vec(self).expect("a record of strings and numbers is always JSON")
     }
 
+    /// Encodes the record without the policy's default values, which are most of its size.
+    pub(crate) fn encode_short(&self) -> Vec<u8> {
+        if self.policy.is_none() {
+            return self.encode();
+        }
+        let (mut record, default) = (
+            serde_json::json!(self),
+            serde_json::json!(Policy::default()),
+        );
+        if let Some(policy) = record["policy"].as_object_mut() {
+            policy.retain(|key, value| default.get(key) != Some(value));
+        }
+        record.to_string().into_bytes()
+    }
+
     pub(crate) fn durable(&self) -> Option<Durability> {
         match self.durability.as_str() {
             "written" => Some(Durability::Written),

@@ -333,7 +333,7 @@ impl Broker {
             shard: self.options.shard,
             ..end.record
         };
-        self.cx.log.describe(copy.slot, &record.encode());
+        self.cx.log.describe(copy.slot, &record.encode_short());
         let ticket = self.cx.log.end_copy(copy.slot, &end.state);
         self.commits.import(id, ticket, record);
         Ok(None)

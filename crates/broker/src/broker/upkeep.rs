@@ -63,7 +63,9 @@ impl Broker {
     pub(super) fn describe(&mut self, name: &str) {
         if let Some(topic) = self.topics.named(name).filter(|it| it.is_stored()) {
             let record = topic.record(self.options.shard, &self.subs);
-            self.cx.log.describe(topic.info().slot, &record.encode());
+            self.cx
+                .log
+                .describe(topic.info().slot, &record.encode_short());
         }
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct FakeDisk {
     pub(super) bad_bytes: Option<[u8; 8]>,
     /// Read buffer count for the next log opened on this disk.
     pub(super) read_buffers: Option<u32>,
+    /// The next log opened on this disk packs early and keeps no page that is not in use.
+    pub(super) packs_early: bool,
     /// The next metadata operation fails and changes nothing.
     pub(super) fails_meta: bool,
     /// Metadata operations stay in flight.
@@ -40,19 +42,24 @@ impl FakeDisk {
             files: self.files,
             meta: self.meta,
             read_buffers: self.read_buffers,
+            packs_early: self.packs_early,
             ..FakeDisk::default()
         }
     }
 
     pub(super) fn recover(&self) -> Recovered {
-        let options = LogOptions {
+        let mut options = LogOptions {
             segment_bytes: 256 << 10,
+            spares_min: 2,
             log_id: 7,
             read_buffers: self
                 .read_buffers
                 .unwrap_or(LogOptions::default().read_buffers),
             ..LogOptions::default()
         };
+        if self.packs_early {
+            (options.log_bytes, options.index_bytes) = (0, 0);
+        }
         let bytes = |file: &Vec<u8>| file.len() as u64;
         let segments: Vec<_> = self
             .files
@@ -201,6 +208,17 @@ impl FakeDisk {
                 self.files.insert(to, file);
                 done.buffer = Some(header);
             }
+            DiskOpKind::Store {
+                segment, buffer, ..
+            } => {
+                self.files
+                    .entry(segment)
+                    .or_default()
+                    .extend(buffer.as_slice());
+                done.result = Ok(buffer.len());
+                done.buffer = Some(buffer);
+            }
+            DiskOpKind::Link { .. } => unreachable!("there is one disk"),
             DiskOpKind::Unlink { segment } => {
                 self.files.remove(&segment);
             }

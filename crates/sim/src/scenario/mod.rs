@@ -2,6 +2,8 @@
 
 pub(crate) mod general;
 pub(crate) mod migration;
+pub(crate) mod packs;
+mod shards;
 pub(crate) mod timing;
 
 /// Counters of a completed run.
@@ -21,6 +23,10 @@ pub struct Totals {
     pub waited: u64,
     /// Topic migrations.
     pub moves: u64,
+    /// Packs written.
+    pub packs: u64,
+    /// Index pages read from packs.
+    pub pages: u64,
 }
 
 impl std::ops::AddAssign for Totals {
@@ -32,5 +38,7 @@ impl std::ops::AddAssign for Totals {
         self.failed += other.failed;
         self.waited += other.waited;
         self.moves += other.moves;
+        self.packs += other.packs;
+        self.pages += other.pages;
     }
 }

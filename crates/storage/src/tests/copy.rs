@@ -69,9 +69,11 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
         let mut to = World::new(small());
         // Another topic shares the destination's blocks.
         let other = to.topic(2);
-        let copied = to
-            .log
-            .open_copy(TopicKey(9), Durability::Synced, &from.log.copy_start(slot));
+        let copied = to.log.open_copy(
+            TopicKey(9),
+            Durability::Synced,
+            &from.log.copy_start(slot, 0),
+        );
         copy(&mut from, slot, &mut to, copied);
         for number in before..before + 20 {
             append_numbered(&mut from, slot, number, b"while it is copied");
@@ -133,7 +135,7 @@ fn positions_increase_after_an_empty_copy() {
     let slot = from.topic(1);
     let consumed = from.publish(slot, b"consumed");
     from.log.trim(slot, 1);
-    let start = from.log.copy_start(slot);
+    let start = from.log.copy_start(slot, 0);
     let copied = to.log.open_copy(TopicKey(9), Durability::Synced, &start);
     to.log.end_copy(copied, &from.log.copy_state(slot));
     to.settle();

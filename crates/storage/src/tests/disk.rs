@@ -264,7 +264,10 @@ impl Disk {
                 header,
                 ..
             } => {
-                if self.files_max.is_some_and(|max| self.files.len() >= max) {
+                if self
+                    .files_max
+                    .is_some_and(|max| self.files.keys().filter(|id| !id.is_pack()).count() >= max)
+                {
                     Err(error(DiskError::ENOSPC, "no room"))
                 } else {
                     let mut content = vec![0; bytes as usize];
@@ -299,8 +302,24 @@ impl Disk {
                 self.trace.push(Trace::Prewritten(segment, offset, bytes));
                 Ok(0)
             }
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer: stored,
+            } => {
+                let file = self.files.entry(segment).or_default();
+                assert_eq!(
+                    file.cached.len() as u64,
+                    offset,
+                    "a pack is only appended to"
+                );
+                file.cached.extend(stored.as_slice());
+                file.durable.extend(stored.as_slice());
+                Ok(buffer.insert(stored).len())
+            }
+            DiskOpKind::Link { .. } => unreachable!("the simulator tests moves of packed topics"),
             DiskOpKind::Unlink { segment } => {
-                self.files.remove(&segment).unwrap();
+                assert!(self.files.remove(&segment).is_some() || segment.is_pack());
                 self.trace.push(Trace::Unlinked(segment));
                 Ok(0)
             }

@@ -48,7 +48,7 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
     let records = world.log.stats().cursor_bytes_written - before;
     let topic = world.log.topic_state(slot);
     let memory = topic.cursors().get(SUB).unwrap().bitmap_bytes();
-    let index = topic.index().state_bytes();
+    let index = topic.index().tail().state_bytes();
 
     world.log.start_checkpoint();
     let before = world.log.stats().cursor_bytes_written;

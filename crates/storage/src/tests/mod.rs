@@ -28,9 +28,23 @@ pub(crate) fn small() -> Options {
         segment_bytes: 64 << 10,
         tail_bytes: 64 << 10,
         read_buffers: 4,
+        spares_min: 2,
         spares_max: 3,
         log_id: 77,
         ..Options::default()
+    }
+}
+
+/// A caller that needs no page and retains nothing.
+struct NoReaders;
+
+impl crate::Readers for NoReaders {
+    fn use_page(&self, _: TopicSlot, _: std::ops::Range<u64>) -> bool {
+        false
+    }
+
+    fn release(&self, _: &crate::AckedExtent) -> bool {
+        true
     }
 }
 
@@ -88,6 +102,9 @@ impl World {
     /// Executes one turn. Writes complete at once, and other operations stay in flight.
     pub(crate) fn turn(&mut self) {
         self.now_ns += 1000;
+        if let Some(removal) = self.log.maintain(self.now_ns, &NoReaders) {
+            self.log.remove(&removal);
+        }
         self.log.flush_turn(self.now_ns);
         let mut writes = 0;
         while let Some(op) = self.log.poll_op() {
@@ -160,8 +177,13 @@ impl World {
     pub(crate) fn bodies(&mut self, slot: TopicSlot, from: u64) -> Vec<Vec<u8>> {
         let mut bodies = Vec::new();
         let mut next = from.max(self.log.first(slot));
-        while next < self.log.ready_end(slot) {
-            if let Some((buf, first, count)) = self.log.run(slot, next, 64) {
+        while let run = self.log.live_from(slot, next)
+            && run.start < self.log.ready_end(slot)
+        {
+            next = run.start;
+            if let Some((buf, first, count)) =
+                self.log.run(slot, next, (run.end - next).min(64) as u32)
+            {
                 for at in first..first + count {
                     let expected = self.log.position(slot, next);
                     assert_eq!(Some(buf.meta(at).position), expected);

@@ -58,7 +58,7 @@ pub enum OpenError {
     /// Segments exist but the metadata is missing.
     #[error(
         "{} is missing or empty, but the directory contains segments: restore it \
-         from a backup, or use another directory",
+         from a backup, or run `pelton log repair`",
         path.display()
     )]
     NoMetadata {
@@ -67,7 +67,8 @@ pub enum OpenError {
     },
     /// The metadata file is corrupt or in a foreign format. It was not modified.
     #[error(
-        "{0}: restore the whole directory from a backup, because segments and metadata must match"
+        "{0}: restore the whole directory from a backup, because segments and metadata must match, \
+         or run `pelton log repair`"
     )]
     MetadataDamaged(io::Error),
     /// A metadata record is invalid.
@@ -99,6 +100,20 @@ pub enum OpenError {
         shard: u32,
         /// The underlying error.
         source: io::Error,
+    },
+    /// A later release has opened the directory.
+    #[error(
+        "{} says that the directory has format {found}, and this version reads formats up to \
+         {newest}: open it with the version that wrote it",
+        path.display()
+    )]
+    NewerFormat {
+        /// The file that states the format.
+        path: PathBuf,
+        /// The format of the directory.
+        found: u32,
+        /// The newest format that this version reads.
+        newest: u32,
     },
 }
 
@@ -163,8 +178,8 @@ mod tests {
                     segments: vec![segment, SegmentId(31)],
                 }),
                 "recover /d/shard-0: segments with live entries are missing: \
-                 seg-0000000000000003.log, seg-000000000000001f.log; restore them, or open with \
-         accept_loss to discard their entries",
+                 seg-0000000000000003.log, seg-000000000000001f.log; restore them, or discard their \
+                 entries with `pelton log repair` or Builder::accept_loss",
             ),
             (
                 recover(RecoverError::Damaged {
@@ -174,8 +189,7 @@ mod tests {
                     why: "a checksum is wrong".to_owned(),
                 }),
                 "recover /d/shard-0: seg-0000000000000003.log is damaged at byte 4096: a checksum is \
-                 wrong (ledgers [7]); restore the \
-         directory from a backup",
+                 wrong (ledgers [7]); restore the directory from a backup, or run `pelton log repair`",
             ),
             (
                 recover(RecoverError::Read {

@@ -42,6 +42,7 @@ pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
 pub use disk::op::{CommitRoute, Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
 pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
 pub use disk::pool::{IoPool, pool_threads};
+pub use disk::tasks::Reserves;
 pub use disk::{Disk, DiskStats, Shutdown};
 pub use event::notify::Notifier;
 pub use event::poller::{Poller, Woken};
@@ -54,6 +55,7 @@ pub use fs::file::{
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::memory::{MEMORY_ALIGN, Memory};
+pub use fs::reserve::{Reserve, disable_copy_on_write};
 pub use host::limits::{
     RawLimits, Switches, process_rss_bytes, raw_fdatasync_ns, raw_limits, raw_read_bytes_per_s,
     raw_write_bytes_per_s, thread_cpu_ns, thread_switches,

@@ -124,6 +124,16 @@ impl Builder {
         self
     }
 
+    /// Sets how far each shard's log grows before its oldest live entries are moved to packs. The
+    /// default is 128 MiB, and a value below [`Builder::segment_bytes`] counts as that.
+    ///
+    /// Entries that are acknowledged within this many bytes of later writes are never copied. A
+    /// larger log takes more disk space and memory, and longer to open.
+    pub fn log_bytes(mut self, bytes: u64) -> Builder {
+        self.options.log.log_bytes = bytes;
+        self
+    }
+
     /// Sets the size of each shard's cache of recent entries, which are dispatched without a disk
     /// read. The default is 32 MiB.
     pub fn tail_bytes(mut self, bytes: u64) -> Builder {

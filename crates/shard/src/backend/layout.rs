@@ -1,15 +1,23 @@
-//! The files of a data directory: the lock, the metadata, and a folder of segments per shard.
+//! The files of a data directory: the lock, the format, the metadata, and a folder of segments and
+//! packs per shard.
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use pelton_broker::storage::{SegmentId, SegmentInfo};
-use pelton_sys::{DirLock, LOCK_FILE, create_private_dir, sync_dir};
+use pelton_sys::{DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write, private_file, sync_dir};
 
 use crate::SHARDS_MAX;
 use crate::error::OpenError;
 
 pub(crate) const META_FILE: &str = "meta.redb";
+
+/// Holds [`FORMAT`] in decimal. Releases before format 4 refuse a directory with this file, as they
+/// do for any that they do not know.
+pub(crate) const FORMAT_FILE: &str = "FORMAT";
+/// The newest format of anything in the directory.
+const FORMAT: u32 = 4;
 
 /// The server's own store in the data directory, e.g. for schemas. The engine ignores it.
 pub const SERVER_FILE: &str = "server.redb";
@@ -42,18 +50,45 @@ pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> 
             asked: shards,
         });
     }
+    disable_copy_on_write(dir);
+    mark_format(dir)?;
     for index in 0..shards {
         let shard = shard_dir(dir, index as u32);
         if !shard.exists() {
             create_private_dir(&shard).map_err(failed(&shard))?;
         }
+        disable_copy_on_write(&shard);
     }
     sync_dir(dir).map_err(failed(dir))?;
     Ok(lock)
 }
 
-/// Returns the number of shards in a directory. Fails if it contains a foreign file.
+/// Returns the format that a directory is marked with, unless the mark is missing or damaged.
+fn read_format(dir: &Path) -> Option<u32> {
+    fs::read_to_string(dir.join(FORMAT_FILE)).ok()?.trim().parse().ok()
+}
+
+/// Marks a directory with the current format. The caller must sync it before it writes anything else.
+///
+/// The name alone keeps older releases out, and every segment states its own format. So a crash or a
+/// full disk may leave the file empty until the next open.
+fn mark_format(dir: &Path) -> Result<(), OpenError> {
+    if read_format(dir) == Some(FORMAT) {
+        return Ok(());
+    }
+    let (path, mut options) = (dir.join(FORMAT_FILE), private_file());
+    let file = options.write(true).create(true).truncate(true).open(&path);
+    let mut file = file.map_err(|source| OpenError::Directory { path, source })?;
+    let _ = writeln!(file, "{FORMAT}").and_then(|()| file.sync_all());
+    Ok(())
+}
+
+/// Returns the number of shards in a directory. Fails if it has a newer format or a foreign file.
 pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
+    if let Some(found) = read_format(dir).filter(|found| *found > FORMAT) {
+        let (path, newest) = (dir.join(FORMAT_FILE), FORMAT);
+        return Err(OpenError::NewerFormat { path, found, newest });
+    }
     let failed = |source| OpenError::Directory {
         path: dir.to_owned(),
         source,
@@ -63,7 +98,7 @@ pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let known = [META_FILE, SERVER_FILE, LOCK_FILE];
+        let known = [META_FILE, SERVER_FILE, LOCK_FILE, FORMAT_FILE];
         if known.contains(&&*name) || is_ignored(&name) {
             continue;
         }
@@ -96,7 +131,7 @@ pub(crate) fn lacks_metadata(dir: &Path, shards: usize) -> bool {
     !has_metadata && (0..shards).any(has_segments)
 }
 
-/// Lists a shard's segments in order. Fails if its folder contains a foreign file.
+/// Lists a shard's segments and then its packs, in order. Fails if its folder contains a foreign file.
 pub(crate) fn list_segments(dir: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
     let failed = |source| OpenError::Directory {
         path: dir.to_owned(),
@@ -110,7 +145,7 @@ pub(crate) fn list_segments(dir: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
         if is_ignored(&name) {
             continue;
         }
-        let Some(id) = parse_segment_name(&name) else {
+        let Some(id) = SegmentId::parse(&name) else {
             return Err(OpenError::Foreign { path: entry.path() });
         };
         let bytes = entry.metadata().map_err(failed)?.len();
@@ -120,13 +155,6 @@ pub(crate) fn list_segments(dir: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
     Ok(segments)
 }
 
-/// Accepts only the canonical form of a segment's file name.
-fn parse_segment_name(name: &str) -> Option<SegmentId> {
-    let digits = name.strip_prefix("seg-")?.strip_suffix(".log")?;
-    let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
-    (id.to_string() == name).then_some(id)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,18 +162,37 @@ mod tests {
     #[test]
     fn only_canonical_segment_names_parse() {
         assert_eq!(
-            parse_segment_name("seg-000000000000001f.log"),
+            SegmentId::parse("seg-000000000000001f.log"),
             Some(SegmentId(31))
         );
+        assert_eq!(SegmentId::parse("pack-000000000000001f.pack"), Some(SegmentId::pack(31)));
         for name in [
+            "pack-000000000000001f.log",
+            "seg-000000000000001f.pack",
             "seg-1f.log",
             "seg-000000000000001F.log",
             "seg-.log",
             "notes.txt",
             "seg-0000",
         ] {
-            assert_eq!(parse_segment_name(name), None, "{name}");
+            assert_eq!(SegmentId::parse(name), None, "{name}");
         }
+    }
+
+    #[test]
+    fn format_is_marked_and_a_newer_one_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let mark = dir.path().join(FORMAT_FILE);
+        for earlier in [None, Some(""), Some("\0\0"), Some("3\n")] {
+            earlier.inspect(|text| fs::write(&mark, text).unwrap());
+            drop(lock_dir(dir.path(), 1).unwrap());
+            assert_eq!(fs::read_to_string(&mark).unwrap(), "4\n");
+        }
+        fs::write(&mark, "5\n").unwrap();
+        fs::write(dir.path().join("new-in-format-5"), []).unwrap();
+        let error = lock_dir(dir.path(), 1).unwrap_err().to_string();
+        assert!(error.contains("format 5"), "{error}");
+        assert_eq!(fs::read_to_string(&mark).unwrap(), "5\n");
     }
 
     #[test]

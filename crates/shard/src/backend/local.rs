@@ -1,4 +1,4 @@
-//! Segment files and metadata in a local directory.
+//! Segments, packs and metadata in a local directory.
 //!
 //! Buffered writes run inline. Commits, reads and syncs go to the disk driver; file management and
 //! metadata go to the I/O pool. Buffers change owners without being copied.
@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::mem;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +16,15 @@ use pelton_broker::storage::{
 use pelton_broker::{MetaDone, MetaOp};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
-    Access, CommitRoute, Completion, Disk, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite,
+    Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite,
     Memory, Op,
 };
 use slab::Slab;
 
 use crate::backend::BackendDone;
 use crate::backend::commit_route::CommitRouter;
+use crate::backend::layout::shard_dir;
+use crate::backend::open_packs::OpenPacks;
 use crate::port::Monitor;
 
 /// Approximate limit on the completions reaped per turn.
@@ -30,6 +32,8 @@ const COMPLETIONS_PER_TURN_MAX: usize = 256;
 /// Bytes read after which a turn takes no more completions. A device often completes all its reads
 /// at once, and would sit idle if they were all verified before dispatch asks for the next.
 const READ_BYTES_PER_TURN: usize = 192 << 10;
+/// Spare segments without which acks would stop on a full disk.
+const ACK_SPARES: usize = 2;
 
 /// One shard's files. Operations reach the driver in submission order, and at most one metadata
 /// transaction is in flight.
@@ -38,6 +42,9 @@ pub(crate) struct LocalDisk {
     driver: Disk,
     router: CommitRouter,
     dir: PathBuf,
+    packs: OpenPacks,
+    /// The segment last written to. Those with higher ids are spares.
+    active: SegmentId,
     kv: Kv,
     monitor: Arc<Monitor>,
     /// Unfinished operations. The key is the driver's user data.
@@ -68,17 +75,20 @@ enum Kind {
     Read(SegmentId),
     /// Creates or recycles a segment. It is opened on completion, since writes may follow at once.
     Create(SegmentId),
+    Store,
     Task,
     Meta,
 }
 
 impl LocalDisk {
     /// Every segment in `dir` must already be open in `driver`.
-    pub(crate) fn new(driver: Disk, dir: PathBuf, kv: Kv, monitor: Arc<Monitor>) -> LocalDisk {
+    pub(crate) fn new(driver: Disk, dir: PathBuf, shards: usize, kv: Kv, monitor: Arc<Monitor>) -> LocalDisk {
         LocalDisk {
             driver,
             router: CommitRouter::default(),
             dir,
+            packs: OpenPacks::new(DescriptorBudget::new(shards).open_packs()),
+            active: SegmentId(u64::MAX),
             kv,
             monitor,
             operations: Slab::new(),
@@ -123,6 +133,7 @@ impl LocalDisk {
                 buffer,
             } => {
                 counters.increment(Counter::DiskWrites);
+                self.active = segment;
                 let result = self
                     .driver
                     .write_at(FileId(segment.0), offset, buffer.as_slice());
@@ -141,6 +152,7 @@ impl LocalDisk {
             } => {
                 counters.increment(Counter::DiskWrites);
                 counters.increment(Counter::DiskSyncs);
+                self.active = segment;
                 let (file, memory) = (FileId(segment.0), memory_of(buffer));
                 let route = self.router.next(memory.len());
                 (
@@ -213,6 +225,7 @@ impl LocalDisk {
                         from_path,
                         to_path,
                         header,
+                        is_optional: self.spares() >= ACK_SPARES,
                     }),
                 )
             }
@@ -228,8 +241,23 @@ impl LocalDisk {
                     bytes,
                 }),
             ),
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer,
+            } => {
+                let (path, memory) = (path(segment), memory_of(buffer));
+                (Kind::Store, task(FileTask::Append { path, offset, memory }))
+            }
+            DiskOpKind::Link { shard, packs } => {
+                let source = shard_dir(self.dir.parent().unwrap_or(Path::new("")), shard);
+                let paths = packs.into_iter().map(|(from, to)| (source.join(from.to_string()), path(to)));
+                let paths = paths.collect();
+                (Kind::Task, task(FileTask::Link { paths }))
+            }
             DiskOpKind::Unlink { segment } => {
                 let path = path(segment);
+                self.packs.remove(segment);
                 self.driver.close_file(FileId(segment.0));
                 (Kind::Task, task(FileTask::Unlink { path }))
             }
@@ -243,7 +271,7 @@ impl LocalDisk {
         if matches!(kind, Kind::Commit(..) | Kind::Sync(_)) {
             self.monitor.set_sync_began(Some(now_ns));
         }
-        if matches!(kind, Kind::Create(_) | Kind::Task) {
+        if matches!(kind, Kind::Create(_) | Kind::Store | Kind::Task) {
             counters.increment(Counter::DiskTasks);
         }
         self.start(id, kind, op, now_ns);
@@ -268,7 +296,7 @@ impl LocalDisk {
         done: &mut VecDeque<BackendDone>,
     ) {
         while let Some((key, op)) = self.backlog.pop_front() {
-            if let Err(op) = self.driver.submit(key, op) {
+            if let Err(op) = self.launch(key, op) {
                 self.backlog.push_front((key, op));
                 break;
             }
@@ -319,9 +347,30 @@ impl LocalDisk {
         }) as u64;
         if !self.backlog.is_empty() {
             self.backlog.push_back((key, op));
-        } else if let Err(op) = self.driver.submit(key, op) {
+        } else if let Err(op) = self.launch(key, op) {
             self.backlog.push_back((key, op));
         }
+    }
+
+    /// Passes an operation to the driver, or returns it if there is no room.
+    fn launch(&mut self, key: u64, op: Op) -> Result<(), Op> {
+        // Opened only now, because a pack may be closed while its read is in the backlog.
+        if let Op::Read { file: FileId(id), .. } = op
+            && SegmentId(id).is_pack()
+            && let Err(error) = self.packs.open(SegmentId(id), &self.dir, &mut self.driver)
+            && let Op::Read { memory, .. } = op
+        {
+            let (result, memory) = (Err(error), Some(memory));
+            self.reaped.push_back(Completion { user: key, result, memory });
+            return Ok(());
+        }
+        self.driver.submit(key, op)
+    }
+
+    /// Counts the segments that are ready and not yet written to.
+    fn spares(&self) -> usize {
+        let files = self.driver.files().map(|file| SegmentId(file.0));
+        files.filter(|id| *id > self.active && !id.is_pack()).count()
     }
 
     fn start_meta(&mut self, now_ns: u64) {
@@ -415,13 +464,13 @@ impl LocalDisk {
                     .open_file(FileId(segment.0), &path, access, true)
                     .map(|()| bytes)
             }),
-            Kind::Commit(..) | Kind::Sync(_) | Kind::Task => result,
+            Kind::Commit(..) | Kind::Sync(_) | Kind::Store | Kind::Task => result,
         };
         match (&result, kind) {
             (Ok(bytes), Kind::Read(_)) => {
                 metrics.counters.add(Counter::BytesRead, *bytes as u64);
             }
-            (Ok(bytes), Kind::Commit(..)) => {
+            (Ok(bytes), Kind::Commit(..) | Kind::Store) => {
                 metrics.counters.add(Counter::BytesWritten, *bytes as u64);
             }
             (Ok(_), _) => {}
@@ -432,7 +481,7 @@ impl LocalDisk {
             Kind::Sync(segment) => self.disk_error("sync", segment, &error),
             Kind::Read(segment) => self.disk_error("read", segment, &error),
             // These errors already name their file.
-            Kind::Create(_) | Kind::Task | Kind::Meta => to_disk_error(&error, error.to_string()),
+            Kind::Create(_) | Kind::Store | Kind::Task | Kind::Meta => to_disk_error(&error, error.to_string()),
         });
         if let Kind::Create(_) = kind {
             self.segment_error = match &result {
@@ -500,13 +549,13 @@ mod tests {
         );
     }
 
-    fn open(dir: &std::path::Path) -> LocalDisk {
+    fn open(dir: &Path) -> LocalDisk {
         let plan = pelton_sys::DiskPlan::decide(pelton_sys::DiskChoice::Pread, 1).unwrap();
         let pool = pelton_sys::IoPool::new(2).unwrap();
         let poller = pelton_sys::Poller::new().unwrap();
         let driver = Disk::open(&plan, &pool, &poller.notifier()).unwrap();
         let kv = Kv::open(&dir.join("kv")).unwrap();
-        LocalDisk::new(driver, dir.to_owned(), kv, Arc::default())
+        LocalDisk::new(driver, dir.to_owned(), 1, kv, Arc::default())
     }
 
     #[test]
@@ -533,6 +582,63 @@ mod tests {
             assert_eq!(done.len(), turn);
         }
         assert!(!disk.has_work());
+    }
+
+    /// Submits the operations together, and returns their completions in that order.
+    fn run(disk: &mut LocalDisk, ops: impl IntoIterator<Item = DiskOpKind>) -> Vec<DiskDone> {
+        let (mut metrics, mut done) = (ShardMetrics::new(), VecDeque::new());
+        for (id, kind) in (0..).zip(ops) {
+            disk.submit(DiskOp { id, kind }, 0, &mut metrics.counters);
+        }
+        while !disk.operations.is_empty() {
+            disk.reap(0, &mut metrics, &mut done);
+            std::thread::yield_now();
+        }
+        let mut done = Vec::from_iter(done.into_iter().map(|done| match done {
+            BackendDone::Disk(done) => done,
+            BackendDone::Meta(done) => panic!("{done:?}"),
+        }));
+        done.sort_by_key(|done| done.id);
+        done
+    }
+
+    #[test]
+    fn linked_packs_are_read_with_few_descriptors() {
+        const PACKS: u64 = 5;
+        let dir = tempfile::tempdir().unwrap();
+        let [mut source, mut target] = [0, 1].map(|shard| {
+            std::fs::create_dir(shard_dir(dir.path(), shard)).unwrap();
+            open(&shard_dir(dir.path(), shard))
+        });
+        let stores = (0..PACKS).map(|number| {
+            let mut buffer = PageBuf::new(4_096);
+            buffer.as_mut_slice().fill(number as u8);
+            let (segment, offset) = (SegmentId::pack(number), 0);
+            DiskOpKind::Store { segment, offset, buffer }
+        });
+        assert!(run(&mut source, stores).iter().all(|it| it.result == Ok(4_096)));
+        let packs = (0..PACKS).map(|it| (SegmentId::pack(it), SegmentId::pack(10 + it))).collect();
+        assert_eq!(run(&mut target, [DiskOpKind::Link { shard: 0, packs }])[0].result, Ok(0));
+        // The last one does not exist.
+        let unlinks = (0..=PACKS).map(SegmentId::pack).map(|segment| DiskOpKind::Unlink { segment });
+        assert!(run(&mut source, unlinks).iter().all(|it| it.result.is_ok()));
+
+        target.packs = OpenPacks::new(2);
+        // More than the driver accepts at once.
+        let reads = (0..1_200).map(|index| DiskOpKind::Read {
+            segment: SegmentId::pack(10 + index % (PACKS + 1)),
+            offset: 0,
+            buffer: PageBuf::new(4_096),
+            direct: true,
+        });
+        for DiskDone { id, result, buffer } in run(&mut target, reads) {
+            let (number, buffer) = (id % (PACKS + 1), buffer.unwrap());
+            match result {
+                Ok(_) => assert_eq!(buffer.as_slice(), [number as u8; 4_096]),
+                Err(error) => assert!(number == PACKS && error.text.contains("000f.pack"), "{error}"),
+            }
+        }
+        assert!(target.driver.files().count() <= 2);
     }
 
     #[test]

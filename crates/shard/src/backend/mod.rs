@@ -4,6 +4,7 @@ mod commit_route;
 pub(crate) mod high_water;
 pub(crate) mod layout;
 pub(crate) mod local;
+mod open_packs;
 pub(crate) mod recovery;
 pub(crate) mod simulated;
 

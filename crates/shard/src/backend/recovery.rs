@@ -1,4 +1,4 @@
-//! Recovers a shard's log from its segment files at startup.
+//! Recovers a shard's log from its segments and packs at startup.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,14 +9,15 @@ use std::path::Path;
 use pelton_broker::storage::{
     DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
-use pelton_sys::{Access, Disk, FileId, SegmentFile, drop_page_cache, sync_dir, zero_range};
+use pelton_sys::{Access, Disk, FileId, Reserve, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range};
 
 use crate::backend::layout::list_segments;
 use crate::backend::local::to_disk_error;
 use crate::error::OpenError;
 use crate::port::{FailureKind, Monitor};
 
-/// Reads the segments of one folder with blocking I/O, opening each on first use.
+/// Reads the segments and packs of one folder with blocking I/O, opening each on first use. Only the
+/// latest pack stays open.
 pub(crate) struct SegmentReader<'a> {
     dir: &'a Path,
     files: BTreeMap<SegmentId, SegmentFile>,
@@ -42,6 +43,9 @@ impl SegmentReader<'_> {
     }
 
     fn open(&mut self, segment: SegmentId) -> io::Result<&SegmentFile> {
+        if segment.is_pack() && !self.files.contains_key(&segment) {
+            self.files.split_off(&SegmentId::pack(0));
+        }
         Ok(match self.files.entry(segment) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -56,7 +60,8 @@ impl SegmentReader<'_> {
 pub(crate) fn recover(dir: &Path, options: LogOptions) -> Result<Recovered, OpenError> {
     let segments = list_segments(dir)?;
     let mut reader = SegmentReader::new(dir);
-    for info in &segments {
+    // A pack is synced before the log refers to it.
+    for info in segments.iter().filter(|info| !info.id.is_pack()) {
         let path = dir.join(info.id.to_string());
         // After a failed sync the page cache can hold data that the disk lacks. Best effort.
         let _ = drop_page_cache(&path);
@@ -129,9 +134,21 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
     }
 }
 
-/// Opens every segment in `dir` for reading and writing.
-pub(crate) fn open_segments(disk: &mut Disk, dir: &Path) -> Result<(), OpenError> {
-    for SegmentInfo { id, .. } in list_segments(dir)? {
+/// Opens every segment of a shard for reading and writing, and sets up its reserves.
+pub(crate) fn open_segments(disk: &mut Disk, dir: &Path, segment_bytes: u64) -> Result<(), OpenError> {
+    let mut segments = list_segments(dir)?;
+    segments.retain(|info| !info.id.is_pack());
+    let reserves = Reserves {
+        // On a full disk, the log writes packs of at most a third of a segment.
+        appends: Reserve::new(dir, segment_bytes / 2),
+        metadata: Reserve::for_metadata(dir.parent().unwrap_or(dir)),
+    };
+    // A shard without durable topics takes no space.
+    if !segments.is_empty() {
+        reserves.restore();
+    }
+    disk.set_reserves(reserves);
+    for SegmentInfo { id, .. } in segments {
         let path = dir.join(id.to_string());
         disk.open_file(FileId(id.0), &path, Access::ReadWrite, true)
             .map_err(|source| OpenError::Directory { path, source })?;

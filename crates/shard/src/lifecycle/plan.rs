@@ -50,6 +50,7 @@ impl Plan {
     ) -> Result<Plan, OpenError> {
         options.validate()?;
         raise_open_files();
+        options.log.publish_time = options.format.publish_time;
         if options.log.log_id == 0 {
             options.log.log_id = world.map_or_else(random_id, World::log_id);
         }

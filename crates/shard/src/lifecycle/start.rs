@@ -112,10 +112,10 @@ impl ShardConfig {
             .map_err(|source| OpenError::Start { shard, source })?;
         self.notes
             .push(format!("shard {shard}: {}", driver.report()));
-        open_segments(&mut driver, &dir)?;
+        open_segments(&mut driver, &dir, self.options.log.segment_bytes)?;
         let broker = self.restore_broker(recovered)?;
         let monitor = Arc::clone(&self.links.shared.monitor);
-        let disk = LocalDisk::new(driver, dir, data.kv.clone(), monitor);
+        let disk = LocalDisk::new(driver, dir, self.options.shards, data.kv.clone(), monitor);
         Ok(self.assemble(poller, broker, Device::Local(Box::new(disk))))
     }
 

@@ -30,7 +30,7 @@ use crate::disk::op::{CommitRoute, Completion, FileId, FileTask, Op, RawCompleti
 use crate::disk::plan::{Backend, DiskPlan, DiskReport};
 use crate::disk::pool::{IoPool, Port};
 use crate::disk::table::{CommitProgress, Kind, OpTable, Operation, ReadProgress};
-use crate::disk::tasks::TaskWork;
+use crate::disk::tasks::{Reserves, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::file::{Access, SegmentFile};
 use crate::fs::memory::Memory;
@@ -52,6 +52,7 @@ pub struct Disk {
     committer: Committer,
     table: OpTable,
     files: BTreeMap<FileId, Arc<SegmentFile>>,
+    reserves: Option<Arc<Reserves>>,
     pool: IoPool,
     port: Arc<Port>,
     results: Receiver<RawCompletion>,
@@ -118,6 +119,7 @@ impl Disk {
             committer: Committer::start()?,
             table: OpTable::new(IN_FLIGHT_MAX),
             files: BTreeMap::new(),
+            reserves: None,
             pool: pool.clone(),
             port,
             results,
@@ -134,6 +136,16 @@ impl Disk {
     #[must_use]
     pub fn report(&self) -> &DiskReport {
         &self.report
+    }
+
+    /// Makes file tasks use and restore these reserves.
+    pub fn set_reserves(&mut self, reserves: Reserves) {
+        self.reserves = Some(Arc::new(reserves));
+    }
+
+    /// Returns the ids of the open files in ascending order.
+    pub fn files(&self) -> impl Iterator<Item = FileId> {
+        self.files.keys().copied()
     }
 
     /// Opens `path` as `file`. `direct` enables O_DIRECT.
@@ -234,7 +246,7 @@ impl Disk {
                     FileTask::DropCache { file } => self.files.get(file).cloned(),
                     _ => None,
                 };
-                let work = Box::new(TaskWork { task: *task, file });
+                let work = Box::new(TaskWork { task: *task, file, reserves: self.reserves.clone() });
                 let kind = Kind::Task(Some(work));
                 Some(self.table.insert(Operation {
                     user,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::fs::kv::{Kv, KvWrite};
 use crate::fs::memory::Memory;
 
-/// A caller-assigned file id. Ids must not be reused.
+/// A caller-assigned file id. An id must not be reused for another file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u64);
 
@@ -83,6 +83,9 @@ pub enum FileTask {
         to_path: PathBuf,
         /// The new header.
         header: Memory,
+        /// Whether to remove the file and fail instead, if the [`Reserves`](crate::Reserves) need
+        /// its space or a new file would reserve space and this one does not.
+        is_optional: bool,
     },
     /// Zeroes and syncs a range. Uses a separate descriptor: writeback errors are reported once per
     /// descriptor, and this task must not consume one meant for [`Op::Sync`].
@@ -93,6 +96,22 @@ pub enum FileTask {
         offset: u64,
         /// The length of the range.
         bytes: u64,
+    },
+    /// Writes and syncs `memory` at the end of a file, in small steps that do not delay commits.
+    /// Uses the [`Reserves`](crate::Reserves) on a full disk. Returns `memory`.
+    Append {
+        /// The file to write.
+        path: PathBuf,
+        /// Its length so far. With 0, the file is created and the directory is synced.
+        offset: u64,
+        /// The data.
+        memory: Memory,
+    },
+    /// Creates hard links, or copies where that is impossible, and syncs their directory. Removes
+    /// them on failure.
+    Link {
+        /// Existing files that never change, and their new paths in one directory.
+        paths: Vec<(PathBuf, PathBuf)>,
     },
     /// Removes a file if it exists and syncs the directory.
     Unlink {

@@ -80,7 +80,7 @@ pub(crate) struct Port {
     results: Sender<RawCompletion>,
     /// Set while the shard is sleeping or about to sleep; results then signal the eventfd.
     pub(crate) armed: AtomicBool,
-    /// Set on shutdown to cancel tasks that write zeros.
+    /// Set on shutdown to cancel tasks that write much.
     pub(crate) closing: AtomicBool,
     notifier: Notifier,
 }

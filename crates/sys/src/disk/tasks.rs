@@ -3,42 +3,93 @@
 use std::fs;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::file::{Access, SegmentFile, c_path, sync_dir};
 use crate::fs::memory::Memory;
-use crate::syscall::{check, record_effect, retry, with_path};
+use crate::fs::reserve::{Reserve, is_copied_on_write, take_space};
+use crate::syscall::{check, record_effect, with_path};
 
 /// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
 /// 7.6 ms with one sync per 64 MiB.
 const CHUNK_BYTES: u64 = 256 << 10;
+/// Data is written in chunks too, but synced in larger steps, because the writer waits for it and
+/// each sync of new blocks commits the file system's journal.
+const SYNC_BYTES: usize = 2 << 20;
 
 static ZEROS: LazyLock<Memory> = LazyLock::new(|| Memory::new(CHUNK_BYTES as usize));
+
+/// The reserves of a disk. They are restored before a file is created or recycled, and after one is
+/// removed.
+#[derive(Debug)]
+pub struct Reserves {
+    /// Used by [`FileTask::Append`].
+    pub appends: Reserve,
+    /// See [`Reserve::for_metadata`].
+    pub metadata: Reserve,
+}
+
+impl Reserves {
+    /// Restores both; see [`Reserve::restore`].
+    pub fn restore(&self) {
+        self.metadata.restore();
+        self.appends.restore();
+    }
+}
 
 /// A task and the open file it refers to, if any.
 #[derive(Debug)]
 pub(crate) struct TaskWork {
     pub(crate) task: FileTask,
     pub(crate) file: Option<Arc<SegmentFile>>,
+    pub(crate) reserves: Option<Arc<Reserves>>,
 }
 
-/// Runs a task and returns its result and buffer. `closing` cancels one that writes zeros.
+/// Runs a task and returns its result and buffer. `closing` cancels one that writes much.
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<Memory>) {
+    let reserves = work.reserves.as_deref();
+    let restore = || reserves.map_or((), Reserves::restore);
     match work.task {
         FileTask::Create {
             path,
             bytes,
             header,
             fill,
-        } => (create(&path, bytes, &header, fill, closing), Some(header)),
+        } => {
+            restore();
+            let result = take_space(|| create(&path, bytes, &header, fill, closing));
+            (result, Some(header))
+        }
         FileTask::Recycle {
             from_path,
             to_path,
             header,
-        } => (recycle(&from_path, &to_path, &header), Some(header)),
+            is_optional,
+        } => {
+            restore();
+            let result = match is_optional && is_better_removed(&from_path, reserves) {
+                true => unlink(&from_path).and_then(|_| {
+                    restore();
+                    let error = io::ErrorKind::StorageFull.into();
+                    Err(with_path("recycle", &from_path, &error))
+                }),
+                false => recycle(&from_path, &to_path, &header),
+            };
+            (result, Some(header))
+        }
+        FileTask::Append {
+            path,
+            offset,
+            memory,
+        } => {
+            let reserve = reserves.map(|it| &it.appends);
+            let result = append(&path, offset, memory.as_slice(), reserve, closing);
+            (result, Some(memory))
+        }
+        FileTask::Link { paths } => (link_all(&paths, closing).map(|()| 0), None),
         FileTask::Prewrite {
             path,
             offset,
@@ -47,7 +98,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             let range = offset..offset.saturating_add(bytes);
             (prewrite(&path, range, closing), None)
         }
-        FileTask::Unlink { path } => (unlink(&path), None),
+        FileTask::Unlink { path } => (unlink(&path).inspect(|_| restore()), None),
         FileTask::DropCache { .. } => (
             work.file.map_or(Ok(()), |file| file.forget()).map(|()| 0),
             None,
@@ -70,8 +121,9 @@ fn create(
     let file = SegmentFile::open(path, Access::CreateNew, false)?;
     let initialize = || {
         match fill {
-            Fill::Zeros => write_zeros(&file, 0..bytes, closing)?,
-            Fill::Allocate => allocate(&file, bytes, closing)?,
+            Fill::Allocate if file.allocate(0, bytes)? => {}
+            // Without fallocate, writing reserves the space.
+            Fill::Allocate | Fill::Zeros => write_zeros(&file, 0..bytes, closing)?,
         }
         write_header(&file, header)?;
         sync_dir(parent(path))?;
@@ -101,6 +153,83 @@ fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
         remove_failed(to);
         with_path("recycle", to, &error)
     })
+}
+
+/// Space that moved from the reserve into appended files would never return if every freed file
+/// were recycled. Neither would the files from before copy-on-write was disabled go away.
+fn is_better_removed(path: &Path, reserves: Option<&Reserves>) -> bool {
+    reserves.is_some_and(|it| it.appends.is_low())
+        || is_copied_on_write(path) && !is_copied_on_write(parent(path))
+}
+
+fn append(
+    path: &Path,
+    offset: u64,
+    bytes: &[u8],
+    reserve: Option<&Reserve>,
+    closing: &AtomicBool,
+) -> io::Result<usize> {
+    let mut access = match offset {
+        0 => Access::CreateNew,
+        _ => Access::ReadWrite,
+    };
+    let mut write = || {
+        let file = SegmentFile::open(path, access, true)?;
+        access = Access::ReadWrite;
+        // Allocating first finds a full disk before anything is written.
+        file.allocate(offset, bytes.len() as u64)
+            .and_then(|_| write_synced(&file, offset, bytes, closing))
+            .map_err(|error| with_path("write to", path, &error))
+    };
+    match reserve {
+        Some(reserve) => reserve.spend(write, || false)?,
+        None => write()?,
+    }
+    if offset == 0 {
+        sync_dir(parent(path))?;
+    }
+    Ok(bytes.len())
+}
+
+fn link_all(paths: &[(PathBuf, PathBuf)], closing: &AtomicBool) -> io::Result<()> {
+    let mut linked = 0;
+    let mut link_each = || {
+        for (from, to) in paths {
+            link(from, to, closing)?;
+            linked += 1;
+        }
+        paths.first().map_or(Ok(()), |(_, to)| sync_dir(parent(to)))
+    };
+    link_each().inspect_err(|_| paths[..linked].iter().for_each(|(_, to)| remove_failed(to)))
+}
+
+fn link(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
+    use libc::{EMLINK, ENOSYS, EOPNOTSUPP, EPERM, EXDEV};
+    let result = match fs::hard_link(from, to) {
+        Ok(()) => {
+            record_effect("link", to);
+            Ok(())
+        }
+        Err(error) => match error.raw_os_error() {
+            Some(EXDEV | EPERM | EMLINK | EOPNOTSUPP | ENOSYS) => copy(from, to, closing),
+            _ => Err(error),
+        },
+    };
+    result.map_err(|error| with_path(&format!("link {} to", from.display()), to, &error))
+}
+
+fn copy(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
+    let source = SegmentFile::open(from, Access::Read, false)?;
+    let target = SegmentFile::open(to, Access::CreateNew, true)?;
+    let (mut chunk, mut offset) = (Memory::new(SYNC_BYTES), 0);
+    let mut copy_chunks = || loop {
+        match source.read_at(offset, chunk.as_mut_slice())? {
+            0 => return Ok(()),
+            bytes => write_synced(&target, offset, &chunk.as_slice()[..bytes], closing)?,
+        }
+        offset += SYNC_BYTES as u64;
+    };
+    copy_chunks().inspect_err(|_| remove_failed(to))
 }
 
 fn prewrite(path: &Path, range: Range<u64>, closing: &AtomicBool) -> io::Result<usize> {
@@ -135,35 +264,27 @@ fn write_all(file: &SegmentFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn write_zeros(file: &SegmentFile, range: Range<u64>, closing: &AtomicBool) -> io::Result<()> {
-    let bytes = range.end - range.start;
-    let mut done = 0;
-    while done < bytes {
-        if closing.load(Ordering::Relaxed) {
-            return Err(io::Error::from_raw_os_error(libc::ECANCELED));
-        }
-        let chunk = (bytes - done).min(CHUNK_BYTES);
-        let (offset, zeros) = (range.start + done, &ZEROS.as_slice()[..chunk as usize]);
-        let written = file.write_direct_at(offset, zeros)?;
-        write_all(file, offset + written as u64, &zeros[written..])?;
-        file.sync_data()?;
-        done += chunk;
+    for offset in range.clone().step_by(CHUNK_BYTES as usize) {
+        let bytes = (range.end - offset).min(CHUNK_BYTES) as usize;
+        write_synced(file, offset, &ZEROS.as_slice()[..bytes], closing)?;
     }
     Ok(())
 }
 
-fn allocate(file: &SegmentFile, bytes: u64, closing: &AtomicBool) -> io::Result<()> {
-    let (fd, len) = (
-        file.raw_fd(),
-        libc::off_t::try_from(bytes).unwrap_or(libc::off_t::MAX),
-    );
-    // SAFETY: fallocate takes integers and an open descriptor.
-    match retry(|| check(unsafe { libc::fallocate(fd, 0, 0, len) })) {
-        // Without fallocate, reserve the space by writing it.
-        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-            write_zeros(file, 0..bytes, closing)
+/// Writes and syncs `bytes` in steps, bypassing the page cache if possible.
+fn write_synced(file: &SegmentFile, mut offset: u64, bytes: &[u8], closing: &AtomicBool) -> io::Result<()> {
+    for step in bytes.chunks(SYNC_BYTES) {
+        for chunk in step.chunks(CHUNK_BYTES as usize) {
+            if closing.load(Ordering::Relaxed) {
+                return Err(io::Error::from_raw_os_error(libc::ECANCELED));
+            }
+            let written = file.write_direct_at(offset, chunk)?;
+            write_all(file, offset + written as u64, &chunk[written..])?;
+            offset += chunk.len() as u64;
         }
-        other => other.map(drop),
+        file.sync_data()?;
     }
+    Ok(())
 }
 
 /// Renames a file, failing if the target exists.

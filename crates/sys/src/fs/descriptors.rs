@@ -1,7 +1,7 @@
 //! Divides the process's file descriptors between the log and connections.
 //!
 //! Segments stay open, so the log's share grows with the log. Connections get what is left after a
-//! reserve for new segments.
+//! reserve for new segments and for packs, which are opened on demand.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -52,6 +52,12 @@ impl DescriptorBudget {
     #[must_use]
     pub fn reserve(self) -> u64 {
         (self.limit / 8).clamp(8 * self.shards, 256 * self.shards)
+    }
+
+    /// The limit of packs that one shard keeps open. They take at most half of the reserve.
+    #[must_use]
+    pub fn open_packs(self) -> usize {
+        (self.reserve() / self.shards / 4) as usize
     }
 
     /// The limit of concurrent admin connections.

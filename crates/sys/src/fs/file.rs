@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::fs::descriptors::SegmentDescriptors;
 use crate::fs::memory::{MEMORY_ALIGN, Memory};
-use crate::syscall::{check_size, record_effect, retry, with_path};
+use crate::syscall::{check, check_size, record_effect, retry, with_path};
 
 /// Returns options that create a file accessible to its owner only.
 #[must_use]
@@ -219,8 +219,9 @@ impl SegmentFile {
         }
     }
 
-    pub(crate) fn raw_fd(&self) -> RawFd {
-        self.buffered.as_raw_fd()
+    /// See [`fallocate`].
+    pub(crate) fn allocate(&self, offset: u64, bytes: u64) -> io::Result<bool> {
+        fallocate(&self.buffered, offset, bytes)
     }
 
     /// Performs one blocking read without retrying.
@@ -277,6 +278,16 @@ fn faulty_write(file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
         Some(Ok(limit)) => file.write_at(&bytes[..limit.min(bytes.len())], offset),
         Some(Err(errno)) => Err(io::Error::from_raw_os_error(errno)),
         None => file.write_at(bytes, offset),
+    }
+}
+
+/// Allocates a range, extending the file. Returns false if the file system cannot do that.
+pub(crate) fn fallocate(file: &File, offset: u64, bytes: u64) -> io::Result<bool> {
+    let [offset, len] = [offset, bytes].map(|it| it.try_into().unwrap_or(libc::off_t::MAX));
+    // SAFETY: fallocate takes integers and an open descriptor.
+    match retry(|| check(unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, len) })) {
+        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(false),
+        other => other.map(|_| true),
     }
 }
 

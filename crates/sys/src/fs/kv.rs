@@ -13,6 +13,7 @@ use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
 };
 
+use crate::fs::reserve::{Reserve, is_full};
 use crate::syscall::with_path;
 
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -26,6 +27,7 @@ pub struct Kv(Arc<Shared>);
 struct Shared {
     path: PathBuf,
     opener: Opener,
+    reserve: Reserve,
     /// `None` if reopening after an error failed.
     database: Mutex<Option<Database>>,
 }
@@ -72,13 +74,16 @@ impl Kv {
             Ok(database)
         };
         let fresh = !path.exists();
-        let database = open().map_err(|error| failed("open metadata", path, &error))?;
+        let reserve = Reserve::for_metadata(path.parent().unwrap_or(Path::new(".")));
+        let open = || open().map_err(|error| failed("open metadata", path, &error));
+        let database = reserve.spend(open, || false)?;
         if fresh && let Some(dir) = path.parent() {
             crate::fs::file::sync_dir(dir)?;
         }
         Ok(Self(Arc::new(Shared {
             path: path.to_owned(),
             opener,
+            reserve,
             database: Mutex::new(Some(database)),
         })))
     }
@@ -105,11 +110,16 @@ impl Kv {
     /// Applies `writes` atomically and durably. Blocks for two syncs, so shards run it on the pool
     /// ([`FileTask::Kv`](crate::FileTask)).
     ///
+    /// On a full disk it uses [`Reserve::for_metadata`]. New keys get only half of that, so that
+    /// records can still be changed and removed.
+    ///
     /// # Errors
     /// If the commit fails. The store is unchanged and accepts writes again once the cause is
     /// fixed.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
-        self.commit(writes).inspect_err(|error| {
+        let reserve = &self.0.reserve;
+        let result = reserve.spend(|| self.commit(writes), || self.adds_key(writes));
+        result.inspect_err(|error| {
             WRITE_FAILURES.fetch_add(1, Ordering::Relaxed);
             crate::log!(ERROR, "metadata_write_failed", "{error}");
         })
@@ -119,6 +129,17 @@ impl Kv {
     #[must_use]
     pub fn write_failures() -> u64 {
         WRITE_FAILURES.load(Ordering::Relaxed)
+    }
+
+    /// Returns false if the store cannot be read, because reopening it may need space too.
+    fn adds_key(&self, writes: &[KvWrite]) -> bool {
+        let open = self.0.lock();
+        let read = open.as_ref().and_then(|it| it.begin_read().ok());
+        let Some(table) = read.and_then(|it| it.open_table(META).ok()) else {
+            return false;
+        };
+        let is_new = |it: &KvWrite| matches!(table.get(it.key.as_str()), Ok(None));
+        writes.iter().any(|it| it.value.is_some() && is_new(it))
     }
 
     fn commit(&self, writes: &[KvWrite]) -> io::Result<()> {
@@ -188,7 +209,11 @@ fn is_applied(database: &Database, writes: &[KvWrite]) -> Result<bool, redb::Err
 }
 
 fn failed(what: &str, path: &Path, error: &redb::Error) -> io::Error {
-    io::Error::other(format!("{what} {}: {error}", path.display()))
+    let kind = match error {
+        redb::Error::Io(error) if is_full(error) => error.kind(),
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, format!("{what} {}: {error}", path.display()))
 }
 
 impl fmt::Debug for Kv {

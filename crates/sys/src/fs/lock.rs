@@ -1,10 +1,11 @@
 //! Exclusive locking of a data directory.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use crate::fs::reserve::is_full;
 use crate::syscall::{check, retry};
 
 /// An `flock` on `DIR/LOCK`, which contains the holder's process id. The kernel releases the lock
@@ -80,10 +81,12 @@ impl DirLock {
                 "unknown".to_owned()
             }));
         }
-        file.set_len(0)?;
-        file.rewind()?;
-        writeln!(file, "{}", std::process::id())?;
-        Ok(Ok(file))
+        let named = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+        match named {
+            // The id only improves an error message, and the engine must open on a full disk.
+            Err(error) if !is_full(&error) => Err(error),
+            _ => Ok(Ok(file)),
+        }
     }
 }
 

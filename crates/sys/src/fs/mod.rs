@@ -5,3 +5,4 @@ pub(crate) mod file;
 pub(crate) mod kv;
 pub(crate) mod lock;
 pub(crate) mod memory;
+pub(crate) mod reserve;

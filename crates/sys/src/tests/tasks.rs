@@ -3,19 +3,25 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::{create, pattern};
 use crate::disk::tasks::{TaskWork, run};
 use crate::hooks::{recorded, script_writes};
-use crate::{FileTask, Fill, Memory, sync_dir};
+use crate::{FileTask, Fill, Kv, KvWrite, Memory, Reserve, Reserves, sync_dir};
 
 /// Runs a task on this thread, so that the thread-local hooks apply.
 fn run_inline(file_task: FileTask) -> std::io::Result<usize> {
+    run_with(file_task, None)
+}
+
+fn run_with(file_task: FileTask, reserves: Option<Arc<Reserves>>) -> std::io::Result<usize> {
     run(
         TaskWork {
             task: file_task,
             file: None,
+            reserves,
         },
         &AtomicBool::new(false),
     )
@@ -51,6 +57,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
             from_path,
             to_path,
             header,
+is_optional: false,
         })
         .expect("recycled");
     });
@@ -63,7 +70,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
     });
     assert_eq!(effects, ["unlink b", "sync directory d"]);
     let effects = recorded(|| {
-        crate::Kv::open(&dir.path().join("meta.redb")).expect("a store");
+        Kv::open(&dir.path().join("meta.redb")).expect("a store");
     });
     assert_eq!(effects, ["sync directory d"]);
     sync_dir(&dir.path().join("none")).expect_err("no such directory");
@@ -86,6 +93,7 @@ fn partial_create_or_recycle_leaves_no_file() {
         from_path,
         to_path,
         header,
+is_optional: false,
     })
     .expect_err("a bad disk");
     assert!(
@@ -94,16 +102,21 @@ fn partial_create_or_recycle_leaves_no_file() {
     );
 }
 
-/// Uses a 1 MiB tmpfs in a private mount namespace.
-#[test]
-fn failed_create_frees_its_space() {
+/// Runs `test` on a tmpfs of `mib` MiB in a private mount namespace.
+fn on_tmpfs(mib: u32, test: fn(&Path)) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_owned();
-    let test = move || {
-        if let Err(error) = mount_small(&path) {
-            super::skip("mount", error);
-            return;
-        }
+    let test = move || match mount_tmpfs(&path, mib) {
+        Ok(()) => test(&path),
+        Err(error) => super::skip("mount", error),
+    };
+    let thread = crate::spawn_named("mount", test).expect("a thread");
+    thread.join().expect("no panic");
+}
+
+#[test]
+fn failed_create_frees_its_space() {
+    on_tmpfs(1, |path| {
         for fill in [Fill::Zeros, Fill::Allocate] {
             let big = path.join("big");
             let error = run_inline(create(&big, 4 << 20, fill)).expect_err("4 MiB into 1 MiB");
@@ -124,14 +137,89 @@ fn failed_create_frees_its_space() {
                 .expect("overwritten");
             run_inline(FileTask::Unlink { path: small }).expect("unlinked");
         }
-    };
-    crate::spawn_named("mount", test)
-        .expect("a thread")
-        .join()
-        .expect("no panic");
+    });
 }
 
-fn mount_small(path: &Path) -> std::io::Result<()> {
+fn append(path: &Path, offset: u64, bytes: usize) -> FileTask {
+    let (path, mut memory) = (path.to_owned(), Memory::new(bytes));
+    memory.as_mut_slice().copy_from_slice(&pattern(bytes));
+    FileTask::Append { path, offset, memory }
+}
+
+#[test]
+fn append_and_link_sync_their_file_and_directory() {
+    let outer = tempfile::tempdir().expect("a directory");
+    let dir = outer.path().join("d");
+    fs::create_dir(&dir).expect("a directory");
+    let [a, b, c, none] = ["a", "b", "c", "none"].map(|name| dir.join(name));
+    let effects = recorded(|| assert_eq!(run_inline(append(&a, 0, 300 << 10)).unwrap(), 300 << 10));
+    assert_eq!(effects, ["create a", "write a", "write a", "sync a", "sync directory d"]);
+    let effects = recorded(|| assert_eq!(run_inline(append(&a, 300 << 10, 4096)).unwrap(), 4096));
+    assert_eq!(effects, ["write a", "sync a"]);
+    let paths = vec![(a.clone(), b.clone())];
+    let effects = recorded(|| _ = run_inline(FileTask::Link { paths }).expect("linked"));
+    assert_eq!(effects, ["link b", "sync directory d"]);
+    assert!(fs::read(&b).expect("there") == [pattern(300 << 10), pattern(4096)].concat());
+
+    let paths = vec![(a.clone(), c.clone()), (a.clone(), b.clone())];
+    run_inline(FileTask::Link { paths }).expect_err("b exists");
+    assert!(b.exists() && !c.exists());
+    run_inline(FileTask::Unlink { path: none.clone() }).expect("nothing to do");
+    let (work, closing) = (append(&none, 0, 4096), AtomicBool::new(true));
+    let work = TaskWork { task: work, file: None, reserves: None };
+    assert!(matches!(run(work, &closing), (Err(_), Some(_))), "cancelled");
+}
+
+#[test]
+fn link_copies_to_another_file_system() {
+    on_tmpfs(4, |dir| {
+        let other = tempfile::tempdir().expect("a directory");
+        let from = other.path().join("a");
+        fs::write(&from, pattern(3 << 20)).expect("a file");
+        let link = |name| run_inline(FileTask::Link { paths: vec![(from.clone(), dir.join(name))] });
+        link("b").expect("copied");
+        assert!(fs::read(dir.join("b")).expect("there") == pattern(3 << 20));
+        link("c").expect_err("no room");
+        assert!(!dir.join("c").exists());
+    });
+}
+
+#[test]
+fn reserves_are_spent_on_a_full_disk_and_restored() {
+    on_tmpfs(8, |dir| {
+        let [log, old, new, pack] = ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
+        fs::create_dir(&log).expect("a directory");
+        let (appends, metadata) = (Reserve::new(&log, 512 << 10), Reserve::for_metadata(dir));
+        let reserves = Arc::new(Reserves { appends, metadata });
+        let run = |task| run_with(task, Some(reserves.clone()));
+        let kv = Kv::open(&dir.join("kv")).expect("a store");
+        run(create(&old, 1 << 20, Fill::Allocate)).expect("created");
+        fs::write(dir.join("filler"), vec![1; 8 << 20]).expect_err("the disk is full");
+
+        let write = |key: u32, value| kv.apply(&[KvWrite { key: key.to_string(), value }]);
+        let added = (0..).take_while(|key| write(*key, Some(pattern(50_000))).is_ok()).count();
+        assert!(added > 0);
+        write(0, Some(pattern(60_000))).expect("half is kept for changes");
+        write(0, None).expect("and for removals");
+
+        run(append(&pack, 0, 256 << 10)).expect("the reserve has room");
+        let recycle = |from: &Path, to: &Path, is_optional| FileTask::Recycle {
+            from_path: from.to_owned(),
+            to_path: to.to_owned(),
+            header: Memory::new(4096),
+            is_optional,
+        };
+        run(recycle(&old, &new, false)).expect("the log needs it");
+        assert!(reserves.appends.is_low());
+        run(recycle(&new, &old, true)).expect_err("the reserves need it");
+        assert!(!old.exists() && !new.exists());
+        fs::remove_file(dir.join("filler")).expect("removed");
+        run(FileTask::Unlink { path: pack }).expect("removed");
+        assert!(!reserves.appends.is_low() && !reserves.metadata.is_low());
+    });
+}
+
+fn mount_tmpfs(path: &Path, mib: u32) -> std::io::Result<()> {
     use crate::syscall::check;
     // SAFETY: unshare takes an integer; this thread alone gets a namespace of its own.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_FS) })?;
@@ -140,7 +228,8 @@ fn mount_small(path: &Path) -> std::io::Result<()> {
     // SAFETY: the target is a C string; the other pointers may be null for this call.
     check(unsafe { libc::mount(none, root, none, private, std::ptr::null()) })?;
     let target = crate::fs::file::c_path(path)?;
-    let (kind, options) = (c"tmpfs".as_ptr(), c"size=1m".as_ptr().cast());
+    let size = std::ffi::CString::new(format!("size={mib}m"))?;
+    let (kind, options) = (c"tmpfs".as_ptr(), size.as_ptr().cast());
     // SAFETY: all are C strings that outlive the call.
     check(unsafe { libc::mount(kind, target.as_ptr(), kind, 0, options) })?;
     Ok(())

@@ -111,9 +111,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 
-    /// Size of a log segment, bytes; each shard preallocates three
+    /// Size of a log segment, bytes; each shard preallocates four and a half
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
     pub(crate) segment_bytes: u32,
+
+    /// Size of a shard's log beyond which its oldest live entries move to packs, bytes; at least one
+    /// segment is used
+    #[arg(long, value_name = "BYTES", default_value_t = 128 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
+    pub(crate) log_bytes: u64,
 
     /// Acked entries that a durable topic without retention keeps for seeks, within its shard's two newest
     /// segments; 0 keeps none

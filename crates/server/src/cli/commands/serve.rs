@@ -99,6 +99,7 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
         acked_tail_entries: serve.acked_tail_entries.into(),
         log: LogOptions {
             segment_bytes: serve.segment_bytes.into(),
+            log_bytes: serve.log_bytes,
             memory_backlog_bytes: serve.memory_backlog_bytes,
             ..LogOptions::default()
         },

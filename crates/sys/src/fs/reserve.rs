@@ -1,0 +1,207 @@
+//! Disk space that is set aside for the writes that free space on a full disk.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{PoisonError, RwLock};
+
+use crate::fs::file::{fallocate, private_file};
+use crate::syscall::check;
+
+const RESERVE_FILE: &str = ".reserve";
+/// Enough for hundreds of transactions, even if redb reused none of its pages.
+const METADATA_BYTES: u64 = 2 << 20;
+/// A reserve shrinks and grows in this many steps, so that other programs get little of it.
+const STEPS: u64 = 16;
+/// `FS_NOCOW_FL` of `linux/fs.h`.
+const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
+
+/// Held exclusively while released space is being used, and shared by whatever would take it. Even
+/// an `fallocate` that fails holds all free blocks until its file is removed.
+static RELEASED: RwLock<()> = RwLock::new(());
+
+/// A file without contents that holds disk space. Its length is the only state, so any number of
+/// values may refer to one file.
+#[derive(Clone, Debug)]
+pub struct Reserve {
+    path: PathBuf,
+    bytes: u64,
+}
+
+impl Reserve {
+    /// Returns the reserve of `bytes` in `dir`, without creating it.
+    #[must_use]
+    pub fn new(dir: &Path, bytes: u64) -> Reserve {
+        let path = dir.join(RESERVE_FILE);
+        Reserve { path, bytes }
+    }
+
+    /// Returns the reserve that each [`Kv`](crate::Kv) in `dir` uses, if it has been created.
+    #[must_use]
+    pub fn for_metadata(dir: &Path) -> Reserve {
+        Reserve::new(dir, METADATA_BYTES)
+    }
+
+    /// Creates the file, and brings it as close to its size as the disk allows. Errors are ignored,
+    /// because the next real write reports their cause.
+    pub fn restore(&self) {
+        if self.held() != self.bytes {
+            let _ = take_space(|| self.resize());
+        }
+    }
+
+    /// Returns whether more than a quarter is missing.
+    pub(crate) fn is_low(&self) -> bool {
+        self.held() < self.bytes - self.bytes / 4
+    }
+
+    /// Runs `write`, and repeats it with more released space while the disk is full. If
+    /// `keeps_half` then returns true, half of the reserve stays for more urgent writes.
+    pub(crate) fn spend<T>(
+        &self,
+        mut write: impl FnMut() -> io::Result<T>,
+        keeps_half: impl FnOnce() -> bool,
+    ) -> io::Result<T> {
+        match write() {
+            Err(error) if is_full(&error) => {}
+            other => return other,
+        }
+        let floor = if keeps_half() { self.bytes / 2 } else { 0 };
+        let _exclusive = RELEASED.write().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            match write() {
+                Err(error) if is_full(&error) && self.release(floor) => {}
+                other => return other,
+            }
+        }
+    }
+
+    fn held(&self) -> u64 {
+        self.path.metadata().map_or(0, |file| file.len())
+    }
+
+    fn step(&self) -> u64 {
+        (self.bytes / STEPS).max(1).next_multiple_of(4_096)
+    }
+
+    fn resize(&self) -> io::Result<()> {
+        let mut options = private_file();
+        let options = options.write(true).create(true).truncate(false);
+        let file = options.open(&self.path)?;
+        let mut held = file.metadata()?.len();
+        if held > self.bytes {
+            return file.set_len(self.bytes);
+        }
+        while held < self.bytes {
+            let bytes = self.step().min(self.bytes - held);
+            if !fallocate(&file, held, bytes)? {
+                file.write_all_at(&vec![0; bytes as usize], held)?;
+            }
+            held += bytes;
+        }
+        Ok(())
+    }
+
+    /// Gives up one step above `floor`. Returns whether there was any.
+    fn release(&self, floor: u64) -> bool {
+        let held = self.held();
+        let shrink = || {
+            let file = private_file().write(true).open(&self.path)?;
+            file.set_len(held.saturating_sub(self.step()).max(floor))?;
+            // A journaling file system reuses blocks only after their release is committed.
+            file.sync_all()
+        };
+        held > floor && shrink().is_ok()
+    }
+}
+
+/// Runs `allocate` at a time when it cannot take the space that a reserve has just released.
+pub(crate) fn take_space<T>(allocate: impl FnOnce() -> T) -> T {
+    let _shared = RELEASED.read().unwrap_or_else(PoisonError::into_inner);
+    allocate()
+}
+
+/// Returns whether an error is ENOSPC or EDQUOT.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+/// On btrfs, makes the files that are created in `dir` from now on overwrite their blocks in place.
+/// Otherwise every write needs new space, and preallocation reserves nothing. Best effort.
+pub fn disable_copy_on_write(dir: &Path) {
+    let Ok(dir) = File::open(dir) else { return };
+    if let Some(flags) = btrfs_flags(&dir).filter(|flags| flags & NO_COPY_ON_WRITE == 0) {
+        let flags = flags | NO_COPY_ON_WRITE;
+        // SAFETY: the descriptor is open, and this request reads one int.
+        unsafe { libc::ioctl(dir.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) };
+    }
+}
+
+/// Returns whether `path` is a file on btrfs that is copied on write.
+pub(crate) fn is_copied_on_write(path: &Path) -> bool {
+    let flags = File::open(path).ok().and_then(|file| btrfs_flags(&file));
+    flags.is_some_and(|flags| flags & NO_COPY_ON_WRITE == 0)
+}
+
+/// Returns the inode flags of a file on btrfs.
+fn btrfs_flags(file: &File) -> Option<libc::c_int> {
+    // SAFETY: a statfs contains only integers; all zeros is a valid value.
+    let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
+    // SAFETY: the descriptor is open and `stat` is writable.
+    check(unsafe { libc::fstatfs(file.as_raw_fd(), &raw mut stat) }).ok()?;
+    if stat.f_type as u32 != libc::BTRFS_SUPER_MAGIC as u32 {
+        return None;
+    }
+    let mut flags: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and this request writes one int.
+    check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) }).ok()?;
+    Some(flags)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = 1 << 20;
+
+    /// Tries a write that succeeds once the reserve has given up `needed` bytes.
+    fn spend(reserve: &Reserve, needed: u64, keeps_half: bool) -> io::Result<()> {
+        let write = || match BYTES - reserve.held() >= needed {
+            true => Ok(()),
+            false => Err(io::ErrorKind::StorageFull.into()),
+        };
+        reserve.spend(write, || keeps_half)
+    }
+
+    #[test]
+    fn releases_only_what_a_write_needs() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path(), BYTES);
+        reserve.restore();
+        spend(&reserve, 0, false).unwrap();
+        assert_eq!(reserve.held(), BYTES);
+        spend(&reserve, 1, false).unwrap();
+        assert_eq!(reserve.held(), BYTES - BYTES / STEPS);
+        assert!(!reserve.is_low());
+        spend(&reserve, BYTES, true).unwrap_err();
+        assert_eq!(reserve.held(), BYTES / 2);
+        assert!(reserve.is_low());
+        spend(&reserve, BYTES, false).unwrap();
+        assert!(is_full(&spend(&reserve, BYTES + 1, false).unwrap_err()));
+        reserve.restore();
+        assert_eq!(reserve.held(), BYTES);
+    }
+
+    #[test]
+    fn other_errors_release_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path(), BYTES);
+        reserve.restore();
+        let failed = reserve.spend(|| Err::<(), _>(io::Error::other("no")), || false);
+        assert_eq!(failed.unwrap_err().to_string(), "no");
+        assert_eq!(reserve.held(), BYTES);
+    }
+}

@@ -6,7 +6,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use pelton_broker::storage::{SegmentId, SegmentInfo};
-use pelton_sys::{DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write, private_file, sync_dir};
+use pelton_sys::{
+    DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write, private_file, sync_dir,
+};
 
 use crate::SHARDS_MAX;
 use crate::error::OpenError;
@@ -65,7 +67,11 @@ pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> 
 
 /// Returns the format that a directory is marked with, unless the mark is missing or damaged.
 fn read_format(dir: &Path) -> Option<u32> {
-    fs::read_to_string(dir.join(FORMAT_FILE)).ok()?.trim().parse().ok()
+    fs::read_to_string(dir.join(FORMAT_FILE))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 /// Marks a directory with the current format. The caller must sync it before it writes anything else.
@@ -87,7 +93,11 @@ fn mark_format(dir: &Path) -> Result<(), OpenError> {
 pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
     if let Some(found) = read_format(dir).filter(|found| *found > FORMAT) {
         let (path, newest) = (dir.join(FORMAT_FILE), FORMAT);
-        return Err(OpenError::NewerFormat { path, found, newest });
+        return Err(OpenError::NewerFormat {
+            path,
+            found,
+            newest,
+        });
     }
     let failed = |source| OpenError::Directory {
         path: dir.to_owned(),
@@ -165,7 +175,10 @@ mod tests {
             SegmentId::parse("seg-000000000000001f.log"),
             Some(SegmentId(31))
         );
-        assert_eq!(SegmentId::parse("pack-000000000000001f.pack"), Some(SegmentId::pack(31)));
+        assert_eq!(
+            SegmentId::parse("pack-000000000000001f.pack"),
+            Some(SegmentId::pack(31))
+        );
         for name in [
             "pack-000000000000001f.log",
             "seg-000000000000001f.pack",

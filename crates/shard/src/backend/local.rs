@@ -16,8 +16,8 @@ use pelton_broker::storage::{
 use pelton_broker::{MetaDone, MetaOp};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
-    Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite,
-    Memory, Op,
+    Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv,
+    KvBatch, KvWrite, Memory, Op,
 };
 use slab::Slab;
 
@@ -82,7 +82,13 @@ enum Kind {
 
 impl LocalDisk {
     /// Every segment in `dir` must already be open in `driver`.
-    pub(crate) fn new(driver: Disk, dir: PathBuf, shards: usize, kv: Kv, monitor: Arc<Monitor>) -> LocalDisk {
+    pub(crate) fn new(
+        driver: Disk,
+        dir: PathBuf,
+        shards: usize,
+        kv: Kv,
+        monitor: Arc<Monitor>,
+    ) -> LocalDisk {
         LocalDisk {
             driver,
             router: CommitRouter::default(),
@@ -247,11 +253,20 @@ impl LocalDisk {
                 buffer,
             } => {
                 let (path, memory) = (path(segment), memory_of(buffer));
-                (Kind::Store, task(FileTask::Append { path, offset, memory }))
+                (
+                    Kind::Store,
+                    task(FileTask::Append {
+                        path,
+                        offset,
+                        memory,
+                    }),
+                )
             }
             DiskOpKind::Link { shard, packs } => {
                 let source = shard_dir(self.dir.parent().unwrap_or(Path::new("")), shard);
-                let paths = packs.into_iter().map(|(from, to)| (source.join(from.to_string()), path(to)));
+                let paths = packs
+                    .into_iter()
+                    .map(|(from, to)| (source.join(from.to_string()), path(to)));
                 let paths = paths.collect();
                 (Kind::Task, task(FileTask::Link { paths }))
             }
@@ -355,13 +370,19 @@ impl LocalDisk {
     /// Passes an operation to the driver, or returns it if there is no room.
     fn launch(&mut self, key: u64, op: Op) -> Result<(), Op> {
         // Opened only now, because a pack may be closed while its read is in the backlog.
-        if let Op::Read { file: FileId(id), .. } = op
+        if let Op::Read {
+            file: FileId(id), ..
+        } = op
             && SegmentId(id).is_pack()
             && let Err(error) = self.packs.open(SegmentId(id), &self.dir, &mut self.driver)
             && let Op::Read { memory, .. } = op
         {
             let (result, memory) = (Err(error), Some(memory));
-            self.reaped.push_back(Completion { user: key, result, memory });
+            self.reaped.push_back(Completion {
+                user: key,
+                result,
+                memory,
+            });
             return Ok(());
         }
         self.driver.submit(key, op)
@@ -370,7 +391,9 @@ impl LocalDisk {
     /// Counts the segments that are ready and not yet written to.
     fn spares(&self) -> usize {
         let files = self.driver.files().map(|file| SegmentId(file.0));
-        files.filter(|id| *id > self.active && !id.is_pack()).count()
+        files
+            .filter(|id| *id > self.active && !id.is_pack())
+            .count()
     }
 
     fn start_meta(&mut self, now_ns: u64) {
@@ -481,7 +504,9 @@ impl LocalDisk {
             Kind::Sync(segment) => self.disk_error("sync", segment, &error),
             Kind::Read(segment) => self.disk_error("read", segment, &error),
             // These errors already name their file.
-            Kind::Create(_) | Kind::Store | Kind::Task | Kind::Meta => to_disk_error(&error, error.to_string()),
+            Kind::Create(_) | Kind::Store | Kind::Task | Kind::Meta => {
+                to_disk_error(&error, error.to_string())
+            }
         });
         if let Kind::Create(_) = kind {
             self.segment_error = match &result {
@@ -614,13 +639,28 @@ mod tests {
             let mut buffer = PageBuf::new(4_096);
             buffer.as_mut_slice().fill(number as u8);
             let (segment, offset) = (SegmentId::pack(number), 0);
-            DiskOpKind::Store { segment, offset, buffer }
+            DiskOpKind::Store {
+                segment,
+                offset,
+                buffer,
+            }
         });
-        assert!(run(&mut source, stores).iter().all(|it| it.result == Ok(4_096)));
-        let packs = (0..PACKS).map(|it| (SegmentId::pack(it), SegmentId::pack(10 + it))).collect();
-        assert_eq!(run(&mut target, [DiskOpKind::Link { shard: 0, packs }])[0].result, Ok(0));
+        assert!(
+            run(&mut source, stores)
+                .iter()
+                .all(|it| it.result == Ok(4_096))
+        );
+        let packs = (0..PACKS)
+            .map(|it| (SegmentId::pack(it), SegmentId::pack(10 + it)))
+            .collect();
+        assert_eq!(
+            run(&mut target, [DiskOpKind::Link { shard: 0, packs }])[0].result,
+            Ok(0)
+        );
         // The last one does not exist.
-        let unlinks = (0..=PACKS).map(SegmentId::pack).map(|segment| DiskOpKind::Unlink { segment });
+        let unlinks = (0..=PACKS)
+            .map(SegmentId::pack)
+            .map(|segment| DiskOpKind::Unlink { segment });
         assert!(run(&mut source, unlinks).iter().all(|it| it.result.is_ok()));
 
         target.packs = OpenPacks::new(2);
@@ -635,7 +675,10 @@ mod tests {
             let (number, buffer) = (id % (PACKS + 1), buffer.unwrap());
             match result {
                 Ok(_) => assert_eq!(buffer.as_slice(), [number as u8; 4_096]),
-                Err(error) => assert!(number == PACKS && error.text.contains("000f.pack"), "{error}"),
+                Err(error) => assert!(
+                    number == PACKS && error.text.contains("000f.pack"),
+                    "{error}"
+                ),
             }
         }
         assert!(target.driver.files().count() <= 2);

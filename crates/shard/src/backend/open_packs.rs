@@ -23,7 +23,12 @@ impl OpenPacks {
 
     /// Makes sure that `pack` is open. Closing another does not affect the reads that the driver has
     /// already accepted.
-    pub(super) fn open(&mut self, pack: SegmentId, dir: &Path, driver: &mut Disk) -> io::Result<()> {
+    pub(super) fn open(
+        &mut self,
+        pack: SegmentId,
+        dir: &Path,
+        driver: &mut Disk,
+    ) -> io::Result<()> {
         if !self.remove(pack) {
             if self.open.len() >= self.limit
                 && let Some(oldest) = self.open.pop_front()

@@ -9,7 +9,9 @@ use std::path::Path;
 use pelton_broker::storage::{
     DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
-use pelton_sys::{Access, Disk, FileId, Reserve, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range};
+use pelton_sys::{
+    Access, Disk, FileId, Reserve, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range,
+};
 
 use crate::backend::layout::list_segments;
 use crate::backend::local::to_disk_error;
@@ -135,7 +137,11 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
 }
 
 /// Opens every segment of a shard for reading and writing, and sets up its reserves.
-pub(crate) fn open_segments(disk: &mut Disk, dir: &Path, segment_bytes: u64) -> Result<(), OpenError> {
+pub(crate) fn open_segments(
+    disk: &mut Disk,
+    dir: &Path,
+    segment_bytes: u64,
+) -> Result<(), OpenError> {
     let mut segments = list_segments(dir)?;
     segments.retain(|info| !info.id.is_pack());
     let reserves = Reserves {

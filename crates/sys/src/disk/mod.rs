@@ -246,7 +246,11 @@ impl Disk {
                     FileTask::DropCache { file } => self.files.get(file).cloned(),
                     _ => None,
                 };
-                let work = Box::new(TaskWork { task: *task, file, reserves: self.reserves.clone() });
+                let work = Box::new(TaskWork {
+                    task: *task,
+                    file,
+                    reserves: self.reserves.clone(),
+                });
                 let kind = Kind::Task(Some(work));
                 Some(self.table.insert(Operation {
                     user,

@@ -272,7 +272,12 @@ fn write_zeros(file: &SegmentFile, range: Range<u64>, closing: &AtomicBool) -> i
 }
 
 /// Writes and syncs `bytes` in steps, bypassing the page cache if possible.
-fn write_synced(file: &SegmentFile, mut offset: u64, bytes: &[u8], closing: &AtomicBool) -> io::Result<()> {
+fn write_synced(
+    file: &SegmentFile,
+    mut offset: u64,
+    bytes: &[u8],
+    closing: &AtomicBool,
+) -> io::Result<()> {
     for step in bytes.chunks(SYNC_BYTES) {
         for chunk in step.chunks(CHUNK_BYTES as usize) {
             if closing.load(Ordering::Relaxed) {

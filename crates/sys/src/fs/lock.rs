@@ -81,7 +81,9 @@ impl DirLock {
                 "unknown".to_owned()
             }));
         }
-        let named = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+        let named = file
+            .set_len(0)
+            .and_then(|()| writeln!(file, "{}", std::process::id()));
         match named {
             // The id only improves an error message, and the engine must open on a full disk.
             Err(error) if !is_full(&error) => Err(error),

@@ -178,7 +178,7 @@ fn create_recycle_and_unlink() {
                 from_path,
                 to_path,
                 header,
-is_optional: false,
+                is_optional: false,
             }));
             done.result.expect("recycled");
             assert!(!first.exists());
@@ -225,7 +225,7 @@ fn failed_create_or_recycle_has_no_side_effects() {
             from_path: from_path.clone(),
             to_path,
             header,
-is_optional: false,
+            is_optional: false,
         };
         let done = fixture.one(task(recycle));
         assert_eq!(

@@ -57,7 +57,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
             from_path,
             to_path,
             header,
-is_optional: false,
+            is_optional: false,
         })
         .expect("recycled");
     });
@@ -93,7 +93,7 @@ fn partial_create_or_recycle_leaves_no_file() {
         from_path,
         to_path,
         header,
-is_optional: false,
+        is_optional: false,
     })
     .expect_err("a bad disk");
     assert!(
@@ -143,7 +143,11 @@ fn failed_create_frees_its_space() {
 fn append(path: &Path, offset: u64, bytes: usize) -> FileTask {
     let (path, mut memory) = (path.to_owned(), Memory::new(bytes));
     memory.as_mut_slice().copy_from_slice(&pattern(bytes));
-    FileTask::Append { path, offset, memory }
+    FileTask::Append {
+        path,
+        offset,
+        memory,
+    }
 }
 
 #[test]
@@ -153,7 +157,16 @@ fn append_and_link_sync_their_file_and_directory() {
     fs::create_dir(&dir).expect("a directory");
     let [a, b, c, none] = ["a", "b", "c", "none"].map(|name| dir.join(name));
     let effects = recorded(|| assert_eq!(run_inline(append(&a, 0, 300 << 10)).unwrap(), 300 << 10));
-    assert_eq!(effects, ["create a", "write a", "write a", "sync a", "sync directory d"]);
+    assert_eq!(
+        effects,
+        [
+            "create a",
+            "write a",
+            "write a",
+            "sync a",
+            "sync directory d"
+        ]
+    );
     let effects = recorded(|| assert_eq!(run_inline(append(&a, 300 << 10, 4096)).unwrap(), 4096));
     assert_eq!(effects, ["write a", "sync a"]);
     let paths = vec![(a.clone(), b.clone())];
@@ -166,8 +179,15 @@ fn append_and_link_sync_their_file_and_directory() {
     assert!(b.exists() && !c.exists());
     run_inline(FileTask::Unlink { path: none.clone() }).expect("nothing to do");
     let (work, closing) = (append(&none, 0, 4096), AtomicBool::new(true));
-    let work = TaskWork { task: work, file: None, reserves: None };
-    assert!(matches!(run(work, &closing), (Err(_), Some(_))), "cancelled");
+    let work = TaskWork {
+        task: work,
+        file: None,
+        reserves: None,
+    };
+    assert!(
+        matches!(run(work, &closing), (Err(_), Some(_))),
+        "cancelled"
+    );
 }
 
 #[test]
@@ -176,7 +196,11 @@ fn link_copies_to_another_file_system() {
         let other = tempfile::tempdir().expect("a directory");
         let from = other.path().join("a");
         fs::write(&from, pattern(3 << 20)).expect("a file");
-        let link = |name| run_inline(FileTask::Link { paths: vec![(from.clone(), dir.join(name))] });
+        let link = |name| {
+            run_inline(FileTask::Link {
+                paths: vec![(from.clone(), dir.join(name))],
+            })
+        };
         link("b").expect("copied");
         assert!(fs::read(dir.join("b")).expect("there") == pattern(3 << 20));
         link("c").expect_err("no room");
@@ -187,7 +211,8 @@ fn link_copies_to_another_file_system() {
 #[test]
 fn reserves_are_spent_on_a_full_disk_and_restored() {
     on_tmpfs(8, |dir| {
-        let [log, old, new, pack] = ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
+        let [log, old, new, pack] =
+            ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
         fs::create_dir(&log).expect("a directory");
         let (appends, metadata) = (Reserve::new(&log, 512 << 10), Reserve::for_metadata(dir));
         let reserves = Arc::new(Reserves { appends, metadata });
@@ -196,8 +221,15 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         run(create(&old, 1 << 20, Fill::Allocate)).expect("created");
         fs::write(dir.join("filler"), vec![1; 8 << 20]).expect_err("the disk is full");
 
-        let write = |key: u32, value| kv.apply(&[KvWrite { key: key.to_string(), value }]);
-        let added = (0..).take_while(|key| write(*key, Some(pattern(50_000))).is_ok()).count();
+        let write = |key: u32, value| {
+            kv.apply(&[KvWrite {
+                key: key.to_string(),
+                value,
+            }])
+        };
+        let added = (0..)
+            .take_while(|key| write(*key, Some(pattern(50_000))).is_ok())
+            .count();
         assert!(added > 0);
         write(0, Some(pattern(60_000))).expect("half is kept for changes");
         write(0, None).expect("and for removals");

@@ -11,8 +11,70 @@ pub(crate) const DIR_VARIABLE: &str = "PELTON_CRASH_CHILD_DIR";
 /// The first number to publish.
 pub(crate) const FIRST_VARIABLE: &str = "PELTON_CRASH_CHILD_FIRST";
 
-/// Set if the topic migrates continuously between two shards.
-pub(crate) const MOVES_VARIABLE: &str = "PELTON_CRASH_CHILD_MOVES";
+/// The name of the [`Workload`].
+pub(crate) const WORKLOAD_VARIABLE: &str = "PELTON_CRASH_CHILD_WORKLOAD";
+
+/// What the child does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    /// One topic on one shard.
+    Plain,
+    /// The topic migrates continuously between two shards.
+    Moving,
+    /// See [`crate::collecting`].
+    Collecting,
+    /// The same, with topics that migrate between two shards.
+    MovingPacks,
+    /// The same, starting each time from a directory in format 3.
+    Upgrading,
+}
+
+impl Workload {
+    const ALL: [Workload; 5] = [
+        Self::Plain,
+        Self::Moving,
+        Self::Collecting,
+        Self::MovingPacks,
+        Self::Upgrading,
+    ];
+
+    fn collects(self) -> bool {
+        !matches!(self, Self::Plain | Self::Moving)
+    }
+
+    pub(crate) fn topics(self) -> &'static [&'static str] {
+        match self.collects() {
+            true => &crate::collecting::TOPICS,
+            false => &[TOPIC],
+        }
+    }
+
+    /// Returns the kinds of lines that show that the workload does what it is meant to.
+    pub(crate) fn events(self) -> &'static [&'static str] {
+        match self {
+            Self::Plain | Self::Upgrading => &[],
+            Self::Moving => &["m"],
+            Self::Collecting => &["f"],
+            Self::MovingPacks => &["m", "l"],
+        }
+    }
+
+    pub(crate) fn open(self, dir: &Path) -> Engine {
+        let builder = match self.collects() {
+            true => Engine::builder(dir)
+                .segment_bytes(64 << 10)
+                .log_bytes(256 << 10),
+            false => Engine::builder(dir).segment_bytes(SEGMENT_BYTES),
+        };
+        let shards = if matches!(self, Self::Plain | Self::Collecting) {
+            1
+        } else {
+            2
+        };
+        let engine = builder.shards(shards).open();
+        engine.unwrap_or_else(|error| panic!("open failed: {error}"))
+    }
+}
 
 pub(crate) const TOPIC: &str = "crash";
 pub(crate) const SUBSCRIPTION: &str = "checked";
@@ -33,20 +95,18 @@ pub(crate) fn number(bytes: &[u8]) -> Option<u64> {
 }
 
 pub(crate) fn open(dir: &Path) -> Engine {
-    open_on(dir, 1)
-}
-
-pub(crate) fn open_on(dir: &Path, shards: usize) -> Engine {
-    let builder = Engine::builder(dir).segment_bytes(SEGMENT_BYTES);
-    let engine = builder.shards(shards).open();
-    engine.unwrap_or_else(|error| panic!("open failed: {error}"))
+    Workload::Plain.open(dir)
 }
 
 pub(crate) fn subscribe(engine: &Engine) -> Consumer {
-    let topic = engine.topic(TOPIC).open().expect("the topic opens");
+    subscribe_to(engine, TOPIC, SubscriptionKind::Exclusive)
+}
+
+pub(crate) fn subscribe_to(engine: &Engine, topic: &str, kind: SubscriptionKind) -> Consumer {
+    let topic = engine.topic(topic).open().expect("the topic opens");
     topic
         .subscribe(SUBSCRIPTION)
-        .kind(SubscriptionKind::Exclusive)
+        .kind(kind)
         .initial(InitialPosition::Earliest)
         .open()
         .expect("the subscription attaches")
@@ -61,14 +121,21 @@ pub(crate) fn run_if_child() -> bool {
         .expect("set")
         .parse()
         .expect("a number");
-    let moves = std::env::var_os(MOVES_VARIABLE).is_some();
-    let engine = open_on(Path::new(&dir), if moves { 2 } else { 1 });
+    let name = std::env::var(WORKLOAD_VARIABLE).expect("set");
+    let workload = Workload::ALL
+        .into_iter()
+        .find(|it| format!("{it:?}") == name);
+    let workload = workload.expect("a workload");
+    // End the test harness's line first, so that the parent can parse this one.
+    println!("\no {first}");
+    let engine = workload.open(Path::new(&dir));
+    if workload.collects() {
+        crate::collecting::run(&engine, first);
+    }
     let mut consumer = subscribe(&engine);
     let topic = engine.topic(TOPIC).open().expect("the topic opens");
     let mut producer = topic.producer().open().expect("the producer attaches");
     let mut out = std::io::stdout();
-    // End the test harness's line, so that the parent can parse the first confirmation.
-    writeln!(out).expect("the parent reads");
     let mut moving = None;
     let mut owed: VecDeque<(u64, Receipt)> = VecDeque::new();
     let mut acked: Vec<u64> = Vec::new();
@@ -81,7 +148,7 @@ pub(crate) fn run_if_child() -> bool {
             receipt.wait().expect("it becomes durable");
             writeln!(out, "r {number}").expect("the parent reads");
         }
-        if moves {
+        if workload == Workload::Moving {
             let there = 1 - topic.shard() as u32;
             let begin = || engine.begin_move_topic(TOPIC, there, "crash");
             if let Some(moved) = moving.get_or_insert_with(begin).try_take() {

@@ -18,14 +18,17 @@ use crate::child::{TOPIC, number, open, payload, subscribe};
 use crate::power::{LoopDisk, Tmpfs};
 
 /// Reached only by a call that hangs.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// More than any test disk can hold.
-const MESSAGES_MAX: u64 = 1_000_000;
+pub(crate) const MESSAGES_MAX: u64 = 1_000_000;
 /// Maximum number of messages in flight.
 const WINDOW: u64 = 16;
 
 /// Runs `work`, panicking if it exceeds the deadline.
-fn with_deadline<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) fn with_deadline<T: Send + 'static>(
+    what: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let (done, ended) = mpsc::channel();
     let worker = std::thread::Builder::new().spawn(move || done.send(work()));
     let worker = worker.expect("a thread");
@@ -51,17 +54,17 @@ fn check_text(error: &dyn Error, words: &[&str]) {
 
 /// Outcomes of the sent messages.
 #[derive(Debug, Default)]
-struct Sent {
-    receipted: BTreeSet<u64>,
+pub(crate) struct Sent {
+    pub(crate) receipted: BTreeSet<u64>,
     /// Messages reported as not stored.
-    refused: BTreeSet<u64>,
+    pub(crate) refused: BTreeSet<u64>,
     /// The first failed receipt.
-    receipt_error: Option<ReceiptError>,
-    send_error: Option<SendError>,
+    pub(crate) receipt_error: Option<ReceiptError>,
+    pub(crate) send_error: Option<SendError>,
 }
 
 /// Sends messages numbered from `first` until sending fails or `receipts` are confirmed.
-fn send(producer: &mut Producer, first: u64, receipts: u64) -> Sent {
+pub(crate) fn send(producer: &mut Producer, first: u64, receipts: u64) -> Sent {
     let mut sent = Sent::default();
     let mut owed: Vec<(u64, Receipt)> = Vec::new();
     for next in first..first + MESSAGES_MAX {
@@ -128,13 +131,13 @@ impl Sent {
     }
 }
 
-fn producer(engine: &Engine) -> Producer {
+pub(crate) fn producer(engine: &Engine) -> Producer {
     let topic = engine.topic(TOPIC).open().expect("the topic opens");
     topic.producer().open().expect("the producer attaches")
 }
 
 /// Fills the file system and returns the path to remove to free it.
-fn fill(dir: &Path) -> PathBuf {
+pub(crate) fn fill(dir: &Path) -> PathBuf {
     let path = dir.join("balloon");
     let mut options = std::fs::OpenOptions::new();
     let balloon = options.create(true).append(true).open(&path);
@@ -147,6 +150,8 @@ fn fill(dir: &Path) -> PathBuf {
             }
         };
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull, "{full}");
+        // Delayed allocation overestimates what the data needs.
+        balloon.sync_all().expect("what was written has room");
     }
     path
 }

@@ -1,12 +1,16 @@
 //! The parent process, which kills the child and checks the recovered data against its output.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::child::{DIR_VARIABLE, FIRST_VARIABLE, MOVES_VARIABLE, number, open_on, subscribe};
+use pelton::{Engine, SubscriptionKind};
+
+use crate::child::{
+    DIR_VARIABLE, FIRST_VARIABLE, SUBSCRIPTION, WORKLOAD_VARIABLE, Workload, number, subscribe_to,
+};
 use crate::power::LoopDisk;
 
 pub(crate) struct CrashLoop {
@@ -19,10 +23,11 @@ pub(crate) struct CrashLoop {
     acked: BTreeSet<u64>,
     /// Messages with an unconfirmed ack, which may or may not be redelivered.
     undecided: BTreeSet<u64>,
-    reopen_ms_max: u128,
-    /// Whether the topic migrates continuously between two shards.
-    moving: bool,
-    moves: u64,
+    reopen_us: u64,
+    reopen_us_max: u64,
+    workload: Workload,
+    /// How often the child has reported each kind of event.
+    events: BTreeMap<String, u64>,
     receipts: u64,
     redelivered: u64,
 }
@@ -45,7 +50,7 @@ impl Storage {
 }
 
 impl CrashLoop {
-    pub(crate) fn new(home: Storage, seed: u64) -> Self {
+    pub(crate) fn new(home: Storage, workload: Workload, seed: u64) -> Self {
         Self {
             home,
             seed,
@@ -54,20 +59,12 @@ impl CrashLoop {
             receipted: BTreeSet::new(),
             acked: BTreeSet::new(),
             undecided: BTreeSet::new(),
-            reopen_ms_max: 0,
-            moving: false,
-            moves: 0,
+            reopen_us: 0,
+            reopen_us_max: 0,
+            workload,
+            events: BTreeMap::new(),
             receipts: 0,
             redelivered: 0,
-        }
-    }
-
-    /// Like `new`, with a continuously migrating topic.
-    pub(crate) fn moving(home: Storage, seed: u64) -> Self {
-        let moving = true;
-        Self {
-            moving,
-            ..Self::new(home, seed)
         }
     }
 
@@ -81,16 +78,30 @@ impl CrashLoop {
 
     pub(crate) fn end_one_and_check(&mut self) {
         self.runs += 1;
+        let upgrades = self.workload == Workload::Upgrading;
+        if upgrades {
+            crate::upgrade::unpack(self.home.path());
+            self.receipted.clear();
+        }
         let mut child = self.start();
-        let confirmations = self.random(3_000);
-        let mut highest = self.listen(&mut child, confirmations);
-        // Wait for the first migration.
+        let mut highest = self.listen(&mut child, 1);
+        if upgrades && self.runs % 2 == 1 {
+            // The child is about to open the directory, which takes about as long as the last check.
+            let wait_us = self.random(1 + self.reopen_us);
+            std::thread::park_timeout(Duration::from_micros(wait_us));
+        } else {
+            let confirmations = self.random(if upgrades { 1_000 } else { 3_000 });
+            highest = highest.max(self.listen(&mut child, confirmations));
+        }
+        // Wait for the first event of each kind.
         for _ in 0..100_000 {
-            if !self.moving || self.moves > 0 {
+            if self.has_all_events() {
                 break;
             }
             highest = highest.max(self.listen(&mut child, 1));
         }
+        let ended = child.try_wait().expect("the child exists");
+        assert!(ended.is_none(), "the child has failed ({self:?})");
         if let Storage::Disk(disk) = &self.home {
             disk.cut(&child);
         }
@@ -105,11 +116,15 @@ impl CrashLoop {
         self.check();
     }
 
+    fn has_all_events(&self) -> bool {
+        self.workload
+            .events()
+            .iter()
+            .all(|kind| self.events.contains_key(*kind))
+    }
+
     fn start(&mut self) -> Child {
         let mut child = Command::new(std::env::current_exe().expect("a test binary"));
-        if self.moving {
-            child.env(MOVES_VARIABLE, "1");
-        }
         child
             .args([
                 "--exact",
@@ -118,6 +133,7 @@ impl CrashLoop {
             .args(["--nocapture", "--test-threads=1"])
             .env(DIR_VARIABLE, self.home.path())
             .env(FIRST_VARIABLE, self.next.to_string())
+            .env(WORKLOAD_VARIABLE, format!("{:?}", self.workload))
             .stdout(Stdio::piped())
             .spawn()
             .expect("the child starts")
@@ -140,7 +156,7 @@ impl CrashLoop {
                     "r" => self.receipts += u64::from(self.receipted.insert(number)),
                     "a" => assert!(self.acked.insert(number), "{number} was acked twice"),
                     "i" => _ = self.undecided.insert(number),
-                    "m" => self.moves += 1,
+                    "o" | "m" | "f" | "l" => *self.events.entry(told.0.into()).or_default() += 1,
                     _ => heard -= 1,
                 }
             }
@@ -153,12 +169,39 @@ impl CrashLoop {
     fn check(&mut self) {
         let clock = pelton::Clock::new();
         let started_ns = clock.now_ns();
-        let engine = open_on(self.home.path(), if self.moving { 2 } else { 1 });
-        let mut consumer = subscribe(&engine);
-        let reopen_ms = u128::from(clock.now_ns() - started_ns) / 1_000_000;
-        self.reopen_ms_max = self.reopen_ms_max.max(reopen_ms);
-        let backlog = backlog_entries(&engine);
+        let engine = self.workload.open(self.home.path());
+        self.reopen_us = (clock.now_ns() - started_ns) / 1_000;
+        self.reopen_us_max = self.reopen_us_max.max(self.reopen_us);
+        if self.workload == Workload::Upgrading {
+            crate::upgrade::check(&engine);
+        }
         let mut seen = BTreeSet::new();
+        for topic in self.workload.topics() {
+            self.read_backlog(&engine, topic, &mut seen);
+        }
+        for lost in self.receipted.difference(&seen) {
+            let gone = self.acked.contains(lost) || self.undecided.contains(lost);
+            assert!(gone, "{lost} was receipted and is lost ({self:?})");
+        }
+        // Recovery has resolved the unconfirmed acks.
+        self.receipted.retain(|number| seen.contains(number));
+        self.undecided.clear();
+        // A recovered message must survive from now on, even if it was never receipted.
+        for &number in &seen {
+            self.redelivered += 1;
+            self.receipted.insert(number);
+        }
+        engine.shutdown(Duration::from_secs(60));
+    }
+
+    fn read_backlog(&self, engine: &Engine, topic: &str, seen: &mut BTreeSet<u64>) {
+        // An exclusive subscription ignores delays.
+        let mut consumer = subscribe_to(engine, topic, SubscriptionKind::Exclusive);
+        let stats = engine.stats().expect("the engine answers");
+        let backlog = stats
+            .subscription(topic, SUBSCRIPTION)
+            .expect("it exists")
+            .backlog_entries;
         let mut last = None;
         for _ in 0..backlog {
             let delivery = consumer
@@ -179,36 +222,21 @@ impl CrashLoop {
             seen.insert(number);
             delivery.keep();
         }
-        for lost in self.receipted.difference(&seen) {
-            let gone = self.acked.contains(lost) || self.undecided.contains(lost);
-            assert!(gone, "{lost} was receipted and is lost ({self:?})");
-        }
-        // Recovery has resolved the unconfirmed acks.
-        self.receipted.retain(|number| seen.contains(number));
-        self.undecided.clear();
-        // A recovered message must survive from now on, even if it was never receipted.
-        for &number in &seen {
-            self.redelivered += 1;
-            self.receipted.insert(number);
-        }
-        drop(consumer);
-        engine.shutdown(Duration::from_secs(60));
     }
 
     pub(crate) fn report(&self) {
         println!(
-            "{} ends: {} receipts, {} acks made durable, {} deliveries checked, 0 lost, 0 wrong, \
-             slowest reopen {} ms",
+            "{:?}, {} ends: {} receipts, {} acks made durable, {} deliveries checked, 0 lost, 0 wrong, \
+             slowest reopen {} ms, events {:?}",
+            self.workload,
             self.runs,
             self.receipts,
             self.acked.len(),
             self.redelivered,
-            self.reopen_ms_max
+            self.reopen_us_max / 1_000,
+            self.events
         );
-        if self.moving {
-            println!("{} moves", self.moves);
-            assert!(self.moves > 0);
-        }
+        assert!(self.has_all_events());
     }
 }
 
@@ -216,19 +244,11 @@ impl std::fmt::Debug for CrashLoop {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "run {}, seed now {}, directory {:?}",
+            "{:?}, run {}, seed now {}, directory {:?}",
+            self.workload,
             self.runs,
             self.seed,
             self.home.path()
         )
     }
-}
-
-fn backlog_entries(engine: &pelton::Engine) -> u64 {
-    let stats = engine.stats().expect("the engine answers");
-    let topics = stats.shards.iter().flat_map(|shard| &shard.broker.topics);
-    topics
-        .flat_map(|topic| &topic.subscriptions)
-        .map(|sub| sub.backlog_entries)
-        .sum()
 }

@@ -14,15 +14,20 @@
 #![forbid(unsafe_code)]
 
 mod child;
+mod collecting;
 #[cfg(test)]
 mod faults;
+#[cfg(test)]
+mod full;
 mod lives;
 mod power;
 #[path = "../skip.rs"]
 mod skip;
+mod upgrade;
 
 #[cfg(test)]
 mod tests {
+    use crate::child::Workload;
     use crate::lives::{CrashLoop, Storage};
     use crate::power::LoopDisk;
 
@@ -33,44 +38,68 @@ mod tests {
             .unwrap_or(default)
     }
 
-    fn lives(home: Storage, runs: u64) {
-        end(CrashLoop::new(home, number("CRASH_SEED", 1)), runs);
-    }
-
-    fn end(mut lives: CrashLoop, runs: u64) {
+    fn lives(home: Storage, workload: Workload, runs: u64) {
+        let mut lives = CrashLoop::new(home, workload, number("CRASH_SEED", 1));
         for _ in 0..runs {
             lives.end_one_and_check();
         }
         lives.report();
     }
 
-    #[test]
-    fn nothing_promised_is_lost_when_the_process_is_killed() {
-        if crate::child::run_if_child() {
-            return;
-        }
+    fn kill(workload: Workload) {
         // The system's temporary directory may be a tmpfs.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        lives(Storage::Directory(dir), number("CRASH_RUNS", 10));
+        lives(Storage::Directory(dir), workload, number("CRASH_RUNS", 10));
+    }
+
+    fn cut_power(workloads: &[Workload]) {
+        if let Some(why) = LoopDisk::missing() {
+            return crate::skip::skip("loop devices", why);
+        }
+        for &workload in workloads {
+            let disk = LoopDisk::new().expect("a loop file can be mounted");
+            lives(Storage::Disk(disk), workload, number("POWER_CUTS", 2));
+        }
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed() {
+        if !crate::child::run_if_child() {
+            kill(Workload::Plain);
+        }
     }
 
     #[test]
     fn nothing_promised_is_lost_when_the_process_is_killed_while_its_topic_moves() {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let lives = CrashLoop::moving(Storage::Directory(dir), number("CRASH_SEED", 1));
-        end(lives, number("CRASH_RUNS", 10));
+        kill(Workload::Moving);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_during_collection() {
+        kill(Workload::Collecting);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_while_packs_move() {
+        kill(Workload::MovingPacks);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_during_an_upgrade() {
+        kill(Workload::Upgrading);
     }
 
     #[test]
     fn nothing_promised_is_lost_when_the_power_is_cut() {
-        if let Some(why) = LoopDisk::missing() {
-            crate::skip::skip("loop devices", why);
-            return;
-        }
-        let disk = LoopDisk::new().expect("a loop file can be mounted");
-        lives(Storage::Disk(disk), number("POWER_CUTS", 2));
-        let disk = LoopDisk::new().expect("a loop file can be mounted");
-        let lives = CrashLoop::moving(Storage::Disk(disk), number("CRASH_SEED", 1));
-        end(lives, number("POWER_CUTS", 2));
+        cut_power(&[Workload::Plain, Workload::Moving]);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_power_is_cut_during_collection() {
+        cut_power(&[
+            Workload::Collecting,
+            Workload::MovingPacks,
+            Workload::Upgrading,
+        ]);
     }
 }

@@ -1,0 +1,199 @@
+//! The library on a full file system, which `tests/full_disk.sh` provides.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pelton::{Consumer, Engine, Producer, ReceiptError, SendError};
+
+use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
+use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send, with_deadline};
+
+/// Returns an empty folder on the file system, which is removed with the result.
+fn folder() -> tempfile::TempDir {
+    let root = std::env::var_os("PELTON_SMALL_DISK").expect("run tests/full_disk.sh");
+    tempfile::tempdir_in(root).expect("a directory")
+}
+
+fn open(root: &Path, log_bytes: u64) -> Engine {
+    let builder = Engine::builder(root.join("data")).segment_bytes(SEGMENT_BYTES);
+    let engine = builder.log_bytes(log_bytes).open();
+    engine.unwrap_or_else(|error| panic!("open failed: {error}"))
+}
+
+fn packs(root: &Path) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(root.join("data/shard-0")).expect("a directory");
+    let paths = files.map(|file| file.expect("a file").path());
+    Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "pack")))
+}
+
+/// The messages that the checked subscription must have.
+#[derive(Default)]
+struct Backlog {
+    numbers: BTreeSet<u64>,
+    next: u64,
+}
+
+impl Backlog {
+    /// Sends until `receipts` have arrived or a message is refused. Returns whether one was.
+    fn send(&mut self, engine: &Engine, receipts: u64) -> bool {
+        let sent = send(&mut producer(engine), self.next, receipts);
+        self.next += MESSAGES_MAX;
+        self.numbers.extend(&sent.receipted);
+        assert!(
+            matches!(sent.send_error, None | Some(SendError::DiskFull { .. })),
+            "{:?}",
+            sent.send_error
+        );
+        assert!(
+            matches!(sent.receipt_error, None | Some(ReceiptError::DiskFull)),
+            "{:?}",
+            sent.receipt_error
+        );
+        !sent.refused.is_empty()
+    }
+
+    fn send_until_refused(&mut self, engine: &Engine) {
+        assert!(self.send(engine, MESSAGES_MAX));
+    }
+
+    /// Retries until a message is stored.
+    fn await_room(&mut self, producer: &mut Producer) {
+        loop {
+            match producer
+                .send(payload(self.next))
+                .map(|receipt| receipt.wait())
+            {
+                Ok(Ok(_)) => break,
+                Err(SendError::DiskFull { .. }) | Ok(Err(ReceiptError::DiskFull)) => {}
+                other => panic!("{other:?}"),
+            }
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
+        self.numbers.insert(self.next);
+        self.next += 1;
+    }
+
+    /// Checks the whole backlog, and acks the messages for which `acks` returns true. With
+    /// `flush_every`, it waits for ack receipts.
+    fn consume(
+        &mut self,
+        engine: &Engine,
+        flush_every: Option<u64>,
+        acks: impl Fn(u64) -> bool,
+    ) -> Consumer {
+        let stats = engine.stats().expect("the engine answers");
+        let stats = stats.subscription(TOPIC, SUBSCRIPTION).expect("it exists");
+        assert_eq!(stats.backlog_entries, self.numbers.len() as u64);
+        let mut consumer = subscribe(engine);
+        for (count, expected) in (1_u64..).zip(self.numbers.clone()) {
+            let delivery = consumer.recv().expect("the consumer is open");
+            assert_eq!(number(delivery.payload()), Some(expected));
+            match acks(expected) && self.numbers.remove(&expected) {
+                true => delivery.ack(),
+                false => delivery.keep(),
+            }
+            if flush_every.is_some_and(|every| count.is_multiple_of(every)) {
+                consumer.flush_acks().expect("space is reserved for acks");
+            }
+        }
+        consumer
+    }
+}
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
+    // Nothing is collected before the disk is full.
+    const LOG_BYTES: u64 = 1 << 30;
+    let folder = folder();
+    let root = folder.path().to_owned();
+    with_deadline("a full disk", move || {
+        let (engine, mut backlog) = (open(&root, LOG_BYTES), Backlog::default());
+        drop(subscribe(&engine));
+        // This subscription keeps the acks of the other from freeing anything.
+        let topic = engine.topic(TOPIC).open().expect("the topic opens");
+        drop(topic.subscribe("holder").open().expect("it attaches"));
+        engine.topic("doomed").open().expect("the topic opens");
+        assert!(!backlog.send(&engine, 8_000));
+        fill(&root);
+        backlog.send_until_refused(&engine);
+
+        // The commits of these acks take several segments.
+        let mut consumer = backlog.consume(&engine, Some(8), |number| number % 4 == 1);
+        consumer.flush_acks().expect("space is reserved for acks");
+        engine.abort();
+        drop((consumer, topic, engine));
+
+        fill(&root);
+        let engine = open(&root, LOG_BYTES);
+        backlog.send_until_refused(&engine);
+        let consumer = backlog.consume(&engine, None, |number| number % 100 != 0);
+        let report = engine.shutdown(DEADLINE);
+        assert!(report.clean, "{report}");
+        drop((consumer, engine));
+
+        let balloon = fill(&root);
+        let engine = open(&root, LOG_BYTES);
+        backlog
+            .consume(&engine, None, |_| false)
+            .close()
+            .expect("it closes");
+        backlog.send_until_refused(&engine);
+        fill(&root);
+        engine
+            .delete_topic("doomed")
+            .expect("space is reserved for deletes");
+        fill(&root);
+        let topic = engine.topic(TOPIC).open().expect("the topic opens");
+        topic
+            .unsubscribe("holder")
+            .expect("space is reserved for deletes");
+
+        // Every segment has live entries, so only collection can make room.
+        backlog.await_room(&mut producer(&engine));
+        assert!(!packs(&root).is_empty() && balloon.exists());
+        assert!(engine.shutdown(DEADLINE).clean);
+        drop((topic, engine));
+
+        let engine = open(&root, LOG_BYTES);
+        backlog.consume(&engine, None, |_| false);
+        let stats = engine.stats().expect("the engine answers");
+        assert!(stats.topic("doomed").is_none() && stats.subscription(TOPIC, "holder").is_none());
+    });
+}
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_backlog_that_fills_the_disk_can_be_drained_repeatedly() {
+    const FREE_BYTES: u64 = 20 << 20;
+    let folder = folder();
+    let root = folder.path().to_owned();
+    with_deadline("a full disk", move || {
+        let balloon = std::fs::OpenOptions::new().write(true).open(fill(&root));
+        let balloon = balloon.expect("it exists");
+        let bytes = balloon.metadata().expect("it exists").len() - FREE_BYTES;
+        balloon
+            .set_len(bytes)
+            .and_then(|()| balloon.sync_all())
+            .expect("it shrinks");
+        let mut backlog = Backlog::default();
+        for _ in 0..3 {
+            let engine = open(&root, 2 * SEGMENT_BYTES);
+            drop(subscribe(&engine));
+            backlog.send_until_refused(&engine);
+            assert!(!packs(&root).is_empty());
+            // Every pack keeps some live entries, so it takes merges to make room.
+            let consumer = backlog.consume(&engine, Some(500), |number| number % 50 != 0);
+            consumer.close().expect("space is reserved for acks");
+            // Most of the space comes back.
+            let wanted = backlog.numbers.len() + 3_000;
+            while backlog.numbers.len() < wanted {
+                backlog.await_room(&mut producer(&engine));
+                backlog.send(&engine, 500);
+            }
+            engine.abort();
+        }
+        backlog.consume(&open(&root, 2 * SEGMENT_BYTES), None, |_| false);
+    });
+}

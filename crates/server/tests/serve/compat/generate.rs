@@ -16,7 +16,7 @@ use pelton_wire::{
 };
 
 use super::server_data::{SCHEMAS, settings};
-use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, serve, stop};
+use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, packs, serve, stop};
 use crate::client::{Client, send_frame_with};
 use crate::server::{Server, TIMEOUT};
 
@@ -49,6 +49,14 @@ fn freeze_this_build() {
     let lines = facts.iter().filter(|line| !implied.contains(line.as_str()));
     let lines = lines.map(|line| format!("{line}\n"));
     fs::write(out.join("interface.txt"), lines.collect::<String>()).unwrap();
+}
+
+#[test]
+#[ignore = "a generator, run once per format"]
+fn freeze_this_format() {
+    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
+    fs::create_dir_all(&out).unwrap();
+    pack(&out.join("packed.tar.gz"), write_packed);
 }
 
 fn pack(archive: &Path, write: fn(&Path)) {
@@ -194,6 +202,35 @@ fn write_library(data: &Path) {
     let holes = engine.topic("holes").open().unwrap();
     send(&holes, ["8"]);
     ack(&holes, 6, &["6"]);
+    engine.abort();
+}
+
+/// Everything of [`write_library`] in packs, and a topic with holes whose packs another shard wrote.
+fn write_packed(data: &Path) {
+    write_library(data);
+    let engine = library(data).log_bytes(64 << 10).open().unwrap();
+    let packed = subscribed(&engine, "packed");
+    let payloads: Vec<_> = (0..30).map(large).collect();
+    send(&packed, payloads.iter().map(String::as_str));
+    let acked = (0..30).filter(|number| number % 3 != 0);
+    ack(
+        &packed,
+        30,
+        &Vec::from_iter(acked.map(|number| &*payloads[number])),
+    );
+    let filler = open(&engine, "filler");
+    for _ in 0..2 {
+        // Appends wait for the collector, so this leaves nothing older in the log.
+        send(&filler, [&*large(0); 60]);
+        assert!(packs(data, filler.shard()) > 0);
+        engine
+            .move_topic("filler", 1 - filler.shard() as u32, "fixture")
+            .unwrap();
+    }
+    engine
+        .move_topic("packed", 1 - packed.shard() as u32, "fixture")
+        .unwrap();
+    ack(&packed, 10, &[&payloads[6]]);
     engine.abort();
 }
 

@@ -1,9 +1,11 @@
-//! The library reads the directories that 19aa724 wrote.
+//! The library reads the directories that 19aa724 wrote, and the one in format 4.
+
+use std::path::Path;
 
 use pelton::SubscriptionKind::Shared;
 use pelton::{Consumer, Delivery, Durability, Engine, InitialPosition, Message, ProducerAccess};
 
-use super::{YEAR_2200_MS, large, library, open, unpack};
+use super::{YEAR_2200_MS, large, library, open, packs, unpack, unpack_from};
 use crate::server::TIMEOUT;
 
 fn next(consumer: &mut Consumer) -> Delivery {
@@ -35,10 +37,34 @@ pub(super) fn backlog(engine: &Engine, topic: &str, subscription: &str) -> Vec<S
 
 #[test]
 fn backlogs_are_intact() {
-    let data = unpack("library");
+    check_backlogs(unpack("library").path());
+}
+
+#[test]
+fn keys_delays_and_settings_still_apply() {
+    check_settings(unpack("library").path());
+}
+
+#[test]
+fn format_4_opens_whole() {
+    let data = unpack_from("format-4", "packed");
+    assert!(packs(data.path(), 0) > 0 && packs(data.path(), 1) > 0);
+    assert!(pelton::inspect::verify(data.path()).unwrap().is_sound());
+    check_backlogs(data.path());
+    let engine = library(data.path()).open().unwrap();
+    let unacked = (0..30).filter(|number| number % 3 == 0 && *number != 6);
+    assert_eq!(
+        backlog(&engine, "packed", "s"),
+        Vec::from_iter(unacked.map(large))
+    );
+    engine.shutdown(TIMEOUT);
+    check_settings(data.path());
+}
+
+fn check_backlogs(data: &Path) {
     // The second pass reads whatever the first one migrated.
     for _ in 0..2 {
-        let engine = library(data.path()).open().unwrap();
+        let engine = library(data).open().unwrap();
         let of = |topic| backlog(&engine, topic, "s");
         assert_eq!(of("holes"), ["1", "4", "5", "7", "8"]);
         assert_eq!(backlog(&engine, "holes", "all").concat(), "012345678");
@@ -58,10 +84,8 @@ fn backlogs_are_intact() {
     }
 }
 
-#[test]
-fn keys_delays_and_settings_still_apply() {
-    let data = unpack("library");
-    let engine = library(data.path()).open().unwrap();
+fn check_settings(data: &Path) {
+    let engine = library(data).open().unwrap();
     let topic = |name| open(&engine, name);
     let batch = next(&mut topic("batches").subscribe("s").open().unwrap());
     assert_eq!(

@@ -20,9 +20,15 @@ const TOPICS: &str = "/admin/v2/persistent/public/default";
 /// Delivery time of the messages that must still be delayed whenever the tests run.
 const YEAR_2200_MS: u64 = 7_258_118_400_000;
 
-/// Unpacks a copy of a frozen data directory.
+/// Unpacks a copy of a data directory that release 19aa724 wrote.
 fn unpack(name: &str) -> TempDir {
-    let frozen = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/compat/19aa724");
+    unpack_from("19aa724", name)
+}
+
+fn unpack_from(folder: &str, name: &str) -> TempDir {
+    let frozen = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/serve/compat")
+        .join(folder);
     let copy = tempfile::tempdir().unwrap();
     let archive = frozen.join(format!("{name}.tar.gz"));
     let mut tar = Command::new("tar");
@@ -33,6 +39,15 @@ fn unpack(name: &str) -> TempDir {
 
 fn library(data: &Path) -> Builder {
     Engine::builder(data).shards(2).segment_bytes(64 << 10)
+}
+
+/// Returns the number of packs in a shard's folder.
+fn packs(data: &Path, shard: usize) -> usize {
+    let files = std::fs::read_dir(data.join(format!("shard-{shard}"))).unwrap();
+    let names = files.map(|file| file.unwrap().file_name());
+    names
+        .filter(|name| name.to_string_lossy().starts_with("pack-"))
+        .count()
 }
 
 fn open(engine: &Engine, name: &str) -> Topic {

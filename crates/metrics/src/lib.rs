@@ -22,4 +22,6 @@ pub use histogram::{Histogram, MAX_NS, Summary};
 pub use snapshot::{Lapse, SHARD_DIGITS, ShardMetrics};
 pub use stage::{Stage, StageTimes, Stages};
 pub use text::{Kind, Page, shard_page};
-pub use throttled::{Field, Throttled, ThrottledRow, throttled_page};
+pub use throttled::{
+    Field, THROTTLED_FAMILIES, Throttled, ThrottledRow, ThrottledSeries, throttled_page,
+};

@@ -152,6 +152,12 @@ impl Page {
         self.line_end(format_args!("{}", histogram.count()));
     }
 
+    /// Removes and returns the text so far if it has at least `min_bytes`, for sending a long page
+    /// in parts. The current family continues.
+    pub fn take_part(&mut self, min_bytes: usize) -> Option<String> {
+        (self.text.len() >= min_bytes).then(|| std::mem::take(&mut self.text))
+    }
+
     /// Returns the finished text.
     #[must_use]
     pub fn finish(self) -> String {
@@ -197,6 +203,12 @@ impl Page {
     }
 
     fn escape(&mut self, text: &str, quotes: bool) {
+        if !text
+            .bytes()
+            .any(|byte| matches!(byte, b'\\' | b'\n' | b'"'))
+        {
+            return self.push(text);
+        }
         for c in text.chars() {
             match c {
                 '\\' => self.push("\\\\"),

@@ -90,56 +90,60 @@ impl Throttled {
 /// as they are to be printed) and its counters.
 pub type ThrottledRow<'a> = (&'a [(&'a str, &'a str)], Throttled);
 
+/// Writes a subscription's series of one family, given its labels.
+pub type ThrottledSeries = fn(&mut Page, &[(&str, &str)], &Throttled);
+
+/// The name, help text and series of each rate limit family. All are counters.
+pub const THROTTLED_FAMILIES: &[(&str, &str, ThrottledSeries)] = &[
+    (
+        "pulsar_subscription_dispatch_throttled_msg_events",
+        "Dispatch passes stopped by a message rate limit, by scope.",
+        |page, labels, throttled| events(page, labels, throttled, 0),
+    ),
+    (
+        "pulsar_subscription_dispatch_throttled_bytes_events",
+        "Dispatch passes stopped by a byte rate limit, by scope.",
+        |page, labels, throttled| events(page, labels, throttled, 1),
+    ),
+    (
+        "pulsar_subscription_dispatch_throttled_msgs",
+        "Messages withheld by rate limits, summed over passes.",
+        |page, labels, throttled| page.number(labels, throttled.withheld_messages),
+    ),
+    (
+        "pulsar_subscription_dispatch_throttled_bytes",
+        "Bytes withheld by rate limits, summed over passes.",
+        |page, labels, throttled| page.number(labels, throttled.withheld_bytes),
+    ),
+    (
+        "pelton_subscription_dispatch_throttled_seconds_total",
+        "Time the subscription was throttled, by scope and unit.",
+        seconds,
+    ),
+];
+
 /// Writes the rate limit families, including series that are zero.
 pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
-    const FAMILIES: [(&str, &str); 2] = [
-        (
-            "pulsar_subscription_dispatch_throttled_msg_events",
-            "Dispatch passes stopped by a message rate limit, by scope.",
-        ),
-        (
-            "pulsar_subscription_dispatch_throttled_bytes_events",
-            "Dispatch passes stopped by a byte rate limit, by scope.",
-        ),
-    ];
-    for (unit, (name, help)) in FAMILIES.into_iter().enumerate() {
+    for (name, help, series) in THROTTLED_FAMILIES {
         page.family(name, Kind::Counter, help);
         for (labels, throttled) in rows {
-            for (scope, reason) in REASONS.into_iter().enumerate() {
-                page.number(
-                    &with(labels, &[("reason", reason)]),
-                    throttled.events[scope][unit],
-                );
-            }
+            series(page, labels, throttled);
         }
     }
-    page.family(
-        "pulsar_subscription_dispatch_throttled_msgs",
-        Kind::Counter,
-        "Messages withheld by rate limits, summed over passes.",
-    );
-    for (labels, throttled) in rows {
-        page.number(labels, throttled.withheld_messages);
+}
+
+fn events(page: &mut Page, labels: &[(&str, &str)], throttled: &Throttled, unit: usize) {
+    for (scope, reason) in REASONS.into_iter().enumerate() {
+        let labels = with(labels, &[("reason", reason)]);
+        page.number(&labels, throttled.events[scope][unit]);
     }
-    page.family(
-        "pulsar_subscription_dispatch_throttled_bytes",
-        Kind::Counter,
-        "Bytes withheld by rate limits, summed over passes.",
-    );
-    for (labels, throttled) in rows {
-        page.number(labels, throttled.withheld_bytes);
-    }
-    page.family(
-        "pelton_subscription_dispatch_throttled_seconds_total",
-        Kind::Counter,
-        "Time the subscription was throttled, by scope and unit.",
-    );
-    for (labels, throttled) in rows {
-        for (scope, reason) in REASONS.into_iter().enumerate() {
-            for (unit, name) in UNITS.into_iter().enumerate() {
-                let labels = with(labels, &[("reason", reason), ("unit", name)]);
-                page.seconds(&labels, u128::from(throttled.throttled_ns[scope][unit]));
-            }
+}
+
+fn seconds(page: &mut Page, labels: &[(&str, &str)], throttled: &Throttled) {
+    for (scope, reason) in REASONS.into_iter().enumerate() {
+        for (unit, name) in UNITS.into_iter().enumerate() {
+            let labels = with(labels, &[("reason", reason), ("unit", name)]);
+            page.seconds(&labels, u128::from(throttled.throttled_ns[scope][unit]));
         }
     }
 }

@@ -177,7 +177,7 @@ pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
     DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, PausedBy,
-    Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, SubscriptionKind,
+    Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, StorageStats, SubscriptionKind,
     SubscriptionStats, Timestamps, Tokens, TopicStats, Waited, Why,
 };
 pub use pelton_shard::metrics::{self, ShardMetrics};

@@ -52,6 +52,25 @@ impl<T> Pending<T> {
         pending
     }
 
+    /// Wraps a future that may send several requests, one after the other.
+    pub(crate) fn of_future(
+        wait: WaitPolicy,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Pending<T> {
+        // An attempt without a waker may send the next request, whose reply must still wake the
+        // task that awaits this.
+        let (mut future, mut latest) = (Box::pin(future), Waker::noop().clone());
+        Pending::new(wait, move |waker| {
+            if let Some(waker) = waker {
+                latest.clone_from(waker);
+            }
+            match future.as_mut().poll(&mut Context::from_waker(&latest)) {
+                Poll::Ready(value) => Some(value),
+                Poll::Pending => None,
+            }
+        })
+    }
+
     /// Creates a `Pending` that is already complete.
     pub(crate) fn ready(value: T) -> Pending<T> {
         Pending {

@@ -29,6 +29,7 @@ mod server;
 mod state;
 mod topic;
 
+pub use crate::admin::MetricsDetail;
 pub use crate::auth::{ConfigError, FileError, SecurityOptions};
 pub use crate::catalog::PARTITIONS_MAX;
 pub use crate::cli::run;

@@ -65,4 +65,22 @@ pub struct LogStats {
     pub disk_full: u64,
     /// Gauge: 1 once the log is poisoned.
     pub poisoned: u64,
+    /// Gauge: bytes of the segments and packs.
+    pub disk_bytes: u64,
+    /// Gauge: stored bytes of live entries.
+    pub live_bytes: u64,
+    /// Gauge: pack files.
+    pub packs: u64,
+    /// Gauge: bytes of the packs.
+    pub pack_bytes: u64,
+    /// Gauge: memory of the index, bytes.
+    pub index_bytes: u64,
+    /// Packs written.
+    pub packs_written: u64,
+    /// Bytes copied into packs.
+    pub collected_bytes: u64,
+    /// Collections that failed.
+    pub collections_failed: u64,
+    /// Index pages read from disk.
+    pub index_pages_read: u64,
 }

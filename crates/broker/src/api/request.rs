@@ -7,7 +7,7 @@ use pelton_storage::{Durability, Position};
 
 use super::{
     BacklogPolicy, BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyEnd, CopyHead, CopyId,
-    Explanation, Letter, Policy, ProducerId, TopicId,
+    Explanation, Letter, Paged, Policy, ProducerId, StorageStats, TopicId, TopicStats,
 };
 use crate::keys::{AssignError, KeyRange};
 
@@ -188,12 +188,36 @@ pub enum Request {
     /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
     /// topic.
     DeadLetter(Box<Letter>),
-    /// Returns the statistics of every topic and subscription.
+    /// Returns the statistics of every topic at one instant, for tests and the simulator. The work
+    /// is unbounded; a running engine uses [`Request::StatsPage`].
     Stats,
-    /// Explains the stalled subscriptions of one topic, or of all.
+    /// Returns the statistics of the next few topics.
+    StatsPage {
+        /// From [`Paged::next`]; empty for the first page.
+        after: String,
+    },
+    /// Returns the statistics of one topic.
+    TopicStats {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+    },
+    /// Returns the log's disk use and collection work.
+    StorageStats,
+    /// Returns the names of the next few topics.
+    NamesPage {
+        /// From [`Paged::next`]; empty for the first page.
+        after: String,
+    },
+    /// Explains the stalled subscriptions of one topic. `None` explains all at once, which is as
+    /// unbounded as [`Request::Stats`].
     Explain {
         /// From [`Reply::Topic`].
         topic: Option<TopicId>,
+    },
+    /// Explains the stalled subscriptions of the next few topics.
+    ExplainPage {
+        /// From [`Paged::next`]; empty for the first page.
+        after: String,
     },
 }
 
@@ -213,6 +237,7 @@ impl Request {
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
+            | Request::TopicStats { topic }
             | Request::SetPolicy { topic, .. }
             | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
@@ -232,7 +257,11 @@ impl Request {
             | Request::EndCopy(..)
             | Request::SetDispatchRate { .. }
             | Request::SetUnackedLimit { .. }
-            | Request::Stats => None,
+            | Request::Stats
+            | Request::StatsPage { .. }
+            | Request::StorageStats
+            | Request::NamesPage { .. }
+            | Request::ExplainPage { .. } => None,
         }
     }
 
@@ -250,6 +279,7 @@ impl Request {
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
+            | Request::TopicStats { topic }
             | Request::SetPolicy { topic, .. }
             | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
@@ -440,6 +470,21 @@ pub enum Reply {
     Stats(Box<BrokerStats>),
     /// The subscriptions that are stalled or have a stalled consumer.
     Explain(Vec<Explanation>),
+    /// The statistics of some topics. Its token totals cover only those.
+    StatsPage(Box<Paged<BrokerStats>>),
+    /// The statistics of one topic.
+    TopicStats {
+        /// The shard that owns it.
+        shard: u32,
+        /// The statistics.
+        stats: Box<TopicStats>,
+    },
+    /// Disk use and collection work.
+    StorageStats(Box<StorageStats>),
+    /// The names of some topics.
+    NamesPage(Paged<Vec<String>>),
+    /// Like [`Reply::Explain`], for some topics.
+    ExplainPage(Paged<Vec<Explanation>>),
 }
 
 /// Why a request was refused. Nothing was changed.

@@ -2,11 +2,62 @@
 
 use pelton_flow::DispatchRate;
 use pelton_metrics::Throttled;
-use pelton_storage::Position;
+use pelton_storage::{LogStats, Position};
 use serde::Serializer;
 
 use super::{ConsumerId, SubscriptionKind, Waited};
 use crate::keys::{Draining, KeyRange};
+
+/// One part of a walk over a shard's topics in name order, small enough for a turn.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Paged<T> {
+    /// What was collected from these topics.
+    pub content: T,
+    /// If more topics follow, the name to continue after.
+    pub next: Option<String>,
+}
+
+/// Disk use and collection work of one shard.
+///
+/// Counters start at 0 when the engine is opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct StorageStats {
+    /// Bytes of the segments and packs.
+    pub disk_bytes: u64,
+    /// Stored bytes of the entries that a subscription or retention still needs.
+    pub live_bytes: u64,
+    /// Pack files.
+    pub packs: u64,
+    /// Bytes of the packs.
+    pub pack_bytes: u64,
+    /// Bytes of the index that are in memory.
+    pub index_bytes: u64,
+    /// Counter: packs written.
+    pub packs_written: u64,
+    /// Counter: bytes copied into packs.
+    pub collected_bytes: u64,
+    /// Counter: collections that failed.
+    pub collections_failed: u64,
+    /// Counter: index pages read from disk.
+    pub index_pages_read: u64,
+}
+
+impl StorageStats {
+    pub(crate) fn of(log: &LogStats) -> StorageStats {
+        StorageStats {
+            disk_bytes: log.disk_bytes,
+            live_bytes: log.live_bytes,
+            packs: log.packs,
+            pack_bytes: log.pack_bytes,
+            index_bytes: log.index_bytes,
+            packs_written: log.packs_written,
+            collected_bytes: log.collected_bytes,
+            collections_failed: log.collections_failed,
+            index_pages_read: log.index_pages_read,
+        }
+    }
+}
 
 /// Statistics of a shard's topics.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]

@@ -4,29 +4,75 @@ use pelton_metrics::ShardMetrics;
 use pelton_storage::SegmentId;
 
 use super::Broker;
-use crate::api::{BrokerStats, ConsumerId, Explanation, Now, Reason, Reply, Response, TopicId};
+use crate::api::{
+    BrokerStats, ConsumerId, Explanation, Now, Paged, Reason, Reply, RequestId, Response, TopicId,
+    TopicStats,
+};
 use crate::ids::Port;
 use crate::topic::{HotTopic, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
+/// Topics, subscriptions and consumers after which a page ends. A topic is never split, so that its
+/// figures are those of one instant.
+const PAGE_OBJECTS: usize = 128;
+
 impl Broker {
     pub(crate) fn stats(&self) -> BrokerStats {
+        self.stats_of(&Vec::from_iter(self.topics.iter()), true)
+    }
+
+    pub(super) fn stats_page(&self, after: &str) -> Paged<BrokerStats> {
+        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let content = self.stats_of(&content, after.is_empty());
+        Paged { content, next }
+    }
+
+    pub(super) fn names_page(&self, after: &str) -> Paged<Vec<String>> {
+        let Paged { content, next } = self.page(after, |_| 1);
+        let content = content
+            .iter()
+            .map(|it| it.info().name.to_string())
+            .collect();
+        Paged { content, next }
+    }
+
+    fn page(&self, after: &str, cost: impl Fn(&Topic) -> usize) -> Paged<Vec<&Topic>> {
+        let mut topics = self.topics.after(after);
+        let (mut content, mut spent) = (Vec::new(), 0);
+        while spent < PAGE_OBJECTS
+            && let Some(topic) = topics.next()
+        {
+            spent += cost(topic);
+            content.push(topic);
+        }
+        let last = topics.next().and(content.last());
+        let next = last.map(|topic| topic.info().name.to_string());
+        Paged { content, next }
+    }
+
+    fn objects_in(&self, topic: &Topic) -> usize {
+        let subs = topic.subs_in(&self.subs);
+        1 + subs.map(|sub| 1 + sub.consumer_count()).sum::<usize>()
+    }
+
+    fn stats_of(&self, topics: &[&Topic], is_first_page: bool) -> BrokerStats {
         let (limits, cx) = (&self.rate_limits, &self.cx);
-        let topics = self.topics.iter().map(|topic| {
-            let subs = topic.subs_in(&self.subs).map(|sub| {
-                let throttled = limits.throttled(sub.info().id, cx.now);
-                sub.stats(topic.messages(), throttled, cx)
-            });
-            topic.stats(subs.collect(), cx)
-        });
         let (read_bytes, read_bytes_max) = cx.log.read_memory();
         BrokerStats {
             read_bytes,
             read_bytes_max,
             dispatch_rate: limits.engine_rate(),
-            tokens: limits.tokens(cx.now),
-            topics: topics.collect(),
+            tokens: limits.tokens(topics, &self.subs, is_first_page, cx.now),
+            topics: topics.iter().map(|it| self.topic_stats(it)).collect(),
         }
+    }
+
+    pub(super) fn topic_stats(&self, topic: &Topic) -> TopicStats {
+        let subs = topic.subs_in(&self.subs).map(|sub| {
+            let throttled = self.rate_limits.throttled(sub.info().id, self.cx.now);
+            sub.stats(topic.messages(), throttled, &self.cx)
+        });
+        topic.stats(subs.collect(), &self.cx)
     }
 
     pub(super) fn consumer_stats(&mut self, id: ConsumerId) -> Response {
@@ -48,9 +94,34 @@ impl Broker {
     ) -> Vec<Explanation> {
         self.cx.now = now;
         self.rate_limits.apply_claims(&mut self.cx);
-        let is_selected = |topic: &&Topic| only.is_none_or(|id| id == topic.info().id);
+        match only {
+            Some(id) => self.explain_topics(self.topics.find(id).ok(), shard_reasons),
+            None => self.explain_topics(self.topics.iter(), shard_reasons),
+        }
+    }
+
+    /// Like [`Broker::explain`], for the next few topics.
+    pub fn explain_page(
+        &mut self,
+        after: &str,
+        now: Now,
+        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+    ) -> Paged<Vec<Explanation>> {
+        self.cx.now = now;
+        self.rate_limits.apply_claims(&mut self.cx);
+        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let content = self.explain_topics(content, shard_reasons);
+        Paged { content, next }
+    }
+
+    fn explain_topics<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a Topic>,
+        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+    ) -> Vec<Explanation> {
+        let now = self.cx.now;
         let mut explanations = Vec::new();
-        for topic in self.topics.iter().filter(is_selected) {
+        for topic in topics {
             for sub in topic.subs_in(&self.subs) {
                 let rate_limits = self.rate_limits.reasons(sub, now);
                 let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
@@ -62,6 +133,11 @@ impl Broker {
             }
         }
         explanations
+    }
+
+    /// Queues the reply to a request that the caller has executed itself.
+    pub fn queue_reply(&mut self, id: RequestId, reply: Reply) {
+        self.cx.respond(id, Ok(Some(reply)));
     }
 
     /// Runs the watchdog on some subscriptions. Call it before a tick, about ten times a second

@@ -6,7 +6,7 @@ use pelton_storage::{SubKey, TopicKey};
 use super::Broker;
 use crate::api::{
     CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Resource,
-    Response, TopicId, TopicRecord,
+    Response, StorageStats, TopicId, TopicRecord,
 };
 use crate::ids::Port;
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
@@ -168,6 +168,22 @@ impl Broker {
             Request::BeginCopy(head) => self.begin_import(id, head),
             Request::EndCopy(copy, end) => self.end_import(id, copy, *end),
             Request::Stats => Ok(Some(Reply::Stats(Box::new(self.stats())))),
+            Request::StatsPage { after } => {
+                Ok(Some(Reply::StatsPage(Box::new(self.stats_page(&after)))))
+            }
+            Request::TopicStats { topic } => Ok(Some(Reply::TopicStats {
+                shard: self.options.shard,
+                stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
+            })),
+            Request::StorageStats => {
+                let stats = StorageStats::of(&cx.log.stats());
+                Ok(Some(Reply::StorageStats(Box::new(stats))))
+            }
+            Request::NamesPage { after } => Ok(Some(Reply::NamesPage(self.names_page(&after)))),
+            Request::ExplainPage { after } => {
+                let page = self.explain_page(&after, self.cx.now, |_| Vec::new());
+                Ok(Some(Reply::ExplainPage(page)))
+            }
             Request::Explain { topic } => {
                 let explanations = self.explain(topic, self.cx.now, |_| Vec::new());
                 Ok(Some(Reply::Explain(explanations)))
@@ -348,7 +364,7 @@ fn depends_on<'a>(request: &'a Request, topics: &'a Topics) -> Option<&'a str> {
         | Request::CreateTopic { name, .. }
         | Request::FindTopic { name }
         | Request::DeleteTopic { name } => Some(name),
-        Request::Explain { .. } | Request::Ack(_) => None,
+        Request::Explain { .. } | Request::TopicStats { .. } | Request::Ack(_) => None,
         Request::DeadLetter(letter) => Some(&letter.topic),
         Request::SetDispatchRate { .. } => Some(ENGINE_NAME),
         _ => Some(&topics.find(request.topic()?).ok()?.info().name),

@@ -6,7 +6,8 @@ use pelton_metrics::Throttled;
 use super::RateLimits;
 use crate::api::{Now, Reason, Tokens, Wait, Why};
 use crate::ids::SubId;
-use crate::subscription::Subscription;
+use crate::subscription::{Subscription, Subscriptions};
+use crate::topic::Topic;
 
 impl RateLimits {
     pub(crate) fn throttled(&self, id: SubId, now: Now) -> Throttled {
@@ -65,18 +66,27 @@ impl RateLimits {
         reasons.collect()
     }
 
-    /// Sums the debt and the leased tokens of all buckets.
-    pub(crate) fn tokens(&self, now: Now) -> [[Tokens; 2]; 3] {
-        let topics = self
-            .topics
-            .values()
-            .map(|it| (ScopeKind::Topic, &it.local.scope, false));
-        let subs = self
-            .subs
-            .values()
+    /// Sums the debt and the leased tokens of the buckets of `topics` and their subscriptions, and
+    /// `with_shared`, of those that belong to no single topic.
+    pub(crate) fn tokens(
+        &self,
+        topics: &[&Topic],
+        subs: &Subscriptions,
+        with_shared: bool,
+        now: Now,
+    ) -> [[Tokens; 2]; 3] {
+        let shared = with_shared
+            .then(|| self.shared.iter())
+            .into_iter()
+            .flatten();
+        let subs = (topics.iter().flat_map(|topic| topic.subs_in(subs)))
+            .filter_map(|sub| self.subs.get(sub.info().id))
             .map(|it| (ScopeKind::Subscription, &it.local.scope, false));
+        let topics = (topics.iter())
+            .filter_map(|topic| self.topics.get(topic.info().id))
+            .map(|it| (ScopeKind::Topic, &it.local.scope, false));
         let mut all = <[[Tokens; 2]; 3]>::default();
-        for (kind, scope, is_leased) in self.shared.iter().chain(topics).chain(subs) {
+        for (kind, scope, is_leased) in shared.chain(topics).chain(subs) {
             for (unit, sum) in Unit::ALL.into_iter().zip(&mut all[kind as usize]) {
                 let mut bucket = scope.bucket(unit).clone();
                 bucket.refill(now.mono_ns);

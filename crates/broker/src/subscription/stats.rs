@@ -210,6 +210,10 @@ impl Subscription {
         done.wrapping_add_signed(self.stats.skipped) >= appended
     }
 
+    pub(crate) fn consumer_count(&self) -> usize {
+        self.dispatcher.consumers.len()
+    }
+
     pub(crate) fn last_sent_ns(&self) -> u64 {
         self.stats.sent_ns
     }

@@ -1,7 +1,7 @@
 //! The topics of a shard, and the maintenance that runs across them.
 
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
+use std::ops::{Bound, Index, IndexMut};
 use std::sync::Arc;
 
 use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
@@ -76,6 +76,14 @@ impl Topics {
     /// Iterates in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.values().map(|&id| &self[id])
+    }
+
+    /// Iterates over the topics whose names sort after `name`. No name is empty.
+    pub(crate) fn after(&self, name: &str) -> impl Iterator<Item = &Topic> + use<'_> {
+        let names = (Bound::Excluded(name), Bound::Unbounded);
+        self.by_name
+            .range::<str, _>(names)
+            .map(|(_, &id)| &self[id])
     }
 
     fn unused_id(&self) -> TopicId {

@@ -21,7 +21,7 @@ use crate::topic::TopicBuilder;
 use crate::wait::{WaitPolicy, default_waiting};
 use crate::{
     Clock, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle, MoveError,
-    MoveRecord, ShutdownReport,
+    MoveRecord, ShutdownReport, StorageStats,
 };
 
 pub use balance::Balance;
@@ -154,6 +154,20 @@ impl Engine {
     /// The non-blocking form of [`Engine::stats`].
     pub fn begin_stats(&self) -> Pending<Result<EngineStats, StatsError>> {
         stats::begin(self.wait_policy(), self.runtime.handles())
+    }
+
+    /// Returns the disk use and collection work of each shard, by index. Blocks until each has
+    /// replied. The cost does not depend on the number of topics.
+    ///
+    /// # Errors
+    /// Fails if the engine is closed or this thread runs a shard.
+    pub fn storage_stats(&self) -> Result<Vec<StorageStats>, StatsError> {
+        self.begin_storage_stats().wait_or(StatsError::WouldBlock)
+    }
+
+    /// The non-blocking form of [`Engine::storage_stats`].
+    pub fn begin_storage_stats(&self) -> Pending<Result<Vec<StorageStats>, StatsError>> {
+        stats::begin_storage(self.wait_policy(), self.runtime.handles())
     }
 
     /// Returns the health and failure counts of each shard, by index. Never blocks.

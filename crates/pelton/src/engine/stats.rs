@@ -1,18 +1,20 @@
 //! Collects statistics and explanations from all shards.
 
-use std::task::Waker;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use pelton_shard::Router;
 
 use crate::error::StatsError;
 use crate::pending::{Call, Pending};
-use crate::port::{Control, Ports, Reply, Request, RequestResult, ShardHandle, ShardStats, reply};
+use crate::port::{Control, NoReply, ShardHandle, ShardStats, reply};
 use crate::wait::WaitPolicy;
-use crate::{Explanation, ShardMetrics, SubscriptionStats, TopicStats};
+use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicStats};
 
 /// The statistics of all shards, returned by [`Engine::stats`](crate::Engine::stats).
 ///
-/// Shards are sampled independently, so a migrating topic may be missing or listed twice.
+/// Shards are sampled independently, so a migrating topic may be missing or listed twice. Each
+/// reports a few topics per turn, so only the figures within one topic are of the same instant.
 #[derive(Debug)]
 pub struct EngineStats {
     /// The statistics of each shard, by index.
@@ -57,13 +59,31 @@ pub(super) fn begin(
     wait: WaitPolicy,
     handles: &[ShardHandle],
 ) -> Pending<Result<EngineStats, StatsError>> {
-    let call = |handle: &ShardHandle| {
-        let (to, from) = reply();
+    let of_shard = |handle: &ShardHandle| {
+        let (handle, (to, from)) = (handle.clone(), reply());
         let spare = Box::new(ShardMetrics::new());
-        Call::new(handle.clone(), Control::Stats { spare, reply: to }, from)
+        let mut call = Call::new(handle.clone(), Control::Stats { spare, reply: to }, from);
+        async move {
+            let first = poll_fn(|task| {
+                call.poll(Some(task.waker()))
+                    .map_or(Poll::Pending, Poll::Ready)
+            });
+            handle.complete_stats(first.await?).await
+        }
     };
-    let calls = handles.iter().map(call).collect();
-    Pending::new(wait, join_all(calls, |shards| EngineStats { shards }))
+    let shards = join_all(Vec::from_iter(handles.iter().map(of_shard)));
+    Pending::of_future(wait, async move {
+        shards.await.map(|shards| EngineStats { shards })
+    })
+}
+
+/// Requests the storage figures of every shard.
+pub(super) fn begin_storage(
+    wait: WaitPolicy,
+    handles: &[ShardHandle],
+) -> Pending<Result<Vec<StorageStats>, StatsError>> {
+    let shards = Vec::from_iter(handles.iter().map(ShardHandle::storage_stats));
+    Pending::of_future(wait, join_all(shards))
 }
 
 /// Requests explanations from every shard, retrying if a migration hid or duplicated a topic.
@@ -72,57 +92,38 @@ pub(super) fn begin_explain(
     handles: &[ShardHandle],
     router: Router,
 ) -> Pending<Result<Vec<Explanation>, StatsError>> {
-    let call =
-        |handle: &ShardHandle| Call::request(handle, Request::Explain { topic: None }, Ports::None);
     let handles = handles.to_vec();
-    let start_round = move || {
-        join_all(
-            handles.iter().map(call).collect(),
-            |shards: Vec<RequestResult>| {
-                let explained = shards.into_iter().filter_map(|result| match result {
-                    Ok(Reply::Explain(all)) => Some(all),
-                    _ => None, // this request cannot fail
-                });
-                explained.flatten().collect::<Vec<_>>()
-            },
-        )
-    };
-    let (mut moves, mut round, mut retries) =
-        (router.moves(), start_round(), Router::EXPLAIN_RETRIES);
-    Pending::new(wait, move |waker| {
-        loop {
-            match round(waker)? {
-                Ok(all) if retries > 0 && !router.explains_all(moves, &all) => {
-                    (moves, round, retries) = (router.moves(), start_round(), retries - 1);
-                }
-                result => return Some(result),
+    Pending::of_future(wait, async move {
+        let mut all = Vec::new();
+        for _ in 0..=Router::EXPLAIN_RETRIES {
+            let moves = router.moves();
+            let shards = Vec::from_iter(handles.iter().map(ShardHandle::explain_all));
+            all = join_all(shards).await?.into_iter().flatten().collect();
+            if router.explains_all(moves, &all) {
+                break;
             }
         }
+        Ok(all)
     })
 }
 
-/// Polls all calls, and passes their replies to `combine` in shard order.
-fn join_all<A: Send + 'static, T: 'static>(
-    mut calls: Vec<Call<A>>,
-    combine: fn(Vec<A>) -> T,
-) -> impl FnMut(Option<&Waker>) -> Option<Result<T, StatsError>> {
-    let mut replies: Vec<Option<A>> = calls.iter().map(|_| None).collect();
-    move |waker| {
-        for (shard, (call, result)) in calls.iter_mut().zip(&mut replies).enumerate() {
-            if result.is_some() {
-                continue;
-            }
-            match call.poll(waker) {
-                Some(Ok(value)) => *result = Some(value),
-                Some(Err(_)) => return Some(Err(StatsError::EngineClosed { shard })),
-                None => {}
+/// Runs a future for each shard concurrently, and returns their results in shard order.
+async fn join_all<T>(
+    futures: Vec<impl Future<Output = Result<T, NoReply>>>,
+) -> Result<Vec<T>, StatsError> {
+    let mut shards = Vec::from_iter(futures.into_iter().map(|it| (Box::pin(it), None)));
+    poll_fn(move |task| {
+        for (shard, (future, result)) in shards.iter_mut().enumerate() {
+            if result.is_none()
+                && let Poll::Ready(reply) = future.as_mut().poll(task)
+            {
+                *result = Some(reply.map_err(|_| StatsError::EngineClosed { shard })?);
             }
         }
-        if replies.iter().any(Option::is_none) {
-            return None;
+        match shards.iter().all(|(_, result)| result.is_some()) {
+            true => Poll::Ready(Ok(shards.drain(..).filter_map(|it| it.1).collect())),
+            false => Poll::Pending,
         }
-        Some(Ok(combine(
-            replies.iter_mut().filter_map(Option::take).collect(),
-        )))
-    }
+    })
+    .await
 }

@@ -1,24 +1,27 @@
-//! Accumulates shard metrics and computes rates between samples.
+//! Accumulates shard metrics, and keeps the samples that rates are computed from.
 //!
-//! Samples are taken on request and not on a timer, so an unobserved server pays nothing.
+//! Samples are taken on request and not on a timer, so an unobserved server pays nothing. Each topic
+//! has its own, so that a request for one topic need not visit the others.
+
+use std::collections::BTreeMap;
 
 use pelton_metrics::ShardMetrics;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
+use pelton_shard::broker::TopicStats;
+
+use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
 
-/// The shortest interval that gives a meaningful rate.
-const RATE_NS_MIN: u64 = 500_000_000;
-
-/// The accumulated metrics of each shard, and the two newest samples of topic counters.
+/// The accumulated metrics of each shard, and the two newest samples of each topic.
 #[derive(Debug)]
 pub(super) struct Collector {
     shards: Vec<Accumulated>,
-    now_ns: u64,
-    older: Sample,
-    newer: Sample,
+    topics: BTreeMap<String, History>,
+    /// When all topics were last recorded. A topic without a history was created since.
+    scanned_ns: Option<u64>,
+    pruned_ns: u64,
 }
 
 /// The metrics of one shard over three periods.
@@ -26,78 +29,77 @@ pub(super) struct Collector {
 struct Accumulated {
     /// Since the start.
     total: ShardMetrics,
-    /// Since the older sample.
+    /// Since the previous period began.
     recent: ShardMetrics,
-    /// Since the newer sample.
+    /// Since `began_ns`.
     newest: ShardMetrics,
+    began_ns: Option<u64>,
 }
 
-/// Counter values at one instant.
-#[derive(Debug, Default)]
-struct Sample {
-    /// 0 if no sample has been taken.
-    at_ns: u64,
-    /// Sorted by name, with consumers sorted by id.
-    topics: Vec<TopicStats>,
+#[derive(Debug)]
+struct History {
+    /// The older and the newer sample.
+    samples: [Option<Sample>; 2],
+    /// Whether the topic existed at [`Collector::scanned_ns`].
+    was_scanned: bool,
 }
 
 impl Collector {
     pub(super) fn new(shards: usize) -> Collector {
         Collector {
-            now_ns: 0,
             shards: (0..shards).map(|_| Accumulated::default()).collect(),
-            older: Sample::default(),
-            newer: Sample::default(),
+            topics: BTreeMap::new(),
+            scanned_ns: None,
+            pruned_ns: 0,
         }
     }
 
-    /// Adds the metrics that shards gathered since the previous call, and takes a sample if one is
-    /// due.
-    pub(super) fn record(&mut self, now_ns: u64, all: &[ShardStats]) {
-        self.now_ns = now_ns;
-        for shard in all {
-            let metrics = &mut self.shards[shard.shard as usize];
-            let Accumulated {
-                total,
-                recent,
-                newest,
-            } = metrics;
-            [total, recent, newest]
-                .into_iter()
-                .for_each(|set| set.merge(&shard.metrics));
+    /// Adds the metrics that a shard gathered since the previous call.
+    pub(super) fn record_shard(&mut self, now_ns: u64, stats: &ShardStats) {
+        let shard = &mut self.shards[stats.shard as usize];
+        for set in [&mut shard.total, &mut shard.recent, &mut shard.newest] {
+            set.merge(&stats.metrics);
         }
-        if self.newer.at_ns > 0 && self.now_ns < self.newer.at_ns + SAMPLE_NS {
-            return;
-        }
-        for metrics in &mut self.shards {
-            metrics.recent = std::mem::take(&mut metrics.newest);
-        }
-        let shards = all.iter().flat_map(|shard| &shard.broker.topics);
-        let mut topics: Vec<TopicStats> = shards.cloned().collect();
-        topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        for sub in topics.iter_mut().flat_map(|topic| &mut topic.subscriptions) {
-            sub.consumers.sort_unstable_by_key(|consumer| consumer.id);
-        }
-        let at_ns = self.now_ns;
-        let newer = Sample { at_ns, topics };
-        self.older = std::mem::replace(&mut self.newer, newer);
-    }
-
-    /// Discards samples that are too old for a current rate.
-    pub(super) fn discard_stale(&mut self, now_ns: u64) {
-        for sample in [&mut self.older, &mut self.newer] {
-            if now_ns > sample.at_ns + 2 * SAMPLE_NS {
-                *sample = Sample::default();
-            }
+        if shard.began_ns.is_none_or(|ns| now_ns >= ns + SAMPLE_NS) {
+            shard.recent = std::mem::take(&mut shard.newest);
+            shard.began_ns = Some(now_ns);
         }
     }
 
-    /// Returns how long after the last [`Collector::record`] rates become available.
-    pub(super) fn wait_ns(&self) -> u64 {
-        match self.older.at_ns {
-            0 => (self.newer.at_ns + RATE_NS_MIN).saturating_sub(self.now_ns),
-            _ => 0,
+    /// Records every topic with its shard, and forgets those that no longer exist.
+    pub(super) fn record_all(
+        &mut self,
+        now_ns: u64,
+        topics: impl Iterator<Item = (u32, TopicStats)>,
+    ) -> Vec<Measured> {
+        for history in self.topics.values_mut() {
+            history.was_scanned = false;
         }
+        let measure = |(shard, stats): (u32, TopicStats)| {
+            let history = self.history(&stats.name);
+            history.was_scanned = true;
+            history.measure(now_ns, shard, stats)
+        };
+        let measured = topics.map(measure).collect();
+        self.topics.retain(|_, history| history.was_scanned);
+        self.scanned_ns = Some(now_ns);
+        measured
+    }
+
+    /// Records one topic, after discarding its samples that are too old for a current rate.
+    pub(super) fn record_topic(&mut self, now_ns: u64, shard: u32, stats: TopicStats) -> Measured {
+        let is_stale = |sample: &Sample| now_ns > sample.at_ns() + 2 * SAMPLE_NS;
+        // If nothing ever scans all topics, this is what forgets the deleted ones.
+        if now_ns >= self.pruned_ns + SAMPLE_NS {
+            self.pruned_ns = now_ns;
+            self.topics
+                .retain(|_, it| it.was_scanned || !it.samples.iter().flatten().all(is_stale));
+        }
+        let history = self.history(&stats.name);
+        for sample in &mut history.samples {
+            sample.take_if(|sample| is_stale(sample));
+        }
+        history.measure(now_ns, shard, stats)
     }
 
     /// Returns each shard's metrics since startup.
@@ -110,84 +112,27 @@ impl Collector {
         &self.shards[shard as usize].recent
     }
 
-    /// Returns the messages published per second, or 0 without an earlier sample.
-    pub(super) fn rate_in(&self, topic: &TopicStats) -> f64 {
-        self.rate_of_topic(topic, |topic| topic.messages)
-    }
-
-    /// Returns the bytes published per second.
-    pub(super) fn bytes_in(&self, topic: &TopicStats) -> f64 {
-        self.rate_of_topic(topic, |topic| topic.published_bytes)
-    }
-
-    /// Returns the increase per second of a topic's counter.
-    pub(super) fn rate_of_topic(&self, topic: &TopicStats, count: fn(&TopicStats) -> u64) -> f64 {
-        self.rate(|sample| sample.topic(&topic.name).map(count), count(topic))
-    }
-
-    /// Returns the messages that a subscription delivered per second.
-    pub(super) fn rate_out(&self, topic: &str, subscription: &SubscriptionStats) -> f64 {
-        self.rate_of(topic, subscription, |sub| sub.delivered_messages)
-    }
-
-    /// Returns the bytes that all subscriptions of a topic delivered per second.
-    pub(super) fn bytes_out(&self, topic: &TopicStats) -> f64 {
-        let of = |sub| self.rate_of(&topic.name, sub, |sub| sub.delivered_bytes);
-        (topic.subscriptions.iter()).fold(0.0, |sum, sub| sum + of(sub))
-    }
-
-    /// Returns the increase per second of a subscription's counter.
-    pub(super) fn rate_of(
-        &self,
-        topic: &str,
-        subscription: &SubscriptionStats,
-        count: fn(&SubscriptionStats) -> u64,
-    ) -> f64 {
-        let previous = |sample: &Sample| sample.subscription(topic, &subscription.name).map(count);
-        self.rate(previous, count(subscription))
-    }
-
-    /// Returns the increase per second of a consumer's counter.
-    pub(super) fn rate_of_consumer(
-        &self,
-        (topic, subscription): (&str, &str),
-        consumer: &ConsumerStats,
-        count: fn(&ConsumerStats) -> u64,
-    ) -> f64 {
-        let previous = |sample: &Sample| {
-            let all = &sample.subscription(topic, subscription)?.consumers;
-            let at = all.binary_search_by_key(&consumer.id, |previous| previous.id);
-            Some(count(&all[at.ok()?]))
+    fn history(&mut self, topic: &str) -> &mut History {
+        let empty = |at_ns| Sample::new(at_ns, TopicStats::default());
+        let new = || History {
+            samples: [None, self.scanned_ns.map(empty)],
+            was_scanned: false,
         };
-        self.rate(previous, count(consumer))
-    }
-
-    /// A counter that a sample lacks was created after it, and so started at 0.
-    fn rate(&self, previous: impl Fn(&Sample) -> Option<u64>, now: u64) -> f64 {
-        [&self.older, &self.newer]
-            .into_iter()
-            .filter(|sample| sample.at_ns > 0 && self.now_ns >= sample.at_ns + RATE_NS_MIN)
-            .find_map(|sample| {
-                let ns = self.now_ns - sample.at_ns;
-                // A topic that was deleted and recreated counts from 0.
-                let increase = now.checked_sub(previous(sample).unwrap_or(0))?;
-                Some(increase as f64 * 1e9 / ns as f64)
-            })
-            .unwrap_or(0.0)
+        self.topics.entry(topic.to_owned()).or_insert_with(new)
     }
 }
 
-impl Sample {
-    fn subscription(&self, topic: &str, name: &str) -> Option<&SubscriptionStats> {
-        let mut all = self.topic(topic)?.subscriptions.iter();
-        all.find(|sub| sub.name == name)
-    }
-
-    fn topic(&self, name: &str) -> Option<&TopicStats> {
-        let at = self
-            .topics
-            .binary_search_by(|topic| (*topic.name).cmp(name));
-        Some(&self.topics[at.ok()?])
+impl History {
+    /// Keeps `stats` as a sample if one is due.
+    fn measure(&mut self, now_ns: u64, shard: u32, stats: TopicStats) -> Measured {
+        let [older, newer] = &mut self.samples;
+        if newer
+            .as_ref()
+            .is_none_or(|it| now_ns >= it.at_ns() + SAMPLE_NS)
+        {
+            *older = newer.replace(Sample::new(now_ns, stats.clone()));
+        }
+        Measured::new(shard, now_ns, stats, self.samples.clone())
     }
 }
 
@@ -195,44 +140,43 @@ impl Sample {
 mod tests {
     use super::*;
 
-    fn shard(messages: u64) -> Vec<ShardStats> {
-        let mut metrics = Box::new(ShardMetrics::new());
-        metrics.turn.record(messages);
-        let topic = TopicStats {
-            name: "t".into(),
+    const SECOND: u64 = 1_000_000_000;
+
+    fn topic(name: &str, messages: u64) -> TopicStats {
+        TopicStats {
+            name: name.into(),
             messages,
             ..TopicStats::default()
-        };
-        vec![ShardStats {
-            shard: 0,
-            broker: pelton_shard::broker::BrokerStats {
-                topics: vec![topic],
-                ..Default::default()
-            },
-            metrics,
-            long_turns: Vec::new(),
-            lanes: pelton_shard::LaneLevels::default(),
-            notes: Vec::new(),
-        }]
+        }
     }
 
     #[test]
     fn rates_wait_for_a_sample_that_is_neither_stale_nor_too_new() {
         let mut collector = Collector::new(1);
-        collector.record(SAMPLE_NS, &shard(1));
-        collector.record(4 * SAMPLE_NS, &shard(2));
-        assert_eq!(collector.wait_ns(), 0);
-        collector.discard_stale(4 * SAMPLE_NS);
-        assert_eq!(collector.wait_ns(), RATE_NS_MIN);
+        let mut wait_ns = |at_ns| collector.record_topic(at_ns, 0, topic("t", 1)).wait_ns();
+        assert_eq!(wait_ns(SAMPLE_NS), SECOND / 2);
+        assert_eq!(wait_ns(SAMPLE_NS + SECOND), 0);
+        assert_eq!(wait_ns(2 * SAMPLE_NS), 0);
+        assert_eq!(wait_ns(5 * SAMPLE_NS), SECOND / 2);
     }
 
     #[test]
     fn rates_span_two_samples_and_totals_span_all() {
         let mut collector = Collector::new(1);
         let mut rate = |at_s: u64, messages| {
-            let all = shard(messages);
-            collector.record(at_s * 1_000_000_000, &all);
-            collector.rate_in(&all[0].broker.topics[0])
+            let mut metrics = Box::new(ShardMetrics::new());
+            metrics.turn.record(messages);
+            let shard = ShardStats {
+                shard: 0,
+                broker: pelton_shard::broker::BrokerStats::default(),
+                metrics,
+                long_turns: Vec::new(),
+                lanes: pelton_shard::LaneLevels::default(),
+                notes: Vec::new(),
+            };
+            collector.record_shard(at_s * SECOND, &shard);
+            let topics = [(0, topic("t", messages))].into_iter();
+            collector.record_all(at_s * SECOND, topics)[0].rate_in()
         };
         assert_eq!(rate(100, 1_000), 0.0, "there is nothing to compare with");
         assert_eq!(rate(102, 1_200), 100.0);
@@ -242,5 +186,17 @@ mod tests {
         let turns: u64 = collector.totals().map(|(_, all)| all.turn.count()).sum();
         assert_eq!(turns, 5);
         assert_eq!(collector.recent(0).turn.count(), 2);
+    }
+
+    #[test]
+    fn new_topics_count_from_the_last_scan_and_deleted_ones_are_forgotten() {
+        let mut collector = Collector::new(1);
+        collector.record_all(100 * SECOND, [(0, topic("old", 5))].into_iter());
+        let new = collector.record_topic(102 * SECOND, 0, topic("new", 50));
+        assert_eq!(new.rate_in(), 25.0);
+        collector.record_topic(200 * SECOND, 0, topic("other", 0));
+        assert_eq!(Vec::from_iter(collector.topics.keys()), ["old", "other"]);
+        collector.record_all(201 * SECOND, [(0, topic("other", 0))].into_iter());
+        assert_eq!(Vec::from_iter(collector.topics.keys()), ["other"]);
     }
 }

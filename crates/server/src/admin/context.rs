@@ -1,19 +1,23 @@
 //! A handler's view of the server, limited to what the caller may see.
 
 use std::cell::{Ref, RefCell};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_metrics::ShardMetrics;
-use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId};
+use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId, TopicStats};
 use pelton_shard::{
     Clock, Control, Ports, PushError, ReplyFrom, Router, ShardHandle, ShardStats, reply,
 };
+use tokio::sync::Mutex;
 use tokio::time;
 
 use super::collector::Collector;
+use super::detail::MetricsDetail;
+use super::measured::Measured;
 use super::request::Request;
 use super::response::{HttpError, Result};
 use crate::auth::Right;
@@ -25,11 +29,38 @@ use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
 /// The delay before a full control lane or a moving topic is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
+/// The state of the admin thread that outlives a request.
+pub(super) struct Admin {
+    collector: RefCell<Collector>,
+    /// Held during a walk over all topics, so that the pages of concurrent requests do not add up
+    /// to a long turn.
+    walk: Mutex<()>,
+    metrics_detail: MetricsDetail,
+}
+
+impl Admin {
+    pub(super) fn new(shards: usize, metrics_detail: MetricsDetail) -> Admin {
+        Admin {
+            collector: RefCell::new(Collector::new(shards)),
+            walk: Mutex::new(()),
+            metrics_detail,
+        }
+    }
+}
+
+/// The statistics of the whole server.
+pub(super) struct ServerStats {
+    /// By index, without their topics.
+    pub(super) shards: Vec<ShardStats>,
+    /// By shard, and then by name.
+    pub(super) topics: Vec<Measured>,
+}
+
 /// An authorized request and the server it addresses.
 pub(super) struct Context {
     shared: Arc<Shared>,
     clock: Clock,
-    collector: Rc<RefCell<Collector>>,
+    admin: Rc<Admin>,
     request: Request,
     /// The role whose permissions limit which topics are visible; `None` sees all.
     restricted_to: Option<String>,
@@ -39,17 +70,22 @@ impl Context {
     pub(super) fn new(
         shared: Arc<Shared>,
         clock: Clock,
-        collector: Rc<RefCell<Collector>>,
+        admin: Rc<Admin>,
         request: Request,
         restricted_to: Option<String>,
     ) -> Context {
         Context {
             shared,
             clock,
-            collector,
+            admin,
             request,
             restricted_to,
         }
+    }
+
+    /// Returns the level of detail of a scrape that asks for none.
+    pub(super) fn metrics_detail(&self) -> MetricsDetail {
+        self.admin.metrics_detail
     }
 
     pub(super) fn request(&self) -> &Request {
@@ -66,7 +102,7 @@ impl Context {
 
     /// The borrow must not be held across an await, because other requests update the collector.
     pub(super) fn collector(&self) -> Ref<'_, Collector> {
-        self.collector.borrow()
+        self.admin.collector.borrow()
     }
 
     pub(super) fn now_unix_ms(&self) -> u64 {
@@ -95,64 +131,106 @@ impl Context {
         })
     }
 
-    /// Returns the statistics of every shard. Repeats the scan if a topic moved during it, because that
-    /// topic could be missing or listed twice.
-    pub(super) async fn stats(&self) -> Result<Vec<ShardStats>> {
+    /// Returns a topic's shard and statistics, or `None` if it does not exist.
+    pub(super) async fn topic_stats(&self, name: &str) -> Result<Option<(u32, TopicStats)>> {
+        let ask = async {
+            let (shard, found) = self.find(name).await?;
+            let request = broker::Request::TopicStats { topic: found.id };
+            call(shard, request, Ports::None).await
+        };
+        match ask.await {
+            Ok(Reply::TopicStats { shard, stats }) => Ok(Some((shard, *stats))),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Measures those of `names` that exist. Waits until each has a recent sample to compute rates
+    /// from.
+    pub(super) async fn measure(&self, names: &BTreeSet<String>) -> Result<Vec<Measured>> {
+        loop {
+            let mut topics = Vec::new();
+            for name in names {
+                if let Some((shard, stats)) = self.topic_stats(name).await? {
+                    let mut collector = self.admin.collector.borrow_mut();
+                    topics.push(collector.record_topic(self.clock.now_ns(), shard, stats));
+                }
+            }
+            match topics.iter().map(Measured::wait_ns).max() {
+                None | Some(0) => return Ok(topics),
+                Some(wait_ns) => time::sleep(Duration::from_nanos(wait_ns)).await,
+            }
+        }
+    }
+
+    /// Returns the statistics of every shard and topic.
+    pub(super) async fn stats(&self) -> Result<ServerStats> {
+        let mut shards = self.walk(|shard| self.shard_stats(shard)).await?;
+        let topics = shards.iter_mut().flat_map(|stats| {
+            let (shard, topics) = (stats.shard, std::mem::take(&mut stats.broker.topics));
+            topics.into_iter().map(move |topic| (shard, topic))
+        });
+        let mut collector = self.admin.collector.borrow_mut();
+        let mut topics = collector.record_all(self.clock.now_ns(), topics);
+        if self.restricted_to.is_some() {
+            topics.retain(|it| self.is_visible(&it.stats().name));
+            // Notes are free text that can name any topic or file.
+            shards.iter_mut().for_each(|shard| shard.notes.clear());
+        }
+        Ok(ServerStats { shards, topics })
+    }
+
+    async fn shard_stats(&self, shard: &ShardHandle) -> Result<ShardStats> {
+        let (to, from) = reply();
+        let spare = Box::new(ShardMetrics::new());
+        push(shard, Control::Stats { spare, reply: to }).await?;
+        let first = receive(from).await?;
+        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &first.content);
+        Ok(shard.complete_stats(first).await?)
+    }
+
+    /// Returns the names of all topics.
+    pub(super) async fn topic_names(&self) -> Result<Vec<String>> {
+        let shards = self.walk(|shard| async move {
+            let mut names = Vec::new();
+            shard.topic_names(|page| names.extend(page)).await?;
+            Ok(names)
+        });
+        let names = shards.await?.into_iter().flatten();
+        Ok(names.filter(|name| self.is_visible(name)).collect())
+    }
+
+    /// Visits every shard. Starts again if a topic moved meanwhile, because that topic could be
+    /// missing or listed twice.
+    async fn walk<'a, T, F>(&'a self, visit: impl Fn(&'a ShardHandle) -> F) -> Result<Vec<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
         let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
+        let _walking = self.admin.walk.lock().await;
         loop {
             let moves = self.shared.router.moves();
-            let stats = self.scan().await?;
+            let mut results = Vec::new();
+            for shard in &self.shared.handles {
+                results.push(visit(shard).await?);
+            }
             if self.shared.router.is_stable_since(moves) || self.clock.now_ns() > deadline_ns {
-                return Ok(stats);
+                return Ok(results);
             }
             time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Like [`Self::stats`], but waits until the collector has a recent sample to compute rates from.
-    pub(super) async fn stats_with_rates(&self) -> Result<Vec<ShardStats>> {
-        self.collector
-            .borrow_mut()
-            .discard_stale(self.clock.now_ns());
-        loop {
-            let stats = self.stats().await?;
-            let wait_ns = self.collector().wait_ns();
-            if wait_ns == 0 {
-                return Ok(stats);
-            }
-            time::sleep(Duration::from_nanos(wait_ns)).await;
-        }
-    }
-
-    async fn scan(&self) -> Result<Vec<ShardStats>> {
-        let mut stats = Vec::new();
-        for shard in &self.shared.handles {
-            let (to, from) = reply();
-            let spare = Box::new(ShardMetrics::new());
-            push(shard, Control::Stats { spare, reply: to }).await?;
-            stats.push(receive(from).await?);
-        }
-        self.collector
-            .borrow_mut()
-            .record(self.clock.now_ns(), &stats);
-        if self.restricted_to.is_some() {
-            for shard in &mut stats {
-                shard.broker.topics.retain(|it| self.is_visible(&it.name));
-                // Notes are free text that can name any topic or file.
-                shard.notes.clear();
-            }
-        }
-        Ok(stats)
-    }
-
     /// Returns an explanation for each waiting subscription on any shard.
     pub(super) async fn explanations(&self) -> Result<Vec<Explanation>> {
+        let _walking = self.admin.walk.lock().await;
         let mut all = Vec::new();
         for _ in 0..=Router::EXPLAIN_RETRIES {
             let moves = self.shared.router.moves();
             all.clear();
             for shard in &self.shared.handles {
-                all.extend(explain(shard, None).await?);
+                all.extend(shard.explain_all().await?);
             }
             if self.shared.router.explains_all(moves, &all) {
                 break;
@@ -160,6 +238,15 @@ impl Context {
         }
         all.retain(|it| self.is_visible(&it.topic));
         Ok(all)
+    }
+
+    /// Explains the waiting subscriptions of one topic. Returns none if it does not exist.
+    pub(super) async fn explanations_of(&self, name: &str) -> Result<Vec<Explanation>> {
+        match self.find(name).await {
+            Ok((shard, found)) => explain(shard, found.id).await,
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Closes producers or consumers, and waits until each has detached or timed out.
@@ -176,11 +263,9 @@ impl Context {
     }
 }
 
-/// Explains the waiting subscriptions of one topic, or with `None` of a whole shard.
-pub(super) async fn explain(
-    shard: &ShardHandle,
-    topic: Option<TopicId>,
-) -> Result<Vec<Explanation>> {
+/// Explains the waiting subscriptions of one topic.
+pub(super) async fn explain(shard: &ShardHandle, topic: TopicId) -> Result<Vec<Explanation>> {
+    let topic = Some(topic);
     match call(shard, broker::Request::Explain { topic }, Ports::None).await? {
         Reply::Explain(all) => Ok(all),
         other => Err(unexpected(&other)),

@@ -24,8 +24,8 @@ use tokio::time;
 use tokio_rustls::TlsAcceptor;
 
 use super::access::{self, Peer};
-use super::collector::Collector;
-use super::context::Context;
+use super::context::{Admin, Context};
+use super::detail::MetricsDetail;
 use super::hosts::HostPolicy;
 use super::request::{Request, segments};
 use super::response::{HttpError, Result};
@@ -62,6 +62,7 @@ pub(crate) fn start(
     listener: std::net::TcpListener,
     shared: Arc<Shared>,
     clock: Clock,
+    metrics_detail: MetricsDetail,
 ) -> io::Result<AdminHandle> {
     let hosts = HostPolicy::new(&listener, &shared);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -71,7 +72,7 @@ pub(crate) fn start(
     let (stop, stopped) = oneshot::channel();
     spawn_named("pelton-admin", move || {
         let service = Rc::new(Service {
-            collector: Rc::new(RefCell::new(Collector::new(shared.handles.len()))),
+            admin: Rc::new(Admin::new(shared.handles.len(), metrics_detail)),
             quotas: RefCell::default(),
             shared,
             clock,
@@ -92,7 +93,7 @@ struct Service {
     shared: Arc<Shared>,
     clock: Clock,
     hosts: HostPolicy,
-    collector: Rc<RefCell<Collector>>,
+    admin: Rc<Admin>,
     /// Request quotas by client address, because each request takes time on the shards.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
 }
@@ -172,15 +173,9 @@ impl Service {
         let route = routes::find(&Vec::from_iter(path.iter().map(|it| &**it)));
         let required = route.access(&head.method);
         let restricted_to = access::authorize(&self.shared, required, &head, peer).await?;
-        let request = Request::new(head.uri.clone(), read_body(body).await?);
-        let (shared, collector) = (Arc::clone(&self.shared), Rc::clone(&self.collector));
-        let cx = Context::new(
-            shared,
-            self.clock.clone(),
-            collector,
-            request,
-            restricted_to,
-        );
+        let request = Request::new(&head, read_body(body).await?);
+        let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
+        let cx = Context::new(shared, self.clock.clone(), admin, request, restricted_to);
         route.call(&head.method, &cx).await
     }
 

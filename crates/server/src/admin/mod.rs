@@ -7,13 +7,17 @@
 mod access;
 mod collector;
 mod context;
+mod detail;
 mod handlers;
 mod hosts;
 mod http;
+mod measured;
 mod request;
 mod response;
 mod route;
 mod routes;
+mod stream;
 mod target;
 
+pub use detail::MetricsDetail;
 pub(crate) use http::{AdminHandle, start};

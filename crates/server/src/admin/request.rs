@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use hyper::Uri;
 use hyper::body::Bytes;
+use hyper::header::ACCEPT_ENCODING;
+use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -13,11 +15,22 @@ use super::response::{HttpError, Result};
 pub(super) struct Request {
     uri: Uri,
     body: Bytes,
+    accepts_gzip: bool,
 }
 
 impl Request {
-    pub(super) fn new(uri: Uri, body: Bytes) -> Request {
-        Request { uri, body }
+    pub(super) fn new(head: &Parts, body: Bytes) -> Request {
+        let codings = head.headers.get_all(ACCEPT_ENCODING).iter();
+        let codings = Vec::from_iter(codings.filter_map(|value| value.to_str().ok()));
+        Request {
+            uri: head.uri.clone(),
+            body,
+            accepts_gzip: accepts_gzip(&codings.join(",")),
+        }
+    }
+
+    pub(super) fn accepts_gzip(&self) -> bool {
+        self.accepts_gzip
     }
 
     pub(super) fn body(&self) -> &[u8] {
@@ -63,6 +76,20 @@ impl Request {
     }
 }
 
+/// Returns whether an `Accept-Encoding` list allows gzip and does not prefer no coding (RFC 9110,
+/// section 12.5.3).
+fn accepts_gzip(codings: &str) -> bool {
+    let codings = codings.to_ascii_lowercase().replace([' ', '\t'], "");
+    let weight = |wanted: &str| {
+        codings.split(',').find_map(|coding| {
+            let (name, weight) = coding.split_once(";q=").unwrap_or((coding, "1"));
+            (name == wanted).then(|| weight.parse().unwrap_or(0.0_f32))
+        })
+    };
+    let gzip = ["gzip", "x-gzip", "*"].into_iter().find_map(weight);
+    gzip.is_some_and(|gzip| gzip > 0.0 && gzip >= weight("identity").unwrap_or(0.0))
+}
+
 fn decode(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
 }
@@ -89,5 +116,33 @@ pub(super) fn refuse_properties(properties: &Value) -> Result<()> {
             "properties of topics and subscriptions are not supported",
         )),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gzip_is_used_only_if_accepted() {
+        for codings in [
+            "gzip",
+            "br, GZIP ; q=0.5",
+            "*",
+            "x-gzip",
+            "identity;q=0.1,gzip",
+        ] {
+            assert!(accepts_gzip(codings), "{codings}");
+        }
+        for codings in [
+            "",
+            "br",
+            "gzip;q=0",
+            "*, gzip;q=0.0",
+            "gzip;q=x",
+            "gzip;q=0.5, identity",
+        ] {
+            assert!(!accepts_gzip(codings), "{codings}");
+        }
     }
 }

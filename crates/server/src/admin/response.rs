@@ -1,6 +1,6 @@
 //! Responses and errors, with the status codes that Pulsar's tools expect.
 
-use http_body_util::Full;
+use http_body_util::{Channel, Either, Full};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -13,18 +13,19 @@ use serde::Serialize;
 use crate::auth::AuthError;
 use crate::error::Refusal;
 
-pub(super) type Response = hyper::Response<Full<Bytes>>;
+/// The body is complete, or [streamed](super::stream).
+pub(super) type Response = hyper::Response<Either<Full<Bytes>, Channel<Bytes>>>;
 
 pub(super) type Result<T = Response> = std::result::Result<T, HttpError>;
 
 pub(super) fn no_content() -> Response {
-    let mut response = Response::default();
+    let mut response = Response::new(Either::Left(Full::default()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
 pub(super) fn text(content_type: &'static str, body: impl Into<Bytes>) -> Response {
-    let mut response = Response::new(Full::new(body.into()));
+    let mut response = Response::new(Either::Left(Full::new(body.into())));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -81,6 +82,10 @@ impl HttpError {
 
     pub(super) fn unavailable(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
     }
 
     pub(super) fn is_internal(&self) -> bool {

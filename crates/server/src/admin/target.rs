@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use pelton_shard::broker::{FoundTopic, Request, SubscriptionStats, TopicId, TopicStats};
-use pelton_shard::{Ports, ShardHandle, ShardStats, partition};
+use pelton_shard::{Ports, ShardHandle, partition};
 use pelton_wire::Domain;
 
 use super::context::{Context, call, receive};
@@ -115,16 +115,25 @@ impl<'a> Topic<'a> {
     /// Returns the subscriptions of the topic, or those of each of its partitions.
     pub(super) async fn subscriptions(&self) -> Result<Vec<SubscriptionStats>> {
         let partitions = self.partition_names(self.partition_count().await?);
-        let stats = self.cx.stats().await?;
         if partitions.is_empty() {
-            return Ok(find_stats(&stats, &self.path.name)?.1.subscriptions.clone());
+            return Ok(self.stats().await?.subscriptions);
         }
-        Ok(stats
-            .into_iter()
-            .flat_map(|shard| shard.broker.topics)
-            .filter(|topic| partitions.contains(&topic.name))
-            .flat_map(|topic| topic.subscriptions)
-            .collect())
+        let mut subscriptions = Vec::new();
+        for name in &partitions {
+            if let Some((_, stats)) = self.cx.topic_stats(name).await? {
+                subscriptions.extend(stats.subscriptions);
+            }
+        }
+        Ok(subscriptions)
+    }
+
+    pub(super) async fn stats(&self) -> Result<TopicStats> {
+        let found = self.cx.topic_stats(&self.path.name).await?;
+        Ok(found.ok_or_else(|| self.not_found())?.1)
+    }
+
+    pub(super) fn not_found(&self) -> HttpError {
+        HttpError::not_found(format!("no topic {:?}", self.path.name))
     }
 
     pub(super) async fn subscription_names(&self) -> Result<BTreeSet<String>> {
@@ -177,11 +186,8 @@ impl<'a> Subscription<'a> {
     }
 
     pub(super) async fn stats(&self) -> Result<SubscriptionStats> {
-        let stats = self.topic.cx.stats().await?;
-        let (_, topic) = find_stats(&stats, &self.topic.path.name)?;
-        let found = topic.subscriptions.iter().find(|it| it.name == self.name);
-        found
-            .cloned()
+        let mut all = self.topic.stats().await?.subscriptions.into_iter();
+        all.find(|it| it.name == self.name)
             .ok_or_else(|| self.topic.no_subscription(&self.name))
     }
 
@@ -189,13 +195,4 @@ impl<'a> Subscription<'a> {
     pub(super) async fn call(self, request: impl FnOnce(TopicId, String) -> Request) -> Result {
         self.topic.call(|topic| request(topic, self.name)).await
     }
-}
-
-/// Returns a topic's shard and statistics.
-pub(super) fn find_stats<'a>(stats: &'a [ShardStats], name: &str) -> Result<(u32, &'a TopicStats)> {
-    stats
-        .iter()
-        .flat_map(|shard| shard.broker.topics.iter().map(|topic| (shard.shard, topic)))
-        .find(|(_, topic)| topic.name == name)
-        .ok_or_else(|| HttpError::not_found(format!("no topic {name:?}")))
 }

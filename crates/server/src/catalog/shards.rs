@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError};
-use pelton_shard::{Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle};
+use pelton_shard::{
+    Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle, block_on,
+};
 
 use crate::error::Refusal;
 use crate::topic::LISTING_TIMEOUT_NS;
@@ -53,10 +55,8 @@ impl Shards {
         let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
         while self.clock.now_ns() < deadline_ns {
             let moves = self.router.moves();
-            for reply in self.broadcast(|| Request::Stats)? {
-                if let Reply::Stats(stats) = reply {
-                    names.extend(stats.topics.into_iter().map(|topic| topic.name));
-                }
+            for shard in &self.handles {
+                block_on(shard.topic_names(|page| names.extend(page)))?;
             }
             if self.router.is_stable_since(moves) {
                 return Ok(names

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::{Reply, Request};
 use pelton_wire::commands::{
     GetOrCreateSchema, GetOrCreateSchemaResponse, GetSchema, GetSchemaResponse,
     GetTopicsOfNamespace, GetTopicsOfNamespaceResponse, Lookup, LookupOutcome, LookupResponse,
@@ -14,7 +13,7 @@ use pelton_wire::{Domain, KeyValue, Namespace, Schema, ServerError, TopicName, V
 
 use super::context::Context;
 use super::session::Session;
-use super::tasks::{Pass, Tasks, call, recv};
+use super::tasks::{Pass, Tasks, recv};
 use super::topic;
 use crate::auth::Right;
 use crate::catalog::{StoredSchema, VersionedSchema};
@@ -286,9 +285,7 @@ impl Listing {
     async fn scan(&mut self, shared: &Shared) -> Result<bool, Refusal> {
         let moves = shared.router.moves();
         for shard in shared.handles.iter().rev() {
-            if let Reply::Stats(stats) = call(shard, Request::Stats).await? {
-                self.extend(stats.topics.into_iter().map(|topic| topic.name));
-            }
+            shard.topic_names(|names| self.extend(names)).await?;
         }
         // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
         if !shared.router.is_stable_since(moves) {

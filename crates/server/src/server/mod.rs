@@ -16,7 +16,7 @@ pub use engine::engine_options;
 pub use error::{SegmentTooSmall, StartError};
 pub use options::ServerOptions;
 
-use crate::admin::{self, AdminHandle};
+use crate::admin::{self, AdminHandle, MetricsDetail};
 use crate::auth::{ConfigError, Security};
 use crate::catalog::Catalog;
 use crate::pulsar;
@@ -46,6 +46,7 @@ pub struct BoundServer {
     plain: Vec<(String, TcpListener)>,
     tls: Vec<(String, TcpListener)>,
     admin: Option<std::net::TcpListener>,
+    metrics_detail: MetricsDetail,
 }
 
 impl BoundServer {
@@ -71,6 +72,7 @@ impl BoundServer {
                 None => Vec::new(),
             },
             admin: None,
+            metrics_detail: MetricsDetail::default(),
             options,
             security,
         })
@@ -84,6 +86,11 @@ impl BoundServer {
         std::net::TcpListener::bind(address)
             .and_then(|listener| self.admin.insert(listener).local_addr())
             .map_err(|source| StartError::ListenAdmin { address, source })
+    }
+
+    /// Sets the level of detail of a scrape of `/metrics` that asks for none.
+    pub fn set_metrics_detail(&mut self, detail: MetricsDetail) {
+        self.metrics_detail = detail;
     }
 
     /// Opens the catalog and starts accepting clients.
@@ -115,9 +122,14 @@ impl BoundServer {
             pulsar::start(&shared, shard, listeners.collect())
                 .map_err(|source| StartError::Frontend { shard, source })?;
         }
-        let admin = self
-            .admin
-            .map(|listener| admin::start(listener, Arc::clone(&shared), runtime.clock()));
+        let admin = self.admin.map(|listener| {
+            admin::start(
+                listener,
+                Arc::clone(&shared),
+                runtime.clock(),
+                self.metrics_detail,
+            )
+        });
         Ok(Server {
             shared,
             _admin: admin.transpose().map_err(StartError::Admin)?,

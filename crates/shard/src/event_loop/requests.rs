@@ -1,6 +1,6 @@
 //! Control requests awaiting the broker's reply.
 
-use pelton_broker::{Broker, ConsumerId, Event, Now, ProducerId, Reply, Request, RequestId};
+use pelton_broker::{Broker, ConsumerId, Event, Now, Paged, ProducerId, Reply, Request, RequestId};
 use pelton_metrics::ShardMetrics;
 use slab::Slab;
 
@@ -24,7 +24,7 @@ pub(crate) enum Pending {
     },
     Stats {
         spare: Box<ShardMetrics>,
-        reply: ReplyTo<ShardStats>,
+        reply: ReplyTo<Paged<ShardStats>>,
     },
     /// A dead letter from shard `origin`.
     DeadLetter { origin: u32, token: u64 },
@@ -55,6 +55,17 @@ impl Requests {
     ) {
         let id = self.insert(pending);
         let _ = broker.handle(Event::Request { id, request }, now);
+    }
+
+    /// Sends `value` with the broker's replies, after the turn has taken its input.
+    pub(crate) fn reply_as_effect(
+        &mut self,
+        broker: &mut Broker,
+        reply: ReplyTo<RequestResult>,
+        value: Reply,
+    ) {
+        let change = PortChange::None;
+        broker.queue_reply(self.insert(Pending::Request { reply, change }), value);
     }
 
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<Pending> {

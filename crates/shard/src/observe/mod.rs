@@ -227,29 +227,13 @@ impl Observer {
         now_ns: u64,
     ) -> ShardStats {
         lanes.stalled_ns = self.stalls.stalled_ns(now_ns);
-        let mut notes = self.notes.clone();
-        notes.extend(damage_notes(&broker));
         ShardStats {
             shard,
             broker,
             metrics: mem::replace(&mut self.metrics, spare),
             long_turns: self.turns.long_turns(),
             lanes,
-            notes,
+            notes: self.notes.clone(),
         }
     }
-}
-
-/// Returns a note for each subscription that skipped unreadable entries.
-fn damage_notes(broker: &BrokerStats) -> impl Iterator<Item = String> {
-    broker.topics.iter().flat_map(|topic| {
-        topic.subscriptions.iter().filter_map(|sub| {
-            let first = sub.first_damaged?;
-            Some(format!(
-                "topic {:?}: {} entries of subscription {:?} cannot be read and were skipped, the \
-                 first at ledger {}, entry {}; `pelton log verify` lists the damaged files",
-                topic.name, sub.damaged_entries, sub.name, first.ledger, first.entry
-            ))
-        })
-    })
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Reply, Request, RequestError, Run};
+use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
     CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Wake,
@@ -29,6 +29,7 @@ mod health;
 mod inline;
 mod moving;
 mod overflow;
+mod pages;
 pub mod partition;
 mod producer_handle;
 mod publish;
@@ -58,7 +59,7 @@ pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, Unattached
 pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub(crate) use ready::{ReadyBits, for_each_bit};
 pub use receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
-pub use reply::{NoReply, ReplyFrom, ReplyTo, reply};
+pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
@@ -113,12 +114,13 @@ pub enum Control {
     Move(MoveTopic),
     /// A migration barrier, sent only by shards.
     Barrier(Barrier),
-    /// Requests statistics, and swaps the shard's metrics with `spare`.
+    /// Requests statistics with the first page of topics, and swaps the shard's metrics with
+    /// `spare`. [`ShardHandle::complete_stats`] adds the other topics.
     Stats {
         /// Empty metrics.
         spare: Box<ShardMetrics>,
         /// The reply channel.
-        reply: ReplyTo<ShardStats>,
+        reply: ReplyTo<Paged<ShardStats>>,
     },
 }
 

@@ -1,7 +1,8 @@
 //! A oneshot channel that supports both blocking and polling.
 
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
@@ -97,6 +98,24 @@ impl<T> ReplyFrom<T> {
             Ok(None) => Poll::Pending,
             Ok(Some(value)) => Poll::Ready(Ok(value)),
             Err(none) => Poll::Ready(Err(none)),
+        }
+    }
+}
+
+/// Runs a future that awaits replies on this thread, which must not be a shard's.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut future = std::pin::pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread::park(),
         }
     }
 }

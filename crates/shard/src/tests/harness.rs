@@ -411,9 +411,8 @@ pub(super) fn stats(handle: &ShardHandle) -> crate::ShardStats {
         reply: to,
     };
     handle.control(control).expect("the control lane has room");
-    from.wait_timeout(TIMEOUT)
-        .expect("an answer")
-        .expect("in time")
+    let first = from.wait_timeout(TIMEOUT).expect("an answer");
+    crate::block_on(handle.complete_stats(first.expect("in time"))).expect("an answer")
 }
 
 pub(super) fn is_stored(state: ReceiptState) -> bool {

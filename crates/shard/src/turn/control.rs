@@ -1,8 +1,8 @@
 //! Handles control requests and completes them with the broker's replies.
 
 use pelton_broker::{
-    BrokerStats, Explanation, Now, Reason, Reply, Request, RequestError, RequestId, Resource,
-    TopicId, Why,
+    BrokerStats, Explanation, Now, Paged, Reason, Reply, Request, RequestError, RequestId,
+    Resource, TopicId, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
@@ -11,6 +11,16 @@ use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
 use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
 use crate::turn::Shard;
+
+/// The topics to explain.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    /// One topic, or all.
+    Topic(Option<TopicId>),
+    Page {
+        after: &'a str,
+    },
+}
 
 impl Shard {
     pub(super) fn on_control(&mut self, item: Stamped, now: Now) {
@@ -64,7 +74,9 @@ impl Shard {
             Control::Stats { spare, reply } => {
                 self.requests.submit(
                     &mut self.broker,
-                    Request::Stats,
+                    Request::StatsPage {
+                        after: String::new(),
+                    },
                     Pending::Stats { spare, reply },
                     now,
                 );
@@ -133,7 +145,14 @@ impl Shard {
                 PortChange::OpenConsumer { slot }
             }
             (Request::Explain { topic }, _) => {
-                return reply.send(Ok(Reply::Explain(self.explain(*topic, now))));
+                let all = self.explain(Selection::Topic(*topic), now).content;
+                return reply.send(Ok(Reply::Explain(all)));
+            }
+            (Request::ExplainPage { after }, _) => {
+                let page = self.explain(Selection::Page { after }, now);
+                // An immediate reply could bring the request for the next page into this turn.
+                let page = Reply::ExplainPage(page);
+                return self.requests.reply_as_effect(&mut self.broker, reply, page);
             }
             (Request::CloseProducer { producer }, _) => PortChange::CloseProducer(*producer),
             (Request::CloseConsumer { consumer }, _) => PortChange::CloseConsumer(*consumer),
@@ -160,8 +179,10 @@ impl Shard {
                 reply.send(result);
             }
             Some(Pending::Stats { spare, reply }) => {
-                if let Ok(Reply::Stats(stats)) = result {
-                    reply.send(self.take_stats(spare, *stats, now));
+                if let Ok(Reply::StatsPage(page)) = result {
+                    let Paged { content, next } = *page;
+                    let content = self.take_stats(spare, content, now);
+                    reply.send(Paged { content, next });
                 }
             }
             Some(Pending::DeadLetter { origin, token }) => {
@@ -195,19 +216,26 @@ impl Shard {
             .take_stats(self.shared.index, broker, lanes, spare, now.mono_ns)
     }
 
-    /// Returns the broker's explanations for one topic or all, with shard-level reasons added.
-    fn explain(&mut self, topic: Option<TopicId>, now: Now) -> Vec<Explanation> {
+    /// Returns the broker's explanations, with shard-level reasons added.
+    fn explain(&mut self, selection: Selection<'_>, now: Now) -> Paged<Vec<Explanation>> {
         let lagging = self.lag_reason(now);
         let moving = self.migrations.outgoing().explain(now);
-        let mut all = self.broker.explain(topic, now, |name| {
+        let shard_reasons = |name: &str| {
             let moving = moving.iter().filter(|(topic, _)| *topic == name);
             moving
                 .map(|(_, reason)| reason)
                 .chain(&lagging)
                 .cloned()
                 .collect()
-        });
-        for reason in all.iter_mut().flat_map(|one| &mut one.reasons) {
+        };
+        let mut page = match selection {
+            Selection::Topic(topic) => Paged {
+                content: self.broker.explain(topic, now, shard_reasons),
+                next: None,
+            },
+            Selection::Page { after } => self.broker.explain_page(after, now, shard_reasons),
+        };
+        for reason in page.content.iter_mut().flat_map(|one| &mut one.reasons) {
             if let (
                 Some(id),
                 Why::Unwritable {
@@ -220,13 +248,21 @@ impl Shard {
                 (*queued_bytes, *high_water_mark) = self.consumers.socket_backlog(id.slot).unzip();
             }
         }
-        // A request for the detached topic alone is deferred until it is attached again.
-        if let (None, Some(detached), Some((_, reason))) =
-            (topic, self.migrations.outgoing().detached(), &moving)
+        if let (Some(detached), Some((name, reason))) =
+            (self.migrations.outgoing().detached(), &moving)
         {
-            all.extend(detached.explain(reason));
+            let is_selected = match selection {
+                // A request for the detached topic alone is deferred until it is attached again.
+                Selection::Topic(topic) => topic.is_none(),
+                Selection::Page { after } => {
+                    after < *name && page.next.as_deref().is_none_or(|last| *name <= last)
+                }
+            };
+            if is_selected {
+                page.content.extend(detached.explain(reason));
+            }
         }
-        all
+        page
     }
 
     fn lag_reason(&mut self, now: Now) -> Option<Reason> {

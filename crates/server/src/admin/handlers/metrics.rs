@@ -2,57 +2,60 @@
 //!
 //! Topic metrics have Pulsar's names, so that its dashboards work.
 
+mod storage;
+mod topics;
+
 use std::sync::atomic::Ordering;
 
-use pelton_metrics::{Kind, Page, shard_page, throttled_page};
-use pelton_shard::broker::{ConsumerStats, SubscriptionStats, Tokens, TopicStats};
+use pelton_metrics::{Kind, Page, shard_page};
+use pelton_shard::broker::Tokens;
 use pelton_shard::{LaneLevels, ShardStats};
 
-use super::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, rate_out, sum};
-use crate::admin::collector::Collector;
-use crate::admin::context::Context;
-use crate::admin::response::{self, Result};
-use crate::topic::TopicPath;
+use self::topics::Topics;
+use super::stats::sum;
+use crate::admin::context::{Context, ServerStats};
+use crate::admin::detail::MetricsDetail;
+use crate::admin::measured::Measured;
+use crate::admin::response::Result;
+use crate::admin::stream;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const CLUSTER: (&str, &str) = ("cluster", super::cluster::CLUSTER);
 
 pub(in crate::admin) async fn page(cx: &Context) -> Result {
+    let mut detail = cx.metrics_detail().or_requested(cx.request())?;
     // A shard that is stuck or dead gives no statistics, and the page must still show that.
-    let all = match cx.shared().handles.iter().all(|shard| shard.is_alive()) {
+    let stats = match cx.shared().handles.iter().all(|shard| shard.is_alive()) {
         true => cx.stats().await.ok(),
         false => None,
     };
     let mut page = Page::new();
     super::health::metrics(&mut page, cx);
     connections(&mut page, cx);
-    let Some(all) = all else {
-        return Ok(response::text(CONTENT_TYPE, page.finish()));
-    };
-    let collector = cx.collector();
-    let shards: Vec<_> = collector.totals().collect();
-    lanes(&mut page, &all);
-    let topics = Topics::new(&all);
-    topics.count(&mut page);
-    shard_gauges(&mut page, &all);
-    tokens(&mut page, &all);
-    let is_enabled = |level| {
-        cx.request()
-            .query(level)
-            .map(|it| it.as_deref() != Some("false"))
-    };
-    if is_enabled("exposeTopicLevelMetricsInPrometheus")? {
-        topics.per_topic(&mut page, &collector);
-        topics.subscriptions(&mut page, &collector);
-        topics.waits(&mut page);
-        if is_enabled("exposeConsumerLevelMetricsInPrometheus")? {
-            topics.consumers(&mut page, &collector);
-        }
+    let (mut head, mut topics) = (String::new(), Topics::default());
+    if let Some(ServerStats {
+        shards: all,
+        topics: measured,
+    }) = stats
+    {
+        head = shard_page(&Vec::from_iter(cx.collector().totals()));
+        lanes(&mut page, &all);
+        shard_gauges(&mut page, &all, &measured);
+        tokens(&mut page, &all);
+        storage::write(&mut page, cx).await;
+        topics = Topics::new(measured);
+        topics.count(&mut page);
+    } else {
+        detail = MetricsDetail::Server;
     }
-    Ok(response::text(
-        CONTENT_TYPE,
-        shard_page(&shards) + &page.finish(),
-    ))
+    head += &page.finish();
+    let (response, mut body) = stream::response(CONTENT_TYPE, cx.request());
+    tokio::task::spawn_local(async move {
+        body.write(head).await?;
+        topics.write(detail, &mut body).await?;
+        body.finish().await
+    });
+    Ok(response)
 }
 
 fn connections(page: &mut Page, cx: &Context) {
@@ -154,7 +157,7 @@ fn lanes(page: &mut Page, all: &[ShardStats]) {
 }
 
 /// Writes the gauges for read buffers and damaged entries.
-fn shard_gauges(page: &mut Page, all: &[ShardStats]) {
+fn shard_gauges(page: &mut Page, all: &[ShardStats], topics: &[Measured]) {
     let brokers = || all.iter().map(|shard| &shard.broker);
     let help = "Bytes of the read buffers in use.";
     page.family("pulsar_ml_reads_inflight_bytes", Kind::Gauge, help);
@@ -170,11 +173,8 @@ fn shard_gauges(page: &mut Page, all: &[ShardStats]) {
     let help = "Unacked entries that subscriptions skipped as damaged.";
     page.family("pelton_damaged_entries", Kind::Gauge, help);
     for shard in all {
-        let damaged = shard
-            .broker
-            .topics
-            .iter()
-            .map(|topic| sum(topic, |sub| sub.damaged_entries));
+        let topics = topics.iter().filter(|topic| topic.shard() == shard.shard);
+        let damaged = topics.map(|topic| sum(topic.stats(), |sub| sub.damaged_entries));
         page.number(&[("shard", &shard.shard.to_string())], damaged.sum());
     }
 }
@@ -207,301 +207,4 @@ fn tokens(page: &mut Page, all: &[ShardStats]) {
             }
         }
     }
-}
-
-/// Topics that clients can reach, with their namespace.
-struct Topics<'a>(Vec<(String, &'a TopicStats)>);
-
-impl<'a> Topics<'a> {
-    fn new(all: &'a [ShardStats]) -> Topics<'a> {
-        let topics = all.iter().flat_map(|shard| &shard.broker.topics);
-        let named = topics.filter_map(|topic| {
-            let path = TopicPath::parse(&topic.name).ok()?;
-            Some((path.namespace().to_owned(), topic))
-        });
-        Topics(named.collect())
-    }
-
-    /// Writes server-wide counts, which exist even without topics.
-    fn count(&self, page: &mut Page) {
-        let total =
-            |of: fn(&TopicStats) -> usize| self.0.iter().map(|(_, topic)| of(topic) as u64).sum();
-        let consumers = |topic: &TopicStats| {
-            topic
-                .subscriptions
-                .iter()
-                .map(|sub| sub.consumers.len())
-                .sum()
-        };
-        page.family("pulsar_topics_count", Kind::Gauge, "Topics.");
-        page.number(&[CLUSTER], self.0.len() as u64);
-        page.family("pulsar_subscriptions_count", Kind::Gauge, "Subscriptions.");
-        page.number(&[CLUSTER], total(|topic| topic.subscriptions.len()));
-        page.family("pulsar_producers_count", Kind::Gauge, "Producers attached.");
-        page.number(&[CLUSTER], total(|topic| topic.producers));
-        page.family("pulsar_consumers_count", Kind::Gauge, "Consumers attached.");
-        page.number(&[CLUSTER], total(consumers));
-    }
-
-    fn per_topic(&self, page: &mut Page, collector: &Collector) {
-        type Get = fn(&TopicStats) -> u64;
-        const FAMILIES: [(&str, Kind, &str, Get); 7] = [
-            (
-                "pulsar_in_bytes_total",
-                Kind::Counter,
-                "Bytes published.",
-                |topic| topic.published_bytes,
-            ),
-            (
-                "pulsar_out_bytes_total",
-                Kind::Counter,
-                "Bytes delivered.",
-                |topic| sum(topic, |sub| sub.delivered_bytes),
-            ),
-            (
-                "pulsar_in_messages_total",
-                Kind::Counter,
-                "Messages published.",
-                |topic| topic.messages,
-            ),
-            (
-                "pulsar_out_messages_total",
-                Kind::Counter,
-                "Messages delivered.",
-                |topic| sum(topic, |sub| sub.delivered_messages),
-            ),
-            (
-                "pulsar_msg_backlog",
-                Kind::Gauge,
-                "Backlog in messages, summed over subscriptions.",
-                |topic| sum(topic, |sub| sub.backlog_messages),
-            ),
-            (
-                "pulsar_storage_size",
-                Kind::Gauge,
-                "Bytes of retained entries.",
-                |topic| topic.bytes,
-            ),
-            (
-                "pulsar_storage_backlog_size",
-                Kind::Gauge,
-                "Bytes from the oldest unacked entry onward.",
-                |topic| {
-                    topic
-                        .subscriptions
-                        .iter()
-                        .map(|sub| sub.backlog_bytes)
-                        .max()
-                        .unwrap_or(0)
-                },
-            ),
-        ];
-        for (name, kind, help, get) in FAMILIES {
-            page.family(name, kind, help);
-            for (namespace, topic) in &self.0 {
-                page.number(&labels(namespace, topic), get(topic));
-            }
-        }
-        type Rate = fn(&Collector, &TopicStats) -> f64;
-        const RATES: [(&str, &str, Rate); 5] = [
-            (
-                "pulsar_storage_read_rate",
-                "Entries read from disk per second.",
-                |collector, topic| collector.rate_of_topic(topic, |topic| topic.entries_read),
-            ),
-            (
-                "pulsar_rate_in",
-                "Messages published per second.",
-                Collector::rate_in,
-            ),
-            (
-                "pulsar_rate_out",
-                "Messages delivered per second.",
-                rate_out,
-            ),
-            (
-                "pulsar_throughput_in",
-                "Bytes published per second.",
-                Collector::bytes_in,
-            ),
-            (
-                "pulsar_throughput_out",
-                "Bytes delivered per second.",
-                Collector::bytes_out,
-            ),
-        ];
-        for (name, help, rate) in RATES {
-            page.family(name, Kind::Gauge, help);
-            for (namespace, topic) in &self.0 {
-                page.decimal(&labels(namespace, topic), rate(collector, topic));
-            }
-        }
-    }
-
-    fn subscriptions(&self, page: &mut Page, collector: &Collector) {
-        type Get = fn(&SubscriptionStats) -> u64;
-        const FAMILIES: [(&str, &str, Get); 11] = [
-            (
-                "pulsar_subscription_back_log",
-                "Backlog in messages.",
-                |sub| sub.backlog_messages,
-            ),
-            (
-                "pulsar_subscription_delayed",
-                "Delayed messages that are not yet due.",
-                |sub| sub.delayed_messages,
-            ),
-            (
-                "pulsar_subscription_back_log_no_delayed",
-                "Backlog in messages, excluding delayed ones.",
-                |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
-            ),
-            (
-                "pulsar_subscription_last_acked_timestamp",
-                "Time of the last ack, Unix milliseconds.",
-                |sub| sub.last.acked_unix_ms,
-            ),
-            (
-                "pulsar_subscription_last_consumed_timestamp",
-                "Time of the last delivery, Unix milliseconds.",
-                |sub| sub.last.sent_unix_ms,
-            ),
-            (
-                "pulsar_subscription_last_consumed_flow_timestamp",
-                "Time of the last permit grant, Unix milliseconds.",
-                |sub| sub.last.flow_unix_ms,
-            ),
-            (
-                "pulsar_subscription_last_mark_delete_advanced_timestamp",
-                "Time the mark-delete position last advanced, Unix milliseconds.",
-                |sub| sub.mark_delete_unix_ms,
-            ),
-            (
-                "pulsar_subscription_in_replay",
-                "Entries awaiting redelivery.",
-                |sub| sub.replay_entries,
-            ),
-            (
-                "pulsar_subscription_unacked_messages",
-                "Messages delivered and not acked.",
-                |sub| sub.unacked_messages,
-            ),
-            (
-                "pulsar_subscription_blocked_on_unacked_messages",
-                "1 if the unacked limit is reached.",
-                |sub| u64::from(sub.blocked),
-            ),
-            (
-                "pulsar_subscription_consumers_count",
-                "Consumers attached.",
-                |sub| sub.consumers.len() as u64,
-            ),
-        ];
-        for (name, help, get) in FAMILIES {
-            page.family(name, Kind::Gauge, help);
-            self.each_subscription(|labels, _, sub| page.number(labels, get(sub)));
-        }
-        for (_, family, count) in SUBSCRIPTION_RATES {
-            let Some((name, what)) = family else { continue };
-            page.family(name, Kind::Gauge, &format!("{what} per second."));
-            self.each_subscription(|labels, topic, sub| {
-                page.decimal(labels, collector.rate_of(&topic.name, sub, count));
-            });
-        }
-    }
-
-    fn waits(&self, page: &mut Page) {
-        let help = "Time spent waiting between dispatch passes, by reason.";
-        page.family(
-            "pelton_subscription_wait_seconds_total",
-            Kind::Counter,
-            help,
-        );
-        self.each_subscription(|labels, _, sub| {
-            for (kind, ns) in sub.waited.iter() {
-                page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
-            }
-        });
-        let mut rows = Vec::new();
-        self.each_subscription(|labels, _, sub| rows.push((labels.to_vec(), sub.throttled)));
-        let rows: Vec<_> = rows
-            .iter()
-            .map(|(labels, throttled)| (&labels[..], *throttled))
-            .collect();
-        throttled_page(page, &rows);
-    }
-
-    fn consumers(&self, page: &mut Page, collector: &Collector) {
-        for (_, family, count) in CONSUMER_RATES {
-            let Some((name, what)) = family else { continue };
-            page.family(name, Kind::Gauge, &format!("{what} per second."));
-            self.each_consumer(|labels, of, consumer| {
-                page.decimal(labels, collector.rate_of_consumer(of, consumer, count));
-            });
-        }
-        page.family(
-            "pulsar_consumer_blocked_on_unacked_messages",
-            Kind::Gauge,
-            "1 if the unacked limit is reached.",
-        );
-        self.each_consumer(|labels, _, consumer| page.number(labels, consumer.blocked.into()));
-        page.family(
-            "pulsar_consumer_unacked_messages",
-            Kind::Gauge,
-            "Messages delivered and not acked.",
-        );
-        self.each_consumer(|labels, _, consumer| page.number(labels, consumer.unacked_messages));
-        page.family(
-            "pulsar_consumer_available_permits",
-            Kind::Gauge,
-            "Permits in messages; below zero is debt.",
-        );
-        self.each_consumer(|labels, _, consumer| {
-            page.decimal(labels, consumer.available_permits as f64);
-        });
-        page.family(
-            "pelton_consumer_avg_messages_per_entry",
-            Kind::Gauge,
-            "Moving average of messages per entry.",
-        );
-        self.each_consumer(|labels, _, consumer| {
-            page.number(
-                labels,
-                (consumer.avg_messages_per_entry + 0.5).floor() as u64,
-            );
-        });
-    }
-
-    fn each_subscription<'s>(
-        &'s self,
-        mut visit: impl FnMut(&[(&'s str, &'s str)], &'s TopicStats, &'s SubscriptionStats),
-    ) {
-        for (namespace, topic) in &self.0 {
-            let [cluster, namespace, name] = labels(namespace, topic);
-            for sub in &topic.subscriptions {
-                visit(
-                    &[cluster, namespace, name, ("subscription", &sub.name)],
-                    topic,
-                    sub,
-                );
-            }
-        }
-    }
-
-    fn each_consumer(&self, mut visit: impl FnMut(&[(&str, &str)], (&str, &str), &ConsumerStats)) {
-        self.each_subscription(|labels, topic, sub| {
-            for consumer in &sub.consumers {
-                let number = consumer.id.slot.to_string();
-                let own = [
-                    ("consumer_name", &*consumer.name),
-                    ("consumer_id", &*number),
-                ];
-                visit(&[labels, &own].concat(), (&topic.name, &sub.name), consumer);
-            }
-        });
-    }
-}
-
-fn labels<'a>(namespace: &'a str, topic: &'a TopicStats) -> [(&'a str, &'a str); 3] {
-    [CLUSTER, ("namespace", namespace), ("topic", &topic.name)]
 }

@@ -13,7 +13,7 @@ use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::Namespace;
 
 pub(in crate::admin) async fn tenants(cx: &Context) -> Result {
-    let topics = topic_names(cx).await?;
+    let topics = cx.topic_names().await?;
     let tenants: BTreeSet<_> = namespaces(&topics).map(|it| it.tenant).collect();
     Ok(response::json(tenants))
 }
@@ -47,7 +47,7 @@ pub(in crate::admin) async fn topics(
     ns: Namespace<'_>,
     domain: Option<Domain>,
 ) -> Result {
-    Ok(topic_list(topic_names(cx).await?, ns, domain))
+    Ok(topic_list(cx.topic_names().await?, ns, domain))
 }
 
 pub(in crate::admin) async fn partitioned_topics(
@@ -81,12 +81,6 @@ pub(in crate::admin) async fn revoke(cx: &Context, ns: Namespace<'_>, role: &str
     Ok(response::no_content())
 }
 
-async fn topic_names(cx: &Context) -> Result<Vec<String>> {
-    let shards = cx.stats().await?;
-    let topics = shards.into_iter().flat_map(|shard| shard.broker.topics);
-    Ok(topics.map(|topic| topic.name).collect())
-}
-
 fn namespaces(topics: &[String]) -> impl Iterator<Item = pelton_wire::Namespace<'_>> {
     topics
         .iter()
@@ -97,7 +91,7 @@ fn namespaces(topics: &[String]) -> impl Iterator<Item = pelton_wire::Namespace<
 
 /// Fails with 404 if the tenant has no namespaces.
 async fn tenant_namespaces(cx: &Context, tenant: &str) -> Result<BTreeSet<String>> {
-    let names: BTreeSet<_> = namespaces(&topic_names(cx).await?)
+    let names: BTreeSet<_> = namespaces(&cx.topic_names().await?)
         .filter(|it| it.tenant == tenant)
         .map(|it| format!("{tenant}/{}", it.name))
         .collect();

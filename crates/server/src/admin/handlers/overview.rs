@@ -2,12 +2,12 @@
 
 use pelton_metrics::{Histogram, ShardMetrics};
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{Explanation, TopicStats};
+use pelton_shard::broker::Explanation;
 use serde_json::{Value, json};
 
 use super::stats::{reasons_of, sum};
-use crate::admin::collector::Collector;
-use crate::admin::context::Context;
+use crate::admin::context::{Context, ServerStats};
+use crate::admin::measured::Measured;
 use crate::admin::response::{self, Result};
 use crate::state::Counters;
 
@@ -20,38 +20,33 @@ pub(in crate::admin) async fn page(_: &Context) -> Result {
 }
 
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
-    let all = cx.stats().await?;
-    let explanations = cx.explanations().await?;
-    let collector = cx.collector();
-    let shards: Vec<Value> = all
+    let ServerStats { shards, mut topics } = cx.stats().await?;
+    let shards: Vec<Value> = shards
         .iter()
-        .map(|shard| shard_json(shard, collector.recent(shard.shard)))
-        .collect();
-    let mut topics: Vec<(u32, &TopicStats)> = all
-        .iter()
-        .flat_map(|shard| shard.broker.topics.iter().map(|topic| (shard.shard, topic)))
+        .map(|shard| {
+            let topics = topics.iter().filter(|it| it.shard() == shard.shard).count();
+            shard_json(shard, topics, cx.collector().recent(shard.shard))
+        })
         .collect();
     let topics_total = topics.len();
-    topics.sort_by_key(|&(_, topic)| {
-        let backlog = sum(topic, |subscription| subscription.backlog_messages);
-        (std::cmp::Reverse(backlog), &topic.name)
+    topics.sort_by_cached_key(|topic| {
+        let backlog = sum(topic.stats(), |subscription| subscription.backlog_messages);
+        (std::cmp::Reverse(backlog), topic.stats().name.clone())
     });
     topics.truncate(TOPICS_SHOWN);
-    let topics: Vec<Value> = topics
-        .into_iter()
-        .map(|(shard, topic)| topic_json(&collector, &explanations, shard, topic))
-        .collect();
+    let explanations = cx.explanations().await?;
+    let shown = Vec::from_iter(topics.iter().map(|it| topic_json(it, &explanations)));
     Ok(response::json(json!({
         "version": env!("CARGO_PKG_VERSION"),
         "startedUnixMs": cx.shared().started_ms,
         "connections": connections_json(&cx.shared().counters),
         "shards": shards,
         "topicsTotal": topics_total,
-        "topics": topics,
+        "topics": shown,
     })))
 }
 
-fn shard_json(shard: &ShardStats, recent: &ShardMetrics) -> Value {
+fn shard_json(shard: &ShardStats, topics: usize, recent: &ShardMetrics) -> Value {
     let latencies = |histogram: &Histogram| {
         let summary = histogram.summary();
         json!({
@@ -61,7 +56,7 @@ fn shard_json(shard: &ShardStats, recent: &ShardMetrics) -> Value {
     };
     json!({
         "shard": shard.shard,
-        "topics": shard.broker.topics.len(),
+        "topics": topics,
         "controlDepth": shard.lanes.control,
         "dataDepth": shard.lanes.data as u64 + shard.lanes.entries,
         "turn": latencies(&recent.turn),
@@ -74,12 +69,8 @@ fn shard_json(shard: &ShardStats, recent: &ShardMetrics) -> Value {
     })
 }
 
-fn topic_json(
-    collector: &Collector,
-    explanations: &[Explanation],
-    shard: u32,
-    topic: &TopicStats,
-) -> Value {
+fn topic_json(measured: &Measured, explanations: &[Explanation]) -> Value {
+    let topic = measured.stats();
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(explanations, &topic.name, &sub.name);
         let waits = reasons.iter().map(
@@ -91,17 +82,17 @@ fn topic_json(
             "consumers": sub.consumers.len(),
             "backlogMessages": sub.backlog_messages,
             "unackedMessages": sub.unacked_messages,
-            "rateOut": collector.rate_out(&topic.name, sub),
+            "rateOut": measured.rate_of(sub, |sub| sub.delivered_messages),
             "waits": waits.collect::<Vec<_>>(),
         })
     });
     json!({
         "name": topic.name,
-        "shard": shard,
+        "shard": measured.shard(),
         "producers": topic.producers,
         "messages": topic.messages,
         "bytes": topic.bytes,
-        "rateIn": collector.rate_in(topic),
+        "rateIn": measured.rate_in(),
         "subscriptions": subscriptions.collect::<Vec<_>>(),
     })
 }

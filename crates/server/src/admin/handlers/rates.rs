@@ -1,10 +1,10 @@
 //! Dispatch rate limits of one subscription and of the whole server. A topic's limits are policies.
 
 use pelton_shard::Ports;
-use pelton_shard::broker::Request;
 use pelton_shard::broker::flow::DispatchRate;
+use pelton_shard::broker::{Reply, Request};
 
-use crate::admin::context::{Context, call};
+use crate::admin::context::{Context, call, unexpected};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
 
@@ -28,7 +28,13 @@ pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Resul
 }
 
 pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
-    let rate = cx.stats().await?[0].broker.dispatch_rate;
+    let request = Request::StatsPage {
+        after: String::new(),
+    };
+    let rate = match call(&cx.shared().handles[0], request, Ports::None).await? {
+        Reply::StatsPage(page) => page.content.dispatch_rate,
+        other => return Err(unexpected(&other)),
+    };
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {
         true => Ok(response::json(rate)),
         false => Ok(response::no_content()),

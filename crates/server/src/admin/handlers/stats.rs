@@ -10,11 +10,11 @@ use pelton_shard::broker::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::admin::collector::Collector;
-use crate::admin::context::Context;
+use crate::admin::context::{Context, explain};
+use crate::admin::measured::Measured;
 use crate::admin::request::Request;
 use crate::admin::response::{self, Result};
-use crate::admin::target::{Topic, find_stats};
+use crate::admin::target::Topic;
 use crate::registry::Registration;
 
 /// A counter reported as a rate: its JSON key, its metric name and help if it has a metric, and its
@@ -45,13 +45,10 @@ pub(super) const CONSUMER_RATES: [Rate<ConsumerStats>; 5] = [
     ("chunkedMessageRate", None, |it| it.chunked_messages),
 ];
 
-pub(in crate::admin) async fn get(Topic { cx, path }: Topic<'_>) -> Result {
-    let name = &path.name;
-    // Fails for a missing topic without waiting for a rate sample.
-    cx.find(name).await?;
-    let all = cx.stats_with_rates().await?;
-    let explanations = cx.explanations().await?;
-    let stats = topic(cx, find_stats(&all, name)?, &explanations).await?;
+pub(in crate::admin) async fn get(target: Topic<'_>) -> Result {
+    let cx = target.cx;
+    let measured = cx.measure(&[target.path.name.clone()].into()).await?;
+    let stats = topic(cx, measured.first().ok_or_else(|| target.not_found())?).await?;
     Ok(response::json(without_excluded(stats, cx.request())?))
 }
 
@@ -74,14 +71,12 @@ fn without_excluded(mut stats: Value, request: &Request) -> Result<Value> {
 pub(in crate::admin) async fn partitioned(target: Topic<'_>) -> Result {
     let cx = target.cx;
     let names = target.partition_names(target.require_partitions().await?);
-    let all = cx.stats_with_rates().await?;
-    let explanations = cx.explanations().await?;
     let (mut total, mut partitions) =
         (json!({ "publishers": [], "subscriptions": {} }), Map::new());
-    for found in names.iter().filter_map(|name| find_stats(&all, name).ok()) {
-        let part = without_excluded(topic(cx, found, &explanations).await?, cx.request())?;
+    for measured in cx.measure(&names).await? {
+        let part = without_excluded(topic(cx, &measured).await?, cx.request())?;
         add("", &mut total, &part);
-        partitions.insert(found.1.name.clone(), part);
+        partitions.insert(measured.stats().name.clone(), part);
     }
     if !cx.request().flag("perPartition", true)? {
         partitions.clear();
@@ -119,9 +114,8 @@ fn add(name: &str, total: &mut Value, part: &Value) {
     }
 }
 
-pub(in crate::admin) async fn internal(Topic { cx, path }: Topic<'_>) -> Result {
-    let all = cx.stats().await?;
-    let (_, topic) = find_stats(&all, &path.name)?;
+pub(in crate::admin) async fn internal(target: Topic<'_>) -> Result {
+    let topic = target.stats().await?;
     let cursors = topic.subscriptions.iter().map(|sub| {
         let cursor = json!({
             "markDeletePosition": format_position(sub.mark_delete),
@@ -142,22 +136,18 @@ pub(in crate::admin) async fn internal(Topic { cx, path }: Topic<'_>) -> Result 
     })))
 }
 
-async fn topic(
-    cx: &Context,
-    (shard, topic): (u32, &TopicStats),
-    explanations: &[Explanation],
-) -> Result<Value> {
+async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
+    let (shard, topic) = (measured.shard(), measured.stats());
     let name = &topic.name;
-    let policy = cx.find(name).await?.1.policy;
-    let collector = cx.collector();
+    let (owner, found) = cx.find(name).await?;
+    let (policy, explanations) = (found.policy, explain(owner, found.id).await?);
     let producers = cx.shared().registry.producers().of_topic(name);
     let consumers = cx.shared().registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {
-        let reasons = reasons_of(explanations, name, &sub.name);
-        let mut value = subscription(&collector, name, sub, reasons);
+        let reasons = reasons_of(&explanations, name, &sub.name);
+        let mut value = subscription(measured, sub, reasons);
         let details = by_consumer(sub, reasons, &consumers);
-        let to_json =
-            |it: &ConsumerStats| consumer(&collector, (name, &sub.name), it, &details[&it.id.slot]);
+        let to_json = |it: &ConsumerStats| consumer(measured, sub, it, &details[&it.id.slot]);
         value["consumers"] = sub.consumers.iter().map(to_json).collect();
         (sub.name.clone(), value)
     });
@@ -169,12 +159,12 @@ async fn topic(
         .iter()
         .map(|client| with_client(json!({ "producerName": client.name() }), Some(client)));
     Ok(json!({
-        "msgRateIn": collector.rate_in(topic),
-        "msgRateOut": rate_out(&collector, topic),
+        "msgRateIn": measured.rate_in(),
+        "msgRateOut": measured.rate_out(),
         "msgInCounter": topic.messages,
         "msgOutCounter": sum(topic, |sub| sub.delivered_messages),
-        "msgThroughputIn": collector.bytes_in(topic),
-        "msgThroughputOut": collector.bytes_out(topic),
+        "msgThroughputIn": measured.bytes_in(),
+        "msgThroughputOut": measured.bytes_out(),
         "bytesInCounter": topic.published_bytes,
         "bytesOutCounter": sum(topic, |sub| sub.delivered_bytes),
         "storageSize": topic.bytes,
@@ -192,12 +182,7 @@ async fn topic(
     }))
 }
 
-fn subscription(
-    collector: &Collector,
-    topic: &str,
-    sub: &SubscriptionStats,
-    reasons: &[Reason],
-) -> Value {
+fn subscription(measured: &Measured, sub: &SubscriptionStats, reasons: &[Reason]) -> Value {
     let keys = sub.keys.as_ref();
     let mut value = json!({
         "type": sub.kind,
@@ -237,7 +222,7 @@ fn subscription(
         "reasons": reasons,
     });
     for (name, _, count) in SUBSCRIPTION_RATES {
-        value[name] = collector.rate_of(topic, sub, count).into();
+        value[name] = measured.rate_of(sub, count).into();
     }
     // There are no filters on the server.
     for outcome in ["Processed", "Accepted", "Rejected", "Rescheduled"] {
@@ -296,8 +281,8 @@ fn by_consumer<'a>(
 }
 
 fn consumer(
-    collector: &Collector,
-    owner: (&str, &str),
+    measured: &Measured,
+    sub: &SubscriptionStats,
     consumer: &ConsumerStats,
     details: &ConsumerDetails<'_>,
 ) -> Value {
@@ -326,7 +311,7 @@ fn consumer(
         },
     });
     for (name, _, count) in CONSUMER_RATES {
-        value[name] = collector.rate_of_consumer(owner, consumer, count).into();
+        value[name] = measured.rate_of_consumer(sub, consumer, count).into();
     }
     let value = with_client(value, details.client);
     with_drains_and_times(
@@ -376,12 +361,6 @@ pub(super) fn reasons_of<'a>(
 /// Clamps a field that Pulsar's tools parse as a 32-bit integer.
 fn as_i32(number: impl Into<i128>) -> i32 {
     number.into().clamp(i32::MIN.into(), i32::MAX.into()) as i32
-}
-
-/// Sums the rates of all subscriptions. `Iterator::sum` would return -0 for none.
-pub(super) fn rate_out(collector: &Collector, topic: &TopicStats) -> f64 {
-    let subs = topic.subscriptions.iter();
-    subs.fold(0.0, |sum, sub| sum + collector.rate_out(&topic.name, sub))
 }
 
 pub(super) fn sum(topic: &TopicStats, count: impl Fn(&SubscriptionStats) -> u64) -> u64 {

@@ -9,6 +9,7 @@ use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 
 use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
+use crate::admin::MetricsDetail;
 use crate::cli::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on its own port. Clients need only the --listen address and find the others by
@@ -66,6 +67,10 @@ pub(crate) struct Serve {
     /// Limits /metrics, /pelton/*, the page and lists to the namespaces in which the caller's role has a right
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) restrict_metrics: bool,
+
+    /// Smallest object with its own series in /metrics, unless a scrape sets ?detail=
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
+    pub(crate) metrics_detail: MetricsDetail,
 
     /// Least severe level that is logged to standard error
     #[arg(long, value_enum, value_name = "LEVEL", default_value_t = LogLevel::Info)]

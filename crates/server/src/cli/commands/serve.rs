@@ -43,6 +43,7 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
     let limits = options.limits;
     let mut bound = BoundServer::bind(options, Clock::new())?;
     let admin = bound.bind_admin(serve.admin)?;
+    bound.set_metrics_detail(serve.metrics_detail);
     let runtime = open_engine(serve, shards, &limits)?;
     let server = bound.start(&runtime)?;
     if runtime.shards() > 1 {

@@ -1,0 +1,381 @@
+//! The series of topics, subscriptions and consumers.
+//!
+//! The format keeps the series of a family together, so every family makes a pass over the topics.
+//! Only their statistics are held; the much larger text is sent as it is written.
+
+use std::io;
+
+use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
+use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
+
+use super::CLUSTER;
+use crate::admin::detail::MetricsDetail;
+use crate::admin::handlers::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, sum};
+use crate::admin::measured::Measured;
+use crate::admin::stream::BodyWriter;
+use crate::topic::TopicPath;
+
+/// The text that is collected before it is sent.
+const PART_BYTES: usize = 64 << 10;
+
+type Get<T, V = u64> = fn(&T) -> V;
+type Labels<'a> = &'a [(&'a str, &'a str)];
+/// A family's name, type and help text.
+type Family<'a> = (&'static str, Kind, &'a str);
+
+const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
+    (
+        "pulsar_in_bytes_total",
+        Kind::Counter,
+        "Bytes published.",
+        |topic| topic.published_bytes,
+    ),
+    (
+        "pulsar_out_bytes_total",
+        Kind::Counter,
+        "Bytes delivered.",
+        |topic| sum(topic, |sub| sub.delivered_bytes),
+    ),
+    (
+        "pulsar_in_messages_total",
+        Kind::Counter,
+        "Messages published.",
+        |topic| topic.messages,
+    ),
+    (
+        "pulsar_out_messages_total",
+        Kind::Counter,
+        "Messages delivered.",
+        |topic| sum(topic, |sub| sub.delivered_messages),
+    ),
+    (
+        "pulsar_msg_backlog",
+        Kind::Gauge,
+        "Backlog in messages, summed over subscriptions.",
+        |topic| sum(topic, |sub| sub.backlog_messages),
+    ),
+    (
+        "pulsar_storage_size",
+        Kind::Gauge,
+        "Bytes of retained entries.",
+        |topic| topic.bytes,
+    ),
+    (
+        "pulsar_storage_backlog_size",
+        Kind::Gauge,
+        "Bytes from the oldest unacked entry onward.",
+        |topic| {
+            topic
+                .subscriptions
+                .iter()
+                .map(|sub| sub.backlog_bytes)
+                .max()
+                .unwrap_or(0)
+        },
+    ),
+];
+
+const TOPIC_RATES: [(&str, &str, Get<Measured, f64>); 5] = [
+    (
+        "pulsar_storage_read_rate",
+        "Entries read from disk per second.",
+        |topic| topic.rate(|topic| topic.entries_read),
+    ),
+    (
+        "pulsar_rate_in",
+        "Messages published per second.",
+        Measured::rate_in,
+    ),
+    (
+        "pulsar_rate_out",
+        "Messages delivered per second.",
+        Measured::rate_out,
+    ),
+    (
+        "pulsar_throughput_in",
+        "Bytes published per second.",
+        Measured::bytes_in,
+    ),
+    (
+        "pulsar_throughput_out",
+        "Bytes delivered per second.",
+        Measured::bytes_out,
+    ),
+];
+
+const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
+    (
+        "pulsar_subscription_back_log",
+        "Backlog in messages.",
+        |sub| sub.backlog_messages,
+    ),
+    (
+        "pulsar_subscription_delayed",
+        "Delayed messages that are not yet due.",
+        |sub| sub.delayed_messages,
+    ),
+    (
+        "pulsar_subscription_back_log_no_delayed",
+        "Backlog in messages, excluding delayed ones.",
+        |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
+    ),
+    (
+        "pulsar_subscription_last_acked_timestamp",
+        "Time of the last ack, Unix milliseconds.",
+        |sub| sub.last.acked_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_consumed_timestamp",
+        "Time of the last delivery, Unix milliseconds.",
+        |sub| sub.last.sent_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_consumed_flow_timestamp",
+        "Time of the last permit grant, Unix milliseconds.",
+        |sub| sub.last.flow_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_mark_delete_advanced_timestamp",
+        "Time the mark-delete position last advanced, Unix milliseconds.",
+        |sub| sub.mark_delete_unix_ms,
+    ),
+    (
+        "pulsar_subscription_in_replay",
+        "Entries awaiting redelivery.",
+        |sub| sub.replay_entries,
+    ),
+    (
+        "pulsar_subscription_unacked_messages",
+        "Messages delivered and not acked.",
+        |sub| sub.unacked_messages,
+    ),
+    (
+        "pulsar_subscription_blocked_on_unacked_messages",
+        "1 if the unacked limit is reached.",
+        |sub| u64::from(sub.blocked),
+    ),
+    (
+        "pulsar_subscription_consumers_count",
+        "Consumers attached.",
+        |sub| sub.consumers.len() as u64,
+    ),
+];
+
+const CONSUMER_FAMILIES: [(&str, &str, Get<ConsumerStats, f64>); 4] = [
+    (
+        "pulsar_consumer_blocked_on_unacked_messages",
+        "1 if the unacked limit is reached.",
+        |consumer| consumer.blocked.into(),
+    ),
+    (
+        "pulsar_consumer_unacked_messages",
+        "Messages delivered and not acked.",
+        |consumer| consumer.unacked_messages as f64,
+    ),
+    (
+        "pulsar_consumer_available_permits",
+        "Permits in messages; below zero is debt.",
+        |consumer| consumer.available_permits as f64,
+    ),
+    (
+        "pelton_consumer_avg_messages_per_entry",
+        "Moving average of messages per entry.",
+        |consumer| (consumer.avg_messages_per_entry + 0.5).floor(),
+    ),
+];
+
+/// Topics that clients can reach, with their namespace.
+#[derive(Default)]
+pub(super) struct Topics(Vec<(String, Measured)>);
+
+impl Topics {
+    pub(super) fn new(all: Vec<Measured>) -> Topics {
+        let named = all.into_iter().filter_map(|topic| {
+            let path = TopicPath::parse(&topic.stats().name).ok()?;
+            Some((path.namespace().to_owned(), topic))
+        });
+        Topics(named.collect())
+    }
+
+    /// Writes server-wide counts, which exist even without topics.
+    pub(super) fn count(&self, page: &mut Page) {
+        let total = |of: fn(&TopicStats) -> usize| {
+            self.0
+                .iter()
+                .map(|(_, topic)| of(topic.stats()) as u64)
+                .sum()
+        };
+        let consumers = |topic: &TopicStats| {
+            topic
+                .subscriptions
+                .iter()
+                .map(|sub| sub.consumers.len())
+                .sum()
+        };
+        page.family("pulsar_topics_count", Kind::Gauge, "Topics.");
+        page.number(&[CLUSTER], self.0.len() as u64);
+        page.family("pulsar_subscriptions_count", Kind::Gauge, "Subscriptions.");
+        page.number(&[CLUSTER], total(|topic| topic.subscriptions.len()));
+        page.family("pulsar_producers_count", Kind::Gauge, "Producers attached.");
+        page.number(&[CLUSTER], total(|topic| topic.producers));
+        page.family("pulsar_consumers_count", Kind::Gauge, "Consumers attached.");
+        page.number(&[CLUSTER], total(consumers));
+    }
+
+    /// Sends the series down to the level `detail`.
+    pub(super) async fn write(
+        &self,
+        detail: MetricsDetail,
+        body: &mut BodyWriter,
+    ) -> io::Result<()> {
+        let mut writer = Writer {
+            topics: &self.0,
+            page: Page::new(),
+            body,
+        };
+        if detail >= MetricsDetail::Topic {
+            writer.topics().await?;
+        }
+        if detail >= MetricsDetail::Subscription {
+            writer.subscriptions().await?;
+        }
+        if detail >= MetricsDetail::Consumer {
+            writer.consumers().await?;
+        }
+        writer.body.write(writer.page.finish()).await
+    }
+}
+
+struct Writer<'a> {
+    topics: &'a [(String, Measured)],
+    page: Page,
+    body: &'a mut BodyWriter,
+}
+
+impl Writer<'_> {
+    async fn topics(&mut self) -> io::Result<()> {
+        for (name, kind, help, get) in TOPIC_FAMILIES {
+            self.per_topic((name, kind, help), |page, labels, topic| {
+                page.number(labels, get(topic.stats()));
+            })
+            .await?;
+        }
+        for (name, help, rate) in TOPIC_RATES {
+            self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
+                page.decimal(labels, rate(topic));
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn subscriptions(&mut self) -> io::Result<()> {
+        for (name, help, get) in SUBSCRIPTION_FAMILIES {
+            self.per_subscription((name, Kind::Gauge, help), |page, labels, _, sub| {
+                page.number(labels, get(sub));
+            })
+            .await?;
+        }
+        for (_, family, count) in SUBSCRIPTION_RATES {
+            let Some((name, what)) = family else { continue };
+            let help = format!("{what} per second.");
+            self.per_subscription((name, Kind::Gauge, &help), |page, labels, topic, sub| {
+                page.decimal(labels, topic.rate_of(sub, count));
+            })
+            .await?;
+        }
+        let name = "pelton_subscription_wait_seconds_total";
+        let help = "Time spent waiting between dispatch passes, by reason.";
+        self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
+            for (kind, ns) in sub.waited.iter() {
+                page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
+            }
+        })
+        .await?;
+        for &(name, help, series) in THROTTLED_FAMILIES {
+            self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
+                series(page, labels, &sub.throttled);
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn consumers(&mut self) -> io::Result<()> {
+        for (_, family, count) in CONSUMER_RATES {
+            let Some((name, what)) = family else { continue };
+            let rate = |topic: &Measured, sub: &SubscriptionStats, consumer: &ConsumerStats| {
+                topic.rate_of_consumer(sub, consumer, count)
+            };
+            self.per_consumer(name, &format!("{what} per second."), rate)
+                .await?;
+        }
+        for (name, help, get) in CONSUMER_FAMILIES {
+            self.per_consumer(name, help, |_, _, consumer| get(consumer))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn per_topic(
+        &mut self,
+        (name, kind, help): Family<'_>,
+        series: impl Fn(&mut Page, Labels<'_>, &Measured),
+    ) -> io::Result<()> {
+        self.page.family(name, kind, help);
+        for (namespace, topic) in self.topics {
+            let name = &topic.stats().name;
+            let labels = [CLUSTER, ("namespace", namespace), ("topic", name)];
+            series(&mut self.page, &labels, topic);
+            self.send_part().await?;
+        }
+        Ok(())
+    }
+
+    async fn per_subscription(
+        &mut self,
+        (name, kind, help): Family<'_>,
+        series: impl Fn(&mut Page, Labels<'_>, &Measured, &SubscriptionStats),
+    ) -> io::Result<()> {
+        self.page.family(name, kind, help);
+        for (namespace, topic) in self.topics {
+            for sub in &topic.stats().subscriptions {
+                let labels = [
+                    CLUSTER,
+                    ("namespace", namespace),
+                    ("topic", &topic.stats().name),
+                    ("subscription", &sub.name),
+                ];
+                series(&mut self.page, &labels, topic, sub);
+                self.send_part().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn per_consumer(
+        &mut self,
+        name: &'static str,
+        help: &str,
+        gauge: impl Fn(&Measured, &SubscriptionStats, &ConsumerStats) -> f64,
+    ) -> io::Result<()> {
+        self.per_subscription((name, Kind::Gauge, help), |page, labels, topic, sub| {
+            for consumer in &sub.consumers {
+                let number = consumer.id.slot.to_string();
+                let own = [
+                    ("consumer_name", &*consumer.name),
+                    ("consumer_id", &*number),
+                ];
+                page.decimal(&[labels, &own].concat(), gauge(topic, sub, consumer));
+            }
+        })
+        .await
+    }
+
+    async fn send_part(&mut self) -> io::Result<()> {
+        match self.page.take_part(PART_BYTES) {
+            Some(part) => self.body.write(part).await,
+            None => Ok(()),
+        }
+    }
+}

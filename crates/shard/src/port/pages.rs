@@ -1,0 +1,103 @@
+//! Walks over all topics of a shard, one page per request.
+//!
+//! The caller asks for the next page and holds the result, so a turn does a bounded amount of work
+//! however many topics there are. Each topic is seen at most once, but not all at the same instant.
+
+use pelton_broker::{BrokerStats, Explanation, Paged, Reply, Request, StorageStats};
+
+use super::{NoReply, Ports, ShardHandle, ShardStats};
+
+impl ShardHandle {
+    /// Adds the remaining topics to the reply to [`Control::Stats`](super::Control::Stats).
+    ///
+    /// # Errors
+    /// Fails if the shard stops.
+    pub async fn complete_stats(&self, first: Paged<ShardStats>) -> Result<ShardStats, NoReply> {
+        let (mut stats, mut next) = (first.content, first.next);
+        while let Some(after) = next {
+            let Reply::StatsPage(page) = self.ask(Request::StatsPage { after }).await? else {
+                return Err(NoReply);
+            };
+            next = page.next;
+            append(&mut stats.broker, page.content);
+        }
+        stats.notes.extend(damage_notes(&stats.broker));
+        Ok(stats)
+    }
+
+    /// Explains every stalled subscription. The first request is sent immediately.
+    pub fn explain_all(&self) -> impl Future<Output = Result<Vec<Explanation>, NoReply>> + use<> {
+        let (shard, after) = (self.clone(), String::new());
+        let mut reply = self.ask(Request::ExplainPage { after });
+        async move {
+            let mut all = Vec::new();
+            while let Reply::ExplainPage(page) = reply.await? {
+                all.extend(page.content);
+                let Some(after) = page.next else {
+                    return Ok(all);
+                };
+                reply = shard.ask(Request::ExplainPage { after });
+            }
+            Err(NoReply)
+        }
+    }
+
+    /// Passes the names of all topics to `each`, in order and a page at a time.
+    ///
+    /// # Errors
+    /// Fails if the shard stops.
+    pub async fn topic_names(&self, mut each: impl FnMut(Vec<String>)) -> Result<(), NoReply> {
+        let mut next = Some(String::new());
+        while let Some(after) = next {
+            let Reply::NamesPage(page) = self.ask(Request::NamesPage { after }).await? else {
+                return Err(NoReply);
+            };
+            next = page.next;
+            each(page.content);
+        }
+        Ok(())
+    }
+
+    /// Returns the shard's disk use and collection work. The request is sent immediately.
+    pub fn storage_stats(&self) -> impl Future<Output = Result<StorageStats, NoReply>> + use<> {
+        let reply = self.ask(Request::StorageStats);
+        async move {
+            match reply.await? {
+                Reply::StorageStats(stats) => Ok(*stats),
+                _ => Err(NoReply),
+            }
+        }
+    }
+
+    /// Sends a request that the broker never refuses.
+    fn ask(&self, request: Request) -> impl Future<Output = Result<Reply, NoReply>> + use<> {
+        let reply = self.send_request(request, Ports::None);
+        async move {
+            let result = std::future::poll_fn(|task| reply.poll(task.waker())).await?;
+            result.map_err(|_| NoReply)
+        }
+    }
+}
+
+fn append(all: &mut BrokerStats, page: BrokerStats) {
+    all.topics.extend(page.topics);
+    let sums = all.tokens.iter_mut().flatten();
+    for (sum, part) in sums.zip(page.tokens.into_iter().flatten()) {
+        sum.debt = sum.debt.saturating_add(part.debt);
+        sum.leased = sum.leased.saturating_add(part.leased);
+    }
+}
+
+/// Returns a note for each subscription that skipped unreadable entries.
+fn damage_notes(broker: &BrokerStats) -> impl Iterator<Item = String> {
+    broker.topics.iter().flat_map(|topic| {
+        topic.subscriptions.iter().filter_map(|sub| {
+            let first = sub.first_damaged?;
+            Some(format!(
+                "topic {:?}: {} entries of subscription {:?} cannot be read and were skipped, the \
+                 first at ledger {}, entry {}; `pelton log verify` lists the damaged files",
+                topic.name, sub.damaged_entries, sub.name, first.ledger, first.entry
+            ))
+        })
+    })
+}

@@ -21,6 +21,7 @@ mod workloads;
 mod binary;
 mod engine;
 mod syscalls;
+mod topics;
 
 /// Takes the target's name, by which a child process selects it. Returns `None` in such a child.
 type Measure = fn(&str) -> Option<f64>;
@@ -37,6 +38,8 @@ const TARGETS: &[(&str, f64, Measure)] = &[
     ("syscalls_per_1000_durable", 60.0, syscalls::durable),
     ("syscalls_per_durable_receipt", 7.0, syscalls::receipt),
     ("idle_connection_bytes", 4_096.0, binary::idle_connection),
+    ("turn_with_1000_topics_ms", 1.0, topics::thousand),
+    ("turn_with_10000_topics_ms", 1.0, topics::ten_thousand),
     ("tour_of_3s_seconds", 9.0, binary::tour),
     ("offered_rate_missed_percent", 50.0, binary::offered_rate),
 ];

@@ -37,6 +37,7 @@
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
 //! | replay a topic | [`Reader`], [`Topic::seek`] |
 //! | monitor, or find out why a consumer is idle | [`Engine::stats`], [`Engine::explain`] |
+//! | back up a running engine | [`Engine::backup`] |
 //! | run the engine in your own event loop | [`Driver`] |
 //! | test your code against crashes and disk faults | [`Simulation`] |
 //!
@@ -183,7 +184,8 @@ pub use pelton_shard::broker::{
 pub use pelton_shard::metrics::{self, ShardMetrics};
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
 pub use pelton_shard::{
-    Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict, FailureKind, Fault, HostReport,
-    HotSpot, Idle, LongTurn, ManualClock, OpenError, Outlook, SHARDS_MAX, ShardHealth, ShardReport,
-    ShutdownReport, TopicMove, TopicMoved, TurnWork, Unhealthy, Work, host_report, inspect, limits,
+    BackupError, BackupReport, Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict,
+    FailureKind, Fault, HostReport, HotSpot, Idle, LongTurn, ManualClock, OpenError, Outlook,
+    SHARDS_MAX, ShardHealth, ShardReport, ShutdownReport, TopicMove, TopicMoved, TurnWork,
+    Unhealthy, Work, host_report, inspect, limits,
 };

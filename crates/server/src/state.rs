@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::{Router, ShardHandle};
+use pelton_shard::{Backups, Router, ShardHandle};
 use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
 use crate::auth::{Principal, Right, Security};
@@ -17,6 +17,7 @@ use crate::topic::TopicPath;
 pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
+    pub(crate) backups: Backups,
     /// The advertised URL of each shard.
     pub(crate) urls: Vec<String>,
     /// The advertised TLS URL of each shard; empty without TLS.

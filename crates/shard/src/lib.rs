@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`inspect`], [`limits`] | read-only verification of a data directory; machine baselines |
 //! | `lifecycle` | opens an engine, runs its shards and shuts them down |
+//! | `backup` | copies the directory of a running engine |
 //! | `turn` | `Shard`, which composes the parts below |
 //! | `migration` | moves live topics between shards |
 //! | `event_loop` | inbox, idle strategy, pending requests, frontend, shutdown state |
@@ -25,6 +26,7 @@ pub mod limits;
 pub mod port;
 
 mod backend;
+mod backup;
 mod endpoint;
 mod error;
 mod event_loop;
@@ -40,6 +42,7 @@ mod tests;
 
 pub use backend::layout::SERVER_FILE;
 pub use backend::simulated::World;
+pub use backup::{BackupError, BackupReport, Backups};
 pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;

@@ -256,6 +256,9 @@ impl Shard {
             let (migrations, mut cx) = self.split_migrations(now);
             migrations.stop(&mut cx);
             self.inbox.stop(request.abort);
+            // A shutdown does not wait for a backup.
+            self.backend
+                .end_backup(now.mono_ns, self.observer.metrics());
         }
         let drained = || self.inbox.producers().is_drained() && self.migrations.is_settled();
         let shutdown = self.shutdown.get_or_insert_with(|| {

@@ -46,6 +46,7 @@ pub use disk::{Disk, DiskStats, Shutdown};
 pub use event::notify::Notifier;
 pub use event::poller::{Poller, Woken};
 pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
+pub use fs::copy::copy_file;
 pub use fs::descriptors::DescriptorBudget;
 pub use fs::file::{
     Access, IoMode, SegmentFile, create_private_dir, drop_page_cache, private_file, sync_dir,

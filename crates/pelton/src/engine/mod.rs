@@ -1,5 +1,6 @@
 //! Opening, monitoring and shutting down an engine.
 
+mod backup;
 mod balance;
 mod builder;
 mod driver;

@@ -10,6 +10,7 @@ mod fixture;
 mod skip;
 
 mod asynchronous;
+mod backup;
 mod balance;
 mod claims;
 mod cpus;
@@ -21,6 +22,7 @@ mod explain;
 mod handlers;
 mod kinds;
 mod lone_messages;
+mod many_topics;
 mod messages;
 mod moves;
 mod moves_random;

@@ -1,10 +1,11 @@
 //! The HTTP server: connections, TLS, timeouts and rate limiting.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,14 +115,23 @@ impl Service {
             let service = Rc::clone(&self);
             task::spawn_local(async move {
                 // A connection that fails or times out is simply closed.
-                let _ = time::timeout(REQUEST_TIMEOUT, service.negotiate(socket, address)).await;
+                let is_untimed = Cell::new(false);
+                let mut serving = pin!(service.negotiate(socket, address, &is_untimed));
+                if time::timeout(REQUEST_TIMEOUT, &mut serving).await.is_err() && is_untimed.get() {
+                    let _ = serving.await;
+                }
                 drop(permit);
             });
         }
     }
 
     /// Serves a connection, over TLS if that is configured and the client starts a handshake.
-    async fn negotiate(&self, socket: TcpStream, address: SocketAddr) -> io::Result<()> {
+    async fn negotiate(
+        &self,
+        socket: TcpStream,
+        address: SocketAddr,
+        is_untimed: &Cell<bool>,
+    ) -> io::Result<()> {
         let mut peer = Peer {
             address,
             is_tls: false,
@@ -136,19 +146,20 @@ impl Service {
                 let socket = time::timeout_at(deadline, handshake).await??;
                 peer.is_tls = true;
                 peer.common_name = common_name(socket.get_ref().1.peer_certificates());
-                return self.serve(socket, &peer).await;
+                return self.serve(socket, &peer, is_untimed).await;
             }
         }
-        self.serve(socket, &peer).await
+        self.serve(socket, &peer, is_untimed).await
     }
 
     async fn serve(
         &self,
         socket: impl AsyncRead + AsyncWrite + Unpin,
         peer: &Peer,
+        is_untimed: &Cell<bool>,
     ) -> io::Result<()> {
         let service = service_fn(|request| async {
-            let result = self.handle(request, peer).await;
+            let result = self.handle(request, peer, is_untimed).await;
             Ok::<_, Infallible>(result.unwrap_or_else(HttpError::into_response))
         });
         http1::Builder::new()
@@ -164,7 +175,12 @@ impl Service {
             .map_err(io::Error::other)
     }
 
-    async fn handle(&self, request: hyper::Request<Incoming>, peer: &Peer) -> Result {
+    async fn handle(
+        &self,
+        request: hyper::Request<Incoming>,
+        peer: &Peer,
+        is_untimed: &Cell<bool>,
+    ) -> Result {
         let (head, body) = request.into_parts();
         self.hosts.check(&head, peer.is_tls)?;
         self.admit(peer.address.ip())?;
@@ -176,6 +192,7 @@ impl Service {
         let request = Request::new(&head, read_body(body).await?);
         let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
         let cx = Context::new(shared, self.clock.clone(), admin, request, restricted_to);
+        is_untimed.set(route.is_untimed());
         route.call(&head.method, &cx).await
     }
 

@@ -54,6 +54,7 @@ pub(super) struct Route<'a> {
     handlers: Vec<(&'static [&'static str], BoxHandler<'a>)>,
     unsupported: Option<Unsupported>,
     error: Option<HttpError>,
+    is_untimed: bool,
 }
 
 impl<'a> Route<'a> {
@@ -64,6 +65,7 @@ impl<'a> Route<'a> {
             handlers: Vec::new(),
             unsupported: None,
             error: None,
+            is_untimed: false,
         }
     }
 
@@ -76,6 +78,16 @@ impl<'a> Route<'a> {
     pub(super) fn refuse(mut self, unsupported: Unsupported) -> Self {
         self.unsupported = Some(unsupported);
         self
+    }
+
+    /// Lifts the time limit for an authorized request, because its duration depends on the data.
+    pub(super) fn untimed(mut self) -> Self {
+        self.is_untimed = true;
+        self
+    }
+
+    pub(super) fn is_untimed(&self) -> bool {
+        self.is_untimed
     }
 
     /// Fails every authorized request with `error`.

@@ -10,8 +10,8 @@ use super::context::Context;
 use super::handlers::cluster::CLUSTER;
 use super::handlers::policies::Scope;
 use super::handlers::{
-    cluster, delete, explain, health, metrics, namespaces, overview, partitions, policies, rates,
-    schemas, stats, subscriptions, topics,
+    backup, cluster, delete, explain, health, metrics, namespaces, overview, partitions, policies,
+    rates, schemas, stats, subscriptions, topics,
 };
 use super::response::HttpError;
 use super::route::{Handler, Route, Unsupported, on};
@@ -43,6 +43,7 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
         ["metrics"] => server_wide().get(metrics::page),
         ["pelton", "overview"] => server_wide().get(overview::get),
         ["pelton", "explain"] => server_wide().get(explain::get),
+        ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),
         ["lookup", "v2", "topic", domain, tenant, name, local] => {
             lookup(domain, Namespace { tenant, name }, local)
@@ -284,6 +285,7 @@ mod tests {
             ("HEAD /metrics", Access::Authenticated),
             ("GET /", Access::Authenticated),
             ("POST /", Access::Superuser),
+            ("POST /pelton/backup", Access::Superuser),
             ("POST /admin/v2/brokers/dispatchRate", Access::Superuser),
             ("GET /admin/v2/persistent/a/b/partitioned", any),
             ("DELETE /admin/v2/persistent/a/b/partitioned", admin),

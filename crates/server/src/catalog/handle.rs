@@ -9,7 +9,7 @@ use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{Resource, check_name};
-use pelton_shard::{ReplyFrom, Runtime, reply, spawn_named};
+use pelton_shard::{Kv, ReplyFrom, Runtime, reply, spawn_named};
 use serde_json::Value;
 
 use super::lifecycle::{Operation, Outcome};
@@ -181,6 +181,11 @@ impl Catalog {
     /// Applies the stored policies to a topic that may have just been created.
     pub(crate) fn apply_policies(&self, topic: TopicPath) -> Pending<()> {
         self.call(move |worker| worker.policies.apply(&[topic]))
+    }
+
+    /// Returns the open `server.redb`, for a backup.
+    pub(crate) fn database(&self) -> Pending<Option<Kv>> {
+        self.call(|worker| Ok(worker.store.database()))
     }
 
     /// Returns the server-wide limit on unacked messages.

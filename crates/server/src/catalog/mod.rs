@@ -71,7 +71,7 @@ struct Worker {
 impl Worker {
     /// Loads the store and completes the changes that a previous run left unfinished.
     fn recover(runtime: &Runtime, durability: Durability) -> io::Result<Worker> {
-        let store = Store::open(runtime.dir())?;
+        let store = Store::open_for(runtime)?;
         let snapshot = store.snapshot()?;
         let policies = Policies::load(&snapshot, Shards::new(runtime))?;
         policies

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use pelton_shard::{Kv, KvWrite, SERVER_FILE};
+use pelton_shard::{Kv, KvWrite, Runtime, SERVER_FILE};
 use pelton_wire::ServerError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Refusal;
+
+/// The key in the engine's metadata that says that the directory has a [`SERVER_FILE`].
+const MARK: &str = "server-store";
 
 /// The catalog's database. Without a data directory, writes succeed and store nothing.
 #[derive(Default)]
@@ -19,6 +22,39 @@ pub(super) struct Store(Option<Kv>);
 pub(super) struct Snapshot(Vec<(String, Vec<u8>)>);
 
 impl Store {
+    /// Opens the store of an engine's directory, and creates it only if there has never been one.
+    /// Starting without a lost store would silently drop partitions, permissions and schemas.
+    pub(super) fn open_for(runtime: &Runtime) -> io::Result<Store> {
+        let (Some(dir), Some(metadata)) = (runtime.dir(), runtime.metadata()) else {
+            return Store::open(runtime.dir());
+        };
+        let is_marked = metadata.load()?.iter().any(|(key, _)| key == MARK);
+        let path = dir.join(SERVER_FILE);
+        let is_lost = match path.metadata() {
+            Ok(file) => file.len() == 0,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        if is_marked && is_lost {
+            let text = format!(
+                "{} is missing or empty, but this directory has had one",
+                path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::NotFound, text));
+        }
+        // The file is durable before the mark, so no crash looks like a loss.
+        let store = Store::open(Some(dir))?;
+        if !is_marked {
+            let (key, value) = (MARK.to_owned(), Some(b"1".to_vec()));
+            metadata.apply(&[KvWrite { key, value }])?;
+        }
+        Ok(store)
+    }
+
+    /// Returns the database, for a backup.
+    pub(super) fn database(&self) -> Option<Kv> {
+        self.0.clone()
+    }
+
     pub(super) fn open(dir: Option<&Path>) -> io::Result<Store> {
         dir.map(|dir| Kv::open(&dir.join(SERVER_FILE)))
             .transpose()

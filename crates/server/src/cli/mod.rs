@@ -1,6 +1,7 @@
 //! The `pelton` command line.
 
 mod args;
+mod client;
 mod commands;
 mod config;
 mod files;
@@ -23,6 +24,7 @@ use crate::cli::{
 pub fn run() -> ExitCode {
     let args = Args::parse();
     let result = match &args.command {
+        Command::Backup(backup) => commands::backup::run(backup),
         Command::Bench(bench) => commands::bench::run(bench),
         Command::Check(check) => commands::check::run(check),
         Command::Serve(serve) => commands::serve::run(serve),

@@ -104,6 +104,7 @@ impl BoundServer {
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
+            backups: runtime.backups().clone(),
             urls,
             tls_urls,
             security: self.security,

@@ -8,6 +8,7 @@
 mod acks;
 mod admin;
 mod attachments;
+mod backup;
 mod cases;
 mod chunks;
 mod client;
@@ -27,6 +28,7 @@ mod overtaking;
 mod policies;
 mod rates;
 mod receipts;
+mod scrapes;
 mod security;
 mod seeks;
 mod sequences;

@@ -476,6 +476,8 @@ fn roles_are_limited_to_their_granted_rights() {
     );
     assert_eq!(status("GET", "/metrics", &writer_bearer, ""), 200);
     assert_eq!(status("GET", "/metrics", "", ""), 401);
+    assert_eq!(status("POST", "/pelton/backup", &writer_bearer, ""), 403);
+    assert_eq!(status("POST", "/pelton/backup", &root, ""), 412);
     assert_eq!(status("GET", "/admin/v2/brokers/health", "", ""), 200);
     assert_eq!(status("POST", &writer_path, &root, r#"["consume"]"#), 204);
     assert_eq!(writer.subscribe("t", "s", SubType::Shared, 6), Ok(()));

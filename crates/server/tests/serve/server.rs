@@ -169,15 +169,44 @@ impl Server {
 
     /// Sends an admin request, and returns the status and body.
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let (head, body) = self.http_with(method, path, "", body);
+        let body = String::from_utf8(body).expect("text");
+        (head[9..12].parse().expect("a status"), body)
+    }
+
+    /// Sends an admin request with more header lines, and returns the head and body.
+    pub(crate) fn http_with(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> (String, Vec<u8>) {
         let admin = self.address_of("http");
         let mut stream = TcpStream::connect(admin).expect("connect");
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {admin}\r\ncontent-length: {length}");
-        write!(stream, "{head}\r\nconnection: close\r\n\r\n{body}").expect("a socket");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
-        (head[9..12].parse().expect("a status"), body.to_owned())
+        write!(stream, "{head}\r\n{headers}connection: close\r\n\r\n{body}").expect("a socket");
+        let (mut stream, mut head, mut body) = (BufReader::new(stream), String::new(), Vec::new());
+        while !head.ends_with("\r\n\r\n") {
+            assert!(stream.read_line(&mut head).expect("a head") > 0, "{head}");
+        }
+        if method == "HEAD" || !head.contains("transfer-encoding: chunked") {
+            stream.read_to_end(&mut body).expect("a body");
+            return (head, body);
+        }
+        loop {
+            let mut line = String::new();
+            stream.read_line(&mut line).expect("a chunk");
+            match u64::from_str_radix(line.trim(), 16).expect("a length") {
+                0 => return (head, body),
+                length => (&mut stream)
+                    .take(length)
+                    .read_to_end(&mut body)
+                    .expect("a chunk"),
+            };
+            stream.read_line(&mut line).expect("a line break");
+        }
     }
 
     /// Requests a graceful shutdown.

@@ -4,6 +4,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
+use pelton_shard::{Kv, KvWrite};
+
 use crate::server::Server;
 
 pub(crate) fn serve_once(data: &Path, shards: &str) {
@@ -57,7 +59,34 @@ fn remedies_for_too_few_shards_and_a_truncated_catalog_work() {
     std::fs::write(&path, &whole[..1_000]).expect("writable");
     check_refused(data.path(), &["--shards", "2"], "a copy, or move it away");
     std::fs::remove_file(&path).unwrap();
+    accept_loss_of_catalog(data.path());
     serve_once(data.path(), "2");
+}
+
+/// Removes the record that the directory has had a catalog, as `pelton log repair` does.
+fn accept_loss_of_catalog(data: &Path) {
+    let (key, value) = ("server-store".to_owned(), None);
+    let metadata = Kv::open(&data.join("meta.redb")).unwrap();
+    metadata.apply(&[KvWrite { key, value }]).unwrap();
+}
+
+#[test]
+fn a_missing_or_empty_catalog_is_noticed_until_it_is_restored() {
+    let data = tempfile::tempdir().expect("a directory");
+    // A directory that only the library has used never had one.
+    drop(pelton::Engine::builder(data.path()).open().unwrap());
+    serve_once(data.path(), "1");
+    let path = data.path().join("server.redb");
+    let whole = std::fs::read(&path).unwrap();
+    std::fs::remove_file(&path).unwrap();
+    drop(pelton::Engine::builder(data.path()).open().unwrap());
+    for part in ["server.redb is missing", "`pelton log repair`"] {
+        check_refused(data.path(), &[], part);
+    }
+    std::fs::write(&path, []).unwrap();
+    check_refused(data.path(), &[], "missing or empty");
+    std::fs::write(&path, whole).unwrap();
+    serve_once(data.path(), "1");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Executes the disk and metadata operations that the broker requests.
 
 mod commit_route;
+mod gate;
 pub(crate) mod high_water;
 pub(crate) mod layout;
 pub(crate) mod local;
@@ -16,13 +17,16 @@ use pelton_broker::{MetaDone, MetaOp};
 use pelton_metrics::{Counters, ShardMetrics};
 use pelton_sys::{Disk, Kv};
 
+use crate::backend::gate::{Gate, Held};
 use crate::backend::local::LocalDisk;
 use crate::backend::simulated::World;
+use crate::port::{BackupStep, Overwritten};
 
 /// The storage device of one shard, and its completions in order.
 #[derive(Debug)]
 pub(crate) struct Backend {
     device: Device,
+    gate: Gate,
     completions: VecDeque<BackendDone>,
 }
 
@@ -55,12 +59,16 @@ impl Backend {
     pub(crate) fn new(device: Device) -> Backend {
         Backend {
             device,
+            gate: Gate::new(),
             completions: VecDeque::new(),
         }
     }
 
     /// Starts a log operation. It may complete immediately.
     pub(crate) fn submit(&mut self, op: DiskOp, now_ns: u64, metrics: &mut ShardMetrics) {
+        let Some(op) = self.gate.admit(op) else {
+            return;
+        };
         let done = match &mut self.device {
             Device::Local(disk) => disk.submit(op, now_ns, &mut metrics.counters),
             Device::Simulated(world) => world.submit(op),
@@ -76,6 +84,9 @@ impl Backend {
 
     /// Queues a metadata transaction behind the earlier ones.
     pub(crate) fn submit_meta(&mut self, op: MetaOp, now_ns: u64) {
+        let Some(op) = self.gate.admit_meta(op) else {
+            return;
+        };
         match &mut self.device {
             Device::Local(disk) => disk.submit_meta(op, now_ns),
             Device::Simulated(world) => world.begin_meta(op),
@@ -101,8 +112,65 @@ impl Backend {
         !self.completions.is_empty()
     }
 
+    #[inline(always)]
     pub(crate) fn next_completion(&mut self) -> Option<BackendDone> {
-        self.completions.pop_front()
+        if self.completions.is_empty() {
+            return None;
+        }
+        self.take_completion()
+    }
+
+    #[inline(never)]
+    fn take_completion(&mut self) -> Option<BackendDone> {
+        let completion = self.completions.pop_front()?;
+        match &completion {
+            BackendDone::Disk(done) => self.gate.complete(done.id),
+            BackendDone::Meta(_) => self.gate.complete_meta(),
+        }
+        Some(completion)
+    }
+
+    /// Takes a step of a backup.
+    #[cold]
+    pub(crate) fn advance_backup(
+        &mut self,
+        step: BackupStep,
+        now_ns: u64,
+        metrics: &mut ShardMetrics,
+    ) {
+        match step {
+            BackupStep::Freeze(drained) => self.gate.freeze(drained),
+            BackupStep::Thaw => {
+                let held = self.gate.thaw();
+                self.resubmit(held, now_ns, metrics);
+            }
+            BackupStep::Release(reply) => {
+                if let Some(overwritten) = self.end_backup(now_ns, metrics) {
+                    reply.send(overwritten);
+                }
+            }
+        }
+    }
+
+    /// Starts everything that a backup holds back. Unless the result reaches it, the backup fails.
+    #[cold]
+    pub(crate) fn end_backup(
+        &mut self,
+        now_ns: u64,
+        metrics: &mut ShardMetrics,
+    ) -> Option<Overwritten> {
+        let (held, overwritten) = self.gate.release()?;
+        self.resubmit(held, now_ns, metrics);
+        Some(overwritten)
+    }
+
+    fn resubmit(&mut self, held: Vec<Held>, now_ns: u64, metrics: &mut ShardMetrics) {
+        for op in held {
+            match op {
+                Held::Disk(op) => self.submit(op, now_ns, metrics),
+                Held::Meta(op) => self.submit_meta(op, now_ns),
+            }
+        }
     }
 
     /// Returns true if there is something to submit or reap.

@@ -9,8 +9,9 @@ use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_sys::{Clock, DiskReport, nanos};
+use pelton_sys::{Clock, DiskReport, Kv, nanos};
 
+use crate::backup::Backups;
 use crate::event_loop::shutdown::ShardReport;
 use crate::lifecycle::start::Resources;
 use crate::placement::balancer::Balancer;
@@ -37,6 +38,7 @@ pub struct Runtime {
     first_report: OnceLock<ShutdownReport>,
     /// Started on first use.
     balancer: OnceLock<Balancer>,
+    backups: Backups,
 }
 
 /// Facts fixed when the engine is opened.
@@ -194,8 +196,10 @@ impl Runtime {
             shared,
             clock: clock.clone(),
         };
+        let handles = Vec::from_iter(shards.into_iter().map(handle));
         Runtime {
-            handles: shards.into_iter().map(handle).collect(),
+            backups: Backups::new(&handles, resources.data_dir(), clock.clone()),
+            handles,
             routes,
             clock,
             info,
@@ -257,6 +261,18 @@ impl Runtime {
         // If two callers race, the losing thread exits when its handle is dropped.
         let balancer = Balancer::start(self.handles.clone(), self.clock())?;
         Ok(self.balancer.get_or_init(|| balancer).clone())
+    }
+
+    /// Returns a handle that starts backups.
+    #[must_use]
+    pub fn backups(&self) -> &Backups {
+        &self.backups
+    }
+
+    /// Returns the metadata store, unless the engine has no directory or is closed.
+    #[must_use]
+    pub fn metadata(&self) -> Option<Kv> {
+        self.backups.metadata()
     }
 
     /// Returns a handle to the engine's clock.

@@ -2,7 +2,7 @@
 //! that created it.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use pelton_broker::storage::{Log, RecoverReport, Recovered};
 use pelton_broker::{Broker, Now, Options as BrokerOptions};
@@ -44,7 +44,7 @@ pub(crate) struct Resources {
 struct DataDir {
     path: PathBuf,
     plan: DiskPlan,
-    kv: Kv,
+    kv: Arc<Kv>,
     pool: IoPool,
     /// Declared last, so that it is released last.
     _lock: DirLock,
@@ -68,7 +68,7 @@ impl Resources {
         let data_dir = Some(DataDir {
             path: dir.to_owned(),
             plan,
-            kv,
+            kv: Arc::new(kv),
             pool,
             _lock: lock,
         });
@@ -83,6 +83,12 @@ impl Resources {
     /// Returns the CPU of each shard, or none if they are not pinned.
     pub(super) fn cpus(&self) -> &[usize] {
         self.cpus.cpus()
+    }
+
+    /// Returns the data directory, and its metadata for as long as that is open.
+    pub(super) fn data_dir(&self) -> Option<(PathBuf, Weak<Kv>)> {
+        let dir = self.data_dir.as_ref()?;
+        Some((dir.path.clone(), Arc::downgrade(&dir.kv)))
     }
 
     pub(super) fn disk_plan(&self) -> Option<&DiskPlan> {
@@ -115,7 +121,7 @@ impl ShardConfig {
         open_segments(&mut driver, &dir)?;
         let broker = self.restore_broker(recovered)?;
         let monitor = Arc::clone(&self.links.shared.monitor);
-        let disk = LocalDisk::new(driver, dir, data.kv.clone(), monitor);
+        let disk = LocalDisk::new(driver, dir, Kv::clone(&data.kv), monitor);
         Ok(self.assemble(poller, broker, Device::Local(Box::new(disk))))
     }
 

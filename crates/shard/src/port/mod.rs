@@ -21,6 +21,7 @@ use pelton_rings::{
 };
 use pelton_sys::{Clock, Notifier};
 
+mod backup;
 mod consumer_handle;
 mod forward;
 mod frontend;
@@ -44,6 +45,7 @@ mod user_code;
 
 use overflow::{Overflow, overflow};
 
+pub use backup::{BackupStep, Overwritten};
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 #[cfg(test)]
 pub(crate) use forward::ForwardToken;
@@ -112,6 +114,8 @@ pub enum Control {
     },
     /// Migrates a topic to another shard.
     Move(MoveTopic),
+    /// A step of a backup, sent only by [`crate::Backups`].
+    Backup(BackupStep),
     /// A migration barrier, sent only by shards.
     Barrier(Barrier),
     /// Requests statistics with the first page of topics, and swaps the shard's metrics with

@@ -67,6 +67,12 @@ impl Shard {
                 reply.send(result.inspect(|()| self.shared.monitor.set_listener_lost(false)));
             }
             Control::Move(request) => self.migrations.request(request, item.pushed_ns),
+            // Dropping the step tells the backup that the engine is stopping.
+            Control::Backup(_) if self.shutdown.is_some() => {}
+            Control::Backup(step) => {
+                self.backend
+                    .advance_backup(step, now.mono_ns, self.observer.metrics());
+            }
             Control::Barrier(barrier) => {
                 let (migrations, mut cx) = self.split_migrations(now);
                 migrations.on_barrier(&mut cx, barrier);

@@ -1,5 +1,6 @@
 //! Blocking file access, aligned buffers, the metadata store and the directory lock.
 
+pub(crate) mod copy;
 pub(crate) mod descriptors;
 pub(crate) mod file;
 pub(crate) mod kv;

@@ -1,5 +1,6 @@
 //! Request handlers, by resource.
 
+pub(super) mod backup;
 pub(super) mod cluster;
 pub(super) mod delete;
 pub(super) mod explain;

@@ -46,6 +46,8 @@ const SECONDS_MAX: f64 = 604_800.0;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Writes a consistent copy of a running server's data directory
+    Backup(Backup),
     /// Benchmarks an engine against the hardware baseline and verifies every message
     Bench(Bench),
     /// Checks the host; exits with 1 if a requirement is not met
@@ -267,6 +269,27 @@ pub(crate) struct Check {
     pub(crate) no_probe: bool,
 
     /// Prints the results as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// The server writes the copy on its own host, while it keeps serving. To restore it, serve the copy
+/// with --data.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Backup {
+    /// Directory to create, outside the data directory
+    #[arg(value_name = "DIR")]
+    pub(crate) destination: PathBuf,
+
+    /// Address of the admin interface
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    pub(crate) url: String,
+
+    /// Token file of a superuser, for a server that requires authentication
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token: Option<PathBuf>,
+
+    /// Prints the response as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -1,5 +1,6 @@
 //! One thin module per subcommand.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod explain;

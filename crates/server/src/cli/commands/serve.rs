@@ -134,7 +134,10 @@ impl From<StartError> for CliError {
             StartError::ListenAdmin { .. } => "free the port, or change --admin",
             StartError::Catalog(cause) => match cause.kind() {
                 ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-                    "restore it from a copy, or move it away and set those again: it holds no messages"
+                    "restore it from a copy, or move it away, run `pelton log repair` on the data directory and set those again: it holds no messages"
+                }
+                ErrorKind::NotFound => {
+                    "restore it from a copy, or accept the loss with `pelton log repair` on the data directory and set those again: it holds no messages"
                 }
                 _ => "check that the disk has space and that the file is readable and writable",
             },

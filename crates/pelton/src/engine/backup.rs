@@ -1,0 +1,50 @@
+//! Backups of a running engine.
+
+use std::path::PathBuf;
+
+use super::Engine;
+use crate::pending::{Pending, poll_reply};
+use crate::{BackupError, BackupReport};
+
+impl Engine {
+    /// Writes a consistent copy of the data directory to the new directory `to`. Blocks until the
+    /// copy is durable.
+    ///
+    /// The copy opens like any data directory, and is what a crash at one instant during this call
+    /// would have left. It has every entry with an earlier receipt, and no entry whose ack was durable
+    /// is delivered again. Memory topics are not included.
+    ///
+    /// Writes pause briefly at the start. Until the copy is complete, the engine frees no disk space.
+    ///
+    /// # Errors
+    /// Fails if `to` exists, has no parent or is inside the data directory, if another backup is
+    /// running, on an I/O error, and if the engine stops. Nothing is then left at `to`.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
+    /// let engine = pelton::Engine::builder(&data).segment_bytes(1 << 20).open()?;
+    /// engine.backup(&copy)?;
+    /// assert!(pelton::inspect::verify(&copy)?.is_sound());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn backup(&self, to: impl Into<PathBuf>) -> Result<BackupReport, BackupError> {
+        // Checked first, because a backup that has started continues without its caller.
+        if !self.wait_policy().may_block() {
+            return Err(BackupError::WouldBlock);
+        }
+        self.begin_backup(to).wait_or(BackupError::WouldBlock)
+    }
+
+    /// The non-blocking form of [`Engine::backup`]. Dropping the result does not cancel the backup.
+    pub fn begin_backup(
+        &self,
+        to: impl Into<PathBuf>,
+    ) -> Pending<Result<BackupReport, BackupError>> {
+        let reply = self.runtime.backups().start(to.into(), None);
+        Pending::new(self.wait_policy(), move |waker| {
+            Some(poll_reply(&reply, waker)?.unwrap_or(Err(BackupError::EngineClosed)))
+        })
+    }
+}

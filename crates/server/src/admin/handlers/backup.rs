@@ -1,0 +1,54 @@
+//! Backups of the data directory.
+
+use std::path::PathBuf;
+
+use pelton_shard::BackupError;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::admin::context::{Context, receive};
+use crate::admin::response::{self, HttpError, Result};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Body {
+    path: PathBuf,
+}
+
+/// Writes a backup on the server's host, and responds once it is durable.
+pub(in crate::admin) async fn create(cx: &Context) -> Result {
+    let Body { path } = serde_json::from_slice(cx.request().body()).map_err(|error| {
+        HttpError::invalid(format!(
+            r#"expected {{"path": "/a/new/directory"}}: {error}"#
+        ))
+    })?;
+    // A client does not know the server's working directory.
+    if !path.is_absolute() {
+        return Err(HttpError::invalid(format!(
+            "{path:?} is not an absolute path"
+        )));
+    }
+    let store = receive(cx.catalog().database()).await??;
+    let report = receive(cx.shared().backups.start(path, store)).await??;
+    Ok(response::json(json!({
+        "path": report.path.to_string_lossy(),
+        "files": report.files,
+        "bytes": report.bytes,
+        "pauseNs": report.pause_ns,
+        "tookNs": report.took_ns,
+    })))
+}
+
+impl From<BackupError> for HttpError {
+    fn from(error: BackupError) -> Self {
+        let reason = error.to_string();
+        match error {
+            BackupError::Exists { .. } | BackupError::Unfinished { .. } | BackupError::Busy => {
+                Self::conflict(reason)
+            }
+            BackupError::Stalled { .. } | BackupError::EngineClosed => Self::unavailable(reason),
+            BackupError::Io(_) => Self::internal(reason),
+            _ => Self::invalid(reason),
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! `pelton backup`: has a running server write a backup.
+
+use hyper::Request;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::cli::args::Backup;
+use crate::cli::client::AdminClient;
+use crate::cli::outcome::{CliError, print};
+
+/// The response of `/pelton/backup`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    path: String,
+    files: u64,
+    bytes: u64,
+    pause_ns: u64,
+    took_ns: u64,
+}
+
+pub(crate) fn run(args: &Backup) -> Result<(), CliError> {
+    let path = std::path::absolute(&args.destination).map_err(|error| {
+        CliError::Usage(format!(
+            "the destination {:?} cannot be used: {error}",
+            args.destination
+        ))
+    })?;
+    let Some(path) = path.to_str() else {
+        return Err(CliError::Usage(format!(
+            "the destination {path:?} is not UTF-8"
+        )));
+    };
+    let client = AdminClient::new(&args.url, args.token.as_deref())?;
+    let body = json!({ "path": path }).to_string();
+    // The duration depends on the data, and the server's reasons include their remedy.
+    let text = client.call(Request::post("/pelton/backup"), body, None, |_| None)?;
+    if args.json {
+        return print(&(text + "\n"));
+    }
+    let report: Report = client.parse(&text)?;
+    print(&format!(
+        "wrote {} files, {:.1} MiB, to {} in {:.1} s; writes paused for {:.1} ms\n",
+        report.files,
+        report.bytes as f64 / f64::from(1 << 20),
+        report.path,
+        report.took_ns as f64 / 1e9,
+        report.pause_ns as f64 / 1e6,
+    ))
+}

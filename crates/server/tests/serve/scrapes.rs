@@ -1,0 +1,128 @@
+//! `/metrics` and lists on a server with more topics than one turn reports.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+
+use flate2::read::GzDecoder;
+use pelton_wire::commands::SubType;
+
+use crate::server::Server;
+
+const TOPICS: &str = "/admin/v2/persistent/public/default";
+
+/// Returns the series of a page without their values. Checks that each follows its family's header.
+fn series(page: &str) -> BTreeSet<&str> {
+    let (mut family, mut families, mut series) = ("", BTreeSet::new(), BTreeSet::new());
+    for line in page.lines().filter(|line| !line.starts_with("# HELP ")) {
+        if let Some(header) = line.strip_prefix("# TYPE ") {
+            family = header.split(' ').next().unwrap();
+            assert!(families.insert(family), "{family} is declared twice");
+            continue;
+        }
+        let (name, value) = line.rsplit_once(' ').expect(line);
+        assert!(
+            name.starts_with(family) && value.parse::<f64>().is_ok(),
+            "{line}"
+        );
+        assert!(series.insert(name), "{name} is listed twice");
+    }
+    series
+}
+
+#[test]
+fn a_large_page_is_streamed_whole_with_and_without_gzip() {
+    let server = Server::start(&["--shards=2", "--balance=false"]);
+    server.update("PUT", &format!("{TOPICS}/p/partitions"), "400");
+    server.update("PUT", &format!("{TOPICS}/p/subscription/s"), "");
+    let (head, plain) = server.http_with("GET", "/metrics", "", "");
+    assert!(
+        head.contains("chunked") && !head.contains("content-encoding"),
+        "{head}"
+    );
+    let plain = String::from_utf8(plain).unwrap();
+    assert_eq!(
+        plain.matches("\npulsar_subscription_back_log{").count(),
+        400
+    );
+    assert!(plain.contains("\npulsar_subscriptions_count{cluster=\"pelton\"} 400\n"));
+
+    let (head, packed) = server.http_with("GET", "/metrics", "accept-encoding: gzip\r\n", "");
+    assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
+    let mut unpacked = String::new();
+    GzDecoder::new(&packed[..])
+        .read_to_string(&mut unpacked)
+        .unwrap();
+    assert!(series(&unpacked) == series(&plain));
+    assert!(packed.len() < plain.len() / 10, "{} bytes", packed.len());
+
+    let length = |value: &serde_json::Value| value.as_array().unwrap().len();
+    assert_eq!(length(&server.get(TOPICS)), 400);
+    assert_eq!(length(&server.get("/pelton/explain")["waiting"]), 400);
+    assert_eq!(server.get("/pelton/overview")["topicsTotal"], 400);
+}
+
+#[test]
+fn a_request_about_one_topic_does_not_visit_the_others() {
+    let server = Server::start(&[]);
+    server.update("PUT", &format!("{TOPICS}/p/partitions"), "1000");
+    server.update("PUT", &format!("{TOPICS}/p/subscription/s"), "");
+    let requests = || {
+        let (_, page) = server.http("GET", "/metrics?detail=server", "");
+        let name = "pelton_lane_dispatched_total{shard=\"0\",lane=\"control\"} ";
+        let value = page.lines().find_map(|line| line.strip_prefix(name));
+        value.unwrap().parse::<u64>().unwrap()
+    };
+    let (first, second) = (requests(), requests());
+    for path in ["internalStats", "subscriptions", "subscription/s/explain"] {
+        server.get(&format!("{TOPICS}/p-partition-7/{path}"));
+    }
+    let (walk, third) = (second - first, requests());
+    assert!(
+        walk > 10 && third - second - walk < walk,
+        "{first} {second} {third}"
+    );
+}
+
+#[test]
+fn the_level_of_detail_comes_from_the_query_or_the_flag() {
+    let server = Server::start(&["--metrics-detail=topic"]);
+    let _client = server.backlog(SubType::Shared, 1);
+    for (query, levels) in [
+        ("", 1),
+        ("detail=server", 0),
+        ("detail=subscription", 2),
+        ("detail=consumer", 3),
+        ("exposeTopicLevelMetricsInPrometheus=false", 0),
+        ("exposeConsumerLevelMetricsInPrometheus=false", 1),
+        (
+            "detail=consumer&exposeConsumerLevelMetricsInPrometheus=false",
+            2,
+        ),
+    ] {
+        let (_, page) = server.http("GET", &format!("/metrics?{query}"), "");
+        let found =
+            [",topic=", ",subscription=", ",consumer_id="].map(|label| page.contains(label));
+        assert_eq!(found, [0, 1, 2].map(|level| level < levels), "{query}");
+        assert!(page.contains("\npulsar_consumers_count{cluster=\"pelton\"} 1\n"));
+    }
+    let (status, reason) = server.http("GET", "/metrics?detail=all", "");
+    assert!(
+        status == 412 && reason.contains("subscription or consumer"),
+        "{reason}"
+    );
+}
+
+#[test]
+fn each_shard_has_storage_series() {
+    let server = Server::start(&["--shards=2"]);
+    let (_, page) = server.http("GET", "/metrics?detail=server", "");
+    let series = series(&page);
+    let names = "disk_bytes live_bytes packs pack_bytes index_bytes packs_written_total
+        collected_bytes_total collections_failed_total index_pages_read_total";
+    for name in names.split_whitespace() {
+        for shard in 0..2 {
+            let name = format!("pelton_storage_{name}{{shard=\"{shard}\"}}");
+            assert!(series.contains(&*name), "{name}");
+        }
+    }
+}

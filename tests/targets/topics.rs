@@ -57,11 +57,28 @@ impl Admin {
         stream
     }
 
-    /// Returns the count, the 99th percentile and the maximum of recent turns.
+    /// Returns the count, the 99th percentile and the maximum of recent turns. The percentile is NaN
+    /// while there are too few.
     fn turns(&self) -> [f64; 3] {
         let overview = self.send("GET /pelton/overview", "identity", "");
         let overview: serde_json::Value = serde_json::from_reader(overview).unwrap();
-        ["count", "p99Ns", "maxNs"].map(|key| overview["shards"][0]["turn"][key].as_f64().unwrap())
+        ["count", "p99Ns", "maxNs"].map(|key| {
+            overview["shards"][0]["turn"][key]
+                .as_f64()
+                .unwrap_or(f64::NAN)
+        })
+    }
+
+    /// Returns the CPU time of the shard's thread. Unlike a turn, it excludes time spent preempted.
+    fn shard_cpu_ms(&self) -> f64 {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.0.id())).unwrap();
+        let read =
+            |thread: &Path, name| std::fs::read_to_string(thread.join(name)).unwrap_or_default();
+        let mut threads = threads.map(|thread| thread.unwrap().path());
+        let shard = threads.find(|thread| read(thread, "comm").trim() == "pelton-shard-0");
+        let schedstat = read(&shard.expect("a shard's thread"), "schedstat");
+        let ns = schedstat.split(' ').next().and_then(|ns| ns.parse().ok());
+        ns.unwrap_or(f64::NAN) / 1e6
     }
 
     fn memory_mib(&self, key: &str) -> f64 {
@@ -101,14 +118,16 @@ fn longest_turn_ms(topics: usize) -> f64 {
         (TOPICS, "identity"),
         (&format!("{TOPICS}/t0-partition-0/stats"), "identity"),
     ] {
-        let start = Instant::now();
+        let (start, cpu_ms) = (Instant::now(), admin.shard_cpu_ms());
         let mut body = admin.send(&format!("GET {path}"), coding, "");
         let bytes = io::copy(&mut body, &mut io::sink()).unwrap();
         let took_ms = start.elapsed().as_millis();
+        let cpu_ms = admin.shard_cpu_ms() - cpu_ms;
         let [turns, p99_ns, max_ns] = admin.turns();
         longest_ms = longest_ms.max(max_ns / 1e6);
         println!(
-            "  {:<28} {coding:<8} {bytes:>10} B {took_ms:>5} ms; {turns} turns, p99 {:.3} ms, max {:.3} ms; peak {:.0} MiB",
+            "  {:<30} {coding:<8} {bytes:>10} B in {took_ms:>5} ms, shard CPU {cpu_ms:>6.2} ms; \
+             so far {turns} turns, p99 {:.3} ms, max {:.3} ms, peak {:.0} MiB",
             path.replace(TOPICS, "{topics}"),
             p99_ns / 1e6,
             max_ns / 1e6,

@@ -1,6 +1,7 @@
 //! Reports why subscriptions are not receiving messages.
 
 use pelton_shard::broker::Explanation;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::admin::context::{Context, explain};
@@ -26,10 +27,27 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
             return Err(topic.no_subscription(&name));
         }
     }
-    Ok(response::json(json!({
-        "nowUnixMs": cx.now_unix_ms(),
-        "waiting": Vec::from_iter(waiting.iter().map(to_json)),
-    })))
+    let now_unix_ms = cx.now_unix_ms();
+    Ok(response::json(Report {
+        now_unix_ms,
+        waiting,
+    }))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    now_unix_ms: u64,
+    #[serde(serialize_with = "one_by_one")]
+    waiting: Vec<Explanation>,
+}
+
+/// A JSON tree of all explanations would be ten times as large as their text.
+fn one_by_one<S: Serializer>(
+    all: &[Explanation],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    serializer.collect_seq(all.iter().map(to_json))
 }
 
 /// Explains one subscription. It has no reasons if it is making progress.

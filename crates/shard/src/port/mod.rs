@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Reply, Request, RequestError, Run};
+use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
     CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Wake,
@@ -21,6 +21,7 @@ use pelton_rings::{
 };
 use pelton_sys::{Clock, Notifier};
 
+mod backup;
 mod consumer_handle;
 mod forward;
 mod frontend;
@@ -29,6 +30,7 @@ mod health;
 mod inline;
 mod moving;
 mod overflow;
+mod pages;
 pub mod partition;
 mod producer_handle;
 mod publish;
@@ -43,6 +45,7 @@ mod user_code;
 
 use overflow::{Overflow, overflow};
 
+pub use backup::{BackupStep, Overwritten};
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 #[cfg(test)]
 pub(crate) use forward::ForwardToken;
@@ -58,7 +61,7 @@ pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, Unattached
 pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub(crate) use ready::{ReadyBits, for_each_bit};
 pub use receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
-pub use reply::{NoReply, ReplyFrom, ReplyTo, reply};
+pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
@@ -111,14 +114,17 @@ pub enum Control {
     },
     /// Migrates a topic to another shard.
     Move(MoveTopic),
+    /// A step of a backup, sent only by [`crate::Backups`].
+    Backup(BackupStep),
     /// A migration barrier, sent only by shards.
     Barrier(Barrier),
-    /// Requests statistics, and swaps the shard's metrics with `spare`.
+    /// Requests statistics with the first page of topics, and swaps the shard's metrics with
+    /// `spare`. [`ShardHandle::complete_stats`] adds the other topics.
     Stats {
         /// Empty metrics.
         spare: Box<ShardMetrics>,
         /// The reply channel.
-        reply: ReplyTo<ShardStats>,
+        reply: ReplyTo<Paged<ShardStats>>,
     },
 }
 

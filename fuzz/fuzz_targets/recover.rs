@@ -49,6 +49,8 @@ fn options() -> Options {
         spares_max: 3,
         memory_backlog_bytes: 1 << 20,
         lent_bytes_max: 1 << 20,
+        index_bytes: 64 << 10,
+        collect_bytes: 64 << 10,
         entry_bytes_max: 32 << 10,
         ack_delay_ns: 1_000,
         log_id: 0x0123_4567_89AB_CDEF,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use pelton_wire::commands::Connect;
 
-fn pelton(args: &str) -> Command {
+pub(crate) fn pelton(args: &str) -> Command {
     let path = std::env::var_os("PELTON").expect("set PELTON to the binary's absolute path");
     let mut command = Command::new(path);
     command.args(args.split(' ')).stdout(Stdio::piped());
@@ -34,7 +34,7 @@ pub(crate) fn offered_rate(_: &str) -> Option<f64> {
     Some(100.0 * (1.0 - received.expect("a message count") / 400.0))
 }
 
-struct Server(Child);
+pub(crate) struct Server(pub(crate) Child);
 
 impl Server {
     fn resident_bytes(&self) -> f64 {

@@ -20,6 +20,7 @@ mod workloads;
 
 mod binary;
 mod engine;
+mod memory;
 mod syscalls;
 
 /// Takes the target's name, by which a child process selects it. Returns `None` in such a child.
@@ -39,6 +40,18 @@ const TARGETS: &[(&str, f64, Measure)] = &[
     ("idle_connection_bytes", 4_096.0, binary::idle_connection),
     ("tour_of_3s_seconds", 9.0, binary::tour),
     ("offered_rate_missed_percent", 50.0, binary::offered_rate),
+    ("server_idle_10_mib", 400.0, memory::peak),
+    ("server_idle_100_mib", 400.0, memory::peak),
+    ("server_stalled_20_mib", 400.0, memory::peak),
+    ("server_stalled_200_mib", 400.0, memory::peak),
+    ("server_sending_20_mib", 400.0, memory::peak),
+    ("server_sending_200_mib", 400.0, memory::peak),
+    ("library_idle_10_mib", 400.0, memory::peak),
+    ("library_idle_100_mib", 400.0, memory::peak),
+    ("library_stalled_20_mib", 400.0, memory::peak),
+    ("library_stalled_200_mib", 400.0, memory::peak),
+    ("library_sending_20_mib", 400.0, memory::peak),
+    ("library_sending_200_mib", 400.0, memory::peak),
 ];
 
 fn main() {

@@ -46,6 +46,6 @@ pub use pelton_flow as flow;
 pub use pelton_storage as storage;
 
 pub use api::*;
-pub use broker::{Broker, DetachedTopic};
+pub use broker::{Broker, DetachedTopic, QueueWait};
 pub use topic::{HotTopic, TopicLoad};
 pub use watchdog::Faults;

@@ -176,11 +176,12 @@ pub use pelton_shard::broker::keys::KeyRange;
 pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
-    DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, PausedBy,
-    Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, SubscriptionKind,
+    DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, MemoryPart,
+    PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, SubscriptionKind,
     SubscriptionStats, Timestamps, Tokens, TopicStats, Waited, Why,
 };
 pub use pelton_shard::metrics::{self, ShardMetrics};
+pub use pelton_shard::port::memory::MemoryStats;
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
 pub use pelton_shard::{
     Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict, FailureKind, Fault, HostReport,

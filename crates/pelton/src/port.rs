@@ -8,11 +8,12 @@ pub(crate) use pelton_shard::broker::{
     OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, AckPart, Body, CloseReason, ConsumerHandle, ConsumerSignal, Control, Data,
-    ForwardError as ShardForwardError, ForwardTo, Handler, HandlerDelivery as ShardDelivery,
-    InlineEntry, InlineReceiver, MoveTopic, NoReply, Popped, Ports, ProducerHandle, ProducerSignal,
-    ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages,
-    ReceiptState, ReplyFrom, RequestResult, Route, ShardHandle, ShardStats, UnattachedConsumer,
-    UnattachedProducer, on_shard_thread, partition, reply,
+    AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,
+    Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
+    HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NoReply, Popped,
+    Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
+    RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route,
+    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, on_shard_thread, partition,
+    reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -65,6 +65,26 @@ fn threaded(messages: u64) -> Counted {
     ALLOCATOR.disarm()
 }
 
+/// Counts allocations for entries that need more buffers than a producer's slots may keep.
+fn leased() -> Counted {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let payload = vec![7; 60_000];
+    let mut transfer = || {
+        for _ in 0..256 {
+            for _ in 0..8 {
+                producer.send(&payload).unwrap();
+            }
+            while driver.run_once().items > 0 {}
+        }
+    };
+    transfer();
+    ALLOCATOR.arm();
+    transfer();
+    ALLOCATOR.disarm()
+}
+
 fn send(producer: &mut Producer, batch: u64) {
     if batch == 1 {
         producer
@@ -95,6 +115,8 @@ fn a_million_messages_allocate_nothing() {
         1
     });
     assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
+
+    assert_eq!(leased(), Counted::default());
 
     // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
     let parked = threaded(5_000);

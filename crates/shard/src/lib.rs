@@ -43,6 +43,7 @@ pub use backend::simulated::World;
 pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
+pub use lifecycle::budget::MemoryOptions;
 pub use lifecycle::driver::Driver;
 pub use lifecycle::options::{EngineOptions, auto_shards};
 pub use lifecycle::runtime::{Runtime, ShutdownReport};

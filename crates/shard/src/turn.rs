@@ -34,6 +34,7 @@ use pelton_sys::{Clock, nanos};
 use crate::backend::simulated::World;
 use crate::backend::{Backend, high_water};
 use crate::endpoint::consumers::Consumers;
+use crate::endpoint::leases::Leases;
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::frontend::{FrontendHost, FrontendPanicked};
 use crate::event_loop::idle::Parker;
@@ -60,6 +61,7 @@ pub(crate) struct Shard {
     inbox: Inbox,
     broker: Broker,
     consumers: Consumers,
+    leases: Leases,
     requests: Requests,
     backend: Backend,
     outbox: Outbox,
@@ -111,6 +113,7 @@ impl Shard {
                 links.producer_slots,
             ),
             consumers: Consumers::new(links.consumer_slots),
+            leases: Leases::new(&links.shared),
             requests: Requests::default(),
             frontend: FrontendHost::default(),
             observer: Observer::new(clock.now_ns(), notes),
@@ -156,6 +159,9 @@ impl Shard {
         self.commit(now, &mut work);
         self.flush_effects(now, &mut work);
         self.notify_handles();
+        if self.leases.has_waiters() {
+            self.leases.call_waiters(now.mono_ns);
+        }
         self.end_stage();
 
         if !self.migrations.is_idle() {

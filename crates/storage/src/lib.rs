@@ -36,6 +36,7 @@ mod write;
 mod tests;
 
 pub use cache::buffer::EntryBuf;
+pub use cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse, SharedLimit};
 pub use entry::{Durability, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot};
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};

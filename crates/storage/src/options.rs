@@ -36,6 +36,10 @@ pub struct Options {
     pub memory_backlog_bytes: u64,
     /// Limit on released memory that deliveries still hold; see [`crate::Log::exceeds_lent_limit`].
     pub lent_bytes_max: u64,
+    /// Memory for caching index pages of packs.
+    pub index_bytes: u64,
+    /// Size of the collector's buffer; a multiple of 4 KiB, at least 64 KiB.
+    pub collect_bytes: u32,
     /// Maximum size of an entry's properties and body.
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
@@ -65,6 +69,8 @@ impl Default for Options {
             spares_max: 8,
             memory_backlog_bytes: 256 << 20,
             lent_bytes_max: 64 << 20,
+            index_bytes: 16 << 20,
+            collect_bytes: 8 << 20,
             entry_bytes_max: (5 << 20) + (16 << 10),
             ack_delay_ns: 100_000_000,
             log_id: 0,

@@ -34,7 +34,7 @@ mod uring;
 
 pub use clock::{Clock, ManualClock, nanos};
 pub use cpu::affinity::{CpuSet, cpus_allowed, pin};
-pub use cpu::cgroup::{Quota, quota};
+pub use cpu::cgroup::{Quota, memory_limit, quota};
 pub use cpu::claim::{CpuClaim, cpus_free};
 pub use cpu::list::{format_cpu_list, parse_cpu_list};
 pub use cpu::spawn::spawn_named;

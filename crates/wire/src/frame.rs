@@ -99,6 +99,14 @@ pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, Protoco
     Ok(Split::Complete { frame, bytes })
 }
 
+/// Decodes the command of the first frame, whose content may be incomplete. Returns `None` if the
+/// command is incomplete or invalid.
+#[must_use]
+pub fn peek_command(received: &[u8]) -> Option<Command<'_>> {
+    let (command_bytes, rest) = length(length(received)?.1)?;
+    Command::decode(rest.get(..command_bytes as usize)?).ok()
+}
+
 /// Splits off a big-endian `u32`.
 pub(crate) fn length(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;

@@ -26,7 +26,7 @@ pub use entry::{Entry, checksum_of, encode_entry_before, encode_server_part};
 pub use error::{Malformed, ProtocolError};
 pub use frame::{
     Frame, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, Split, encode, encode_before,
-    frame_bytes_max, split,
+    frame_bytes_max, peek_command, split,
 };
 pub use metadata::{
     BrokerEntryMetadata, Chunk, Compression, EncryptionKey, MessageMetadata, SingleMessageMetadata,

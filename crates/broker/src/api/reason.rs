@@ -293,6 +293,51 @@ pub enum Why {
         /// The first failure.
         error: String,
     },
+    /// A part of the shard's memory budget has no room for this topic. Ends when the entries that
+    /// fill it are stored, read or acked.
+    #[non_exhaustive]
+    MemoryFull {
+        /// The part, which also tells what waits.
+        part: MemoryPart,
+        /// Bytes of the part in use.
+        used_bytes: u64,
+        /// Its limit. The last of it is reserved for topics that hold little.
+        limit: u64,
+        /// The topic that holds the most of it, if that is known.
+        held_by_topic: Option<String>,
+        /// The subscription of that topic that is furthest behind, for [`MemoryPart::Backlog`].
+        held_by_subscription: Option<String>,
+    },
+}
+
+/// A part of the memory budget that can make a topic wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MemoryPart {
+    /// Unacked entries of memory topics. Sends wait.
+    Backlog,
+    /// Entries on their way from producers to the log. Sends wait.
+    Queues,
+    /// Entries that consumers have been given and have not read. Large deliveries wait.
+    Deliveries,
+}
+
+impl MemoryPart {
+    /// Returns the reason for a wait. `held_by` names a topic and one of its subscriptions.
+    pub(crate) fn full(
+        self,
+        (used_bytes, limit): (u64, u64),
+        held_by: (Option<String>, Option<String>),
+    ) -> Why {
+        Why::MemoryFull {
+            part: self,
+            used_bytes,
+            limit,
+            held_by_topic: held_by.0,
+            held_by_subscription: held_by.1,
+        }
+    }
 }
 
 /// The source of a pause.
@@ -315,6 +360,21 @@ pub enum CapScope {
     Subscription,
     /// The engine. The subscription holds a large share of its limit.
     Broker,
+}
+
+impl Why {
+    /// Removes the names that belong to a topic for which `is_visible` returns false.
+    pub fn hide_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
+        if let Why::MemoryFull {
+            held_by_topic,
+            held_by_subscription,
+            ..
+        } = self
+            && held_by_topic.take_if(|topic| !is_visible(topic)).is_some()
+        {
+            *held_by_subscription = None;
+        }
+    }
 }
 
 impl Explanation {
@@ -506,6 +566,27 @@ impl fmt::Display for Why {
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {
                 write!(f, "the log has failed, open the engine again: {error}")
+            }
+            Why::MemoryFull {
+                part,
+                used_bytes,
+                limit,
+                held_by_topic,
+                held_by_subscription,
+            } => {
+                f.write_str(match part {
+                    MemoryPart::Backlog => "sends wait for memory: the backlog of memory topics takes",
+                    MemoryPart::Queues => "sends wait for memory: the queues of producers take",
+                    MemoryPart::Deliveries => "large entries wait for memory: unread deliveries take",
+                })?;
+                write!(f, " {used_bytes} of {limit} bytes")?;
+                if let Some(topic) = held_by_topic {
+                    write!(f, ", the most in topic {topic}")?;
+                }
+                if let Some(subscription) = held_by_subscription {
+                    write!(f, ", which keeps them for subscription {subscription}")?;
+                }
+                Ok(())
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Routes events to the parts of the core, and sequences the operations that involve several.
 
 mod commits;
+mod memory;
 mod migration;
 mod observe;
 mod requests;
@@ -25,6 +26,7 @@ use crate::topic::{Producers, Topics};
 use crate::unacked_limit::UnackedLimit;
 use crate::watchdog::Watchdog;
 
+pub use memory::QueueWait;
 pub use migration::DetachedTopic;
 
 /// The core of one shard, driven by a single thread.

@@ -50,7 +50,8 @@ pub(super) enum OfferOutcome {
     Delivered(u64),
     /// The entry is damaged and was skipped.
     Damaged,
-    /// The entry is being read or is foreign. The read, a skip or a seek schedules the next pass.
+    /// The entry is being read, waits for memory or is foreign. The read, a timer, a skip or a seek
+    /// schedules the next pass.
     Pending,
     /// The entry has to be fetched.
     OnDisk,
@@ -90,6 +91,10 @@ impl Pass {
     #[inline]
     pub(super) fn is_exhausted(&self) -> bool {
         self.entries_left == 0 || self.bytes_left == 0 || self.examined_left == 0
+    }
+
+    pub(super) fn limit_bytes(&mut self, bytes: u64) {
+        self.bytes_left = self.bytes_left.min(bytes);
     }
 
     pub(super) fn budget(&self, permits: i64) -> Budget {
@@ -319,6 +324,9 @@ impl Subscription {
             && !self.is_allowed(&cx.log, ordinal, allowance)
         {
             return OfferOutcome::Throttled;
+        }
+        if cx.log.is_short_for_deliveries() && !self.admit_delivery(ordinal, port, pass, cx) {
+            return OfferOutcome::Pending;
         }
         let mut wanted = (candidate.end - ordinal)
             .min(pass.entries_left)

@@ -18,6 +18,7 @@ mod explain;
 mod fetch;
 mod key_shared;
 mod membership;
+mod memory;
 mod non_persistent;
 mod reads;
 mod redelivery;

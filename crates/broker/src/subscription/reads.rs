@@ -12,6 +12,7 @@ use pelton_storage::{EntryBuf, Log, Place, Position};
 
 use super::Subscription;
 use super::dispatch::{Candidate, OfferOutcome};
+use super::memory::Withheld;
 use super::stats::Removal;
 use super::window::State;
 use crate::api::{Effect, EntryFormat, Reason, Why};
@@ -56,6 +57,7 @@ pub(super) struct Reads {
     waiting_ns: Option<u64>,
     /// True while waiting for a read buffer.
     starved: bool,
+    withheld: Option<Withheld>,
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
     /// Entries in [`State::Damaged`].
@@ -94,6 +96,15 @@ impl Reads {
 
     pub(super) fn set_starved(&mut self, starved: bool) {
         self.starved = starved;
+    }
+
+    pub(super) fn withheld(&self) -> Option<Withheld> {
+        self.withheld
+    }
+
+    /// Returns the previous value.
+    pub(super) fn set_withheld(&mut self, withheld: Option<Withheld>) -> Option<Withheld> {
+        std::mem::replace(&mut self.withheld, withheld)
     }
 
     pub(super) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
@@ -214,6 +225,9 @@ impl Subscription {
                 cx.now
                     .reason(self.stats.sent_ns(), Why::ForeignEntry { position }),
             );
+        }
+        if let Some(withheld) = self.memory_reason(ordinal, cx) {
+            return Some(withheld);
         }
         let since_ns = self.reads.waiting_ns?;
         if let Some(failed) = self.read_failed(ordinal, cx) {

@@ -66,7 +66,7 @@ impl Subscription {
         match self.next_entry_reason(cx).map(|reason| reason.why) {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
             Some(Why::ReadFailed { .. } | Why::ForeignEntry { .. }) => Wait::ReadFailed,
-            Some(Why::ReadMemoryFull { .. }) => Wait::ReadMemoryFull,
+            Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
             Some(Why::DelayedIndexFull { .. }) => Wait::DelayedIndexFull,
             _ if !self.reads.unreadable().is_empty() => Wait::ReadFailed,
             None => self.wait_for_consumer(cx),

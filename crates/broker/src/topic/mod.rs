@@ -23,6 +23,7 @@ use self::access::Access;
 use self::expiry::Expiry;
 use self::export::Export;
 use self::load::Load;
+use self::publish::Starved;
 use self::quota::Quota;
 use self::refusals::RefusedSequences;
 use self::retention::Retained;
@@ -79,6 +80,7 @@ struct Gate {
     terminated: bool,
     export: Option<Export>,
     refused: RefusedSequences,
+    starved: Option<Box<Starved>>,
 }
 
 impl Topic {

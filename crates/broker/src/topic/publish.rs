@@ -1,6 +1,6 @@
 //! The publish path: admission checks, deduplication, the append and its receipt.
 
-use pelton_storage::{Durability, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
 use super::access::Producer;
@@ -23,6 +23,16 @@ pub(crate) struct Producers {
     by_port: IdMap<ProducerId, Producer>,
     receipts: ReceiptQueue,
     closed: bool,
+}
+
+/// The last entry that the backlog of memory topics had no room for. The next append makes it
+/// stale, which spares a plain publish from clearing it.
+#[derive(Debug, Default)]
+pub(super) struct Starved {
+    since_ns: u64,
+    /// The ordinal that the entry would have had.
+    ordinal: u64,
+    bytes: usize,
 }
 
 /// Why a publish is not appended.
@@ -190,7 +200,7 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Handled {
-        let topic = &topics[self.by_port[id].topic()];
+        let topic = &mut topics[self.by_port[id].topic()];
         let why = match error {
             Refused::NoMemory if topic.info.durability == Durability::NonPersistent => {
                 for &sub in &topic.subs {
@@ -201,6 +211,9 @@ impl Producers {
                 return Handled::Taken;
             }
             Refused::NoMemory => {
+                if !topic.is_stored() {
+                    topic.record_starved(entry.body.len(), cx);
+                }
                 topics.reclaim_memory(subs, cx);
                 return Handled::Held;
             }
@@ -237,6 +250,22 @@ impl Producers {
 }
 
 impl Topic {
+    fn record_starved(&mut self, bytes: usize, cx: &Ctx) {
+        let since_ns = self.starved_since_ns(&cx.log).unwrap_or(cx.now.mono_ns);
+        **self.gate.starved.get_or_insert_default() = Starved {
+            since_ns,
+            ordinal: cx.log.end(self.info.slot),
+            bytes,
+        };
+    }
+
+    /// Returns since when a publish has waited for room in the backlog of memory topics.
+    pub(crate) fn starved_since_ns(&self, log: &Log) -> Option<u64> {
+        let (starved, slot) = (self.gate.starved.as_deref()?, self.info.slot);
+        let waits = starved.ordinal == log.end(slot) && !log.has_backlog_room(slot, starved.bytes);
+        waits.then_some(starved.since_ns)
+    }
+
     /// Runs the admission checks. Returns how to store the entry if it is a chunk.
     fn check_publish(
         &mut self,

@@ -124,29 +124,57 @@ impl Builder {
         self
     }
 
+    /// Limits the memory of all shards together. The default is 400 MiB a shard, and at most three
+    /// quarters of the cgroup's memory limit.
+    ///
+    /// The limit covers the queues of producers, the backlog of memory topics, caches, reads,
+    /// indexes and unread deliveries. When a part of it is full, sends or large deliveries wait,
+    /// and [`Engine::explain`] reports [`Why::MemoryFull`](crate::Why::MemoryFull).
+    /// [`Engine::memory`] shows what is in use.
+    ///
+    /// [`Builder::tail_bytes`], [`Builder::memory_backlog_bytes`] and
+    /// [`Builder::reads_in_flight_bytes`] fix their parts, and the others share what is left.
+    /// Opening fails if that is too little: a shard needs 16 MiB plus nine times
+    /// [`Builder::entry_bytes_max`], which is 62 MiB by default.
+    ///
+    /// # Examples
+    /// ```
+    /// let engine = pelton::Engine::in_memory().memory_limit(128 << 20).open()?;
+    /// assert_eq!(engine.memory()?[0].limit, 128 << 20);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn memory_limit(mut self, bytes: u64) -> Builder {
+        self.options.memory.limit = Some(bytes);
+        self
+    }
+
     /// Sets the size of each shard's cache of recent entries, which are dispatched without a disk
-    /// read. The default is 32 MiB.
+    /// read. The default is 32 MiB, and scales with [`Builder::memory_limit`].
     pub fn tail_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.tail_bytes = bytes;
+        self.options.memory.keeps_tail_bytes = true;
         self
     }
 
-    /// Sets each shard's memory limit for the backlog of memory topics. The default is 256 MiB and
-    /// the minimum 64 KiB.
+    /// Sets each shard's memory limit for the backlog of memory topics. The minimum is 64 KiB. The
+    /// default is 256 MiB, or 112 MiB with a directory, and scales with [`Builder::memory_limit`].
     ///
-    /// Producers wait while the limit is reached. An entry can take up to twice its length, and is
-    /// refused if it could never fit.
+    /// The last eighth is reserved for topics with little backlog, so the producers of the others
+    /// wait earlier. An entry can take up to twice its length, and is refused if it could never fit.
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.memory_backlog_bytes = bytes;
+        self.options.memory.keeps_backlog_bytes = true;
         self
     }
 
-    /// Limits the bytes of concurrent disk reads per shard. The default is 64 MiB.
+    /// Limits the bytes of concurrent disk reads per shard. The default is 32 MiB, and scales with
+    /// [`Builder::memory_limit`].
     ///
     /// The limit must be positive, and can be exceeded by one read. It corresponds to Pulsar's
     /// `managedLedgerMaxReadsInFlightSizeInMB`.
     pub fn reads_in_flight_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.reads_in_flight_bytes = bytes;
+        self.options.memory.keeps_reads_bytes = true;
         self
     }
 

@@ -3,6 +3,7 @@
 mod balance;
 mod builder;
 mod driver;
+mod memory;
 mod simulated;
 mod stats;
 
@@ -79,7 +80,8 @@ impl Engine {
         (engine, driver)
     }
 
-    fn new(runtime: Runtime, log: LogOptions, waiting: Option<Idle>) -> Engine {
+    fn new(runtime: Runtime, mut log: LogOptions, waiting: Option<Idle>) -> Engine {
+        log.memory_backlog_bytes = runtime.handle(0).memory().budget().backlog_bytes;
         let idle = waiting.unwrap_or_else(|| default_waiting(runtime.shards()));
         let context = EngineContext {
             shards: Shards::new(runtime.owners(), WaitPolicy::for_new_engine(idle)),

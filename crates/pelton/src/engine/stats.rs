@@ -102,7 +102,7 @@ pub(super) fn begin_explain(
 }
 
 /// Polls all calls, and passes their replies to `combine` in shard order.
-fn join_all<A: Send + 'static, T: 'static>(
+pub(super) fn join_all<A: Send + 'static, T: 'static>(
     mut calls: Vec<Call<A>>,
     combine: fn(Vec<A>) -> T,
 ) -> impl FnMut(Option<&Waker>) -> Option<Result<T, StatsError>> {

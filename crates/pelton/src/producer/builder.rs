@@ -66,8 +66,8 @@ impl ProducerBuilder {
 
     /// Sets the capacity of the send queue, in entries. The default is 1,024.
     ///
-    /// The value must be from 2 to [`QUEUE_ENTRIES_MAX`], and is rounded up to a power of two. Each
-    /// slot retains a buffer as large as its largest entry, up to 64 KiB.
+    /// The value must be from 2 to [`QUEUE_ENTRIES_MAX`], and is rounded up to a power of two. The
+    /// queue is also full while the [memory limit](crate::Builder::memory_limit) has no room.
     pub fn queue(mut self, entries: usize) -> ProducerBuilder {
         self.queue = entries;
         self

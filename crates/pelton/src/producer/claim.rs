@@ -64,7 +64,8 @@ impl<'a> Claim<'a> {
         payload_bytes: usize,
     ) -> Result<Claim<'a>, SendError> {
         producer.check(key, payload_bytes)?;
-        producer.wait_for_room()?;
+        producer.wait_for_room(framed_bytes(key, payload_bytes))?;
+        producer.handle.next_slot().body.set_counted(false);
         Ok(Claim {
             producer,
             key,
@@ -94,6 +95,7 @@ impl<'a> Claim<'a> {
         self.producer
             .push(&EntryAttributes::single(key, 0), |_, body| {
                 frame_in_place(body.resize(bytes), key);
+                body.set_counted(true);
             });
         self.producer.handle.notify();
         self.producer.receipt()

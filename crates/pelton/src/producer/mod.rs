@@ -17,7 +17,9 @@ use crate::Clock;
 use crate::context::{EntryLimit, TopicContext};
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes, key_hash};
-use crate::port::{Body, MESSAGES_PER_ENTRY_MAX, OpenedProducer, ProducerHandle, ProducerState};
+use crate::port::{
+    BODY_KEPT_MAX, Body, MESSAGES_PER_ENTRY_MAX, OpenedProducer, ProducerHandle, ProducerState,
+};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 
@@ -62,7 +64,7 @@ pub struct Producer {
     topic: Arc<TopicContext>,
     name: String,
     clock: Clock,
-    /// The batch being encoded. Swapped with a slot's buffer to avoid a copy.
+    /// The batch being encoded. Swapped with a slot's buffer of the same size to avoid a copy.
     batch: Vec<u8>,
     waiter: Waiter,
 }
@@ -116,7 +118,7 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check(message.key, message.payload.len())?;
-        self.wait_for_room()?;
+        self.wait_for_room(message.framed_bytes())?;
         self.push_one(&message);
         self.handle.notify();
         Ok(self.receipt())
@@ -148,7 +150,7 @@ impl Producer {
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
         let checked = self
             .check(message.key, message.payload.len())
-            .and_then(|()| self.has_room());
+            .and_then(|()| self.reserve(message.framed_bytes(), None));
         match checked {
             Ok(true) => {
                 self.push_one(&message);
@@ -186,17 +188,19 @@ impl Producer {
                 }
             }
         }
-        let mut room = self.has_room()?;
+        let mut room = self.has_room()? && self.handle.poll_memory(None);
         let mut pushed = NotifyOnDrop(self, 0);
         while room && let Some(message) = messages.next() {
             let message = message.into();
             pushed.0.check(message.key, message.payload.len())?;
+            pushed.0.handle.reserve_admitted(message.framed_bytes());
             pushed.0.push_one(&message);
             pushed.1 += 1;
             if pushed.1.is_multiple_of(BURST_ENTRIES) {
                 pushed.0.handle.publish();
             }
-            room = pushed.0.handle.has_room();
+            let handle = &mut pushed.0.handle;
+            room = handle.has_room() && (!handle.has_leased() || handle.poll_memory(None));
         }
         let sent = pushed.1;
         drop(pushed);
@@ -232,11 +236,18 @@ impl Producer {
         batch.clear();
         let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
         self.batch = batch;
-        let attributes = attributes?;
-        self.wait_for_room()?;
-        self.push(&attributes, |batch, body| {
-            std::mem::swap(batch, body.buffer())
-        });
+        let receipt = attributes.and_then(|it| self.push_batch(&it));
+        if self.batch.capacity() > BODY_KEPT_MAX {
+            self.batch = Vec::new();
+        }
+        receipt
+    }
+
+    fn push_batch(&mut self, attributes: &EntryAttributes) -> Result<Receipt, SendError> {
+        let (len, capacity) = (self.batch.len(), self.batch.capacity());
+        let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
+        self.wait_for_room(if is_worth_swapping { capacity } else { len })?;
+        self.push(attributes, |batch, body| body.take_from(batch));
         self.handle.notify();
         Ok(self.receipt())
     }
@@ -258,8 +269,12 @@ impl Producer {
     /// # Errors
     /// Same as [`Producer::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
-        self.poll_room(Some(context.waker()))
-            .map_or(Poll::Pending, Poll::Ready)
+        let waker = context.waker();
+        self.handle.signal().wait_for_space(waker);
+        match self.has_room()? && self.handle.poll_memory(Some(waker)) {
+            true => Poll::Ready(Ok(())),
+            false => Poll::Pending,
+        }
     }
 
     /// Blocks until the receipts of all sent entries are complete.
@@ -377,38 +392,44 @@ impl Producer {
     }
 
     #[inline(always)]
-    fn wait_for_room(&mut self) -> Result<(), SendError> {
-        match self.has_room()? {
+    fn wait_for_room(&mut self, bytes: usize) -> Result<(), SendError> {
+        match self.reserve(bytes, None)? {
             true => Ok(()),
-            false => self.block_for_room(),
+            false => self.block_for_room(bytes),
         }
     }
 
     #[cold]
-    fn block_for_room(&mut self) -> Result<(), SendError> {
+    fn block_for_room(&mut self, bytes: usize) -> Result<(), SendError> {
         if !self.waiter.may_block() {
             return Err(SendError::WouldBlock {
                 topic: self.topic.name.clone(),
             });
         }
         let mut waiter = self.waiter.clone();
-        let room = waiter.wait(None, |waker| self.poll_room(waker));
+        let room = waiter.wait(None, |waker| self.poll_room(bytes, waker));
         self.waiter = waiter;
         room.expect("a wait without a timeout returns a value")
     }
 
-    fn poll_room(&mut self, waker: Option<&Waker>) -> Option<Result<(), SendError>> {
+    fn poll_room(&mut self, bytes: usize, waker: Option<&Waker>) -> Option<Result<(), SendError>> {
         if let Some(waker) = waker {
             self.handle.signal().wait_for_space(waker);
         }
-        match self.has_room() {
+        match self.reserve(bytes, waker) {
             Ok(true) => Some(Ok(())),
             Ok(false) => None,
             Err(error) => Some(Err(error)),
         }
     }
 
-    /// Whether a push would succeed now.
+    /// Whether an entry of `bytes` can be pushed now. If so, its slot has a buffer for it.
+    #[inline(always)]
+    fn reserve(&mut self, bytes: usize, waker: Option<&Waker>) -> Result<bool, SendError> {
+        Ok(self.has_room()? && self.handle.reserve(bytes, waker))
+    }
+
+    /// Whether the ring has a free slot.
     #[inline(always)]
     fn has_room(&mut self) -> Result<bool, SendError> {
         // Read the state once, because `DiskFull` can change back to `Open`.

@@ -21,6 +21,7 @@ mod explain;
 mod handlers;
 mod kinds;
 mod lone_messages;
+mod memory;
 mod messages;
 mod moves;
 mod moves_random;

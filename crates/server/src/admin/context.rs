@@ -152,7 +152,7 @@ impl Context {
             let moves = self.shared.router.moves();
             all.clear();
             for shard in &self.shared.handles {
-                all.extend(explain(shard, None).await?);
+                all.extend(explain(self, shard, None).await?);
             }
             if self.shared.router.explains_all(moves, &all) {
                 break;
@@ -178,11 +178,17 @@ impl Context {
 
 /// Explains the waiting subscriptions of one topic, or with `None` of a whole shard.
 pub(super) async fn explain(
+    cx: &Context,
     shard: &ShardHandle,
     topic: Option<TopicId>,
 ) -> Result<Vec<Explanation>> {
     match call(shard, broker::Request::Explain { topic }, Ports::None).await? {
-        Reply::Explain(all) => Ok(all),
+        Reply::Explain(mut all) => {
+            for reason in all.iter_mut().flat_map(|it| &mut it.reasons) {
+                reason.why.hide_topics(|topic| cx.is_visible(topic));
+            }
+            Ok(all)
+        }
         other => Err(unexpected(&other)),
     }
 }

@@ -36,6 +36,10 @@ pub(crate) enum CloseReason {
     Shutdown,
     #[error("write timed out: the client is not reading")]
     WriteTimeout,
+    #[error("the client is not reading, and other consumers wait for the memory of its messages")]
+    HoldsDeliveries,
+    #[error("a large frame arrives too slowly, and other clients wait for its memory")]
+    SlowFrame,
     #[error("keep-alive timed out")]
     KeepAliveTimeout,
     #[error("no response to PING, and another client wants its producer name or subscription")]
@@ -49,10 +53,12 @@ pub(crate) enum CloseReason {
 impl CloseReason {
     /// Returns `true` if the connection is dropped without waiting for outstanding receipts.
     pub(crate) fn is_abort(&self) -> bool {
-        use CloseReason::{Io, KeepAliveTimeout, Panic, ProbeTimeout, Shed, WriteTimeout};
+        use CloseReason::{
+            HoldsDeliveries, Io, KeepAliveTimeout, Panic, ProbeTimeout, Shed, WriteTimeout,
+        };
         matches!(
             self,
-            Io(_) | WriteTimeout | KeepAliveTimeout | ProbeTimeout | Shed | Panic
+            Io(_) | WriteTimeout | HoldsDeliveries | KeepAliveTimeout | ProbeTimeout | Shed | Panic
         )
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use pelton_shard::ShardHandle;
 use pelton_shard::broker::Now;
 
 use super::tasks::{Pass, Tasks};
@@ -15,6 +16,8 @@ pub(crate) struct Context {
     pub(crate) now: Now,
     cleanup: Tasks<()>,
     generated_names: u64,
+    /// The shard's count of withheld deliveries at the last sample, and whether it had grown.
+    withheld: (u64, bool),
 }
 
 impl Context {
@@ -25,7 +28,22 @@ impl Context {
             now: Now::default(),
             cleanup: Tasks::new(waker),
             generated_names: 0,
+            withheld: (0, false),
         }
+    }
+
+    pub(crate) fn handle(&self) -> &ShardHandle {
+        &self.shared.handles[self.shard as usize]
+    }
+
+    pub(crate) fn sample_memory(&mut self) {
+        let count = self.handle().memory().withheld_deliveries();
+        self.withheld = (count, count != self.withheld.0);
+    }
+
+    /// Returns `true` if a delivery had to wait for memory between the last two samples.
+    pub(crate) fn withholds_deliveries(&self) -> bool {
+        self.withheld.1
     }
 
     /// Returns `true` if another shard owns the topic.

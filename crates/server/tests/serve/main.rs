@@ -20,6 +20,7 @@ mod failures;
 mod faults;
 mod hostile;
 mod limits;
+mod memory;
 mod moves;
 mod names;
 mod order;

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use pelton_broker::flow::Granter;
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{LARGE_BYTES, Position};
 use pelton_broker::{Appended, ConsumerId, Event, Run};
 use pelton_rings::{Full, Sender};
 use pelton_sys::Clock;
@@ -19,6 +19,19 @@ use crate::port::{
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
 const QUEUED_RUNS_MAX: usize = 16;
+
+/// The same limit while deliveries fill their part of the budget.
+const QUEUED_RUNS_MAX_IF_FULL: usize = 2;
+
+/// How much memory unread deliveries hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pressure {
+    None,
+    /// Enough to pause the consumers that fall behind.
+    Short,
+    /// All that the budget has for them.
+    Full,
+}
 
 /// Consumers by slot. Deliveries are never dropped or reordered: those that do not fit into a ring
 /// spill to the heap.
@@ -44,6 +57,10 @@ pub(crate) struct ConsumerPort {
     notify_scheduled: bool,
     /// Dispatch is paused until the handle drains its ring.
     paused: bool,
+    /// The queued runs at which the pause ends.
+    resume_runs: u8,
+    /// It was given a large block since memory was last short.
+    has_large: bool,
     /// Whether `signal` may report a foreign entry. Saves a shared-memory access per run.
     at_foreign_entry: bool,
 }
@@ -111,6 +128,8 @@ impl Consumers {
             signal,
             notify_scheduled: false,
             paused: false,
+            resume_runs: 0,
+            has_large: false,
             at_foreign_entry: false,
         };
         self.ports.insert(slot, port);
@@ -245,6 +264,7 @@ impl Consumers {
         }
         match &mut port.sink {
             Sink::Ring { ring, spilled, .. } => {
+                port.has_large |= run.block.capacity() > LARGE_BYTES;
                 let run = Arrival::Run(run);
                 if !spilled.is_empty() {
                     spilled.push_back(run);
@@ -323,16 +343,20 @@ impl Consumers {
 
     /// Pauses the consumers served in this turn that have many queued runs, if memory is short or
     /// their ring is full. Passes the events for the broker to `emit`.
-    pub(crate) fn pause_slow(
-        &mut self,
-        memory_is_short: bool,
-        mut emit: impl FnMut(Event<'static>),
-    ) {
+    pub(crate) fn pause_slow(&mut self, pressure: Pressure, mut emit: impl FnMut(Event<'static>)) {
         for &slot in &self.to_notify {
-            if let Some(port) = self.ports.get_mut(slot)
-                && !port.paused
-                && port.queued_runs() > QUEUED_RUNS_MAX
-                && (memory_is_short || port.has_spilled())
+            let Some(port) = self.ports.get_mut(slot).filter(|it| !it.paused) else {
+                continue;
+            };
+            let runs_max = match pressure {
+                Pressure::None if port.has_spilled() => QUEUED_RUNS_MAX,
+                Pressure::None => continue,
+                _ if mem::take(&mut port.has_large) => 0,
+                Pressure::Short => QUEUED_RUNS_MAX,
+                Pressure::Full => QUEUED_RUNS_MAX_IF_FULL,
+            };
+            port.resume_runs = runs_max.min(RUNS_WAITING_FEW) as u8;
+            if port.queued_runs() > runs_max
                 && let Some(id) = port.id
                 && port.stays_paused()
             {
@@ -359,6 +383,9 @@ impl Consumers {
     pub(crate) fn pause(&mut self, slot: u32) -> Option<Event<'static>> {
         let port = self.ports.get_mut(slot)?;
         let id = port.id?;
+        if !port.paused {
+            port.resume_runs = RUNS_WAITING_FEW as u8;
+        }
         (!mem::replace(&mut port.paused, true)).then(|| writable(id, false))
     }
 
@@ -414,7 +441,7 @@ impl ConsumerPort {
     /// Asks the handle to signal once it has drained its ring. Returns false if it already has.
     fn stays_paused(&mut self) -> bool {
         self.signal.set_held_back(true);
-        self.paused = self.queued_runs() > RUNS_WAITING_FEW;
+        self.paused = self.queued_runs() > self.resume_runs.into();
         if !self.paused {
             self.signal.set_held_back(false);
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod consumers;
 pub(crate) mod handler;
+pub(crate) mod leases;
 pub(crate) mod polled;
 pub(crate) mod producer_port;
 pub(crate) mod producers;

@@ -203,7 +203,7 @@ impl ProducerPort {
                 if self.blocked {
                     return Popped::Blocked;
                 }
-                publish.body.free_large();
+                publish.body.release();
                 ring.pop();
                 return self.count_accepted();
             }
@@ -242,7 +242,7 @@ impl ProducerPort {
         }
         match &mut self.source {
             Source::Ring { ring, pages, .. } => {
-                ring.pop_with(|publish| publish.body.free_large());
+                ring.pop_with(|publish| publish.body.release());
                 if refuse {
                     pages.refuse_closed(sequence);
                 }
@@ -390,6 +390,7 @@ impl Drop for ProducerPort {
         signal.set(ProducerState::Closed, None);
         for sequence in (self.next_sequence..).take(ring.capacity()) {
             let popped = ring.pop_with(|publish| {
+                publish.body.release();
                 pages.take_page(publish, sequence);
                 pages.refuse_closed(sequence);
             });

@@ -6,12 +6,14 @@ use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::Options as LogOptions;
 use pelton_broker::{EntryFormat, Retention};
 use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
-use pelton_sys::{Clock, DiskChoice, cpus_free};
+use pelton_sys::{Clock, DiskChoice, cpus_free, memory_limit};
 
 use crate::SHARDS_MAX;
 use crate::backend::layout::count_shards;
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
+use crate::lifecycle::budget::{MemoryOptions, Sizing};
+use crate::port::memory::Budget;
 
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]
@@ -32,6 +34,8 @@ pub struct EngineOptions {
     pub clock: Clock,
     /// Options of each shard's log. A `log_id` of 0 is replaced by a random one.
     pub log: LogOptions,
+    /// The memory limit, which sets the sizes in `log` that have their defaults.
+    pub memory: MemoryOptions,
     /// Dispatch rate limit across all shards; `None` keeps the stored limit, if any.
     pub dispatch_rate: Option<DispatchRate>,
     /// Retention for topics without a durable subscription; none by default.
@@ -59,6 +63,7 @@ impl Default for EngineOptions {
             cpus: None,
             clock: Clock::new(),
             log: LogOptions::default(),
+            memory: MemoryOptions::default(),
             dispatch_rate: None,
             unclaimed: Retention::default(),
             acked_tail_entries: 0,
@@ -80,6 +85,21 @@ pub fn auto_shards(cpus: Option<&[usize]>, dir: Option<&Path>) -> usize {
 }
 
 impl EngineOptions {
+    /// Fits `log` to the memory limit, and returns the budget of each shard. The options must be
+    /// valid. A simulation does not depend on the host's cgroup.
+    pub(super) fn apply_memory_limit(&mut self, is_simulated: bool) -> Result<Budget, OpenError> {
+        let sizing = Sizing {
+            memory: self.memory,
+            log: &self.log,
+            shards: self.shards as u64,
+            has_disk: is_simulated || self.dir.is_some(),
+            cgroup_limit: memory_limit().filter(|_| !is_simulated),
+        };
+        let (budget, log) = sizing.resolve().map_err(OpenError::Options)?;
+        self.log = log;
+        Ok(budget)
+    }
+
     pub(super) fn validate(&self) -> Result<(), OpenError> {
         let invalid = |text: String| Err(OpenError::Options(text));
         if !(1..=SHARDS_MAX).contains(&self.shards) {

@@ -22,12 +22,14 @@ use crate::lifecycle::runtime::{EngineInfo, Executor, ExitWatch, Runtime};
 use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::mesh::connect;
 use crate::placement::routes::Routes;
+use crate::port::memory::Budget;
 use crate::port::{FailureKind, Shared};
 use crate::turn::Links;
 
 /// The validated configuration and shared resources of an engine that is being opened.
 pub(crate) struct Plan {
     options: EngineOptions,
+    budget: Budget,
     resources: Arc<Resources>,
     routes: Arc<Routes>,
     /// Metadata records, by shard.
@@ -49,6 +51,7 @@ impl Plan {
         world: Option<&World>,
     ) -> Result<Plan, OpenError> {
         options.validate()?;
+        let budget = options.apply_memory_limit(world.is_some())?;
         raise_open_files();
         if options.log.log_id == 0 {
             options.log.log_id = world.map_or_else(random_id, World::log_id);
@@ -90,6 +93,7 @@ impl Plan {
         }
         Ok(Plan {
             options,
+            budget,
             resources: Arc::new(resources.with_cpus(cpus)),
             routes: Arc::new(routes),
             records,
@@ -112,7 +116,7 @@ impl Plan {
         let slots = (options.control_slots, options.data_slots);
         let mut lanes = Vec::new();
         for index in 0..options.shards {
-            let (shared, receiver) = Shared::new(index as u32, options.shards, slots);
+            let (shared, receiver) = Shared::new(index as u32, options.shards, slots, self.budget);
             for (kind, message) in &self.failures {
                 shared.monitor.report(*kind, format_args!("{message}"));
             }

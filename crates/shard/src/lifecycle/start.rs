@@ -156,7 +156,8 @@ impl ShardConfig {
         report_recovery(monitor, dir, report);
     }
 
-    fn create_broker(&self, log: Log, durable: bool) -> Broker {
+    fn create_broker(&self, mut log: Log, durable: bool) -> Broker {
+        log.set_memory_limits(&self.links.shared.memory.budget().log);
         let engine = &self.options;
         let options = BrokerOptions {
             shard: self.links.shared.index,

@@ -27,6 +27,7 @@ mod frontend;
 mod handler;
 mod health;
 mod inline;
+pub mod memory;
 mod moving;
 mod overflow;
 pub mod partition;
@@ -37,10 +38,12 @@ mod receipt;
 mod reply;
 mod route;
 mod signal;
+mod slot_memory;
 mod stats;
 mod stop;
 mod user_code;
 
+use memory::{Borrower, Budget, ClientMemory, Line, MemoryStats};
 use overflow::{Overflow, overflow};
 
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
@@ -109,6 +112,8 @@ pub enum Control {
         /// The topic's load.
         hot: HotTopic,
     },
+    /// Requests the shard's memory by use.
+    Memory(ReplyTo<MemoryStats>),
     /// Migrates a topic to another shard.
     Move(MoveTopic),
     /// A migration barrier, sent only by shards.
@@ -350,6 +355,18 @@ impl ShardHandle {
     #[must_use]
     pub fn index(&self) -> u32 {
         self.shared.index
+    }
+
+    /// Returns the shard's budget, and the memory that its clients hold.
+    #[must_use]
+    pub fn memory(&self) -> &ClientMemory {
+        &self.shared.memory
+    }
+
+    /// Returns a source of leases for input that belongs to no topic, once the shard has started.
+    #[must_use]
+    pub fn borrower(&self) -> Option<Borrower> {
+        self.shared.common_line.get().cloned().map(Borrower::new)
     }
 
     /// Charges an untrusted client for a request that touches `objects` objects. Internal requests
@@ -611,6 +628,9 @@ pub(crate) struct Shared {
     pub(crate) notifier: OnceLock<Notifier>,
     pub(crate) stop: StopFlag,
     pub(crate) monitor: Arc<Monitor>,
+    pub(crate) memory: Arc<ClientMemory>,
+    /// Set by the shard's thread during startup.
+    pub(crate) common_line: OnceLock<Arc<Line>>,
 }
 
 impl Shared {
@@ -619,6 +639,7 @@ impl Shared {
         index: u32,
         shards: usize,
         (control_slots, data_slots): (usize, usize),
+        budget: Budget,
     ) -> (Arc<Shared>, Lanes) {
         let (inbox, ring) = priority_ring(control_slots, data_slots);
         let (overflow, overflowed) = overflow();
@@ -639,6 +660,8 @@ impl Shared {
             notifier: OnceLock::new(),
             stop: StopFlag::default(),
             monitor: Arc::new(Monitor::new(index)),
+            memory: ClientMemory::new(budget),
+            common_line: OnceLock::new(),
         };
         shared.suspend_heartbeat();
         (Arc::new(shared), lanes)
@@ -689,7 +712,7 @@ impl Shared {
         }
     }
 
-    fn ring(&self) {
+    pub(crate) fn ring(&self) {
         let wake = self.doorbell().ring();
         self.wake(wake);
     }

@@ -7,6 +7,8 @@ use std::task::Waker;
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, slots};
 
+use super::memory::Borrower;
+use super::slot_memory::SlotMemory;
 use super::{
     Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
     ShardHandle,
@@ -14,6 +16,9 @@ use super::{
 
 /// This many pushes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 8;
+
+/// A buffer up to this size is part of the cost of a slot, and does not count against the budget.
+const UNCOUNTED_BYTES_MAX: usize = 256;
 
 const RING_IS_FULL: &str = "pushed to a full producer ring";
 
@@ -38,13 +43,21 @@ impl UnattachedProducer {
     }
 
     /// Completes the handle with the id from the shard's reply.
+    ///
+    /// # Panics
+    /// Panics if no shard has received the ports.
     pub fn attach<R: Route, P: ReceiptPages>(
         self,
         id: ProducerId,
         route: R,
     ) -> ProducerHandle<R, P> {
         let UnattachedProducer { ring, signal } = self;
+        let line = signal
+            .line
+            .get()
+            .expect("the shard has opened the producer");
         ProducerHandle {
+            memory: SlotMemory::new(Borrower::new(Arc::clone(line))),
             ring,
             signal,
             id,
@@ -68,6 +81,7 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     route: R,
     pages: P,
     sent: u64,
+    memory: SlotMemory,
 }
 
 impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
@@ -114,6 +128,47 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
             self.signal.wait_for_space(waker);
             self.has_room()
         }
+    }
+
+    /// Gives the next slot a buffer for `bytes`. Returns `false`, and registers `waker`, if the
+    /// memory budget has no room.
+    ///
+    /// # Panics
+    /// May panic if the ring is full.
+    #[inline(always)]
+    pub fn reserve(&mut self, bytes: usize, waker: Option<&Waker>) -> bool {
+        self.reserve_with(bytes, false, waker)
+    }
+
+    /// Like [`ProducerHandle::reserve`], for bytes that the budget has already admitted.
+    #[inline(always)]
+    pub fn reserve_admitted(&mut self, bytes: usize) {
+        self.reserve_with(bytes, true, None);
+    }
+
+    #[inline(always)]
+    fn reserve_with(&mut self, bytes: usize, is_admitted: bool, waker: Option<&Waker>) -> bool {
+        bytes <= UNCOUNTED_BYTES_MAX || {
+            let body = &mut self.ring.next_free().expect(RING_IS_FULL).body;
+            body.capacity() >= bytes || self.memory.reserve(body, bytes, is_admitted, waker)
+        }
+    }
+
+    /// Returns whether the budget has room for another entry like the last, or else registers
+    /// `waker`. After `true`, the next [`ProducerHandle::reserve`] succeeds.
+    pub fn poll_memory(&mut self, waker: Option<&Waker>) -> bool {
+        self.memory.poll_ready(waker)
+    }
+
+    /// Returns whether an entry has taken a lease since [`ProducerHandle::poll_memory`] succeeded.
+    #[inline(always)]
+    pub fn has_leased(&self) -> bool {
+        self.memory.has_leased()
+    }
+
+    /// Returns the source of leases for entries that are not in the ring yet.
+    pub fn borrower(&mut self) -> &mut Borrower {
+        self.memory.borrower()
     }
 
     /// Prefetches an upcoming slot. Useful when the shard runs on another core.

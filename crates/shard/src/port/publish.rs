@@ -6,9 +6,9 @@ use pelton_broker::{Chunk, Numbered, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
 use super::ReceiptPage;
+use super::memory::Lease;
 
-/// The largest buffer that a slot retains, so that a ring of 1,024 slots holds at most 64 MiB of
-/// idle memory.
+/// The largest buffer that a slot retains.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
 
 /// The largest body that is stored in its slot.
@@ -97,7 +97,14 @@ pub struct Body(Storage);
 #[derive(Debug)]
 enum Storage {
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },
-    Heap(Vec<u8>),
+    Heap(Vec<u8>, Option<Loan>),
+}
+
+/// The lease on a body's buffer, and the buffer that the slot has again afterwards.
+#[derive(Debug)]
+struct Loan {
+    lease: Lease,
+    own: Vec<u8>,
 }
 
 impl Default for Body {
@@ -123,10 +130,10 @@ impl Body {
     #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         if let Storage::Inline { .. } = self.0 {
-            self.0 = Storage::Heap(Vec::new());
+            self.0 = Storage::Heap(Vec::new(), None);
         }
         match &mut self.0 {
-            Storage::Heap(buffer) => buffer,
+            Storage::Heap(buffer, _) => buffer,
             Storage::Inline { .. } => unreachable!("it was just replaced"),
         }
     }
@@ -155,22 +162,70 @@ impl Body {
     fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
-            Storage::Heap(buffer) => buffer,
+            Storage::Heap(buffer, _) => buffer,
         }
     }
 
-    /// Frees a buffer that is larger than [`BODY_KEPT_MAX`].
+    /// Returns the size of the buffer, or 0 without one.
     #[inline(always)]
-    pub(crate) fn free_large(&mut self) {
-        if matches!(&self.0, Storage::Heap(buffer) if buffer.capacity() > BODY_KEPT_MAX) {
-            *self = Body::default();
+    pub(super) fn capacity(&self) -> usize {
+        match &self.0 {
+            Storage::Inline { .. } => 0,
+            Storage::Heap(buffer, _) => buffer.capacity(),
+        }
+    }
+
+    /// Sets the body to the contents of `other`, and leaves that with unspecified contents. Buffers
+    /// of one size are swapped, which changes no account.
+    #[inline]
+    pub fn take_from(&mut self, other: &mut Vec<u8>) {
+        let buffer = self.empty_buffer();
+        match buffer.capacity() == other.capacity() {
+            true => std::mem::swap(buffer, other),
+            false => buffer.extend_from_slice(other),
+        }
+    }
+
+    /// Uses a leased buffer until [`Body::release`].
+    pub(super) fn lend(&mut self, buffer: Vec<u8>, lease: Lease) {
+        let own = std::mem::take(self.buffer());
+        self.0 = Storage::Heap(buffer, Some(Loan { lease, own }));
+    }
+
+    /// Sets whether a leased buffer counts against the budget. It must not while the application
+    /// can abandon it, because others would wait for it forever.
+    #[inline]
+    pub fn set_counted(&mut self, is_counted: bool) {
+        if let Storage::Heap(buffer, Some(loan)) = &mut self.0 {
+            let bytes = if is_counted { buffer.capacity() } else { 0 };
+            loan.lease.resize(bytes as u64);
+        }
+    }
+
+    /// Gives up a buffer that is leased, or larger than [`BODY_KEPT_MAX`].
+    #[inline(always)]
+    pub(crate) fn release(&mut self) {
+        if let Storage::Heap(buffer, loan) = &self.0
+            && (loan.is_some() || buffer.capacity() > BODY_KEPT_MAX)
+        {
+            self.release_buffer();
+        }
+    }
+
+    #[inline(never)]
+    fn release_buffer(&mut self) {
+        if let Storage::Heap(buffer, Some(Loan { lease, own })) = std::mem::take(self).0 {
+            lease.recycle(buffer);
+            if own.capacity() > 0 {
+                self.0 = Storage::Heap(own, None);
+            }
         }
     }
 
     /// Prefetches the start of the buffer for writing.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        if let Storage::Heap(buffer) = &self.0 {
+        if let Storage::Heap(buffer, _) = &self.0 {
             prefetch_for_write(buffer.as_ptr());
             prefetch_for_write(buffer.as_ptr().wrapping_add(64));
         }
@@ -201,11 +256,11 @@ mod tests {
         assert_eq!(body.resize(3), [1; 3]);
         assert_eq!(body.inline(INLINE_BYTES + 1), None);
         body.resize(INLINE_BYTES + 1).fill(2);
-        body.free_large();
+        body.release();
         assert_eq!(body.inline(1), None);
         assert_eq!(body.resize(2), [2; 2]);
         body.resize(BODY_KEPT_MAX + 1);
-        body.free_large();
+        body.release();
         assert!(body.inline(1).is_some());
     }
 }

@@ -1,11 +1,12 @@
 //! State and wake-ups that a shard shares with producers and consumers outside their rings.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use pelton_broker::storage::Position;
 
+use super::memory::Line;
 use super::user_code::UserWaker;
 
 /// The state of a producer, set by its shard.
@@ -74,6 +75,8 @@ impl Home {
 pub struct ProducerSignal {
     state: AtomicU8,
     pub(crate) home: Home,
+    /// The source of the producer's leases, set before it is attached.
+    pub(crate) line: OnceLock<Arc<Line>>,
     reason: OnceLock<String>,
     space: Bell,
     progress: Bell,
@@ -399,7 +402,6 @@ impl Bell {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::AtomicUsize;
     use std::task::Wake;
 

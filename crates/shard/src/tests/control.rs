@@ -14,6 +14,7 @@ use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::inbox::{Inbox, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
+use crate::port::memory::Budget;
 use crate::port::{Control, Data, Shared, Stamped, reply};
 use crate::{LONG_TURN_NS, open};
 
@@ -150,7 +151,8 @@ fn parked_shard_is_alive_and_blocked_shard_is_not() {
 
 /// Returns the connected inboxes and outboxes of shards without threads.
 fn shards(count: u32) -> Vec<(Inbox, Outbox)> {
-    let created = (0..count).map(|index| Shared::new(index, count as usize, (256, 1_024)));
+    let created = (0..count)
+        .map(|index| Shared::new(index, count as usize, (256, 1_024), Budget::unlimited()));
     let (shared, lanes): (Vec<_>, Vec<_>) = created.unzip();
     let ends = connect(&shared).into_iter().zip(lanes).zip(&shared);
     ends.map(|(((outbox, peers), lanes), shared)| {

@@ -102,10 +102,9 @@ fn blocked_producer_loses_nothing_and_does_not_block_others() {
         "there is no room for all of it"
     );
 
-    // Another producer's small entry either fits or waits too. It has its own ring and order.
     let mut free = TestProducer::open(handle, other, 4);
     let mut other_consumer = TestConsumer::open(handle, other, 10);
-    let small = free.send(b"small").unwrap();
+    assert!(is_stored(free.send(b"small").unwrap().wait()));
 
     for received in &first {
         consumer.ack(received);
@@ -117,7 +116,6 @@ fn blocked_producer_loses_nothing_and_does_not_block_others() {
     }
     assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
     assert_eq!(other_consumer.recv().unwrap().body, b"small");
-    assert!(is_stored(small.wait()));
     assert!(stats(handle).metrics.counters.get(Counter::HeldNoRoom) > 0);
 }
 

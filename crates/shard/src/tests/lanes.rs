@@ -12,6 +12,7 @@ use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::inbox::{Inbox, Input, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
+use crate::port::memory::Budget;
 use crate::port::{
     Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, ShardHandle, Shared,
 };
@@ -27,8 +28,8 @@ struct Fixture {
 
 fn fixture() -> Fixture {
     let clock = Clock::new();
-    let (shared, lanes) = Shared::new(0, 2, (256, 1_024));
-    let (other, _) = Shared::new(1, 2, (256, 1_024));
+    let (shared, lanes) = Shared::new(0, 2, (256, 1_024), Budget::unlimited());
+    let (other, _) = Shared::new(1, 2, (256, 1_024), Budget::unlimited());
     let mut ends = connect(&[Arc::clone(&shared), other]);
     let (peer, _) = ends.pop().unwrap();
     let (_, peers) = ends.pop().unwrap();
@@ -624,5 +625,5 @@ fn lane_levels_and_forced_items_are_reported() {
     assert_eq!(levels.data as u64 + levels.entries, 79);
     let first_ns = 1_040 - levels.entries;
     assert_eq!(levels.oldest_entry_ns, 5_000 - first_ns);
-    assert_eq!(levels.capacity, (256, 1_024));
+    assert_eq!(levels.capacity, (256, 1_024), Budget::unlimited());
 }

@@ -9,6 +9,7 @@ use pelton_metrics::{Counter, ShardMetrics};
 use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
+use crate::port::memory::MemoryStats;
 use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
 use crate::turn::Shard;
 
@@ -47,6 +48,14 @@ impl Shard {
                     .sample_load(now.mono_ns, self.inbox.data_depth());
                 let topics = self.broker.take_loads();
                 reply.send(self.observer.take_load(self.shared.index, round, topics));
+            }
+            Control::Memory(reply) => {
+                let log = self.broker.log().memory_use();
+                reply.send(MemoryStats::new(
+                    self.shared.index,
+                    &self.shared.memory,
+                    log,
+                ));
             }
             Control::Hot { topic, hot } => {
                 self.broker.set_hot(&topic, hot);
@@ -113,7 +122,11 @@ impl Shard {
                 let durable = self.broker.is_stored(args.topic);
                 let producers = self.inbox.producers_mut();
                 let slot = match ports {
-                    Ports::Producer { ring, signal } => producers.open_ring(ring, signal, durable),
+                    Ports::Producer { ring, signal } => {
+                        let topic = self.broker.topic_name(args.topic).unwrap_or_default();
+                        signal.line.get_or_init(|| self.leases.line(topic));
+                        producers.open_ring(ring, signal, durable)
+                    }
                     Ports::Forward => producers.open_forward(durable),
                     _ => None,
                 };
@@ -207,6 +220,7 @@ impl Shard {
                 .cloned()
                 .collect()
         });
+        self.leases.explain(&self.broker, &mut all);
         for reason in all.iter_mut().flat_map(|one| &mut one.reasons) {
             if let (
                 Some(id),

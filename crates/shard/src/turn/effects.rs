@@ -7,6 +7,7 @@ use pelton_broker::{
 };
 use pelton_metrics::Counter;
 
+use crate::endpoint::consumers::Pressure;
 use crate::endpoint::handler::HandlerPanicked;
 use crate::event_loop::requests::Pending;
 use crate::mesh::message::PeerMessage;
@@ -69,11 +70,8 @@ impl Shard {
         if self.backend.has_completions() {
             self.apply_completions(now, work);
         }
-        let memory_is_short = self.broker.log().exceeds_lent_limit();
-        if memory_is_short || self.consumers.any_spilled() {
-            self.consumers.pause_slow(memory_is_short, |event| {
-                let _ = self.broker.handle(event, now);
-            });
+        if self.broker.log().exceeds_lent_limit() || self.consumers.any_spilled() {
+            self.pause_slow_consumers(now);
         }
         self.backend.flush();
         // Must precede the loopback drain: nothing would wake the shard for a reply to itself.
@@ -83,6 +81,23 @@ impl Shard {
         if self.outbox.may_have_queued() {
             self.flush_outbox(now, work);
         }
+    }
+
+    #[cold]
+    fn pause_slow_consumers(&mut self, now: Now) {
+        let log = self.broker.log();
+        let pressure = if log.is_short_for_deliveries() {
+            Pressure::Full
+        } else if log.exceeds_lent_limit() {
+            Pressure::Short
+        } else {
+            Pressure::None
+        };
+        let withheld = log.withheld_deliveries();
+        self.shared.memory.set_withheld_deliveries(withheld);
+        self.consumers.pause_slow(pressure, |event| {
+            let _ = self.broker.handle(event, now);
+        });
     }
 
     /// Handles operations that completed inline, and their effects. The log bounds how much it

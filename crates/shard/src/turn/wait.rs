@@ -9,7 +9,7 @@ use crate::turn::Shard;
 
 /// Polls between two clock reads while spinning.
 const POLLS_PER_CLOCK_READ: u32 = 16;
-/// Retry interval while waiting for space in a ring or the log, which nothing signals.
+/// Retry interval while waiting for space in a ring, the log or the memory budget, which nothing signals.
 const RETRY_NS: u64 = 1_000_000;
 /// How long to wait for a delayed wake-up after a timeout that found work.
 const LATE_WAKE_NS: u64 = 10_000_000;
@@ -84,6 +84,10 @@ impl Shard {
             }
             let now_ns = self.clock.now_ns();
             self.shared.heartbeat_ns.store(now_ns, Ordering::Relaxed);
+            // A shard that spins without end would otherwise never call them.
+            if self.leases.has_waiters() && now_ns >= start_ns + RETRY_NS {
+                return true;
+            }
             if now_ns >= until_ns {
                 if until_ns < end_ns {
                     return true;
@@ -160,6 +164,7 @@ impl Shard {
         max_ns: Option<u64>,
     ) -> Option<u64> {
         let must_retry = self.inbox.producers().any_blocked()
+            || self.leases.has_waiters()
             || self.consumers.any_spilled()
             || self.outbox.is_backed_up();
         let retry_ns = must_retry.then_some(RETRY_NS);

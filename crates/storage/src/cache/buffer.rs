@@ -40,8 +40,16 @@ impl EntryBuf {
         }
     }
 
-    pub(super) fn capacity(&self) -> usize {
+    /// Returns the bytes that a delivery of any of its entries keeps in memory.
+    #[must_use]
+    #[inline]
+    pub fn capacity(&self) -> usize {
         self.data.capacity()
+    }
+
+    /// Returns the [`PageBuf::capacity`] of its read buffer, or 0.
+    pub(super) fn read_capacity(&self) -> usize {
+        self.pages.map_or(0, |pages| self.data.len() - pages.start)
     }
 
     /// Returns the number of entries. Their slots are `0..len()`.

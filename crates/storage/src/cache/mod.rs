@@ -2,12 +2,14 @@
 
 pub(crate) mod buffer;
 pub(crate) mod eviction;
+pub(crate) mod limits;
 pub(crate) mod pool;
 
 use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::{BufKey, EvictionList, NodeId};
+use crate::cache::limits::{MemoryLimits, MemoryUse, SharedLimit};
 use crate::cache::pool::{BufKind, BufPool, class_charge, class_for};
 use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent, Refused};
@@ -46,6 +48,7 @@ impl FrozenBuf {
     }
 
     /// Returns the bytes counted against the memory backlog.
+    #[inline(always)]
     pub(crate) fn backlog_charge(&self) -> u64 {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),
@@ -65,6 +68,14 @@ pub(crate) struct Cache {
     tail_bytes_max: u64,
     backlog_bytes: u64,
     backlog_bytes_max: u64,
+    /// Below this, no topic has to wait.
+    backlog_bytes_open: u64,
+    /// See [`MemoryLimits::held_bytes`].
+    held_bytes_max: u64,
+    /// The part of `held_bytes_max` that deliveries have however large the backlog is.
+    delivery_bytes_min: u64,
+    /// Deliveries that were refused for lack of memory.
+    withheld: u64,
     /// An append was refused and waits for a `Room` event.
     starved: bool,
 }
@@ -77,8 +88,18 @@ impl Cache {
             tail_bytes_max,
             backlog_bytes: 0,
             backlog_bytes_max,
+            backlog_bytes_open: backlog_bytes_max - backlog_bytes_max / 8,
+            held_bytes_max: u64::MAX,
+            delivery_bytes_min: u64::MAX / 8,
+            withheld: 0,
             starved: false,
         }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: &MemoryLimits) {
+        self.pool.set_limits(limits);
+        self.held_bytes_max = limits.held_bytes;
+        self.delivery_bytes_min = limits.held_bytes / 8;
     }
 
     #[inline]
@@ -183,7 +204,13 @@ impl Cache {
 
     /// Returns the oldest appended buffer if the tail exceeds its limit.
     pub(crate) fn tail_victim(&self) -> Option<BufKey> {
-        if self.eviction.tail_bytes() <= self.tail_bytes_max {
+        let mut max = self.tail_bytes_max;
+        if self.may_be_short_for_deliveries() {
+            // Buffers that were delivered while cached count as lent only after their eviction.
+            let (used, limit) = self.delivery_memory();
+            max = max.saturating_sub(used.saturating_sub(limit)).max(max / 4);
+        }
+        if self.eviction.tail_bytes() <= max {
             return None;
         }
         self.eviction.oldest_tail()
@@ -195,20 +222,73 @@ impl Cache {
             .oldest_read(now_ns.saturating_sub(UNUSED_READ_NS))
     }
 
+    /// Returns true if any topic may add `bytes`. If not, [`Cache::backlog_admits`] decides.
     #[inline]
     pub(crate) fn backlog_has_room(&self, bytes: u64) -> bool {
-        self.backlog_bytes.saturating_add(bytes) <= self.backlog_bytes_max
+        // All three are sizes of memory.
+        let used = self
+            .backlog_bytes
+            .wrapping_add(self.pool.lent_stored_bytes());
+        used.wrapping_add(bytes) <= self.backlog_bytes_open
+    }
+
+    /// Returns the size of the backlog and its limit, which falls while deliveries hold memory.
+    pub(crate) fn backlog_memory(&self) -> (u64, u64) {
+        let left = (self.held_bytes_max).saturating_sub(self.pool.lent_stored_bytes());
+        let limit = left.max(self.held_bytes_max / 4);
+        (self.backlog_bytes, limit.min(self.backlog_bytes_max))
+    }
+
+    /// Returns whether a topic that holds `held` of the backlog may add `bytes`.
+    pub(crate) fn backlog_admits(&self, held: u64, bytes: u64) -> bool {
+        let (used, limit) = self.backlog_memory();
+        let limit = SharedLimit {
+            bytes: limit,
+            reserve: limit / 8,
+        };
+        limit.has_room(used, held, bytes)
+    }
+
+    /// Returns false if [`Cache::delivery_memory`] is certainly within its limit.
+    #[inline(always)]
+    pub(crate) fn may_be_short_for_deliveries(&self) -> bool {
+        self.pool.lent_stored_bytes() > self.delivery_bytes_min
+    }
+
+    /// Returns the bytes of durable topics that only deliveries hold, and their limit.
+    pub(crate) fn delivery_memory(&self) -> (u64, u64) {
+        let left = self.held_bytes_max.saturating_sub(self.backlog_bytes);
+        let limit = left.clamp(self.delivery_bytes_min, 5 * self.delivery_bytes_min);
+        (self.pool.lent_stored_bytes(), limit)
+    }
+
+    /// Reclaims dropped buffers, and returns whether a large one may be delivered.
+    pub(crate) fn admit_large_delivery(&mut self, may_use_reserve: bool) -> bool {
+        self.pool.sweep_lent();
+        let (used, limit) = self.delivery_memory();
+        // The tail and the large reads become lent after the limit is reached, so the reserve
+        // starts above them.
+        let cached = (self.tail_bytes_max).saturating_add(self.pool.large_read_bytes_max());
+        let reserve = cached.saturating_add(self.delivery_bytes_min);
+        let has_room = used <= limit || (may_use_reserve && used - limit <= reserve);
+        self.withheld += u64::from(!has_room);
+        has_room
+    }
+
+    pub(crate) fn withheld(&self) -> u64 {
+        self.withheld
     }
 
     /// Reclaims dropped buffers and checks for room. After a refusal, a `Room` event follows.
     pub(crate) fn make_backlog_room(
         &mut self,
+        held: u64,
         bytes: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
         self.pool.poll_lent();
         self.settle(events);
-        if self.backlog_has_room(bytes) {
+        if self.backlog_admits(held, bytes) {
             return Ok(());
         }
         self.starved = true;
@@ -224,13 +304,25 @@ impl Cache {
         self.backlog_bytes -= bytes;
     }
 
-    /// Credits recycled buffers, and emits `Room` once an eighth of the backlog limit is free.
+    /// Credits recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
     #[inline]
     pub(crate) fn settle(&mut self, events: &mut Events) {
         self.backlog_bytes -= self.pool.take_recycled_backlog();
-        if self.starved && self.backlog_bytes < self.backlog_bytes_max / 8 * 7 {
+        if self.starved && self.backlog_bytes < self.backlog_bytes_max / 4 * 3 {
             self.starved = false;
             events.push_back(LogEvent::Room);
+        }
+    }
+
+    /// Returns the memory by use, except for writes.
+    pub(crate) fn memory_use(&self) -> MemoryUse {
+        MemoryUse {
+            backlog: self.backlog_bytes,
+            tail: self.eviction.tail_bytes(),
+            reads: self.pool.read_bytes(),
+            deliveries: self.pool.lent_stored_bytes(),
+            writes: 0,
+            free: self.pool.free_bytes(),
         }
     }
 
@@ -253,15 +345,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_reported_once_when_an_eighth_is_free() {
+    fn room_is_reported_once_when_a_quarter_is_free() {
         let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800);
         let mut events = Events::new();
         cache.charge_backlog(800);
         assert_eq!(
-            cache.make_backlog_room(1, &mut events),
+            cache.make_backlog_room(800, 1, &mut events),
             Err(Refused::NoMemory)
         );
-        for (freed, reported) in [(100, 0), (1, 1), (100, 1)] {
+        for (freed, reported) in [(200, 0), (1, 1), (100, 1)] {
             cache.credit_backlog(freed);
             cache.settle(&mut events);
             assert_eq!(events.len(), reported);

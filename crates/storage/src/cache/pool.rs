@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::cache::buffer::{EntryBuf, SLOTS_MAX};
+use crate::cache::limits::MemoryLimits;
 use crate::entry::EntryMeta;
 use crate::page::{PAGE_BYTES, PageBuf};
 
@@ -48,10 +49,17 @@ pub(crate) struct BufPool {
     shells: Vec<Arc<EntryBuf>>,
     lent: VecDeque<Lent>,
     lent_bytes: u64,
+    /// The part of `lent_bytes` that belongs to durable topics.
+    lent_stored_bytes: u64,
     read_free: Vec<PageBuf>,
     read_out: u32,
     read_buffers: u32,
     read_buffer_bytes: u32,
+    /// The oversized buffers among `read_out`, and their limit.
+    large_read_bytes: u64,
+    large_read_bytes_max: u64,
+    /// The size of the last read that `large_read_bytes_max` refused, or 0.
+    refused_read_bytes: usize,
     /// Bytes recycled from memory topics that have not been credited yet.
     recycled_backlog: u64,
 }
@@ -87,12 +95,21 @@ impl BufPool {
             shells: Vec::new(),
             lent: VecDeque::new(),
             lent_bytes: 0,
+            lent_stored_bytes: 0,
             read_free: Vec::new(),
             read_out: 0,
             read_buffers,
             read_buffer_bytes,
+            large_read_bytes: 0,
+            large_read_bytes_max: u64::MAX,
+            refused_read_bytes: 0,
             recycled_backlog: 0,
         }
+    }
+
+    pub(super) fn set_limits(&mut self, limits: &MemoryLimits) {
+        self.free_bytes_max = limits.free_bytes;
+        self.large_read_bytes_max = limits.large_read_bytes;
     }
 
     /// Returns an empty, unshared buffer of this class or a slightly larger one, and its class.
@@ -114,9 +131,15 @@ impl BufPool {
     pub(crate) fn put(&mut self, buf: Arc<EntryBuf>, kind: BufKind) {
         self.poll_lent();
         // A consumer that holds on to a read buffer must not stop other reads.
-        self.read_out -= u32::from(kind == BufKind::Read);
+        if kind == BufKind::Read {
+            self.end_read(buf.read_capacity());
+        }
         if let Err(buf) = self.try_recycle(buf, kind) {
-            self.lent_bytes += charge(&buf, kind);
+            let bytes = charge(&buf, kind);
+            self.lent_bytes += bytes;
+            if !matches!(kind, BufKind::Memory(_)) {
+                self.lent_stored_bytes += bytes;
+            }
             self.lent.push_back(Lent { buf, kind });
         }
     }
@@ -128,25 +151,60 @@ impl BufPool {
         if self.read_out >= self.read_buffers {
             return None;
         }
-        self.read_out += 1;
         let usual = self.read_buffer_bytes as usize;
         if bytes > usual {
-            return Some(PageBuf::new(bytes));
+            return self.take_large_read(bytes);
         }
+        self.read_out += 1;
         let mut buffer = self.read_free.pop().unwrap_or_else(|| PageBuf::new(usual));
         buffer.set_len(bytes);
         Some(buffer)
     }
 
+    fn take_large_read(&mut self, bytes: usize) -> Option<PageBuf> {
+        if !self.has_room_for_read(bytes) {
+            self.refused_read_bytes = bytes;
+            return None;
+        }
+        let buffer = PageBuf::new(bytes);
+        self.refused_read_bytes = 0;
+        self.read_out += 1;
+        self.large_read_bytes += self.oversized_bytes(buffer.capacity());
+        Some(buffer)
+    }
+
+    fn has_room_for_read(&self, bytes: usize) -> bool {
+        self.large_read_bytes == 0
+            || self.large_read_bytes + bytes as u64 <= self.large_read_bytes_max
+    }
+
+    /// Returns `capacity` if a read buffer of that size is oversized, and otherwise 0.
+    fn oversized_bytes(&self, capacity: usize) -> u64 {
+        match capacity > self.read_buffer_bytes as usize + PAGE_BYTES {
+            true => capacity as u64,
+            false => 0,
+        }
+    }
+
+    /// Stops counting a read buffer of this capacity.
+    fn end_read(&mut self, capacity: usize) {
+        self.read_out -= 1;
+        self.large_read_bytes = match self.read_out {
+            // This also forgets the lost buffers, whose size is unknown.
+            0 => 0,
+            _ => (self.large_read_bytes).saturating_sub(self.oversized_bytes(capacity)),
+        };
+    }
+
     /// Takes back a read buffer that was not cached.
     pub(crate) fn put_read(&mut self, buffer: PageBuf) {
-        self.read_out -= 1;
+        self.end_read(buffer.capacity());
         self.keep_read(buffer);
     }
 
     /// Keeps a read buffer unless it is oversized or was replaced while it was lent.
     fn keep_read(&mut self, buffer: PageBuf) {
-        let is_usual = buffer.capacity() <= self.read_buffer_bytes as usize + PAGE_BYTES;
+        let is_usual = self.oversized_bytes(buffer.capacity()) == 0;
         let has_room = self.read_free.len() + (self.read_out as usize) < self.read_buffers as usize;
         if is_usual && has_room {
             self.read_free.push(buffer);
@@ -155,7 +213,7 @@ impl BufPool {
 
     /// Records that an operation did not return its read buffer.
     pub(crate) fn lose_read(&mut self) {
-        self.read_out -= 1;
+        self.end_read(0);
     }
 
     pub(crate) fn take_shell(&mut self) -> Arc<EntryBuf> {
@@ -167,17 +225,39 @@ impl BufPool {
         self.lent_bytes
     }
 
+    #[inline]
+    pub(crate) fn lent_stored_bytes(&self) -> u64 {
+        self.lent_stored_bytes
+    }
+
+    pub(super) fn large_read_bytes_max(&self) -> u64 {
+        self.large_read_bytes_max
+    }
+
+    /// Returns the bytes of empty buffers.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.free_bytes + self.read_free.len() as u64 * u64::from(self.read_buffer_bytes)
+    }
+
+    /// Returns the bytes of read buffers in flight or cached.
+    pub(super) fn read_bytes(&self) -> u64 {
+        u64::from(self.read_out) * u64::from(self.read_buffer_bytes) + self.large_read_bytes
+    }
+
     /// Returns the number of read buffers in flight or cached.
     pub(crate) fn read_out(&self) -> u32 {
         self.read_out
     }
 
     pub(crate) fn has_read_buffer(&self) -> bool {
-        self.read_out < self.read_buffers
+        self.read_out < self.read_buffers && self.has_room_for_read(self.refused_read_bytes)
     }
 
     /// Returns the bytes of read buffers in use, and their limit.
     pub(crate) fn read_memory(&self) -> (u64, u64) {
+        if self.refused_read_bytes > 0 && !self.has_room_for_read(self.refused_read_bytes) {
+            return (self.large_read_bytes, self.large_read_bytes_max);
+        }
         let bytes = |buffers| u64::from(buffers) * u64::from(self.read_buffer_bytes);
         (bytes(self.read_out), bytes(self.read_buffers))
     }
@@ -192,18 +272,28 @@ impl BufPool {
     #[inline(always)]
     pub(crate) fn poll_lent(&mut self) {
         if !self.lent.is_empty() {
-            self.recycle_oldest();
+            self.recycle_oldest(LENT_CHECKS);
         }
     }
 
-    fn recycle_oldest(&mut self) {
-        for _ in 0..LENT_CHECKS.min(self.lent.len()) {
+    /// Like [`BufPool::poll_lent`], with more effort because a delivery depends on it.
+    pub(super) fn sweep_lent(&mut self) {
+        self.recycle_oldest(16 * LENT_CHECKS);
+    }
+
+    fn recycle_oldest(&mut self, checks: usize) {
+        for _ in 0..checks.min(self.lent.len()) {
             let Some(Lent { buf, kind }) = self.lent.pop_front() else {
                 return;
             };
             let lent_bytes = charge(&buf, kind);
             match self.try_recycle(buf, kind) {
-                Ok(()) => self.lent_bytes -= lent_bytes,
+                Ok(()) => {
+                    self.lent_bytes -= lent_bytes;
+                    if !matches!(kind, BufKind::Memory(_)) {
+                        self.lent_stored_bytes -= lent_bytes;
+                    }
+                }
                 Err(buf) => self.lent.push_back(Lent { buf, kind }),
             }
         }
@@ -311,6 +401,23 @@ mod tests {
         assert_eq!((pool.lent_bytes(), pool.read_free.len()), (0, 0));
         pool.put_read(another);
         assert_eq!((pool.read_out(), pool.read_free.len()), (0, 1));
+    }
+
+    #[test]
+    fn large_reads_are_limited_by_bytes_and_one_always_starts() {
+        let mut pool = BufPool::new(0, 64, 8192);
+        pool.large_read_bytes_max = 100_000;
+        let usual = pool.take_read(8192).unwrap();
+        let mut shell = pool.take_shell();
+        let oversized = pool.take_read(200_000).unwrap();
+        Arc::get_mut(&mut shell).unwrap().install(oversized);
+        assert!(pool.take_read(40_000).is_none() && !pool.has_read_buffer());
+        assert!(pool.take_read(8192).is_some());
+        pool.put(shell, BufKind::Read);
+        assert!(pool.has_read_buffer());
+        let taken = [(); 3].map(|()| pool.take_read(40_000).is_some());
+        assert_eq!(taken, [true, true, false]);
+        pool.put_read(usual);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod cursors;
 mod lookup;
+mod memory;
 pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;

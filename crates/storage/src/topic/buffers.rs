@@ -36,6 +36,8 @@ pub(super) struct Buffers {
     /// Size class of the next buffer, adapted to the traffic per turn.
     next_class: u8,
     frozen: VecDeque<Frozen>,
+    /// The sum of the backlog charges of `frozen`.
+    frozen_charge: u64,
 }
 
 impl Buffers {
@@ -109,6 +111,7 @@ impl Buffers {
         unshared(&mut shell).swap(&mut self.open);
         let (first, before) = (self.open_first, self.open_before);
         let buf = cache.freeze(BufKey { slot, first }, shell, self.open_kind(durable));
+        self.frozen_charge = self.frozen_charge.wrapping_add(buf.backlog_charge());
         self.frozen.push_back(Frozen { buf, before });
     }
 
@@ -221,6 +224,7 @@ impl Buffers {
     #[inline(never)]
     fn release_below(&mut self, before: u64, cache: &mut Cache) {
         while let Some(frozen) = self.frozen.pop_front_if(|it| it.buf.end() <= before) {
+            self.frozen_charge = self.frozen_charge.wrapping_sub(frozen.buf.backlog_charge());
             cache.release(frozen.buf);
         }
     }
@@ -255,8 +259,7 @@ impl Buffers {
     }
 
     pub(super) fn backlog_charge(&self) -> u64 {
-        let frozen = self.frozen.iter().map(|it| it.buf.backlog_charge());
         let open = self.shell.as_ref().map(|_| class_charge(self.open_class));
-        frozen.chain(open).sum()
+        self.frozen_charge + open.unwrap_or(0)
     }
 }

@@ -307,15 +307,24 @@ impl Topics {
         if !self.cache.backlog_has_room(class_charge(class_for(bytes))) {
             self.set_emptied(None);
         }
-        let state = self.rows[slot.0 as usize].state_or_default();
+        let row = &mut self.rows[slot.0 as usize];
+        let durability = row.durability;
+        let state = row.state_or_default();
         let (buffers, cache) = (&mut state.buffers, &mut self.cache);
         buffers.limit_growth(state.first);
         let mut class = buffers.next_class(bytes);
         if !cache.backlog_has_room(class_charge(class)) {
-            // Fall back to the smallest buffer that holds the entry.
-            class = class_for(bytes);
             buffers.shrink(cache.pool_mut());
-            cache.make_backlog_room(class_charge(class), events)?;
+            let mut held = buffers.backlog_charge();
+            if durability == Durability::NonPersistent {
+                // Its entries are trimmed at once, and live on in deliveries.
+                held += cache.pool().lent_bytes() - cache.pool().lent_stored_bytes();
+            }
+            if held == 0 || !cache.backlog_admits(held, class_charge(class)) {
+                // Fall back to the smallest buffer that holds the entry.
+                class = class_for(bytes);
+                cache.make_backlog_room(held, class_charge(class), events)?;
+            }
         }
         buffers.freeze(slot, false, true, cache);
         let class = buffers.open(class, state.end, state.totals, false, cache.pool_mut());

@@ -1,4 +1,4 @@
-//! Reads the CPU quota from cgroup v1 or v2.
+//! Reads the CPU quota and the memory limit from cgroup v1 or v2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,44 @@ pub fn quota() -> Option<Quota> {
     quota_of(&groups, &mounts)
 }
 
-/// `groups` is the text of `/proc/self/cgroup`, `mounts` that of `/proc/self/mountinfo`.
+/// Returns the tightest memory limit among this process's control group and its ancestors, in
+/// bytes, or `None` if it is unlimited or unreadable.
+#[must_use]
+pub fn memory_limit() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+    memory_limit_of(&groups, &mounts)
+}
+
 fn quota_of(groups: &str, mounts: &str) -> Option<Quota> {
-    let mut tightest: Option<Quota> = None;
+    let dirs = directories(groups, mounts, "cpu").into_iter();
+    dirs.filter_map(|(dir, version_2)| read_quota(&dir, version_2))
+        .min_by_key(|quota| quota.milli_cpus)
+}
+
+fn memory_limit_of(groups: &str, mounts: &str) -> Option<u64> {
+    let dirs = directories(groups, mounts, "memory").into_iter();
+    let files = dirs.flat_map(|(dir, version_2)| {
+        let names: &[&str] = match version_2 {
+            // Above `memory.high` the kernel throttles the process.
+            true => &["memory.max", "memory.high"],
+            false => &["memory.limit_in_bytes"],
+        };
+        names.iter().map(move |name| dir.join(name))
+    });
+    // Without a limit, v2 has "max", and v1 a number just below 2^63.
+    files
+        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
+        .filter(|&bytes: &u64| bytes < 1 << 62)
+        .min()
+}
+
+/// Returns the directories of the process's groups for `controller` and of their ancestors,
+/// innermost first, and whether each is of version 2.
+///
+/// `groups` is the text of `/proc/self/cgroup`, `mounts` that of `/proc/self/mountinfo`.
+fn directories(groups: &str, mounts: &str, controller: &str) -> Vec<(PathBuf, bool)> {
+    let mut found = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');
         let (Some(_), Some(controllers), Some(group)) =
@@ -31,35 +66,25 @@ fn quota_of(groups: &str, mounts: &str) -> Option<Quota> {
             continue;
         };
         let version_2 = controllers.is_empty();
-        if !version_2 && !controllers.split(',').any(|name| name == "cpu") {
+        if !version_2 && !controllers.split(',').any(|name| name == controller) {
             continue;
         }
-        let Some((mount, root)) = mount_of(mounts, version_2) else {
+        let Some((mount, root)) = mount_of(mounts, version_2, controller) else {
             continue;
         };
         // A container may see only a part of the tree: what is above its root is not mounted.
         let below = group
             .strip_prefix(root.trim_end_matches('/'))
             .unwrap_or(group);
-        let mut dir = mount.join(below.trim_start_matches('/'));
-        loop {
-            if let Some(found) = read_quota(&dir, version_2)
-                && tightest
-                    .as_ref()
-                    .is_none_or(|known| found.milli_cpus < known.milli_cpus)
-            {
-                tightest = Some(found);
-            }
-            if dir == mount || !dir.pop() {
-                break;
-            }
-        }
+        let dir = mount.join(below.trim_start_matches('/'));
+        let mounted = dir.ancestors().take_while(|it| it.starts_with(&mount));
+        found.extend(mounted.map(|it| (it.to_owned(), version_2)));
     }
-    tightest
+    found
 }
 
 /// Returns the hierarchy's mount point and the cgroup at the root of that mount.
-fn mount_of(mounts: &str, version_2: bool) -> Option<(PathBuf, String)> {
+fn mount_of(mounts: &str, version_2: bool, controller: &str) -> Option<(PathBuf, String)> {
     mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
         let mut right = right.split(' ');
@@ -67,7 +92,7 @@ fn mount_of(mounts: &str, version_2: bool) -> Option<(PathBuf, String)> {
         let options = right.nth(1)?;
         let fits = match version_2 {
             true => kind == "cgroup2",
-            false => kind == "cgroup" && options.split(',').any(|name| name == "cpu"),
+            false => kind == "cgroup" && options.split(',').any(|name| name == controller),
         };
         let mut left = left.split(' ');
         let root = left.nth(3)?;
@@ -98,7 +123,7 @@ fn read_quota(dir: &Path, version_2: bool) -> Option<Quota> {
 
 #[cfg(test)]
 mod tests {
-    use super::quota_of;
+    use super::{memory_limit_of, quota_of};
     use std::fs;
 
     #[test]
@@ -117,6 +142,32 @@ mod tests {
         assert_eq!(found.milli_cpus, 500);
         assert_eq!(found.set_by, dir.path().join("a/cpu.max"));
         assert_eq!(quota_of("0::/a/b\n", ""), None);
+    }
+
+    #[test]
+    fn the_memory_limit_is_the_tightest_of_either_version() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let write = |file, text| fs::write(dir.path().join(file), text).expect("a file");
+        fs::create_dir_all(dir.path().join("a/b")).expect("folders");
+        let root = dir.path().display();
+        let v2 = format!("31 23 0:27 / {root} rw - cgroup2 cgroup2 rw\n");
+        let v1 = format!("33 32 0:30 /docker {root} rw - cgroup cgroup rw,memory\n");
+        let limits = || {
+            let groups = "4:cpu:/docker\n5:memory:/docker/a/b\n";
+            [
+                memory_limit_of("0::/a/b\n", &v2),
+                memory_limit_of(groups, &v1),
+            ]
+        };
+        write("a/b/memory.max", "max\n");
+        write("a/b/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(limits(), [None, None]);
+        write("a/memory.max", "2000\n");
+        write("a/memory.limit_in_bytes", "3000\n");
+        write("memory.limit_in_bytes", "4000\n");
+        assert_eq!(limits(), [Some(2_000), Some(3_000)]);
+        write("a/b/memory.high", "1000\n");
+        assert_eq!(limits()[0], Some(1_000));
     }
 
     #[test]

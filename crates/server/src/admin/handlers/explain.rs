@@ -35,7 +35,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
 /// Explains one subscription. It has no reasons if it is making progress.
 pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let (shard, found) = sub.topic.find().await?;
-    let waiting = explain(shard, Some(found.id)).await?;
+    let waiting = explain(sub.topic.cx, shard, Some(found.id)).await?;
     let explanation = match waiting.into_iter().find(|it| it.subscription == sub.name) {
         Some(explanation) => explanation,
         None => Explanation {
@@ -59,7 +59,7 @@ async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
     let partitions = topic.partition_names(topic.partition_count().await?);
     if partitions.is_empty() {
         let (shard, found) = topic.find().await?;
-        return explain(shard, Some(found.id)).await;
+        return explain(topic.cx, shard, Some(found.id)).await;
     }
     let mut waiting = topic.cx.explanations().await?;
     waiting.retain(|it| partitions.contains(&it.topic));

@@ -29,6 +29,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
     let Some(all) = all else {
         return Ok(response::text(CONTENT_TYPE, page.finish()));
     };
+    super::memory::metrics(&mut page, cx).await?;
     let collector = cx.collector();
     let shards: Vec<_> = collector.totals().collect();
     lanes(&mut page, &all);

@@ -107,7 +107,13 @@ pub(crate) struct Serve {
     #[arg(long, value_enum, default_value_t = Disk::Auto)]
     pub(crate) disk: Disk,
 
-    /// Memory limit per shard for the backlog of in-memory topics, bytes
+    /// Memory limit for all shards together, bytes or e.g. 512MiB; if unset, 400 MiB a shard and at most
+    /// three quarters of the cgroup's limit
+    #[arg(long, value_name = "BYTES", value_parser = memory_bytes, allow_negative_numbers = true)]
+    pub(crate) memory_limit: Option<u64>,
+
+    /// Memory limit per shard for the backlog of in-memory topics, bytes; at its default it follows
+    /// --memory-limit
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 
@@ -231,6 +237,26 @@ fn short_seconds(text: &str) -> Result<u64, String> {
     }
 }
 
+/// Parses a size. Units are powers of 1024, as for containers.
+fn memory_bytes(text: &str) -> Result<u64, String> {
+    let digits = text.find(|it: char| !it.is_ascii_digit());
+    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
+    let shift = match &*unit.trim_start().to_ascii_lowercase() {
+        "" | "b" => Some(0),
+        "k" | "ki" | "kb" | "kib" => Some(10),
+        "m" | "mi" | "mb" | "mib" => Some(20),
+        "g" | "gi" | "gb" | "gib" => Some(30),
+        "t" | "ti" | "tb" | "tib" => Some(40),
+        _ => None,
+    };
+    // The configuration file has no larger integers.
+    let bytes = number.parse::<i64>().ok().zip(shift);
+    let bytes = bytes.and_then(|(number, shift)| number.checked_mul(1 << shift));
+    bytes
+        .map(i64::cast_unsigned)
+        .ok_or_else(|| "expected a whole number of bytes, KiB, MiB, GiB or TiB, e.g. 512MiB".into())
+}
+
 fn segment_bytes(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
@@ -257,6 +283,16 @@ mod tests {
         }
         for text in ["", "*.test", "http://a.test", "a.test/", "a.test:x"] {
             assert!(allowed_host(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_memory_size_has_an_optional_unit() {
+        for text in ["536870912", "524288k", "512MiB", "512 MB", "512Mi"] {
+            assert_eq!(memory_bytes(text), Ok(512 << 20), "{text}");
+        }
+        for text in ["", "MiB", "-1", "1.5GiB", "1x", "99999999TiB"] {
+            assert!(memory_bytes(text).is_err(), "{text}");
         }
     }
 

@@ -6,10 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
-use pelton_shard::{Clock, EngineOptions, OpenError, Rounds, Runtime, format_cpu_list, log};
+use pelton_shard::{
+    Clock, EngineOptions, MemoryOptions, OpenError, Rounds, Runtime, format_cpu_list, log,
+};
 
 use crate::auth::SecurityOptions;
-use crate::cli::args::{Serve, Shards};
+use crate::cli::args::{Durability, Serve, Shards};
 use crate::cli::config;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::outcome::{CliError, print};
@@ -102,6 +104,11 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
             memory_backlog_bytes: serve.memory_backlog_bytes,
             ..LogOptions::default()
         },
+        memory: MemoryOptions {
+            limit: serve.memory_limit,
+            favors_memory_topics: matches!(serve.durability, Durability::Memory),
+            ..MemoryOptions::default()
+        },
         ..EngineOptions::default()
     };
     let options = engine_options(options, limits).map_err(|error| {
@@ -166,6 +173,10 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
                 dir.display()
             )
         }
+        OpenError::Options(text) if text.starts_with("memory_limit") => format!(
+            "{}; raise it, or lower --shards, --max-message-bytes or --memory-backlog-bytes",
+            text.replacen("memory_limit", "--memory-limit", 1)
+        ),
         OpenError::Driver(error) => format!(
             "io_uring is unavailable: {}; {}, or use --disk auto",
             error.why, error.remedy

@@ -2,13 +2,16 @@
 
 mod backpressure;
 mod handshake;
+mod input;
 mod keep_alive;
 mod linger;
 mod throttle;
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::task::Waker;
 
+use pelton_shard::broker::storage::LARGE_BYTES;
 use pelton_shard::net::{Ready, Sockets};
 use pelton_wire::commands::{Command, Ping, Pong, Unsupported};
 use pelton_wire::{NO_ID, ServerError, Split, frame_bytes_max, split};
@@ -22,8 +25,9 @@ use super::session::{Closing, Session};
 use super::transport::{HIGH_WATER_BYTES, READS_PER_TURN, Socket, Transport};
 use crate::error::Refusal;
 use crate::registry::{ConnectionId, Endpoint, OwnerRequest};
-use backpressure::Backpressure;
+use backpressure::{Backpressure, high_water};
 use handshake::{Handshake, Phase};
+use input::Input;
 use keep_alive::KeepAlive;
 use linger::Linger;
 use throttle::{Pause, RequestQuota};
@@ -31,8 +35,9 @@ use throttle::{Pause, RequestQuota};
 /// Reading pauses when this many requests are unfinished.
 const REQUESTS_MAX: usize = 1_000;
 
-/// A larger input buffer is freed when it becomes empty.
-const INPUT_CAPACITY_MAX: usize = 1 << 20;
+/// How long a client may read nothing, and how long if other consumers wait for its memory.
+const WRITE_TIMEOUT_NS: u64 = 60_000_000_000;
+const WRITE_TIMEOUT_IF_SHORT_NS: u64 = 10_000_000_000;
 
 /// How long consumers have to flush their acks at shutdown. Clients group acks for 100 ms.
 pub(crate) const SHUTDOWN_GRACE_NS: u64 = 150_000_000;
@@ -42,8 +47,7 @@ pub(crate) const SHUTDOWN_GRACE_NS: u64 = 150_000_000;
 /// While it is paused, the socket is not read and `input` starts with the frame to retry.
 pub(crate) struct Connection {
     transport: Transport,
-    /// Frames that are incomplete or not yet handled.
-    input: Vec<u8>,
+    input: Input,
     pause: Option<Pause>,
     quota: RequestQuota,
     backpressure: Backpressure,
@@ -66,7 +70,7 @@ impl Connection {
     ) -> Connection {
         Connection {
             transport: Transport::new(socket),
-            input: Vec::new(),
+            input: Input::default(),
             pause: None,
             quota: RequestQuota::default(),
             backpressure: Backpressure::default(),
@@ -131,6 +135,13 @@ impl Connection {
             if self.pause.is_some() || !self.transport.is_readable() {
                 break;
             }
+            if !self
+                .input
+                .poll_room(&mut self.producers, cx.handle(), now_ns)
+            {
+                self.pause = Some(Pause::Wake);
+                break;
+            }
             let bytes = match self.transport.read(scratch)? {
                 Some(0) => return Err(CloseReason::Eof),
                 Some(read) => &scratch[..read],
@@ -140,10 +151,10 @@ impl Connection {
             if self.input.is_empty() {
                 // Complete frames are handled in place, without a copy.
                 let (consumed, count) = self.handle_frames(bytes, cx)?;
-                self.input.extend_from_slice(&bytes[consumed..]);
+                self.input.extend(&bytes[consumed..]);
                 frames += count;
             } else {
-                self.input.extend_from_slice(bytes);
+                self.input.extend(bytes);
                 frames += self.handle_input(cx)?;
             }
         }
@@ -151,12 +162,9 @@ impl Connection {
     }
 
     fn handle_input(&mut self, cx: &mut Context) -> Result<usize, CloseReason> {
-        let mut input = std::mem::take(&mut self.input);
+        let input = self.input.take();
         let (consumed, frames) = self.handle_frames(&input, cx)?;
-        input.drain(..consumed);
-        if !input.is_empty() || input.capacity() <= INPUT_CAPACITY_MAX {
-            self.input = input;
-        }
+        self.input.restore(input, consumed);
         Ok(frames)
     }
 
@@ -223,7 +231,8 @@ impl Connection {
             // The client repeats unanswered commands after it reconnects.
             _ if session.is_shutting_down() => {}
             Command::Send(it) => {
-                return producers.send(it, content, !consumers.is_empty(), cx.now.mono_ns);
+                let (is_admitted, expects_acks) = (self.input.is_leased(), !consumers.is_empty());
+                return producers.send(it, content, is_admitted, expects_acks, cx.now.mono_ns);
             }
             Command::Flow(it) => consumers.flow(*it, session, cx),
             Command::AuthResponse(it) => handshake.refresh(it, socket, cx)?,
@@ -274,18 +283,22 @@ impl Connection {
         work += self.producers.poll_receipts(session.out());
         self.producers.detach_finished(session);
         self.consumers.poll_drains(session, now_ns);
+        let high_water = high_water(cx.handle().memory());
         loop {
-            work += self.consumers.deliver(session, now_ns);
-            let was_full = session.out().len() >= HIGH_WATER_BYTES;
+            work += self.consumers.deliver(session, high_water, now_ns);
+            let was_full = session.out().len() >= high_water;
             self.transport.write(session.out(), now_ns)?;
             // No wake-up comes for messages left in the rings, so continue if there is room now.
-            if !was_full || session.out().len() >= HIGH_WATER_BYTES / 2 {
+            if !was_full || session.out().len() >= high_water / 2 {
                 break;
             }
         }
-        let (queued, gauge) = (session.out().len(), &cx.shared.counters.queued_bytes);
-        if let Some(bytes) = self.backpressure.update(queued, gauge) {
-            self.consumers.set_backpressure(bytes);
+        let queued = session.out().len();
+        if let Some(bytes) = self
+            .backpressure
+            .update(queued, high_water, &output_gauges(cx))
+        {
+            self.consumers.set_backpressure(bytes, high_water);
         }
         if let Some(linger) = &mut self.linger {
             let is_done = !self.producers.awaits_receipts()
@@ -324,9 +337,10 @@ impl Connection {
         }
         let (now_ns, interval_ns) = (cx.now.mono_ns, cx.shared.limits.keep_alive_ns);
         let has_challenged = self.handshake.tick(&mut self.session, cx)?;
-        if self.transport.has_timed_out(now_ns) {
+        if self.transport.has_stalled_for(WRITE_TIMEOUT_NS, now_ns) {
             return Err(CloseReason::WriteTimeout);
         }
+        self.check_memory(cx)?;
         let is_ping_due = self
             .keep_alive
             .poll(interval_ns, self.pause.is_some(), now_ns)?;
@@ -336,6 +350,25 @@ impl Connection {
         self.consumers.expire_parked(&mut self.session, now_ns);
         let has_redirected = self.session.take_remote() && self.follow_moves(cx);
         Ok(has_challenged || is_ping_due || has_redirected)
+    }
+
+    /// Frees an idle input buffer, and fails if the client holds memory that others wait for.
+    fn check_memory(&mut self, cx: &Context) -> Result<(), CloseReason> {
+        let now_ns = cx.now.mono_ns;
+        self.input.shrink();
+        if cx.withholds_deliveries()
+            && self.session.out().len() > LARGE_BYTES
+            && self
+                .transport
+                .has_stalled_for(WRITE_TIMEOUT_IF_SHORT_NS, now_ns)
+        {
+            return Err(CloseReason::HoldsDeliveries);
+        }
+        let is_late = self.pause.is_none() && self.input.is_overdue(now_ns);
+        match is_late && cx.handle().memory().has_waiters() {
+            true => Err(CloseReason::SlowFrame),
+            false => Ok(()),
+        }
     }
 
     fn ping(&mut self, now_ns: u64) {
@@ -436,7 +469,7 @@ impl Connection {
         }
         self.abandon(cx);
         self.producers.close_all(Closing::Quiet);
-        (self.input, self.pause) = (Vec::new(), None);
+        (self.input, self.pause) = (Input::default(), None);
         self.linger = Some(Linger::new(cx.now.mono_ns));
         true
     }
@@ -444,7 +477,7 @@ impl Connection {
     /// Detaches all endpoints and closes the socket.
     pub(crate) fn finish_close(mut self, sockets: &Sockets, cx: &mut Context) {
         self.backpressure
-            .update(0, &cx.shared.counters.queued_bytes);
+            .update(0, HIGH_WATER_BYTES, &output_gauges(cx));
         let _ = sockets.remove(self.transport.socket().stream());
         self.producers.detach_all(&mut self.session);
         self.abandon(cx);
@@ -459,4 +492,12 @@ impl Connection {
         self.handshake.abandon();
         self.session.abandon();
     }
+}
+
+/// Returns the gauges of unwritten output: the server's and the shard's.
+fn output_gauges(cx: &Context) -> [&AtomicU64; 2] {
+    [
+        &cx.shared.counters.queued_bytes,
+        cx.handle().memory().output(),
+    ]
 }

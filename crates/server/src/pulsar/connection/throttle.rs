@@ -9,7 +9,7 @@ use crate::pulsar::context::Context;
 /// What a paused connection waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Pause {
-    /// A wake-up: room in a producer's ring, or the result of authentication.
+    /// A wake-up: room in a producer's ring or in the memory budget, or the result of authentication.
     Wake,
     /// Its outstanding receipts, requests and responses to fall to half of their limits.
     Backlog,
@@ -34,8 +34,7 @@ impl RequestQuota {
             | Command::ConsumerStats(_)
             | Command::PartitionedMetadata(_)
             | Command::GetTopicsOfNamespace(_) => {
-                let shard = &cx.shared.handles[cx.shard as usize];
-                shard.admit(&self.0, 1).map_err(|error| Pause::Quota {
+                cx.handle().admit(&self.0, 1).map_err(|error| Pause::Quota {
                     until_ns: cx.now.mono_ns + nanos(error.retry_after),
                 })
             }

@@ -1,5 +1,6 @@
 //! An attached consumer: turns its ring into MESSAGE frames, and acks into items of the data lane.
 
+use std::sync::atomic::{Ordering, fence};
 use std::task::Waker;
 
 use pelton_shard::broker::storage::Position;
@@ -23,7 +24,7 @@ use crate::pulsar::context::Context;
 use crate::pulsar::session::{Closing, Detach, Session};
 use crate::pulsar::tasks::call;
 use crate::pulsar::topic::Topic;
-use crate::pulsar::transport::{HIGH_WATER_BYTES, Outbox};
+use crate::pulsar::transport::Outbox;
 use crate::registry::{Claim, ConsumerKey};
 
 /// How long a parked consumer waits for its client.
@@ -129,8 +130,8 @@ impl Consumer {
         (!self.is_parked() && !self.is_seeking).then(|| self.handle.grant_and_notify(permits))
     }
 
-    pub(super) fn set_backpressure(&self, queued_bytes: usize) {
-        self.handle.set_backpressure(queued_bytes, HIGH_WATER_BYTES);
+    pub(super) fn set_backpressure(&self, queued_bytes: usize, high_water: usize) {
+        self.handle.set_backpressure(queued_bytes, high_water);
     }
 
     /// Writes dispatched messages and notices. Returns the number of runs and notices.
@@ -154,6 +155,10 @@ impl Consumer {
                     self.write_run(&run, session.out());
                 }
             }
+        }
+        if count > 0 {
+            // Either the shard sees the pops, or this sees that dispatch waits for them.
+            fence(Ordering::SeqCst);
         }
         self.handle.resume_dispatch();
         if !self.is_parked() {

@@ -27,7 +27,6 @@ use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call, call_with, recv};
 use super::topic::{OpenOptions, Topic, declared_schema};
-use super::transport::HIGH_WATER_BYTES;
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::registry::{Claim, ConsumerKey, OwnerRequest};
@@ -132,10 +131,15 @@ impl Consumers {
     }
 
     /// Writes dispatched messages up to the high-water mark. Returns the amount of work done.
-    pub(crate) fn deliver(&mut self, session: &mut Session, now_ns: u64) -> usize {
+    pub(crate) fn deliver(
+        &mut self,
+        session: &mut Session,
+        high_water: usize,
+        now_ns: u64,
+    ) -> usize {
         let is_running = !session.is_shutting_down();
         let delivery = Delivery {
-            out_bytes_max: if is_running { HIGH_WATER_BYTES } else { 0 },
+            out_bytes_max: if is_running { high_water } else { 0 },
             reports_end: is_running && session.client().supports_end_of_topic(),
             now_ns,
         };
@@ -148,9 +152,9 @@ impl Consumers {
     }
 
     /// Makes dispatch skip these consumers, or with 0 resume.
-    pub(crate) fn set_backpressure(&self, queued_bytes: usize) {
+    pub(crate) fn set_backpressure(&self, queued_bytes: usize, high_water: usize) {
         for consumer in self.open.values() {
-            consumer.set_backpressure(queued_bytes);
+            consumer.set_backpressure(queued_bytes, high_water);
         }
     }
 

@@ -23,7 +23,7 @@ use pelton_shard::{Control, DescriptorBudget, Frontend, FrontendFactory, PushErr
 use super::close::CloseReason;
 use super::connection::{Connection, SHUTDOWN_GRACE_NS};
 use super::context::Context;
-use super::transport::Socket;
+use super::transport::{READ_BYTES, Socket};
 use crate::registry::ConnectionKey;
 use crate::state::{Shared, count};
 use addresses::AddressLimits;
@@ -33,7 +33,6 @@ use table::ConnectionTable;
 use wake::WakeSet;
 
 const ACCEPTS_PER_TURN: usize = 20;
-const READ_BYTES: usize = 64 * 1024;
 
 /// The interval at which coarse timeouts are checked.
 const TICK_NS: u64 = 1_000_000_000;
@@ -164,6 +163,7 @@ impl PulsarFrontend {
         if now_ns >= self.next_tick_ns {
             self.next_tick_ns = now_ns + TICK_NS;
             self.shed();
+            self.cx.sample_memory();
             self.visit_all(Connection::tick);
         }
         if self.cx.shared.is_draining() {
@@ -321,6 +321,8 @@ impl PulsarFrontend {
                 count(&counters.handshake_timeouts)
             }
             CloseReason::WriteTimeout
+            | CloseReason::HoldsDeliveries
+            | CloseReason::SlowFrame
             | CloseReason::KeepAliveTimeout
             | CloseReason::ProbeTimeout => count(&counters.evicted),
             CloseReason::Shed => count(&counters.shed),

@@ -13,6 +13,7 @@ use std::task::Waker;
 use pelton_shard::broker::{
     InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, Resource, check_name,
 };
+use pelton_shard::memory::{Borrower, Purpose};
 use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, CloseProducer, Command, Send};
@@ -123,14 +124,28 @@ impl Producers {
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX / divisor
     }
 
+    pub(crate) fn waker(&self) -> &Waker {
+        self.tasks.waker()
+    }
+
+    /// Returns the source of memory for a SEND, if its producer accepts any.
+    pub(crate) fn borrower(&mut self, send: &Send<'_>) -> Option<&mut Borrower> {
+        let producer = self.open.get_mut(&ProducerKey(send.producer_id))?;
+        producer
+            .closing
+            .is_none()
+            .then(|| producer.publisher.borrower())
+    }
+
     /// Handles SEND. Returns `false` if there is no room and the frame must be retried.
     ///
     /// With `expects_acks`, SENDs are buffered up to the byte limit instead, because an ack behind
-    /// them may be what frees room.
+    /// them may be what frees room. With `is_admitted`, the frame already has a lease on its memory.
     pub(crate) fn send(
         &mut self,
         send: &Send<'_>,
         content: &[u8],
+        is_admitted: bool,
         expects_acks: bool,
         now_ns: u64,
     ) -> Result<bool, CloseReason> {
@@ -149,6 +164,20 @@ impl Producers {
             !producer.overflow.is_empty() || !producer.publisher.poll_room(self.tasks.waker());
         let should_pause = is_full || self.in_flight >= IN_FLIGHT_MAX;
         if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || (should_pause && !expects_acks) {
+            return Ok(false);
+        }
+        let (publisher, waker) = (&mut producer.publisher, self.tasks.waker());
+        if is_full {
+            let (borrower, bytes) = (publisher.borrower(), content.len() as u64);
+            let lease = match is_admitted {
+                true => Some(borrower.lease(bytes, Purpose::Input)),
+                false => borrower.poll_lease(bytes, Purpose::Input, Some(waker)),
+            };
+            let Some(lease) = lease else {
+                return Ok(false);
+            };
+            producer.overflow.add_lease(lease);
+        } else if !is_admitted && !publisher.poll_memory(content.len(), waker) {
             return Ok(false);
         }
         let entry = parse(send, content)?;

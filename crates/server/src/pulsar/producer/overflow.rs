@@ -1,5 +1,6 @@
 //! Buffers the SENDs that arrive while a producer's ring is full.
 
+use pelton_shard::memory::Lease;
 use pelton_wire::commands::{Command, Send};
 use pelton_wire::{Split, encode_before, split};
 
@@ -8,11 +9,20 @@ use pelton_wire::{Split, encode_before, split};
 pub(super) struct Overflow {
     frames: Vec<u8>,
     consumed: usize,
+    lease: Option<Lease>,
 }
 
 impl Overflow {
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
+    }
+
+    /// Takes the lease for the next [`Overflow::push`].
+    pub(super) fn add_lease(&mut self, lease: Lease) {
+        match &mut self.lease {
+            Some(held) => held.merge(lease),
+            none => *none = Some(lease),
+        }
     }
 
     pub(super) fn push(&mut self, send: Send<'_>, content: &[u8]) {
@@ -31,10 +41,14 @@ impl Overflow {
             self.consumed += bytes;
             count += 1;
         }
+        if let Some(lease) = &mut self.lease {
+            lease.resize((self.frames.len() - self.consumed) as u64);
+        }
         if self.consumed == self.frames.len() {
             *self = Overflow::default();
         } else if self.consumed > self.frames.len() / 2 {
             self.frames.drain(..std::mem::take(&mut self.consumed));
+            self.frames.shrink_to(2 * self.frames.len());
         }
         count
     }

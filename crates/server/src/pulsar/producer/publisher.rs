@@ -6,6 +6,7 @@ use std::task::Waker;
 
 use pelton_shard::broker::keys::{key_hash, unkeyed_hash};
 use pelton_shard::broker::{Chunk, Numbered, RecentChunks, Refusal, StopOn};
+use pelton_shard::memory::Borrower;
 use pelton_shard::{ProducerHandle, ProducerState, Publish, PublishExtras, ReceiptState};
 use pelton_wire::commands::{Send, SendError, SendReceipt};
 use pelton_wire::{Entry, MessageMetadata, ProtocolError, checksum_of};
@@ -15,6 +16,9 @@ use super::send_error::{ClientKind, InvalidSend, describe};
 use crate::pulsar::topic::Topic;
 use crate::pulsar::transport::Outbox;
 use crate::registry::ProducerKey;
+
+/// The size of the checksum that is added to content without one.
+const CHECKSUM_BYTES: usize = 6;
 
 /// A SEND's entry, or the reason it cannot be stored.
 pub(super) type Parsed<'a> = Result<Entry<'a>, InvalidSend>;
@@ -76,6 +80,15 @@ impl Publisher {
         self.handle.poll_room(waker)
     }
 
+    /// Returns whether the memory budget has room for `bytes` of content. The ring must have room.
+    pub(super) fn poll_memory(&mut self, bytes: usize, waker: &Waker) -> bool {
+        self.handle.reserve(bytes + CHECKSUM_BYTES, Some(waker))
+    }
+
+    pub(super) fn borrower(&mut self) -> &mut Borrower {
+        self.handle.borrower()
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -85,7 +98,7 @@ impl Publisher {
         self.is_stopped || self.handle.signal().state() == ProducerState::Fenced
     }
 
-    /// Publishes a SEND with `bytes` of content. The ring must have room.
+    /// Publishes a SEND with `bytes` of content that the budget has admitted. The ring must have room.
     pub(super) fn publish(
         &mut self,
         send: &Send<'_>,
@@ -93,6 +106,7 @@ impl Publisher {
         bytes: usize,
         now_ns: u64,
     ) {
+        self.handle.reserve_admitted(bytes + CHECKSUM_BYTES);
         let (highest_sequence_id, is_chunk, invalid) = match entry {
             Ok(entry) => (
                 self.push_entry(send, entry, now_ns),

@@ -14,7 +14,8 @@ pub(crate) use socket::Socket;
 /// Reads of one connection per turn, so that it cannot starve the others.
 pub(crate) const READS_PER_TURN: u32 = 4;
 
-const WRITE_TIMEOUT_NS: u64 = 60_000_000_000;
+/// The most that one read returns.
+pub(crate) const READ_BYTES: usize = 64 * 1024;
 
 /// A socket and its readiness.
 ///
@@ -99,9 +100,9 @@ impl Transport {
         out.is_empty() && !self.socket.wants_write()
     }
 
-    pub(crate) fn has_timed_out(&self, now_ns: u64) -> bool {
+    pub(crate) fn has_stalled_for(&self, timeout_ns: u64, now_ns: u64) -> bool {
         self.stalled_ns
-            .is_some_and(|since_ns| now_ns > since_ns + WRITE_TIMEOUT_NS)
+            .is_some_and(|since_ns| now_ns > since_ns + timeout_ns)
     }
 
     fn on_read(&mut self, result: io::Result<usize>) -> io::Result<Option<usize>> {

@@ -1,0 +1,67 @@
+//! Explains why sends wait for memory.
+
+use std::cell::LazyCell;
+
+use super::Broker;
+use crate::api::{Explanation, MemoryPart, Reason, TopicId, Why};
+
+/// Sends to a topic that wait for room in the queues of producers.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueWait<'a> {
+    /// When the oldest of them began to wait, in monotonic nanoseconds.
+    pub since_ns: u64,
+    /// The bytes in all queues of the shard, and their limit.
+    pub memory: (u64, u64),
+    /// The topic with the most of them.
+    pub held_by: &'a str,
+}
+
+impl Broker {
+    /// Returns the name of a topic.
+    #[must_use]
+    pub fn topic_name(&self, id: TopicId) -> Option<&str> {
+        Some(&self.topics.find(id).ok()?.info().name)
+    }
+
+    /// Adds to the result of [`Broker::explain`] why the sends of each topic wait, if they do.
+    pub fn explain_sends<'a>(
+        &self,
+        explanations: &mut [Explanation],
+        queue_wait: impl Fn(&str) -> Option<QueueWait<'a>>,
+    ) {
+        let (log, now) = (&self.cx.log, self.cx.now);
+        let largest = LazyCell::new(|| self.largest_backlog());
+        for explanation in explanations {
+            let topic = self.topics.named(&explanation.topic);
+            let backlog = topic
+                .and_then(|it| it.starved_since_ns(log))
+                .map(|since_ns| {
+                    let why = MemoryPart::Backlog.full(log.backlog_memory(), largest.clone());
+                    now.reason(since_ns, why)
+                });
+            let queues = queue_wait(&explanation.topic).map(|wait| {
+                let held_by = (Some(wait.held_by.to_owned()), None);
+                now.reason(wait.since_ns, MemoryPart::Queues.full(wait.memory, held_by))
+            });
+            // A subscription is only caught up because the sends wait.
+            let follows =
+                |it: &Reason| it.consumer.is_some() || matches!(it.why, Why::CaughtUp { .. });
+            let reasons = &mut explanation.reasons;
+            let at = reasons.iter().position(follows).unwrap_or(reasons.len());
+            reasons.splice(at..at, backlog.into_iter().chain(queues));
+        }
+    }
+
+    /// Returns the names of the memory topic with the largest backlog and of its slowest
+    /// subscription.
+    fn largest_backlog(&self) -> (Option<String>, Option<String>) {
+        let in_memory = self.topics.iter().filter(|it| !it.is_stored());
+        let topic = in_memory.max_by_key(|it| self.cx.log.memory_bytes_of(it.info().slot));
+        let subs = topic.into_iter().flat_map(|it| it.subs_in(&self.subs));
+        let pinning = subs.filter_map(|sub| Some((sub.pinned_from()?, &sub.info().name)));
+        (
+            topic.map(|it| it.info().name.to_string()),
+            pinning.min().map(|(_, name)| name.to_string()),
+        )
+    }
+}

@@ -1,0 +1,69 @@
+//! Dispatch while unread deliveries fill their part of the memory budget.
+//!
+//! Small entries keep flowing in short passes. Large ones wait, except that a consumer which has
+//! acked all it was given may use a reserve. So stalled consumers do not stop those that work.
+
+use super::Subscription;
+use super::dispatch::Pass;
+use crate::api::{MemoryPart, Reason};
+use crate::context::Ctx;
+use crate::ids::Port;
+use crate::scheduler::Timer;
+
+/// The size of a pass, which bounds what one more stalled consumer can hold.
+const PASS_BYTES_MAX: u64 = 64 << 10;
+
+/// The interval between attempts. Nothing signals that a consumer has dropped a buffer.
+const RETRY_NS: u64 = 5_000_000;
+
+/// The entry that waits for memory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Withheld {
+    ordinal: u64,
+    since_ns: u64,
+    retry_ns: u64,
+}
+
+impl Subscription {
+    /// Returns whether the consumer at `port` may have this entry. If not, a timer schedules the
+    /// next pass.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn admit_delivery(
+        &mut self,
+        ordinal: u64,
+        port: Port,
+        pass: &mut Pass,
+        cx: &mut Ctx,
+    ) -> bool {
+        if !self.info.topic.durability.is_stored() {
+            return true;
+        }
+        let (slot, now_ns, consumer) = (self.slot(), cx.now.mono_ns, &cx.consumers[port]);
+        let is_working = consumer.unacked() == 0 && consumer.last_active_ns().1 != 0;
+        let earlier = self.reads.set_withheld(None);
+        if cx.log.admit_delivery(slot, ordinal, is_working) {
+            pass.limit_bytes(PASS_BYTES_MAX);
+            return true;
+        }
+        // Rounded, so that the subscriptions of a topic share a timer. No read has that ordinal.
+        let retry_ns = (now_ns + 1).next_multiple_of(RETRY_NS);
+        let timer = Timer::ReadRetry(slot, u64::MAX);
+        cx.scheduler.timers.insert(timer, retry_ns);
+        let earlier = earlier.filter(|it| it.ordinal == ordinal);
+        self.reads.set_withheld(Some(Withheld {
+            ordinal,
+            since_ns: earlier.map_or(now_ns, |it| it.since_ns),
+            retry_ns,
+        }));
+        false
+    }
+
+    /// Describes an entry that waits for memory and has a retry pending.
+    pub(super) fn memory_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+        let withheld = self.reads.withheld().filter(|it| it.ordinal == ordinal)?;
+        let is_pending = cx.now.mono_ns < withheld.retry_ns || cx.log.is_short_for_deliveries();
+        let why = MemoryPart::Deliveries.full(cx.log.delivery_memory(), (None, None));
+        is_pending.then(|| cx.now.reason(withheld.since_ns, why))
+    }
+}

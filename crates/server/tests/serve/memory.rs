@@ -1,0 +1,167 @@
+//! `--memory-limit`.
+
+use std::thread;
+use std::time::Instant;
+
+use pelton_wire::commands::SubType;
+use serde_json::Value;
+
+use crate::client::{Client, send_frame};
+use crate::server::{Server, TIMEOUT};
+use crate::starts::check_refused;
+
+const MIB: usize = 1 << 20;
+const LIMIT: &str = "--memory-limit=64MiB";
+
+fn producer(server: &Server, topic: &str, name: &str) -> Client {
+    let mut client = Client::connected(server);
+    assert_eq!(client.produce(topic, 1, name), Ok(()));
+    client
+}
+
+fn consumer(server: &Server, topic: &str) -> Client {
+    let mut client = Client::connected(server);
+    assert_eq!(client.subscribe(topic, "s", SubType::Shared, 1), Ok(()));
+    client.flow(1, 1_000);
+    client
+}
+
+fn publish_all(client: &mut Client, count: u64, bytes: usize) {
+    let payload = vec![7; bytes];
+    (0..count).for_each(|sequence| client.publish(1, sequence, &payload));
+    (0..count).for_each(|sequence| client.receipt(sequence));
+}
+
+fn receive_all(client: &mut Client, count: u64) {
+    for _ in 0..count {
+        let id = client.receive_id();
+        client.send(pelton_wire::commands::Ack {
+            consumer_id: 1,
+            message_id: pelton_wire::Values::new(&[pelton_wire::MessageId::new(id.0, id.1)]),
+            ..Default::default()
+        });
+    }
+}
+
+fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = poll() {
+            return found;
+        }
+        assert!(start.elapsed() < TIMEOUT, "{what}");
+        thread::sleep(std::time::Duration::from_millis(10));
+    }
+}
+
+/// Waits until `explain` reports that `part` is full, and returns that reason.
+fn wait_until_full(server: &Server, part: &str) -> Value {
+    eventually(part, || {
+        let all = server.get("/pelton/explain");
+        let waiting = all["waiting"].as_array()?.iter();
+        let mut reasons = waiting.flat_map(|it| it["reasons"].as_array()).flatten();
+        let found = reasons.find(|it| it["kind"] == "memory_full" && it["part"] == part);
+        found.cloned()
+    })
+}
+
+fn metric(server: &Server, name: &str) -> usize {
+    let (_, page) = server.http("GET", "/metrics", "");
+    let value = page.lines().find_map(|line| line.strip_prefix(name));
+    value.expect(name).trim().parse().expect("a number")
+}
+
+fn used(server: &Server, by: &str) -> usize {
+    metric(
+        server,
+        &format!("pelton_memory_bytes{{shard=\"0\",use=\"{by}\"}}"),
+    )
+}
+
+#[test]
+fn the_limit_is_a_flag_and_a_key_and_is_checked() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let expected = "--memory-limit is 1048576: it must be at least 65011712 (62 MiB)";
+    check_refused(&data, &["--memory-limit", "1MiB"], expected);
+    check_refused(&data, &["--memory-limit", "lots"], "e.g. 512MiB");
+    check_refused(
+        &data,
+        &[LIMIT, "--memory-backlog-bytes=99000000"],
+        "--memory-backlog-bytes",
+    );
+    assert!(!data.exists());
+    let config = dir.path().join("pelton.toml");
+    std::fs::write(&config, "memory_limit = \"256MiB\"\nshards = 2").expect("a file");
+    let server = Server::start(&["--config", config.to_str().expect("UTF-8")]);
+    assert_eq!(
+        metric(&server, "pelton_memory_limit_bytes{shard=\"1\"}"),
+        128 * MIB
+    );
+}
+
+#[test]
+fn the_producers_of_an_abandoned_topic_wait_and_no_others() {
+    let server = Server::start(&[LIMIT]);
+    consumer(&server, "full").close_consumer(1);
+    thread::scope(|scope| {
+        for (name, bytes) in (0..12).zip([MIB, 50_000].into_iter().cycle()) {
+            let mut client = producer(&server, "full", &name.to_string());
+            scope.spawn(move || publish_all(&mut client, (6 * MIB / bytes) as u64, bytes));
+        }
+        let reason = wait_until_full(&server, "backlog");
+        assert_eq!(reason["heldByTopic"], "persistent://public/default/full");
+        assert_eq!(reason["heldBySubscription"], "s");
+        wait_until_full(&server, "queues");
+        assert!(used(&server, "producer_queues") + used(&server, "socket_input") < 8 * MIB);
+
+        let mut other = consumer(&server, "other");
+        for bytes in [10, 50_000, 5_000_000] {
+            publish_all(
+                &mut producer(&server, "other", &bytes.to_string()),
+                1,
+                bytes,
+            );
+            receive_all(&mut other, 1);
+        }
+        receive_all(
+            &mut consumer(&server, "full"),
+            6 * (6 + 6 * MIB as u64 / 50_000),
+        );
+    });
+    assert_eq!(
+        used(&server, "producer_queues") + used(&server, "socket_input"),
+        0
+    );
+}
+
+#[test]
+fn a_frame_that_never_ends_is_closed_when_others_wait_for_its_memory() {
+    let server = Server::start(&[LIMIT]);
+    let mut slow = producer(&server, "t", "slow");
+    let frame = send_frame(1, 0, &vec![7; 5_000_000]);
+    slow.write(&frame[..110_000]);
+    eventually("a lease", || {
+        (used(&server, "socket_input") > 0).then_some(())
+    });
+    publish_all(&mut producer(&server, "t", "p"), 1, 5_000_000);
+    server.expect_log(&[&slow.peer(), "arrives too slowly"]);
+}
+
+#[test]
+fn stalled_consumers_are_closed_when_others_wait_for_their_memory() {
+    let server = Server::start(&[LIMIT, "--durability=written", "--segment-bytes=16777216"]);
+    let mut stalled = Vec::new();
+    for topic in ["a", "b", "c", "d", "e", "f"] {
+        stalled.push(consumer(&server, topic));
+        publish_all(&mut producer(&server, topic, "p"), 1, 4_000_000);
+    }
+    let mut waiting = consumer(&server, "t");
+    publish_all(&mut producer(&server, "t", "p"), 1, 4_000_000);
+    wait_until_full(&server, "deliveries");
+    assert!(used(&server, "deliveries") < 24 * MIB);
+    assert_eq!(waiting.receive().len(), 4_000_000);
+    server.expect_log(&["other consumers wait for the memory"]);
+    drop(stalled.remove(0));
+    assert_eq!(consumer(&server, "a").receive().len(), 4_000_000);
+}

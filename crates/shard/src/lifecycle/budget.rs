@@ -1,0 +1,233 @@
+//! Divides the memory limit among the shards, and each shard's share among its uses.
+
+use pelton_broker::storage::{MemoryLimits, Options as LogOptions};
+
+use crate::port::memory::Budget;
+
+const MIB: u64 = 1 << 20;
+
+/// A shard's share without a limit, in MiB. The parts below are stated for this share, and scale
+/// with it.
+const DEFAULT_MIB: u64 = 400;
+
+/// Code, lanes, topics and the allocator's slack, which nothing counts.
+const BASE: u64 = 24;
+const QUEUES: u64 = 48;
+const SLOTS: u64 = 16;
+const OUTPUT: u64 = 16;
+const FREE: u64 = 16;
+/// The backlog of memory topics where those are the rule.
+const BACKLOG: u64 = 256;
+
+// The parts that only durable topics use.
+const LOG_INDEX: u64 = 48;
+const PACK_INDEX: u64 = 16;
+const COLLECTOR: u64 = 8;
+/// Half for unsynced entries, half for their encoded blocks.
+const WRITES: u64 = 16;
+const TAIL: u64 = 32;
+/// Once for read buffers of the usual size, and once for larger ones.
+const READS: u64 = 16;
+
+/// A larger share changes nothing on any machine, and this one cannot overflow.
+const SHARE_MAX: u64 = 1 << 48;
+
+/// The memory limit of an engine, and what it must leave as it is.
+///
+/// A size in [`LogOptions`] that differs from its default always stays.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryOptions {
+    /// The limit for all shards together. `None` is 400 MiB a shard, and at most three quarters of
+    /// the cgroup's limit.
+    pub limit: Option<u64>,
+    /// Divides the limit for memory topics although the engine has a directory.
+    pub favors_memory_topics: bool,
+    /// Keeps `tail_bytes` even if it has its default.
+    pub keeps_tail_bytes: bool,
+    /// Keeps `memory_backlog_bytes` even if it has its default.
+    pub keeps_backlog_bytes: bool,
+    /// Keeps `reads_in_flight_bytes` even if it has its default.
+    pub keeps_reads_bytes: bool,
+}
+
+/// The facts about an engine that its budget depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizing<'a> {
+    pub(super) memory: MemoryOptions,
+    pub(super) log: &'a LogOptions,
+    pub(super) shards: u64,
+    pub(super) has_disk: bool,
+    pub(super) cgroup_limit: Option<u64>,
+}
+
+impl Sizing<'_> {
+    /// Returns a shard's budget and the options of its log, or why the limit is too small.
+    pub(super) fn resolve(&self) -> Result<(Budget, LogOptions), String> {
+        // Each part lets one entry through whatever its size, so the smallest share has room for
+        // one in each.
+        let entry_bytes = u64::from(self.log.entry_bytes_max);
+        let least = (16 * MIB + 9 * entry_bytes).next_multiple_of(MIB);
+        let Some(limit) = self.memory.limit else {
+            let allowed = self.cgroup_limit.map_or(u64::MAX, |bytes| bytes / 4 * 3);
+            let most = DEFAULT_MIB * MIB;
+            return Ok(self.largest_within(allowed, least.min(most), most));
+        };
+        let needed = self.divide(least).0.limit.saturating_mul(self.shards);
+        if limit < needed {
+            return Err(format!(
+                "memory_limit is {limit}: it must be at least {needed} ({} MiB) for {} shard(s), entries of {entry_bytes} bytes and the other sizes that are set",
+                needed.div_ceil(MIB),
+                self.shards
+            ));
+        }
+        Ok(self.largest_within(limit, least, SHARE_MAX))
+    }
+
+    /// Divides the largest share from `low` to `high` that stays within `limit` together with the
+    /// sizes that are set, or else `low`.
+    fn largest_within(&self, limit: u64, mut low: u64, mut high: u64) -> (Budget, LogOptions) {
+        while low < high {
+            let middle = high - (high - low) / 2;
+            match self.divide(middle).0.limit <= limit / self.shards {
+                true => low = middle,
+                false => high = middle - 1,
+            }
+        }
+        self.divide(low)
+    }
+
+    /// Divides `share`. Sizes that are set replace their parts, so the sum can differ from it.
+    fn divide(&self, share: u64) -> (Budget, LogOptions) {
+        let (memory, given, default) = (self.memory, self.log, LogOptions::default());
+        let is_durable = self.has_disk && !memory.favors_memory_topics;
+        let part = |mib: u64| share * mib / DEFAULT_MIB;
+        let stored = |mib: u64| part(mib) / if is_durable { 1 } else { 8 };
+        let common = part(BASE + QUEUES + SLOTS + OUTPUT + FREE);
+        let fixed = stored(LOG_INDEX + PACK_INDEX + COLLECTOR + WRITES + READS);
+        let rest = share - common - fixed - stored(TAIL) - stored(READS);
+
+        let mut log = given.clone();
+        macro_rules! derive {
+            ($field:ident, $is_kept:expr, $value:expr) => {
+                if !$is_kept && given.$field == default.$field {
+                    log.$field = $value;
+                }
+            };
+        }
+        let backlog = if is_durable {
+            rest / 8 * 7
+        } else {
+            part(BACKLOG)
+        };
+        let buffers = stored(READS) / u64::from(given.read_buffer_bytes);
+        let collector = stored(COLLECTOR).clamp(64 << 10, 64 * MIB) / 4_096 * 4_096;
+        derive!(memory_backlog_bytes, memory.keeps_backlog_bytes, backlog);
+        derive!(tail_bytes, memory.keeps_tail_bytes, stored(TAIL));
+        derive!(
+            reads_in_flight_bytes,
+            memory.keeps_reads_bytes,
+            stored(2 * READS)
+        );
+        derive!(read_buffers, false, buffers.clamp(4, 256) as u32);
+        derive!(
+            gather_bytes_max,
+            false,
+            stored(WRITES / 2).min(default.gather_bytes_max)
+        );
+        derive!(index_bytes, false, stored(PACK_INDEX));
+        derive!(collect_bytes, false, collector as u32);
+        derive!(
+            lent_bytes_max,
+            false,
+            if is_durable { rest / 8 } else { rest / 4 }
+        );
+
+        // Deliveries of durable topics keep an eighth however large the backlog is.
+        let backlog = log.memory_backlog_bytes.min(SHARE_MAX);
+        let held_bytes = rest.max(if is_durable { backlog / 7 * 8 } else { backlog });
+        let large_read_bytes = match log.reads_in_flight_bytes == stored(2 * READS) {
+            true => stored(READS),
+            false => log.reads_in_flight_bytes.clamp(stored(READS), SHARE_MAX),
+        };
+        let budget = Budget {
+            limit: common + fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes + held_bytes,
+            queue_bytes: part(QUEUES),
+            slot_bytes: part(SLOTS),
+            output_bytes: part(OUTPUT),
+            backlog_bytes: log.memory_backlog_bytes,
+            log: MemoryLimits {
+                held_bytes,
+                large_read_bytes,
+                free_bytes: part(FREE),
+            },
+        };
+        (budget, log)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sizing(log: &LogOptions, limit_mib: Option<u64>) -> Sizing<'_> {
+        Sizing {
+            memory: MemoryOptions {
+                limit: limit_mib.map(|mib| mib * MIB),
+                ..MemoryOptions::default()
+            },
+            log,
+            shards: 2,
+            has_disk: true,
+            cgroup_limit: None,
+        }
+    }
+
+    #[test]
+    fn the_default_keeps_the_default_sizes_and_respects_the_cgroup() {
+        let default = LogOptions::default();
+        let mut sizing = sizing(&default, None);
+        let sizes = |log: &LogOptions| (log.tail_bytes, log.index_bytes, log.collect_bytes);
+        let (budget, log) = sizing.resolve().unwrap();
+        assert_eq!((budget.limit, sizes(&log)), (400 * MIB, sizes(&default)));
+        sizing.has_disk = false;
+        assert_eq!(sizing.resolve().unwrap().0.backlog_bytes, 256 * MIB);
+        for (cgroup_mib, share_mib) in [(8_000, 400), (512, 192), (10, 62)] {
+            sizing.cgroup_limit = Some(cgroup_mib * MIB);
+            assert_eq!(sizing.resolve().unwrap().0.limit, share_mib * MIB);
+        }
+    }
+
+    #[test]
+    fn every_limit_gives_valid_options_that_hold_the_largest_entry() {
+        let default = LogOptions::default();
+        for mib in [124, 125, 333, 800, 100_001, u64::MAX / MIB] {
+            for has_disk in [false, true] {
+                let sizing = Sizing {
+                    has_disk,
+                    ..sizing(&default, Some(mib))
+                };
+                let (budget, log) = sizing.resolve().unwrap();
+                assert_eq!(budget.limit, (mib * MIB / 2).min(SHARE_MAX));
+                assert_eq!(log.check(), Ok(()));
+                assert!(log.collect_bytes >= 64 << 10 && log.collect_bytes % 4_096 == 0);
+                assert!(log.memory_entry_bytes_max() >= log.entry_bytes_max as usize);
+            }
+        }
+        let error = sizing(&default, Some(123)).resolve().unwrap_err();
+        assert!(error.contains("(124 MiB) for 2 shard"), "{error}");
+    }
+
+    #[test]
+    fn a_size_that_is_set_stays_and_the_other_parts_make_room() {
+        let given = LogOptions {
+            memory_backlog_bytes: 700 * MIB,
+            ..LogOptions::default()
+        };
+        let (budget, log) = sizing(&given, Some(2_000)).resolve().unwrap();
+        assert_eq!(log.memory_backlog_bytes, 700 * MIB);
+        assert!(budget.limit <= 1_000 * MIB && log.tail_bytes < 32 * MIB);
+        let (budget, log) = sizing(&given, None).resolve().unwrap();
+        assert!(budget.limit > 1_000 * MIB && log.tail_bytes == 32 * MIB);
+        assert!(sizing(&given, Some(1_400)).resolve().is_err());
+    }
+}

@@ -1,0 +1,127 @@
+//! The bytes that one topic has on their way to the log.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use super::client::ClientMemory;
+
+/// The leases of one topic's producers. Topics share the limit as those of the backlog do, so one
+/// that accepts nothing cannot use up the memory of the others.
+#[derive(Debug)]
+pub(super) struct Account {
+    memory: Arc<ClientMemory>,
+    held: AtomicU64,
+}
+
+/// What a lease is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// An entry in a producer's ring.
+    Queue,
+    /// Bytes from a socket that are not in a ring yet.
+    Input,
+}
+
+/// Bytes that count against an account until the lease is dropped.
+#[derive(Debug)]
+pub struct Lease {
+    account: Arc<Account>,
+    bytes: u64,
+    purpose: Purpose,
+}
+
+impl Account {
+    pub(super) fn new(memory: Arc<ClientMemory>) -> Arc<Account> {
+        let held = AtomicU64::new(0);
+        Arc::new(Account { memory, held })
+    }
+
+    pub(super) fn memory(&self) -> &ClientMemory {
+        &self.memory
+    }
+
+    pub(super) fn held(&self) -> u64 {
+        self.held.load(SeqCst)
+    }
+
+    /// Returns whether a lease of `bytes` fits, if `used` are leased from all accounts.
+    pub(super) fn has_room(&self, used: u64, bytes: u64) -> bool {
+        self.memory.queue_limit().has_room(used, self.held(), bytes)
+    }
+
+    pub(super) fn try_lease(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Option<Lease> {
+        // Counted first, so that two producers cannot both pass as a topic that holds nothing.
+        let held = self.held.fetch_add(bytes, SeqCst);
+        let limit = self.memory.queue_limit();
+        let add = |used| limit.has_room(used, held, bytes).then_some(used + bytes);
+        if self
+            .memory
+            .leased
+            .fetch_update(SeqCst, SeqCst, add)
+            .is_err()
+        {
+            self.held.fetch_sub(bytes, SeqCst);
+            return None;
+        }
+        if purpose == Purpose::Input {
+            self.memory.input.fetch_add(bytes, Relaxed);
+        }
+        Some(Lease {
+            account: Arc::clone(self),
+            bytes,
+            purpose,
+        })
+    }
+
+    /// Returns a lease regardless of the limit.
+    pub(super) fn lease(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Lease {
+        let mut lease = Lease {
+            account: Arc::clone(self),
+            bytes: 0,
+            purpose,
+        };
+        lease.resize(bytes);
+        lease
+    }
+}
+
+impl Lease {
+    /// Changes the size regardless of the limit.
+    pub fn resize(&mut self, bytes: u64) {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        if change == 0 {
+            return;
+        }
+        let Account { memory, held } = &*self.account;
+        held.fetch_add(change, SeqCst);
+        memory.leased.fetch_add(change, SeqCst);
+        if self.purpose == Purpose::Input {
+            memory.input.fetch_add(change, Relaxed);
+        }
+    }
+
+    /// Adds the bytes of another lease of the same account and purpose.
+    pub fn merge(&mut self, mut other: Lease) {
+        debug_assert!(Arc::ptr_eq(&self.account, &other.account) && self.purpose == other.purpose);
+        self.bytes += std::mem::take(&mut other.bytes);
+    }
+
+    /// Returns an empty buffer of the lease's size.
+    pub(super) fn buffer(&self) -> Vec<u8> {
+        let memory = self.account.memory();
+        let room = memory.budget().queue_bytes.saturating_sub(memory.leased());
+        memory.pool.take(self.bytes as usize, room)
+    }
+
+    /// Ends the lease, and keeps its buffer for a later one.
+    pub fn recycle(self, buffer: Vec<u8>) {
+        self.account.memory.pool.put(buffer);
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}

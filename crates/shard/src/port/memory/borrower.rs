@@ -1,0 +1,209 @@
+//! Waiting for a lease, first come, first served within a topic.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
+use std::task::Waker;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+
+use super::account::{Account, Lease, Purpose};
+use super::client::ClientMemory;
+use super::pool::capacity_for;
+use crate::port::user_code::UserWaker;
+
+const IDLE: u8 = 0;
+/// In the shard's queue.
+const WAITING: u8 = 1;
+/// The shard has seen room, so the next attempt may go before those that still wait.
+const CALLED: u8 = 2;
+/// The borrower was dropped.
+const GONE: u8 = 3;
+
+/// Creates the [`Line`]s of a shard.
+#[derive(Clone, Debug)]
+pub(crate) struct Lender {
+    memory: Arc<ClientMemory>,
+    waiters: Sender<Arc<Waiter>>,
+    shard: Waker,
+}
+
+/// An account and those who wait for it.
+#[derive(Debug)]
+pub struct Line {
+    topic: Box<str>,
+    account: Arc<Account>,
+    waiting: AtomicUsize,
+    lender: Lender,
+}
+
+/// The state that a [`Borrower`] shares with the shard.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    line: Arc<Line>,
+    state: AtomicU8,
+    bytes: AtomicU64,
+    waker: UserWaker,
+}
+
+/// Takes leases from one account. After a refusal, its waker is woken when it should try again.
+#[derive(Debug)]
+pub struct Borrower(Arc<Waiter>);
+
+impl Lender {
+    /// Also returns the receiver of new waiters, each of which wakes `shard`.
+    pub(crate) fn new(memory: Arc<ClientMemory>, shard: Waker) -> (Lender, Receiver<Arc<Waiter>>) {
+        let (waiters, receiver) = unbounded();
+        let lender = Lender {
+            memory,
+            waiters,
+            shard,
+        };
+        (lender, receiver)
+    }
+
+    pub(crate) fn open_line(&self, topic: &str) -> Arc<Line> {
+        Arc::new(Line {
+            topic: topic.into(),
+            account: Account::new(Arc::clone(&self.memory)),
+            waiting: AtomicUsize::new(0),
+            lender: self.clone(),
+        })
+    }
+}
+
+impl Line {
+    pub(crate) fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// Returns the bytes of its leases.
+    pub(crate) fn held(&self) -> u64 {
+        self.account.held()
+    }
+}
+
+impl Waiter {
+    pub(crate) fn line(&self) -> &Line {
+        &self.line
+    }
+
+    /// Wakes the borrower if it has room beside the `promised` bytes, and adds its own to them.
+    /// Returns `true` if it has left the queue.
+    pub(crate) fn try_call(&self, promised: &mut u64) -> bool {
+        let (account, bytes) = (&self.line.account, self.bytes.load(SeqCst));
+        if self.state.load(SeqCst) != GONE {
+            if !account.has_room(account.memory().leased() + *promised, bytes) {
+                return false;
+            }
+            *promised += bytes;
+        }
+        self.line.waiting.fetch_sub(1, SeqCst);
+        account.memory().waiting.fetch_sub(1, SeqCst);
+        self.state.store(CALLED, SeqCst);
+        self.waker.wake();
+        true
+    }
+}
+
+impl Borrower {
+    /// Creates a borrower from the account of `line`.
+    #[must_use]
+    pub fn new(line: Arc<Line>) -> Borrower {
+        Borrower(Arc::new(Waiter {
+            line,
+            state: AtomicU8::new(IDLE),
+            bytes: AtomicU64::new(0),
+            waker: UserWaker::default(),
+        }))
+    }
+
+    fn account(&self) -> &Arc<Account> {
+        &self.0.line.account
+    }
+
+    pub(crate) fn memory(&self) -> &ClientMemory {
+        self.account().memory()
+    }
+
+    /// Returns a lease for memory that the caller allocates.
+    pub fn poll_lease(
+        &mut self,
+        bytes: u64,
+        purpose: Purpose,
+        waker: Option<&Waker>,
+    ) -> Option<Lease> {
+        let lease = self.poll(bytes, waker, |account| account.try_lease(bytes, purpose))?;
+        self.0.state.store(IDLE, SeqCst);
+        Some(lease)
+    }
+
+    /// Returns a lease regardless of the limit, for bytes that were admitted under another one.
+    #[must_use]
+    pub fn lease(&self, bytes: u64, purpose: Purpose) -> Lease {
+        self.account().lease(bytes, purpose)
+    }
+
+    /// Returns an empty buffer for `bytes`, which should end with [`Lease::recycle`].
+    pub fn poll_buffer(
+        &mut self,
+        bytes: usize,
+        purpose: Purpose,
+        waker: Option<&Waker>,
+    ) -> Option<(Vec<u8>, Lease)> {
+        let lease = self.poll_lease(capacity_for(bytes), purpose, waker)?;
+        Some((lease.buffer(), lease))
+    }
+
+    /// Like [`Borrower::poll_buffer`], regardless of the limit.
+    pub(crate) fn buffer(&mut self, bytes: usize) -> (Vec<u8>, Lease) {
+        let _was_not_called = self.0.state.compare_exchange(CALLED, IDLE, SeqCst, SeqCst);
+        let lease = self.lease(capacity_for(bytes), Purpose::Queue);
+        (lease.buffer(), lease)
+    }
+
+    /// Returns whether a buffer for `bytes` is available, without taking it.
+    pub(crate) fn poll_room(&mut self, bytes: usize, waker: Option<&Waker>) -> bool {
+        let bytes = capacity_for(bytes);
+        let has_room = |it: &Arc<Account>| it.has_room(it.memory().leased(), bytes).then_some(());
+        self.poll(bytes, waker, has_room).is_some()
+    }
+
+    /// Runs `attempt` unless others are ahead, and joins the queue if there is no result.
+    fn poll<T>(
+        &mut self,
+        bytes: u64,
+        waker: Option<&Waker>,
+        attempt: impl FnOnce(&Arc<Account>) -> Option<T>,
+    ) -> Option<T> {
+        let (waiter, line) = (&self.0, &self.0.line);
+        if let Some(waker) = waker {
+            waiter.waker.register(waker);
+        }
+        let state = waiter.state.load(SeqCst);
+        if (state == CALLED || (state == IDLE && line.waiting.load(SeqCst) == 0))
+            && let Some(result) = attempt(&line.account)
+        {
+            return Some(result);
+        }
+        waiter.bytes.store(bytes, SeqCst);
+        if state != WAITING {
+            waiter.state.store(WAITING, SeqCst);
+            line.waiting.fetch_add(1, SeqCst);
+            line.account.memory().waiting.fetch_add(1, SeqCst);
+            // A shard that has stopped closes its producers, which ends their waits.
+            let _stopped = line.lender.waiters.send(Arc::clone(waiter));
+            line.lender.shard.wake_by_ref();
+        }
+        None
+    }
+}
+
+impl Drop for Borrower {
+    fn drop(&mut self) {
+        // A connection may be waiting on behalf of a producer that it has closed since.
+        if self.0.state.swap(GONE, SeqCst) == WAITING {
+            self.0.waker.wake();
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The part of a shard's memory budget that its clients use.
+//!
+//! Entries on their way from a producer to the log take a [`Lease`] from their topic's account.
+//! A [`Borrower`] that gets none joins a queue, and the shard calls it when its turn has come.
+
+mod account;
+mod borrower;
+mod client;
+mod pool;
+mod stats;
+
+pub use account::{Lease, Purpose};
+pub use borrower::{Borrower, Line};
+pub(crate) use borrower::{Lender, Waiter};
+pub use client::{Budget, ClientMemory};
+pub use stats::MemoryStats;

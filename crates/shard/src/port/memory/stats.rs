@@ -1,0 +1,83 @@
+//! A shard's memory by use.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use pelton_broker::storage::MemoryUse;
+
+use super::client::ClientMemory;
+
+/// The memory of one shard by use, in bytes.
+///
+/// A buffer counts with its whole size, so the resident memory is usually lower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryStats {
+    /// Index of the shard.
+    pub shard: u32,
+    /// The shard's share of the memory limit.
+    pub limit: u64,
+    /// Buffers that stay in the queues of producers for reuse.
+    pub producer_slots: u64,
+    /// Other entries in the queues of producers.
+    pub producer_queues: u64,
+    /// Large frames being received, and sends that wait for a producer's queue. Only in the server.
+    pub socket_input: u64,
+    /// Output that sockets have not accepted. Large bodies also count where they are stored. Only
+    /// in the server.
+    pub socket_output: u64,
+    /// Entries of memory topics.
+    pub backlog: u64,
+    /// Entries that are not synced yet.
+    pub writes: u64,
+    /// The cache of recent entries of durable topics.
+    pub tail: u64,
+    /// Disk reads, in flight or cached.
+    pub reads: u64,
+    /// Entries of durable topics that have left the caches and that consumers still hold.
+    pub deliveries: u64,
+    /// Empty buffers that are kept for reuse.
+    pub free: u64,
+}
+
+impl MemoryStats {
+    pub(crate) fn new(shard: u32, clients: &ClientMemory, log: MemoryUse) -> MemoryStats {
+        let socket_input = clients.input.load(Relaxed);
+        MemoryStats {
+            shard,
+            limit: clients.budget().limit,
+            producer_slots: clients.slots.load(Relaxed),
+            producer_queues: clients.leased().saturating_sub(socket_input),
+            socket_input,
+            socket_output: clients.output().load(Relaxed),
+            backlog: log.backlog,
+            writes: log.writes,
+            tail: log.tail,
+            reads: log.reads,
+            deliveries: log.deliveries,
+            free: log.free + clients.pool.bytes(),
+        }
+    }
+
+    /// Returns each use with its name, which is that of its field and of its metric's label.
+    pub fn uses(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        [
+            ("producer_slots", self.producer_slots),
+            ("producer_queues", self.producer_queues),
+            ("socket_input", self.socket_input),
+            ("socket_output", self.socket_output),
+            ("backlog", self.backlog),
+            ("writes", self.writes),
+            ("tail", self.tail),
+            ("reads", self.reads),
+            ("deliveries", self.deliveries),
+            ("free", self.free),
+        ]
+        .into_iter()
+    }
+
+    /// Returns the sum of all uses.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.uses().map(|(_, bytes)| bytes).sum()
+    }
+}

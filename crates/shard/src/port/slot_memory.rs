@@ -1,0 +1,85 @@
+//! Finds the buffer for a producer's next entry within the memory budget.
+
+use std::task::Waker;
+
+use super::memory::{Borrower, Purpose};
+use super::publish::{BODY_KEPT_MAX, Body};
+
+/// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
+/// Otherwise the entry leases one, and the shard returns it.
+#[derive(Debug)]
+pub(super) struct SlotMemory {
+    borrower: Borrower,
+    /// The bytes by which this producer's slots have grown.
+    kept_bytes: u64,
+    /// The size of the last entry that needed a lease since [`SlotMemory::poll_ready`].
+    leased_bytes: usize,
+    /// The next lease is granted regardless of the limit.
+    is_promised: bool,
+}
+
+impl SlotMemory {
+    pub(super) fn new(borrower: Borrower) -> SlotMemory {
+        SlotMemory {
+            borrower,
+            kept_bytes: 0,
+            leased_bytes: 0,
+            is_promised: false,
+        }
+    }
+
+    pub(super) fn borrower(&mut self) -> &mut Borrower {
+        &mut self.borrower
+    }
+
+    /// Gives `body` a buffer for `bytes`, or returns `false` if it has to wait. With `is_admitted`
+    /// it never has to.
+    #[inline(never)]
+    pub(super) fn reserve(
+        &mut self,
+        body: &mut Body,
+        bytes: usize,
+        is_admitted: bool,
+        waker: Option<&Waker>,
+    ) -> bool {
+        body.release();
+        let is_admitted = std::mem::take(&mut self.is_promised) || is_admitted;
+        let capacity = bytes.max(2 * body.capacity()).min(BODY_KEPT_MAX);
+        let growth = (capacity - body.capacity()) as u64;
+        if bytes <= capacity && self.borrower.memory().try_add_slot_bytes(growth) {
+            self.kept_bytes += growth;
+            *body.buffer() = Vec::with_capacity(capacity);
+            return true;
+        }
+        self.leased_bytes = bytes;
+        let leased = match is_admitted {
+            true => Some(self.borrower.buffer(bytes)),
+            false => self.borrower.poll_buffer(bytes, Purpose::Queue, waker),
+        };
+        leased
+            .map(|(buffer, lease)| body.lend(buffer, lease))
+            .is_some()
+    }
+
+    /// Returns whether there is room for another entry like the last. If so, the next one does not
+    /// have to wait, whatever its size.
+    pub(super) fn poll_ready(&mut self, waker: Option<&Waker>) -> bool {
+        self.is_promised = self.borrower.poll_room(self.leased_bytes, waker);
+        if self.is_promised {
+            self.leased_bytes = 0;
+        }
+        self.is_promised
+    }
+
+    /// Returns whether an entry has needed a lease since [`SlotMemory::poll_ready`] succeeded.
+    #[inline(always)]
+    pub(super) fn has_leased(&self) -> bool {
+        self.leased_bytes > 0
+    }
+}
+
+impl Drop for SlotMemory {
+    fn drop(&mut self) {
+        self.borrower.memory().remove_slot_bytes(self.kept_bytes);
+    }
+}

@@ -1,0 +1,72 @@
+//! The memory that entries take, and the decisions that depend on it.
+
+use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse};
+use crate::cache::pool::{class_charge, class_for};
+use crate::entry::TopicSlot;
+use crate::log::Log;
+use crate::topic::reads::Place;
+
+impl Log {
+    /// Applies the limits of a memory budget.
+    pub fn set_memory_limits(&mut self, limits: &MemoryLimits) {
+        self.topics.cache_mut().set_limits(limits);
+    }
+
+    /// Returns the memory of entries by use.
+    #[must_use]
+    pub fn memory_use(&self) -> MemoryUse {
+        let store = self.store.as_deref();
+        MemoryUse {
+            writes: store.map_or(0, |it| it.writer().unsynced_bytes()),
+            ..self.topics.cache().memory_use()
+        }
+    }
+
+    /// Returns the bytes of the memory topics' backlog, and its limit.
+    #[must_use]
+    pub fn backlog_memory(&self) -> (u64, u64) {
+        self.topics.cache().backlog_memory()
+    }
+
+    /// Returns whether the backlog has room for an entry of `bytes` in this memory topic.
+    #[must_use]
+    pub fn has_backlog_room(&self, slot: TopicSlot, bytes: usize) -> bool {
+        let (held, charge) = (self.memory_bytes_of(slot), class_charge(class_for(bytes)));
+        self.topics.cache().backlog_admits(held, charge)
+    }
+
+    /// Returns the bytes of durable topics that only deliveries hold, and their limit.
+    #[must_use]
+    pub fn delivery_memory(&self) -> (u64, u64) {
+        self.topics.cache().delivery_memory()
+    }
+
+    /// Returns whether [`Log::delivery_memory`] is above its limit.
+    #[must_use]
+    #[inline(always)]
+    pub fn is_short_for_deliveries(&self) -> bool {
+        let cache = self.topics.cache();
+        cache.may_be_short_for_deliveries() && {
+            let (used, limit) = cache.delivery_memory();
+            used > limit
+        }
+    }
+
+    /// Returns whether an entry of a durable topic may be delivered although
+    /// [memory is short](Log::is_short_for_deliveries). A small one always may. No event follows a
+    /// refusal, because consumers drop their buffers without telling the log.
+    pub fn admit_delivery(&mut self, slot: TopicSlot, ordinal: u64, may_use_reserve: bool) -> bool {
+        let bytes = match self.topics.locate(slot, ordinal) {
+            Place::Memory(buffer, _) => buffer.capacity(),
+            _ => self.bytes(slot, ordinal).unwrap_or(0) as usize,
+        };
+        let cache = self.topics.cache_mut();
+        bytes <= LARGE_BYTES || cache.admit_large_delivery(may_use_reserve)
+    }
+
+    /// Returns how often [`Log::admit_delivery`] has refused.
+    #[must_use]
+    pub fn withheld_deliveries(&self) -> u64 {
+        self.topics.cache().withheld()
+    }
+}

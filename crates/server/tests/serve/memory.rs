@@ -101,6 +101,17 @@ fn the_limit_is_a_flag_and_a_key_and_is_checked() {
 }
 
 #[test]
+fn a_small_limit_turns_off_huge_pages() {
+    let server = Server::start(&[LIMIT]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id()));
+    assert!(
+        status
+            .expect("a running server")
+            .contains("THP_enabled:\t0")
+    );
+}
+
+#[test]
 fn the_producers_of_an_abandoned_topic_wait_and_no_others() {
     let server = Server::start(&[LIMIT]);
     consumer(&server, "full").close_consumer(1);

@@ -1,6 +1,7 @@
 //! Divides the memory limit among the shards, and each shard's share among its uses.
 
 use pelton_broker::storage::{MemoryLimits, Options as LogOptions};
+use pelton_sys::memory_limit;
 
 use crate::port::memory::Budget;
 
@@ -50,6 +51,20 @@ pub struct MemoryOptions {
     pub keeps_reads_bytes: bool,
 }
 
+impl MemoryOptions {
+    /// Returns whether a shard's share will be below the default.
+    #[must_use]
+    pub fn is_below_default(&self, shards: usize) -> bool {
+        let limit = self.limit.or_else(|| memory_limit().map(part_of_cgroup));
+        limit.is_some_and(|bytes| bytes < shards as u64 * DEFAULT_MIB * MIB)
+    }
+}
+
+/// Leaves a quarter of a cgroup's limit to the kernel and the rest of the process.
+fn part_of_cgroup(bytes: u64) -> u64 {
+    bytes / 4 * 3
+}
+
 /// The facts about an engine that its budget depends on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizing<'a> {
@@ -68,7 +83,7 @@ impl Sizing<'_> {
         let entry_bytes = u64::from(self.log.entry_bytes_max);
         let least = (16 * MIB + 9 * entry_bytes).next_multiple_of(MIB);
         let Some(limit) = self.memory.limit else {
-            let allowed = self.cgroup_limit.map_or(u64::MAX, |bytes| bytes / 4 * 3);
+            let allowed = self.cgroup_limit.map_or(u64::MAX, part_of_cgroup);
             let most = DEFAULT_MIB * MIB;
             return Ok(self.largest_within(allowed, least.min(most), most));
         };

@@ -625,5 +625,5 @@ fn lane_levels_and_forced_items_are_reported() {
     assert_eq!(levels.data as u64 + levels.entries, 79);
     let first_ns = 1_040 - levels.entries;
     assert_eq!(levels.oldest_entry_ns, 5_000 - first_ns);
-    assert_eq!(levels.capacity, (256, 1_024), Budget::unlimited());
+    assert_eq!(levels.capacity, (256, 1_024));
 }

@@ -48,7 +48,6 @@ impl FrozenBuf {
     }
 
     /// Returns the bytes counted against the memory backlog.
-    #[inline(always)]
     pub(crate) fn backlog_charge(&self) -> u64 {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),

@@ -185,3 +185,28 @@ fn only_the_last_emptied_topic_keeps_a_buffer_and_it_stays_small() {
         assert_eq!(log.stats().memory_bytes, 8_192);
     }
 }
+
+#[test]
+fn the_charges_of_the_topics_add_up_to_the_backlog() {
+    let mut log = Log::in_memory(Options {
+        memory_backlog_bytes: 1 << 20,
+        ..small()
+    });
+    let slots = [1, 2, 3].map(|key| log.open_topic(TopicKey(key), Durability::Memory));
+    let mut refused = 0;
+    for step in 0..5_000_usize {
+        let slot = slots[step * step / 7 % 3];
+        let body = vec![7; 1 << (step * 5 % 17)];
+        refused += usize::from(log.append(slot, &entry(&body, 1), 9).is_err());
+        if step % 5 == 0 {
+            log.run(slot, log.end(slot).saturating_sub(1), 1);
+        }
+        if step % 61 == 0 {
+            log.trim(slot, log.end(slot).saturating_sub(step as u64 % 3));
+        }
+        log.flush_turn(9);
+        let charges = slots.map(|slot| log.memory_bytes_of(slot));
+        assert_eq!(charges.iter().sum::<u64>(), log.stats().memory_bytes);
+    }
+    assert!(refused > 0);
+}

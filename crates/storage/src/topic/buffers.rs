@@ -18,6 +18,8 @@ struct Frozen {
     buf: FrozenBuf,
     /// The topic's totals before the first entry. Only used for memory topics.
     before: Totals,
+    /// [`Buffers::charged`] including this buffer.
+    charged: u64,
 }
 
 /// One open buffer that takes appends, preceded by frozen buffers that deliveries share.
@@ -36,8 +38,9 @@ pub(super) struct Buffers {
     /// Size class of the next buffer, adapted to the traffic per turn.
     next_class: u8,
     frozen: VecDeque<Frozen>,
-    /// The sum of the backlog charges of `frozen`.
-    frozen_charge: u64,
+    /// The wrapping sum of the backlog charges of all buffers that are or were frozen, and of the
+    /// open one. A sum of only the live ones would have to be updated with each trim.
+    charged: u64,
 }
 
 impl Buffers {
@@ -73,6 +76,9 @@ impl Buffers {
         unshared(&mut shell).swap(&mut self.open);
         self.shell = Some(shell);
         (self.open_first, self.open_before, self.open_class) = (first, before, class);
+        if !durable {
+            self.charged = self.charged.wrapping_add(class_charge(class));
+        }
         class
     }
 
@@ -82,6 +88,9 @@ impl Buffers {
         if let Some(mut shell) = self.shell.take() {
             unshared(&mut shell).swap(&mut self.open);
             pool.put(shell, self.open_kind(durable));
+            if !durable {
+                self.charged = self.charged.wrapping_sub(class_charge(self.open_class));
+            }
         }
     }
 
@@ -111,8 +120,12 @@ impl Buffers {
         unshared(&mut shell).swap(&mut self.open);
         let (first, before) = (self.open_first, self.open_before);
         let buf = cache.freeze(BufKey { slot, first }, shell, self.open_kind(durable));
-        self.frozen_charge = self.frozen_charge.wrapping_add(buf.backlog_charge());
-        self.frozen.push_back(Frozen { buf, before });
+        let charged = self.charged;
+        self.frozen.push_back(Frozen {
+            buf,
+            before,
+            charged,
+        });
     }
 
     /// Keeps the next buffer small if the entries before `first` were consumed straight from the
@@ -203,8 +216,15 @@ impl Buffers {
         let index = self
             .frozen
             .partition_point(|it| it.buf.first() < buf.first());
-        let before = Totals::default();
-        self.frozen.insert(index, Frozen { buf, before });
+        let (before, charged) = (Totals::default(), 0);
+        self.frozen.insert(
+            index,
+            Frozen {
+                buf,
+                before,
+                charged,
+            },
+        );
     }
 
     /// Removes the buffer that holds `ordinal`, unless it extends past `limit`.
@@ -224,7 +244,6 @@ impl Buffers {
     #[inline(never)]
     fn release_below(&mut self, before: u64, cache: &mut Cache) {
         while let Some(frozen) = self.frozen.pop_front_if(|it| it.buf.end() <= before) {
-            self.frozen_charge = self.frozen_charge.wrapping_sub(frozen.buf.backlog_charge());
             cache.release(frozen.buf);
         }
     }
@@ -259,7 +278,10 @@ impl Buffers {
     }
 
     pub(super) fn backlog_charge(&self) -> u64 {
-        let open = self.shell.as_ref().map(|_| class_charge(self.open_class));
-        self.frozen_charge + open.unwrap_or(0)
+        match self.frozen.front() {
+            Some(first) => self.charged.wrapping_sub(first.charged) + first.buf.backlog_charge(),
+            None if self.shell.is_some() => class_charge(self.open_class),
+            None => 0,
+        }
     }
 }

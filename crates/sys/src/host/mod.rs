@@ -123,6 +123,13 @@ pub fn raise_open_files() {
     }
 }
 
+/// Stops the kernel from backing this process with transparent huge pages. Errors are ignored.
+pub fn disable_huge_pages() {
+    let (disable, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    // SAFETY: this prctl takes only integers.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
+}
+
 impl fmt::Display for HostReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self

@@ -117,6 +117,10 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
             error.min_bytes, serve.max_message_bytes
         ))
     })?;
+    if options.memory.is_below_default(shards) {
+        // Each thread's partly used huge pages would take much of a small limit.
+        pelton_shard::disable_huge_pages();
+    }
     pelton_shard::open(options).map_err(|error| {
         let mut line = describe_open_error(&error, &serve.data);
         if let (OpenError::Cpus(_), Some(cpus)) = (&error, &serve.cpus)

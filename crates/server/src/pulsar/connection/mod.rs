@@ -191,7 +191,7 @@ impl Connection {
                 frames += 1;
                 consumed += bytes;
                 continue;
-            } else if self.producers.is_below(1) {
+            } else if self.producers.may_send(self.has_consumers()) {
                 Pause::Wake
             } else {
                 Pause::Backlog

@@ -124,6 +124,13 @@ impl Producers {
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX / divisor
     }
 
+    /// Returns `true` if the SENDs in flight allow another, which may still have to wait for its
+    /// ring or for memory. See [`Producers::send`] for `expects_acks`.
+    pub(crate) fn may_send(&self, expects_acks: bool) -> bool {
+        self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
+            && (expects_acks || self.in_flight < IN_FLIGHT_MAX)
+    }
+
     pub(crate) fn waker(&self) -> &Waker {
         self.tasks.waker()
     }
@@ -149,7 +156,7 @@ impl Producers {
         expects_acks: bool,
         now_ns: u64,
     ) -> Result<bool, CloseReason> {
-        let key = ProducerKey(send.producer_id);
+        let (key, may_send) = (ProducerKey(send.producer_id), self.may_send(expects_acks));
         let Some(producer) = self.open.get_mut(&key) else {
             return self
                 .closed
@@ -162,8 +169,7 @@ impl Producers {
         }
         let is_full =
             !producer.overflow.is_empty() || !producer.publisher.poll_room(self.tasks.waker());
-        let should_pause = is_full || self.in_flight >= IN_FLIGHT_MAX;
-        if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || (should_pause && !expects_acks) {
+        if !may_send || (is_full && !expects_acks) {
             return Ok(false);
         }
         let (publisher, waker) = (&mut producer.publisher, self.tasks.waker());

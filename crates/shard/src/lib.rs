@@ -46,6 +46,7 @@ pub use backup::{BackupError, BackupReport, Backups};
 pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
+pub use lifecycle::budget::MemoryOptions;
 pub use lifecycle::driver::Driver;
 pub use lifecycle::options::{EngineOptions, auto_shards};
 pub use lifecycle::runtime::{Runtime, ShutdownReport};
@@ -62,8 +63,8 @@ pub use pelton_fakes::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
-    Verdict as FactVerdict, format_cpu_list, host_report, log, logging, nanos, parse_cpu_list,
-    raise_open_files, spawn_named,
+    Verdict as FactVerdict, disable_huge_pages, format_cpu_list, host_report, log, logging, nanos,
+    parse_cpu_list, raise_open_files, spawn_named,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

@@ -42,6 +42,7 @@ mod write;
 mod tests;
 
 pub use cache::buffer::EntryBuf;
+pub use cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse, SharedLimit};
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};
 pub use entry::{

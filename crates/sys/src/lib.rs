@@ -34,7 +34,7 @@ mod uring;
 
 pub use clock::{Clock, ManualClock, nanos};
 pub use cpu::affinity::{CpuSet, cpus_allowed, pin};
-pub use cpu::cgroup::{Quota, quota};
+pub use cpu::cgroup::{Quota, memory_limit, quota};
 pub use cpu::claim::{CpuClaim, cpus_free};
 pub use cpu::list::{format_cpu_list, parse_cpu_list};
 pub use cpu::spawn::spawn_named;
@@ -62,5 +62,5 @@ pub use host::limits::{
     raw_write_bytes_per_s, thread_cpu_ns, thread_switches,
 };
 pub use host::loopback::loopback_rtt_ns;
-pub use host::{Fact, HostReport, Verdict, host_report, raise_open_files};
+pub use host::{Fact, HostReport, Verdict, disable_huge_pages, host_report, raise_open_files};
 pub use send::{SendLimit, check_writable, send};

@@ -201,7 +201,7 @@ impl Broker {
     pub fn take_loads(&mut self) -> Vec<TopicLoad> {
         let active = self.cx.scheduler.active.take().into_iter();
         active
-            .filter_map(|id| Some(self.topics.get_mut(id)?.take_load(&self.subs)))
+            .filter_map(|id| Some(self.topics.get_mut(id)?.take_load(&self.subs, &self.cx.log)))
             .collect()
     }
 

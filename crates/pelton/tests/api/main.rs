@@ -23,6 +23,7 @@ mod handlers;
 mod kinds;
 mod lone_messages;
 mod many_topics;
+mod memory;
 mod messages;
 mod moves;
 mod moves_random;

@@ -121,7 +121,13 @@ impl ShardConfig {
         open_segments(&mut driver, &dir, self.options.log.segment_bytes)?;
         let broker = self.restore_broker(recovered)?;
         let monitor = Arc::clone(&self.links.shared.monitor);
-        let disk = LocalDisk::new(driver, dir, self.options.shards, Kv::clone(&data.kv), monitor);
+        let disk = LocalDisk::new(
+            driver,
+            dir,
+            self.options.shards,
+            Kv::clone(&data.kv),
+            monitor,
+        );
         Ok(self.assemble(poller, broker, Device::Local(Box::new(disk))))
     }
 
@@ -162,7 +168,8 @@ impl ShardConfig {
         report_recovery(monitor, dir, report);
     }
 
-    fn create_broker(&self, log: Log, durable: bool) -> Broker {
+    fn create_broker(&self, mut log: Log, durable: bool) -> Broker {
+        log.set_memory_limits(&self.links.shared.memory.budget().log);
         let engine = &self.options;
         let options = BrokerOptions {
             shard: self.links.shared.index,

@@ -153,6 +153,14 @@ impl Collector {
         }
     }
 
+    /// Returns the size of the buffer, or its limit while a pack is being written.
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        match self.phase {
+            Phase::Pack(_) => self.window_bytes as u64,
+            _ => self.window.capacity() as u64,
+        }
+    }
+
     /// Returns whether the log has outgrown the collector.
     #[inline]
     pub(crate) fn holds_appends(&self) -> bool {

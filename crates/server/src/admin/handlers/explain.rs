@@ -4,7 +4,7 @@ use pelton_shard::broker::Explanation;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::admin::context::{Context, explain};
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::topic::TopicPath;
@@ -53,7 +53,7 @@ fn one_by_one<S: Serializer>(
 /// Explains one subscription. It has no reasons if it is making progress.
 pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let (shard, found) = sub.topic.find().await?;
-    let waiting = explain(shard, found.id).await?;
+    let waiting = sub.topic.cx.explain(shard, found.id).await?;
     let explanation = match waiting.into_iter().find(|it| it.subscription == sub.name) {
         Some(explanation) => explanation,
         None => Explanation {
@@ -77,7 +77,7 @@ async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
     let partitions = topic.partition_names(topic.partition_count().await?);
     if partitions.is_empty() {
         let (shard, found) = topic.find().await?;
-        return explain(shard, found.id).await;
+        return topic.cx.explain(shard, found.id).await;
     }
     let mut waiting = Vec::new();
     for name in &partitions {

@@ -42,7 +42,7 @@ impl Links {
                 .alias
                 .map_or(theirs, |(original, _)| original);
             let reference = PackRef {
-                id: table.new_id(),
+                id: table.new_id(false),
                 alias: Some((original, ours)),
                 ..file.reference
             };

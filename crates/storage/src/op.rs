@@ -21,6 +21,13 @@ impl SegmentId {
         self.0 & PACK_BIT != 0
     }
 
+    /// Returns whether the file is a pack that this log wrote, which has an odd number. Those linked
+    /// from another log have even ones, and can exist before the log's first block.
+    #[must_use]
+    pub fn is_own_pack(self) -> bool {
+        self.is_pack() && self.0 % 2 == 1
+    }
+
     /// Parses a file name. Accepts only the canonical form.
     #[must_use]
     pub fn parse(name: &str) -> Option<SegmentId> {

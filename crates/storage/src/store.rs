@@ -228,20 +228,22 @@ impl Store {
         readers: &impl Readers,
     ) -> Option<Removal> {
         self.io.now_ns = now_ns;
-        if self.evictor.is_due(now_ns, &self.io.segments) {
+        let mut removal = None;
+        if self.collector.due_ns() <= now_ns && self.is_writable() {
+            let mut parts = Parts {
+                topics,
+                io: &mut self.io,
+                fetcher: &mut self.fetcher,
+                writer: &mut self.writer,
+                is_disk_full: self.allocator.is_full(),
+            };
+            removal = self.collector.step(&mut parts, readers);
+        }
+        // Last, so that the collector gets the page it asked for however late this turn is.
+        if removal.is_none() && self.evictor.is_due(now_ns, &self.io.segments) {
             self.evictor.step(topics, &mut self.io, readers);
         }
-        if self.collector.due_ns() > now_ns || !self.is_writable() {
-            return None;
-        }
-        let mut parts = Parts {
-            topics,
-            io: &mut self.io,
-            fetcher: &mut self.fetcher,
-            writer: &mut self.writer,
-            is_disk_full: self.allocator.is_full(),
-        };
-        self.collector.step(&mut parts, readers)
+        removal
     }
 
     pub(crate) fn collector_bytes(&self) -> u64 {

@@ -24,7 +24,8 @@ pub(super) struct FakeDisk {
     pub(super) bad_bytes: Option<[u8; 8]>,
     /// Read buffer count for the next log opened on this disk.
     pub(super) read_buffers: Option<u32>,
-    /// The next log opened on this disk packs early and keeps no page that is not in use.
+    /// The next log opened on this disk packs early and keeps no page that is not in use. A body of
+    /// eight bytes is its producer's publish time.
     pub(super) packs_early: bool,
     /// The next metadata operation fails and changes nothing.
     pub(super) fails_meta: bool,
@@ -59,6 +60,7 @@ impl FakeDisk {
         };
         if self.packs_early {
             (options.log_bytes, options.index_bytes) = (0, 0);
+            options.publish_time = Some(|body| body.try_into().ok().map(u64::from_le_bytes));
         }
         let bytes = |file: &Vec<u8>| file.len() as u64;
         let segments: Vec<_> = self

@@ -12,7 +12,7 @@ use crate::{
 const MINUTE_MS: u64 = 60_000;
 static BODY: [u8; 64 << 10] = [7; 64 << 10];
 
-fn keeps(minutes: i64, mb: i64) -> Policy {
+pub(super) fn keeps(minutes: i64, mb: i64) -> Policy {
     Policy {
         retention: Retention {
             retention_time_in_minutes: minutes,
@@ -22,7 +22,7 @@ fn keeps(minutes: i64, mb: i64) -> Policy {
     }
 }
 
-fn limits(limit_size: i64, limit_time: i64, policy: BacklogPolicy) -> Policy {
+pub(super) fn limits(limit_size: i64, limit_time: i64, policy: BacklogPolicy) -> Policy {
     Policy {
         backlog_quota: BacklogQuota {
             limit_size,
@@ -41,7 +41,7 @@ impl World {
         stats.topics.remove(0)
     }
 
-    fn stored(&mut self) -> u64 {
+    pub(super) fn stored(&mut self) -> u64 {
         self.topic_stats().entries
     }
 

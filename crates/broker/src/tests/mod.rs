@@ -28,6 +28,7 @@ mod leases;
 mod limits;
 mod operate;
 mod options;
+mod packs;
 mod plans;
 mod positions;
 mod producers;

@@ -7,7 +7,7 @@ use crate::{Policy, Reply, Request, RequestError, Resource, SkipTo, Subscription
 
 impl World {
     /// Returns the number of skipped messages and whether the request must be repeated.
-    fn skip(&mut self, to: SkipTo) -> (u64, bool) {
+    pub(super) fn skip(&mut self, to: SkipTo) -> (u64, bool) {
         let (topic, subscription) = (self.topic, "s".to_owned());
         let done = self.ask(Request::Skip {
             topic,

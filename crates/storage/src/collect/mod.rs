@@ -296,7 +296,9 @@ impl Collector {
             (swept.max_by_key(|it| it.age), pack_bytes, pack_bytes / 2)
         };
         // Merges go first unless the log is falling behind, so that neither starves.
-        if segment.is_none() || self.lag < HURRY_AT && !self.is_stuck {
+        let may_merge = segment.is_none() || self.lag < HURRY_AT && !self.is_stuck;
+        // Recovery relies on a block preceding the log's own packs.
+        if may_merge && parts.writer.synced_seq() > 0 {
             self.sources = segments.packs().to_merge(pack_bytes, slack_bytes);
         }
         if self.sources.is_empty() {

@@ -99,7 +99,7 @@ impl PackWriter {
         }
         window.set_len(0);
         PackWriter {
-            id: io.segments.packs_mut().new_id(),
+            id: io.segments.packs_mut().new_id(true),
             pieces,
             next: 0,
             state: State::Layout,

@@ -45,7 +45,7 @@ pub(crate) fn rebuild(
     let (chained, others) = files.list.split_at(end.files);
     let last = chained.last().and_then(|file| file.scan.last);
     // A pack is only written after a block. Without the log, all of them would count as unused.
-    let has_packs = infos.iter().any(|info| info.id.is_pack());
+    let has_packs = infos.iter().any(|info| info.id.is_own_pack());
     let reached = options.reached.max(has_packs.into());
     let found = last.map_or(0, |last| last.seq);
     if found < reached && !options.accept_loss {

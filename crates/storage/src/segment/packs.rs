@@ -59,8 +59,10 @@ pub(crate) struct Packs {
 }
 
 impl Packs {
-    pub(crate) fn new_id(&mut self) -> SegmentId {
-        let id = SegmentId::pack(self.last_id.map_or(0, |id| id.0).wrapping_add(1));
+    /// Returns an id above all others; see [`SegmentId::is_own_pack`].
+    pub(crate) fn new_id(&mut self, is_own: bool) -> SegmentId {
+        let next = SegmentId::pack(self.last_id.map_or(0, |id| id.0).wrapping_add(1));
+        let id = SegmentId::pack(next.0.wrapping_add((next.is_own_pack() != is_own).into()));
         *self.last_id.insert(id)
     }
 

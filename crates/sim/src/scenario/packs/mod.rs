@@ -525,10 +525,22 @@ impl World {
             }
             self.grant(sub, 1 << 20);
             self.pass_ms(DELAY_MS)?;
-            self.pass_ms(DELAY_MS)?;
-            let owed = self.numbers(sub, |it| it.due[at] == Due::Owed);
+            self.rest()?;
+            let (owed, now) = (
+                self.numbers(sub, |it| it.due[at] == Due::Owed),
+                self.shards.now,
+            );
             ensure("undelivered entry", owed.is_empty(), || {
-                format!("{sub:?}: {owed:?}")
+                let why = self
+                    .shards
+                    .owner(TOPICS[topic])
+                    .broker()
+                    .explain(None, now, |_| Vec::new());
+                format!(
+                    "{sub:?}: {:?} and {} more: {why:?}",
+                    owed[0],
+                    owed.len() - 1
+                )
             })?;
             self.ack(sub, self.numbers(sub, |it| it.due[at] == Due::Held));
         }
@@ -550,8 +562,9 @@ impl World {
         self.crash(End::Kill, 0)
     }
 
-    /// Gives the collectors time to finish.
+    /// Gives the collectors and waiting reads time to finish.
     fn rest(&mut self) -> Check {
+        self.pass_ms(0)?;
         for _ in 0..ROUNDS_MAX {
             let due_ns = self
                 .shards
@@ -560,8 +573,8 @@ impl World {
                 .filter_map(|core| core.next_deadline())
                 .min();
             match due_ns.map(|it| it.saturating_sub(self.shards.now.mono_ns)) {
-                Some(ns @ ..10_000_000_000) => self.pass_ms(ns.div_ceil(1_000_000))?,
-                _ => return self.pass_ms(0),
+                Some(ns @ ..10_000_000_000) => self.pass_ms(ns.div_ceil(1_000_000).max(100))?,
+                _ => return Ok(()),
             }
         }
         ensure("idle", false, || "the collectors never finish".to_owned())

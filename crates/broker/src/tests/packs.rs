@@ -1,0 +1,339 @@
+//! Requests and policies on packed entries whose index pages are not in memory.
+
+use pelton_storage::{Durability, Position};
+
+use super::disk::FakeDisk;
+use super::keeping::{keeps, limits};
+use super::world::World;
+use crate::{
+    Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, OpenProducer, Options,
+    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, Why,
+};
+
+/// Enough for several pages.
+const ENTRIES: u64 = 3_000;
+/// The publish time of entry 0. Each later one follows by a millisecond.
+const START_MS: u64 = 1_000;
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// The messages in an entry, which differ so that an estimate would show.
+fn messages(entry: u64) -> u64 {
+    1 + entry * entry % 7
+}
+
+fn messages_from(entry: u64) -> u64 {
+    (entry..ENTRIES).map(messages).sum()
+}
+
+/// Returns a world in which subscription "s" has all entries as its backlog. A body is its number.
+fn published(edit: impl Fn(u64, &mut Publish<'_>)) -> (World, ConsumerId) {
+    let mut disk = FakeDisk::default();
+    disk.packs_early = true;
+    let mut world = World::reopen(disk, Durability::Synced);
+    world.config.capped = true;
+    let consumer = world.attach(0);
+    for entry in 0..ENTRIES {
+        world.at_ms(START_MS + entry);
+        world.publish_with(|publish| {
+            publish.messages = messages(entry) as u32;
+            edit(entry, publish);
+        });
+    }
+    world.settle();
+    (world, consumer)
+}
+
+fn packed(edit: impl Fn(u64, &mut Publish<'_>)) -> World {
+    published(edit).0.pack().restart(Options::default())
+}
+
+impl World {
+    /// Writes to another topic until all entries are packed.
+    fn pack(mut self) -> World {
+        let (name, durability) = ("u".to_owned(), Durability::Synced);
+        let Ok(Reply::Topic(topic)) = self.ask(Request::OpenTopic { name, durability }) else {
+            panic!("no topic")
+        };
+        let shared = OpenProducer::shared(topic, "p");
+        let Ok(Reply::Producer(opened)) = self.ask(OpenProducer { slot: 1, ..shared }.into())
+        else {
+            panic!("no producer")
+        };
+        let entry = &Publish {
+            body: &[0; 200_000],
+            messages: 1,
+            ..Publish::default()
+        };
+        for _ in 0..4 {
+            let producer = opened.id;
+            self.send(Event::Publish { producer, entry });
+            self.settle();
+            self.pass_ns(SECOND_NS / 10);
+        }
+        assert!(self.broker.log().stats().packs > 0);
+        self
+    }
+
+    fn restart(self, options: Options) -> World {
+        let mut world = World::reopen_with(self.disk, Durability::Synced, options);
+        world.config.capped = true;
+        world.at_ms(self.now.wall_ms + 1);
+        world
+    }
+
+    fn seek_to(&mut self, to: impl Into<SeekTo>) -> Result<Reply, RequestError> {
+        let (topic, subscription, to) = (self.topic, "s".to_owned(), to.into());
+        self.ask(Request::Seek {
+            topic,
+            subscription,
+            to,
+        })
+    }
+
+    /// Returns the numbers of all entries that a new consumer of a subscription receives.
+    fn drain(&mut self, subscription: &str) -> Vec<u64> {
+        let consumer = self.subscribe(subscription, 5, |_| {}).unwrap();
+        self.flow(consumer, 1 << 20);
+        self.pass_ns(SECOND_NS / 100);
+        Vec::from_iter(self.take_entries().into_iter().map(|(_, entry)| entry))
+    }
+
+    fn backlog(&mut self) -> (u64, u64) {
+        let stats = self.stats();
+        (stats.backlog_entries, stats.backlog_messages)
+    }
+}
+
+fn at(entry: u64) -> Position {
+    Position { ledger: 1, entry }
+}
+
+#[test]
+fn a_restart_reads_no_page_until_a_consumer_needs_it() {
+    let mut world = packed(|_, _| {});
+    world.pass_ns(5 * SECOND_NS);
+    assert_eq!(world.backlog(), (ENTRIES, messages_from(0)));
+    assert_eq!(world.broker.log().stats().index_pages_read, 0);
+    assert_eq!(world.drain("s"), Vec::from_iter(0..ENTRIES));
+}
+
+#[test]
+fn a_page_that_cannot_be_read_is_explained_and_retried() {
+    let mut world = packed(|_, _| {});
+    world.disk.fails_reads = true;
+    let refused = world.seek_to(InitialPosition::At(at(1_500)));
+    assert!(
+        matches!(refused, Err(RequestError::ReadFailed { .. })),
+        "{refused:?}"
+    );
+    assert_eq!(world.drain("s"), []);
+    assert!(
+        world
+            .why()
+            .iter()
+            .any(|(_, why)| matches!(why, Why::ReadFailed { .. }))
+    );
+    world.disk.fails_reads = false;
+    assert_eq!(world.pass_ns(SECOND_NS) as u64, ENTRIES);
+}
+
+#[test]
+fn seeks_are_exact() {
+    let within = SeekTo::Message {
+        position: at(2_503),
+        index: 1,
+    };
+    let cases = [
+        (InitialPosition::At(at(1_500)).into(), 1_500, 0),
+        (InitialPosition::Since(START_MS + 2_222).into(), 2_222, 0),
+        (within, 2_503, 1),
+    ];
+    for (to, first, passed) in cases {
+        let mut world = packed(|_, _| {});
+        world.seek_to(to).unwrap();
+        assert_eq!(
+            world.backlog(),
+            (ENTRIES - first, messages_from(first) - passed)
+        );
+        assert_eq!(world.drain("s"), Vec::from_iter(first..ENTRIES));
+    }
+}
+
+#[test]
+fn a_seek_by_the_producers_time_reads_only_the_extent_that_has_it() {
+    let format = EntryFormat {
+        publish_time: Some(|body| body.try_into().ok().map(u64::from_le_bytes)),
+        ..EntryFormat::default()
+    };
+    let options = Options {
+        format,
+        ..Options::default()
+    };
+    let mut world = packed(|_, _| {}).restart(options);
+    world.seek_to(InitialPosition::Since(2_900)).unwrap();
+    assert_eq!(world.backlog(), (100, messages_from(2_900)));
+    assert!(world.broker.log().stats().entries_read <= 1_024);
+}
+
+#[test]
+fn skips_count_their_messages_exactly() {
+    let all = messages_from(0);
+    let cases = [
+        (SkipTo::Through(at(1_499)), 1_500),
+        (
+            SkipTo::PublishedAt {
+                unix_ms: START_MS + 2_500,
+            },
+            2_500,
+        ),
+        (SkipTo::End, ENTRIES),
+    ];
+    for (to, first) in cases {
+        let mut world = packed(|_, _| {});
+        assert_eq!(world.skip(to), (all - messages_from(first), false));
+        assert_eq!(world.backlog(), (ENTRIES - first, messages_from(first)));
+    }
+    let (mut world, mut left) = (packed(|_, _| {}), all - messages_from(2_700));
+    while left > 0 {
+        left -= world.skip(SkipTo::Messages(left)).0;
+    }
+    assert_eq!(world.drain("s"), Vec::from_iter(2_700..ENTRIES));
+}
+
+#[test]
+fn the_last_position_has_the_size_of_its_batch() {
+    let mut world = packed(|_, _| {});
+    let (topic, subscription) = (world.topic, "s".to_owned());
+    let reply = world.ask(Request::LastPosition {
+        topic,
+        subscription,
+    });
+    let Ok(Reply::LastPosition {
+        last_deliverable, ..
+    }) = reply
+    else {
+        panic!("{reply:?}")
+    };
+    assert_eq!(
+        last_deliverable,
+        Some((at(ENTRIES - 1), messages(ENTRIES - 1) as u32))
+    );
+}
+
+#[test]
+fn acks_of_unread_entries_apply_and_the_backlog_becomes_exact_again() {
+    let mut world = packed(|_, _| {});
+    let consumer = world.attach(0);
+    world.disk.holds_reads = true;
+    (2_100..2_110).for_each(|entry| world.ack(consumer, at(entry)));
+    world.disk.let_go(true);
+    let acks = Acks {
+        topic: world.topic,
+        subscription: "s".to_owned(),
+        consumer,
+        cumulative: false,
+        entries: vec![(at(2_503), [0b110].into())],
+    };
+    world.ask(Request::Ack(Box::new(acks))).unwrap();
+    assert_eq!(world.flow(consumer, 1 << 20) as u64, ENTRIES - 10);
+    assert_eq!(world.parts, [(at(2_503), vec![0b110])]);
+    world.ack_all();
+    assert_eq!(world.backlog(), (0, 0));
+    world.publish(1, 3);
+    assert_eq!(world.backlog(), (1, 3));
+}
+
+#[test]
+fn age_and_size_limits_stop_at_the_right_entry() {
+    let ttl = Policy {
+        message_ttl_seconds: 10,
+        ..Policy::default()
+    };
+    let lag = Policy {
+        max_delivery_lag_millis: 10_000,
+        ..Policy::default()
+    };
+    let eviction = BacklogPolicy::ConsumerBacklogEviction;
+    for policy in [
+        ttl,
+        lag,
+        limits(-1, 10, eviction),
+        limits(8 * 500, -1, eviction),
+    ] {
+        let mut world = packed(|_, _| {});
+        world.at_ms(START_MS + 2_499 + 10_000);
+        world.policy(policy.clone());
+        // The sweep waits a millisecond for the pages, in which one more entry grows too old.
+        world.pass_ns(SECOND_NS / 1_000);
+        let (entries, backlog) = world.backlog();
+        assert!((499..=500).contains(&entries), "{entries}: {policy:?}");
+        assert_eq!(backlog, messages_from(ENTRIES - entries));
+    }
+}
+
+#[test]
+fn deadlines_of_packed_entries_pass_without_a_consumer() {
+    let mut world =
+        packed(|entry, publish| publish.deadline_ms = u64::from(entry % 2 == 1) * 60_000);
+    world.pass_until_ms(59_999);
+    assert_eq!(world.broker.log().stats().index_pages_read, 0);
+    world.pass_until_ms(62_000);
+    assert_eq!(world.backlog().0, ENTRIES / 2);
+    assert_eq!(world.drain("s"), Vec::from_iter((0..ENTRIES).step_by(2)));
+}
+
+#[test]
+fn packed_entries_keep_their_delivery_time() {
+    let mut world =
+        packed(|entry, publish| publish.deliver_at_ms = u64::from(entry == 2_000) * 60_000);
+    assert_eq!(world.drain("s").len() as u64, ENTRIES - 1);
+    assert_eq!(world.pass_until_ms(59_999), 0);
+    assert_eq!(world.pass_until_ms(60_000), 1);
+}
+
+/// Acks all entries but every thousandth.
+fn mostly_acked(policy: Policy) -> World {
+    let (mut world, consumer) = published(|_, _| {});
+    world.policy(policy);
+    world.flow(consumer, 1 << 20);
+    world.got.retain(|got| got.1.entry % 1_000 != 0);
+    world.ack_all();
+    world.got.clear();
+    world.pack()
+}
+
+#[test]
+fn acked_entries_behind_an_unacked_one_are_removed() {
+    let mut world = mostly_acked(Policy::default());
+    assert_eq!(world.stored(), 3);
+    assert_eq!(world.drain("new"), [0, 1_000, 2_000]);
+    let mut world = world.restart(Options::default());
+    assert_eq!(
+        world.backlog(),
+        (3, messages(0) + messages(1_000) + messages(2_000))
+    );
+    let consumer = world.attach(0);
+    let acks = Acks {
+        topic: world.topic,
+        subscription: "s".to_owned(),
+        consumer,
+        cumulative: false,
+        entries: Vec::from([5, 1_500, 2_999].map(|entry| (at(entry), [].into()))),
+    };
+    world
+        .ask(Request::Ack(Box::new(acks)))
+        .expect("a repeated ack is no error");
+    world.seek_to(InitialPosition::At(at(500))).unwrap();
+    assert_eq!(world.drain("s"), [1_000, 2_000]);
+}
+
+#[test]
+fn retention_keeps_acked_entries_until_they_are_too_old() {
+    let mut world = mostly_acked(keeps(1, -1)).restart(Options::default());
+    assert_eq!(world.stored(), ENTRIES);
+    world.skip(SkipTo::End);
+    world.pass_until_ms(START_MS + 60_000 + 2_500);
+    assert_eq!(world.stored(), 500);
+    world.pass_ns(SECOND_NS);
+    assert_eq!((world.stored(), world.broker.log().stats().packs), (0, 0));
+}

@@ -20,6 +20,7 @@ mod workloads;
 
 mod binary;
 mod engine;
+mod storage;
 mod syscalls;
 
 /// Takes the target's name, by which a child process selects it. Returns `None` in such a child.
@@ -42,11 +43,14 @@ const TARGETS: &[(&str, f64, Measure)] = &[
 ];
 
 fn main() {
+    if storage::run_if_child() {
+        return;
+    }
     let args = std::env::args().skip(1);
     let names: Vec<_> = args.filter(|arg| !arg.starts_with('-')).collect();
     for name in &names {
         assert!(
-            TARGETS.iter().any(|target| target.0 == name),
+            TARGETS.iter().any(|target| target.0 == name) || storage::is_name(name),
             "unknown target {name}"
         );
     }
@@ -58,6 +62,7 @@ fn main() {
             println!("{name:<30} {value:>10.2}  target <= {max:<6} {verdict}");
         }
     }
+    storage::measure(&names);
 }
 
 /// Creates a directory on disk; the system's temporary directory may be a tmpfs.

@@ -1,0 +1,191 @@
+//! What the steps of the storage rows share: an engine, a workload and ways to observe them.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use pelton::metrics::Counter;
+use pelton::{Engine, HandlerGuard, Producer, Topic, Verdict};
+
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const LONG: Duration = Duration::from_secs(120);
+pub(super) const SMALL: &[u8] = &[7; 100];
+pub(super) const LARGE: &[u8] = &[7; 1_024];
+/// The subscription of every topic.
+pub(super) const SUBSCRIPTION: &str = "s";
+
+/// Returns the value of `--name=value`.
+pub(super) fn option(name: &str, default: f64) -> f64 {
+    let prefix = format!("--{name}=");
+    let value = std::env::args().find_map(|arg| Some(arg.strip_prefix(&prefix)?.to_owned()));
+    value.map_or(default, |text| match text.parse() {
+        Ok(value) if value > 0.0 => value,
+        _ => panic!("--{name} must be a positive number, not {text:?}"),
+    })
+}
+
+/// Shrinks a size or rate that does not grow with the workload.
+pub(super) fn shrunk(value: u64) -> u64 {
+    (value as f64 * option("scale", 1.0).min(1.0)) as u64
+}
+
+pub(super) fn segment_bytes() -> u64 {
+    shrunk(64 * MIB).max(MIB / 4).next_multiple_of(4_096)
+}
+
+pub(super) fn mib(bytes: u64) -> f64 {
+    bytes as f64 / MIB as f64
+}
+
+/// Returns `VmHWM` or `VmRSS` in MiB.
+pub(super) fn memory_mib(key: &str) -> f64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with(key)).unwrap();
+    line.split_whitespace()
+        .nth(1)
+        .unwrap()
+        .parse::<f64>()
+        .unwrap()
+        / 1_024.0
+}
+
+pub(super) fn percentile(percent: usize, mut samples: Vec<f64>) -> f64 {
+    samples.sort_by(f64::total_cmp);
+    samples
+        .get(samples.len() * percent / 100)
+        .copied()
+        .unwrap_or(f64::NAN)
+}
+
+/// One row at one size.
+pub(super) struct Run {
+    name: &'static str,
+    pub(super) size: u64,
+    dir: PathBuf,
+}
+
+impl Run {
+    pub(super) fn new(name: &'static str, size: u64, dir: PathBuf) -> Run {
+        Run { name, size, dir }
+    }
+
+    /// At full scale, these are the default options.
+    pub(super) fn open(&self, shards: usize) -> Engine {
+        let builder = Engine::builder(self.dir.join("data")).shards(shards);
+        let builder = builder.segment_bytes(segment_bytes());
+        let builder = builder.log_bytes(2 * segment_bytes());
+        builder.tail_bytes(segment_bytes() / 2).open().unwrap()
+    }
+
+    fn label(&self, figure: &str) -> String {
+        match self.size {
+            0 => format!("{} {figure}", self.name),
+            size if size.is_multiple_of(MIB) => {
+                format!("{} {} MiB {figure}", self.name, size / MIB)
+            }
+            size => format!("{} {size} {figure}", self.name),
+        }
+    }
+
+    pub(super) fn target(&self, figure: &str, value: f64, max: f64) {
+        let verdict = if value <= max { "met" } else { "MISSED" };
+        println!(
+            "{:<56} {value:>10.2}  target <= {max:<8.2} {verdict}",
+            self.label(figure)
+        );
+    }
+
+    /// Prints a figure without a target.
+    pub(super) fn note(&self, figure: &str, value: f64) {
+        println!("{:<56} {value:>10.2}", self.label(figure));
+    }
+
+    /// Passes a figure to the next step.
+    pub(super) fn save(&self, value: f64) {
+        std::fs::write(self.dir.join("figure"), value.to_string()).unwrap();
+    }
+
+    pub(super) fn saved(&self) -> f64 {
+        let text = std::fs::read_to_string(self.dir.join("figure"));
+        text.unwrap().parse().unwrap()
+    }
+
+    /// Returns the files in the shards' folders whose names start with `prefix`.
+    pub(super) fn files(&self, prefix: &str) -> impl Iterator<Item = (PathBuf, Metadata)> {
+        let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let files = list(self.dir.join("data")).flat_map(move |shard| list(shard.path()));
+        let files =
+            files.filter(move |file| file.file_name().to_string_lossy().starts_with(prefix));
+        files.filter_map(|file| Some((file.path(), file.metadata().ok()?)))
+    }
+
+    /// Returns the allocated bytes of [`Run::files`]. A file with several names counts once.
+    pub(super) fn disk_bytes(&self, prefix: &str) -> u64 {
+        let sizes = self
+            .files(prefix)
+            .map(|(_, file)| (file.ino(), file.blocks() * 512));
+        BTreeMap::from_iter(sizes).values().sum()
+    }
+
+    /// Pushes everything that is live on `shard` out of its log, with messages that are acked at once.
+    pub(super) fn pack_all(&self, engine: &Engine, shard: u32) {
+        let (topic, _guard) = consumed(engine, "filler");
+        if topic.shard() != shard as usize {
+            engine.move_topic("filler", shard, "benchmark").unwrap();
+        }
+        let messages = 4 * segment_bytes() / LARGE.len() as u64;
+        send(&mut topic.producer().open().unwrap(), LARGE, messages);
+        self.settle();
+    }
+
+    /// Waits until the packs stop changing.
+    pub(super) fn settle(&self) {
+        let mut before = None;
+        while before.replace(self.disk_bytes("pack-")) != before {
+            thread::sleep(Duration::from_millis(1_500));
+        }
+    }
+}
+
+/// Opens a topic whose messages stay unacked.
+pub(super) fn backlogged(engine: &Engine, name: &str) -> Producer {
+    let topic = engine.topic(name).open().unwrap();
+    topic
+        .subscribe(SUBSCRIPTION)
+        .open()
+        .unwrap()
+        .close()
+        .unwrap();
+    topic.producer().open().unwrap()
+}
+
+/// Opens a topic whose messages are acked at once.
+pub(super) fn consumed(engine: &Engine, name: &str) -> (Topic, HandlerGuard) {
+    let topic = engine.topic(name).open().unwrap();
+    let guard = topic.subscribe(SUBSCRIPTION).handler(|_| Verdict::Ack);
+    (topic, guard.unwrap())
+}
+
+/// Sends one entry per message, then waits for the last receipt.
+pub(super) fn send(producer: &mut Producer, payload: &[u8], messages: u64) {
+    for _ in 0..messages {
+        producer.send(payload).unwrap();
+    }
+    producer.flush().unwrap();
+}
+
+pub(super) fn backlog(engine: &Engine, topic: &str) -> u64 {
+    let stats = engine.stats().unwrap();
+    stats
+        .subscription(topic, SUBSCRIPTION)
+        .unwrap()
+        .backlog_entries
+}
+
+/// Returns how much a counter has risen since statistics were last taken.
+pub(super) fn take(engine: &Engine, counter: Counter) -> u64 {
+    engine.stats().unwrap().merged().counters.get(counter)
+}

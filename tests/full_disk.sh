@@ -57,6 +57,7 @@ check_server() {
   ended
 }
 
+cargo test -q --workspace --locked --test crash --no-run
 (($#)) || set -- ext4 btrfs tmpfs
 for file_system; do
   if ! mount_new "$file_system" >"$work/mount.log" 2>&1; then
@@ -64,7 +65,7 @@ for file_system; do
     continue
   fi
   echo "--- $file_system"
-  PELTON_SMALL_DISK=$disk cargo test -q --workspace --locked --test crash full:: -- --ignored --test-threads=1
+  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash full:: -- --ignored --test-threads=1
   check_server
   umount -l "$disk"
 done

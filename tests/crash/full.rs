@@ -7,7 +7,7 @@ use std::time::Duration;
 use pelton::{Consumer, Engine, Producer, ReceiptError, SendError};
 
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
-use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send, with_deadline};
+use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send};
 
 /// Returns an empty folder on the file system, which is removed with the result.
 fn folder() -> tempfile::TempDir {
@@ -107,60 +107,58 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
     // Nothing is collected before the disk is full.
     const LOG_BYTES: u64 = 1 << 30;
     let folder = folder();
-    let root = folder.path().to_owned();
-    with_deadline("a full disk", move || {
-        let (engine, mut backlog) = (open(&root, LOG_BYTES), Backlog::default());
-        drop(subscribe(&engine));
-        // This subscription keeps the acks of the other from freeing anything.
-        let topic = engine.topic(TOPIC).open().expect("the topic opens");
-        drop(topic.subscribe("holder").open().expect("it attaches"));
-        engine.topic("doomed").open().expect("the topic opens");
-        assert!(!backlog.send(&engine, 8_000));
-        fill(&root);
-        backlog.send_until_refused(&engine);
+    let root = folder.path();
+    let (engine, mut backlog) = (open(root, LOG_BYTES), Backlog::default());
+    drop(subscribe(&engine));
+    // This subscription keeps the acks of the other from freeing anything.
+    let topic = engine.topic(TOPIC).open().expect("the topic opens");
+    drop(topic.subscribe("holder").open().expect("it attaches"));
+    engine.topic("doomed").open().expect("the topic opens");
+    assert!(!backlog.send(&engine, 8_000));
+    fill(root);
+    backlog.send_until_refused(&engine);
 
-        // The commits of these acks take several segments.
-        let mut consumer = backlog.consume(&engine, Some(8), |number| number % 4 == 1);
-        consumer.flush_acks().expect("space is reserved for acks");
-        engine.abort();
-        drop((consumer, topic, engine));
+    // The commits of these acks take several segments.
+    let mut consumer = backlog.consume(&engine, Some(8), |number| number % 4 == 1);
+    consumer.flush_acks().expect("space is reserved for acks");
+    engine.abort();
+    drop((consumer, topic, engine));
 
-        fill(&root);
-        let engine = open(&root, LOG_BYTES);
-        backlog.send_until_refused(&engine);
-        let consumer = backlog.consume(&engine, None, |number| number % 100 != 0);
-        let report = engine.shutdown(DEADLINE);
-        assert!(report.clean, "{report}");
-        drop((consumer, engine));
+    fill(root);
+    let engine = open(root, LOG_BYTES);
+    backlog.send_until_refused(&engine);
+    let consumer = backlog.consume(&engine, None, |number| number % 100 != 0);
+    let report = engine.shutdown(DEADLINE);
+    assert!(report.clean, "{report}");
+    drop((consumer, engine));
 
-        let balloon = fill(&root);
-        let engine = open(&root, LOG_BYTES);
-        backlog
-            .consume(&engine, None, |_| false)
-            .close()
-            .expect("it closes");
-        backlog.send_until_refused(&engine);
-        fill(&root);
-        engine
-            .delete_topic("doomed")
-            .expect("space is reserved for deletes");
-        fill(&root);
-        let topic = engine.topic(TOPIC).open().expect("the topic opens");
-        topic
-            .unsubscribe("holder")
-            .expect("space is reserved for deletes");
+    let balloon = fill(root);
+    let engine = open(root, LOG_BYTES);
+    backlog
+        .consume(&engine, None, |_| false)
+        .close()
+        .expect("it closes");
+    backlog.send_until_refused(&engine);
+    fill(root);
+    engine
+        .delete_topic("doomed")
+        .expect("space is reserved for deletes");
+    fill(root);
+    let topic = engine.topic(TOPIC).open().expect("the topic opens");
+    topic
+        .unsubscribe("holder")
+        .expect("space is reserved for deletes");
 
-        // Every segment has live entries, so only collection can make room.
-        backlog.await_room(&mut producer(&engine));
-        assert!(!packs(&root).is_empty() && balloon.exists());
-        assert!(engine.shutdown(DEADLINE).clean);
-        drop((topic, engine));
+    // Every segment has live entries, so only collection can make room.
+    backlog.await_room(&mut producer(&engine));
+    assert!(!packs(root).is_empty() && balloon.exists());
+    assert!(engine.shutdown(DEADLINE).clean);
+    drop((topic, engine));
 
-        let engine = open(&root, LOG_BYTES);
-        backlog.consume(&engine, None, |_| false);
-        let stats = engine.stats().expect("the engine answers");
-        assert!(stats.topic("doomed").is_none() && stats.subscription(TOPIC, "holder").is_none());
-    });
+    let engine = open(root, LOG_BYTES);
+    backlog.consume(&engine, None, |_| false);
+    let stats = engine.stats().expect("the engine answers");
+    assert!(stats.topic("doomed").is_none() && stats.subscription(TOPIC, "holder").is_none());
 }
 
 #[test]
@@ -168,32 +166,30 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
 fn a_backlog_that_fills_the_disk_can_be_drained_repeatedly() {
     const FREE_BYTES: u64 = 20 << 20;
     let folder = folder();
-    let root = folder.path().to_owned();
-    with_deadline("a full disk", move || {
-        let balloon = std::fs::OpenOptions::new().write(true).open(fill(&root));
-        let balloon = balloon.expect("it exists");
-        let bytes = balloon.metadata().expect("it exists").len() - FREE_BYTES;
-        balloon
-            .set_len(bytes)
-            .and_then(|()| balloon.sync_all())
-            .expect("it shrinks");
-        let mut backlog = Backlog::default();
-        for _ in 0..3 {
-            let engine = open(&root, 2 * SEGMENT_BYTES);
-            drop(subscribe(&engine));
-            backlog.send_until_refused(&engine);
-            assert!(!packs(&root).is_empty());
-            // Every pack keeps some live entries, so it takes merges to make room.
-            let consumer = backlog.consume(&engine, Some(500), |number| number % 50 != 0);
-            consumer.close().expect("space is reserved for acks");
-            // Most of the space comes back.
-            let wanted = backlog.numbers.len() + 3_000;
-            while backlog.numbers.len() < wanted {
-                backlog.await_room(&mut producer(&engine));
-                backlog.send(&engine, 500);
-            }
-            engine.abort();
+    let root = folder.path();
+    let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
+    let balloon = balloon.expect("it exists");
+    let bytes = balloon.metadata().expect("it exists").len() - FREE_BYTES;
+    balloon
+        .set_len(bytes)
+        .and_then(|()| balloon.sync_all())
+        .expect("it shrinks");
+    let mut backlog = Backlog::default();
+    for _ in 0..3 {
+        let engine = open(root, 2 * SEGMENT_BYTES);
+        drop(subscribe(&engine));
+        backlog.send_until_refused(&engine);
+        assert!(!packs(root).is_empty());
+        // Every pack keeps some live entries, so it takes merges to make room.
+        let consumer = backlog.consume(&engine, Some(500), |number| number % 50 != 0);
+        consumer.close().expect("space is reserved for acks");
+        // Most of the space comes back.
+        let wanted = backlog.numbers.len() + 3_000;
+        while backlog.numbers.len() < wanted {
+            backlog.await_room(&mut producer(&engine));
+            backlog.send(&engine, 500);
         }
-        backlog.consume(&open(&root, 2 * SEGMENT_BYTES), None, |_| false);
-    });
+        engine.abort();
+    }
+    backlog.consume(&open(root, 2 * SEGMENT_BYTES), None, |_| false);
 }

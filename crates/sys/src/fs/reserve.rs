@@ -1,9 +1,9 @@
 //! Disk space that is set aside for the writes that free space on a full disk.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
@@ -22,8 +22,8 @@ const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
 /// an `fallocate` that fails holds all free blocks until its file is removed.
 static RELEASED: RwLock<()> = RwLock::new(());
 
-/// A file without contents that holds disk space. Its length is the only state, so any number of
-/// values may refer to one file.
+/// A file without contents that holds disk space. The file is the only state, so any number of
+/// values may refer to it.
 #[derive(Clone, Debug)]
 pub struct Reserve {
     path: PathBuf,
@@ -47,7 +47,11 @@ impl Reserve {
     /// Creates the file, and brings it as close to its size as the disk allows. Errors are ignored,
     /// because the next real write reports their cause.
     pub fn restore(&self) {
-        if self.held() != self.bytes {
+        if !self
+            .path
+            .metadata()
+            .is_ok_and(|it| it.len() == self.bytes && !is_sparse(&it))
+        {
             let _ = take_space(|| self.resize());
         }
     }
@@ -92,7 +96,12 @@ impl Reserve {
         let file = options.open(&self.path)?;
         let mut held = file.metadata()?.len();
         if held > self.bytes {
-            return file.set_len(self.bytes);
+            held = self.bytes;
+            file.set_len(held)?;
+        }
+        // A copy of the directory may have left holes, which reserve nothing.
+        if is_sparse(&file.metadata()?) {
+            fallocate(&file, 0, held)?;
         }
         while held < self.bytes {
             let bytes = self.step().min(self.bytes - held);
@@ -115,6 +124,10 @@ impl Reserve {
         };
         held > floor && shrink().is_ok()
     }
+}
+
+fn is_sparse(file: &Metadata) -> bool {
+    file.blocks() * 512 < file.len()
 }
 
 /// Runs `allocate` at a time when it cannot take the space that a reserve has just released.
@@ -193,6 +206,18 @@ mod tests {
         assert!(is_full(&spend(&reserve, BYTES + 1, false).unwrap_err()));
         reserve.restore();
         assert_eq!(reserve.held(), BYTES);
+    }
+
+    #[test]
+    fn a_sparse_copy_of_any_length_is_restored() {
+        for len in [BYTES / 2, BYTES, 2 * BYTES] {
+            let dir = tempfile::tempdir().unwrap();
+            let reserve = Reserve::new(dir.path(), BYTES);
+            let file = File::create(&reserve.path).unwrap();
+            file.set_len(len).unwrap();
+            reserve.restore();
+            assert!(reserve.held() == BYTES && !is_sparse(&file.metadata().unwrap()));
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub(crate) const BURST: u64 = 64;
 /// Large enough that no segment rolls during a workload.
 pub(crate) const SEGMENT_BYTES: u64 = 32 << 20;
 /// Segments that a log prepares beside the active one.
-const SPARES: usize = 2;
+const SPARES: usize = 3;
 const LONG: Duration = Duration::from_secs(60);
 
 /// Runs `work` once to warm up and once between two marks.

@@ -111,7 +111,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     Ok(part)
 }
 
-/// Evicts all segment files under `dir` from the page cache and returns their number.
+/// Evicts all segments and packs under `dir` from the page cache and returns their number.
 fn drop_segments(dir: &Path) -> usize {
     let Ok(entries) = fs::read_dir(dir) else {
         return 0;
@@ -120,7 +120,9 @@ fn drop_segments(dir: &Path) -> usize {
         .flatten()
         .map(|entry| {
             let path = entry.path();
-            let segment = entry.file_name().to_string_lossy().starts_with("seg-");
+            let segment = path
+                .extension()
+                .is_some_and(|it| it == "log" || it == "pack");
             match () {
                 () if path.is_dir() => drop_segments(&path),
                 () if segment && pelton::limits::drop_page_cache(&path).is_ok() => 1,

@@ -95,7 +95,9 @@ fn limit_file_size(server: &Server, limit: &str) {
 /// Overwrites the stored `payload`, and returns its file and offset.
 fn corrupt(dir: &Path, payload: &[u8]) -> (PathBuf, u64) {
     let files = fs::read_dir(dir.join("shard-0")).unwrap();
-    let path = files.map(|file| file.unwrap().path()).min().unwrap();
+    let paths = files.map(|file| file.unwrap().path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    let path = segments.min().unwrap();
     let file = fs::File::options()
         .read(true)
         .write(true)

@@ -129,6 +129,7 @@ fn report_lists_damaged_entries() {
     let mut segments: Vec<_> = fs::read_dir(&shard.dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|it| it == "log"))
         .collect();
     segments.sort();
     let file = fs::OpenOptions::new()

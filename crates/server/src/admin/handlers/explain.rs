@@ -1,6 +1,7 @@
 //! Reports why subscriptions are not receiving messages.
 
 use pelton_shard::broker::Explanation;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::admin::context::{Context, explain};
@@ -26,16 +27,33 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
             return Err(topic.no_subscription(&name));
         }
     }
-    Ok(response::json(json!({
-        "nowUnixMs": cx.now_unix_ms(),
-        "waiting": Vec::from_iter(waiting.iter().map(to_json)),
-    })))
+    let now_unix_ms = cx.now_unix_ms();
+    Ok(response::json(Report {
+        now_unix_ms,
+        waiting,
+    }))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    now_unix_ms: u64,
+    #[serde(serialize_with = "one_by_one")]
+    waiting: Vec<Explanation>,
+}
+
+/// A JSON tree of all explanations would be ten times as large as their text.
+fn one_by_one<S: Serializer>(
+    all: &[Explanation],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    serializer.collect_seq(all.iter().map(to_json))
 }
 
 /// Explains one subscription. It has no reasons if it is making progress.
 pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let (shard, found) = sub.topic.find().await?;
-    let waiting = explain(shard, Some(found.id)).await?;
+    let waiting = explain(shard, found.id).await?;
     let explanation = match waiting.into_iter().find(|it| it.subscription == sub.name) {
         Some(explanation) => explanation,
         None => Explanation {
@@ -59,11 +77,12 @@ async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
     let partitions = topic.partition_names(topic.partition_count().await?);
     if partitions.is_empty() {
         let (shard, found) = topic.find().await?;
-        return explain(shard, Some(found.id)).await;
+        return explain(shard, found.id).await;
     }
-    let mut waiting = topic.cx.explanations().await?;
-    waiting.retain(|it| partitions.contains(&it.topic));
-    waiting.sort_by(|a, b| a.topic.cmp(&b.topic));
+    let mut waiting = Vec::new();
+    for name in &partitions {
+        waiting.extend(topic.cx.explanations_of(name).await?);
+    }
     Ok(waiting)
 }
 

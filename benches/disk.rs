@@ -174,6 +174,7 @@ impl BenchLog {
                 done(0, Some(header))
             }
             DiskOpKind::Read { .. } => panic!("everything is dispatched from memory"),
+            DiskOpKind::Store { .. } | DiskOpKind::Link { .. } => panic!("nothing is packed"),
             DiskOpKind::Sync { .. }
             | DiskOpKind::Prewrite { .. }
             | DiskOpKind::Unlink { .. }

@@ -244,6 +244,10 @@ impl Store {
         self.collector.step(&mut parts, readers)
     }
 
+    pub(crate) fn collector_bytes(&self) -> u64 {
+        self.collector.buffer_bytes()
+    }
+
     pub(crate) fn collect_soon(&mut self) {
         self.collector.on_acks();
     }

@@ -1,5 +1,7 @@
 //! Per-topic load, for the balancer.
 
+use pelton_storage::Log;
+
 use super::Topic;
 use crate::api::{Now, Reason, Why};
 use crate::context::Ctx;
@@ -18,6 +20,8 @@ pub struct TopicLoad {
     pub bytes_out: u64,
     /// Time spent in handlers on the shard's thread.
     pub handled_ns: u64,
+    /// Bytes that a move would copy now: those of a durable topic that are not in packs.
+    pub move_bytes: u64,
 }
 
 /// A topic so busy that no migration would clearly relieve its shard.
@@ -81,7 +85,7 @@ impl Topic {
     }
 
     /// Returns the load since the last call.
-    pub(crate) fn take_load(&mut self, subs: &Subscriptions) -> TopicLoad {
+    pub(crate) fn take_load(&mut self, subs: &Subscriptions, log: &Log) -> TopicLoad {
         let mut totals = Totals {
             entries: self.load.entries_in,
             bytes_in: self.load.bytes_in,
@@ -100,6 +104,7 @@ impl Topic {
             bytes_in: totals.bytes_in - reported.bytes_in,
             bytes_out: totals.bytes_out.saturating_sub(reported.bytes_out),
             handled_ns: std::mem::take(&mut self.load.handled_ns),
+            move_bytes: log.copy_bytes(self.info.slot),
         }
     }
 

@@ -108,7 +108,7 @@ pub(super) fn begin_explain(
 }
 
 /// Runs a future for each shard concurrently, and returns their results in shard order.
-async fn join_all<T>(
+pub(super) async fn join_all<T>(
     futures: Vec<impl Future<Output = Result<T, NoReply>>>,
 ) -> Result<Vec<T>, StatsError> {
     let mut shards = Vec::from_iter(futures.into_iter().map(|it| (Box::pin(it), None)));

@@ -237,13 +237,34 @@ impl Context {
             }
         }
         all.retain(|it| self.is_visible(&it.topic));
-        Ok(all)
+        Ok(self.hide_topics(all))
+    }
+
+    /// Explains the waiting subscriptions of one topic.
+    pub(super) async fn explain(
+        &self,
+        shard: &ShardHandle,
+        topic: TopicId,
+    ) -> Result<Vec<Explanation>> {
+        let topic = Some(topic);
+        match call(shard, broker::Request::Explain { topic }, Ports::None).await? {
+            Reply::Explain(all) => Ok(self.hide_topics(all)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Removes the names of other topics that the client may not see from the reasons.
+    fn hide_topics(&self, mut all: Vec<Explanation>) -> Vec<Explanation> {
+        for reason in all.iter_mut().flat_map(|it| &mut it.reasons) {
+            reason.why.hide_topics(|topic| self.is_visible(topic));
+        }
+        all
     }
 
     /// Explains the waiting subscriptions of one topic. Returns none if it does not exist.
     pub(super) async fn explanations_of(&self, name: &str) -> Result<Vec<Explanation>> {
         match self.find(name).await {
-            Ok((shard, found)) => explain(shard, found.id).await,
+            Ok((shard, found)) => self.explain(shard, found.id).await,
             Err(error) if error.is_not_found() => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -260,15 +281,6 @@ impl Context {
             receive(closed).await?;
         }
         Ok(())
-    }
-}
-
-/// Explains the waiting subscriptions of one topic.
-pub(super) async fn explain(shard: &ShardHandle, topic: TopicId) -> Result<Vec<Explanation>> {
-    let topic = Some(topic);
-    match call(shard, broker::Request::Explain { topic }, Ports::None).await? {
-        Reply::Explain(all) => Ok(all),
-        other => Err(unexpected(&other)),
     }
 }
 

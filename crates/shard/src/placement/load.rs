@@ -18,6 +18,11 @@ const TOPICS_MAX: usize = 1_000;
 /// The fixed cost of an entry, expressed in bytes copied.
 const ENTRY_BYTES: u64 = 512;
 
+/// The assumed cost of copying a byte to another log: a disk that writes 500 MB/s.
+const COPY_NS_PER_BYTE: u64 = 2;
+/// A topic is worth moving if its work in this many rounds exceeds the cost of the copy.
+const PAYBACK_ROUNDS: u64 = 10;
+
 /// Returns a topic's id in the balancer, which is the same on every shard.
 fn unit_of(topic: &str) -> UnitId {
     // `DefaultHasher::new` uses fixed keys.
@@ -96,7 +101,16 @@ impl LoadWindow {
                 .work(unit_of(&load.name), *busy_ns, load.bytes_out);
         }
         let capacity = DATA_LANE_SLOTS as u64;
-        let sample = self.window.close(ShardId(shard), round, capacity, None);
+        let mut sample = self.window.close(ShardId(shard), round, capacity, None);
+        for (busy_ns, load) in &loads {
+            if load.move_bytes * COPY_NS_PER_BYTE > busy_ns * PAYBACK_ROUNDS {
+                let unit = unit_of(&load.name);
+                sample
+                    .units
+                    .iter_mut()
+                    .for_each(|it| it.pinned |= it.unit == unit);
+            }
+        }
         self.restart();
         let named = |(_, load): (u64, TopicLoad)| (unit_of(&load.name), load.name);
         ShardLoad {
@@ -109,6 +123,22 @@ impl LoadWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_whose_copy_costs_more_than_its_work_is_not_movable() {
+        let load = |name: &str, move_bytes| TopicLoad {
+            name: name.to_owned(),
+            entries: 1,
+            move_bytes,
+            ..TopicLoad::default()
+        };
+        let mut window = LoadWindow::new(0);
+        window.fill(1_000_000_000, 40_000_000, 0);
+        let loads = vec![load("small", 1 << 20), load("large", 200 << 20)];
+        let units = window.close(0, 1, loads).sample.units;
+        let pinned = units.iter().filter(|it| it.pinned).map(|it| it.unit);
+        assert_eq!(Vec::from_iter(pinned), [unit_of("large")]);
+    }
 
     const MS: u64 = 1_000_000;
 

@@ -12,6 +12,7 @@ use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::inbox::{Inbox, Input, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
+use crate::port::memory::Budget;
 use crate::port::{
     Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, ShardHandle, Shared,
 };
@@ -27,8 +28,8 @@ struct Fixture {
 
 fn fixture() -> Fixture {
     let clock = Clock::new();
-    let (shared, lanes) = Shared::new(0, 2, (256, 1_024));
-    let (other, _) = Shared::new(1, 2, (256, 1_024));
+    let (shared, lanes) = Shared::new(0, 2, (256, 1_024), Budget::unlimited());
+    let (other, _) = Shared::new(1, 2, (256, 1_024), Budget::unlimited());
     let mut ends = connect(&[Arc::clone(&shared), other]);
     let (peer, _) = ends.pop().unwrap();
     let (_, peers) = ends.pop().unwrap();

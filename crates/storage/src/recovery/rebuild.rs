@@ -44,7 +44,10 @@ pub(crate) fn rebuild(
     let (files, end, plan) = ScannedFiles::open(infos, read, options.accept_loss)?;
     let (chained, others) = files.list.split_at(end.files);
     let last = chained.last().and_then(|file| file.scan.last);
-    let (found, reached) = (last.map_or(0, |last| last.seq), options.reached);
+    // A pack is only written after a block. Without the log, all of them would count as unused.
+    let has_packs = infos.iter().any(|info| info.id.is_pack());
+    let reached = options.reached.max(has_packs.into());
+    let found = last.map_or(0, |last| last.seq);
     if found < reached && !options.accept_loss {
         return Err(RecoverError::Short { found, reached });
     }

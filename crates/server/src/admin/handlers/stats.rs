@@ -10,7 +10,7 @@ use pelton_shard::broker::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::admin::context::{Context, explain};
+use crate::admin::context::Context;
 use crate::admin::measured::Measured;
 use crate::admin::request::Request;
 use crate::admin::response::{self, Result};
@@ -140,7 +140,7 @@ async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let (shard, topic) = (measured.shard(), measured.stats());
     let name = &topic.name;
     let (owner, found) = cx.find(name).await?;
-    let (policy, explanations) = (found.policy, explain(owner, found.id).await?);
+    let (policy, explanations) = (found.policy, cx.explain(owner, found.id).await?);
     let producers = cx.shared().registry.producers().of_topic(name);
     let consumers = cx.shared().registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pelton::{Consumer, Engine, Producer, ReceiptError, SendError};
+use pelton::{Consumer, Durability, Engine, Producer, ReceiptError, SendError};
 
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send};
@@ -175,8 +175,13 @@ fn a_backlog_that_fills_the_disk_can_be_drained_repeatedly() {
         .and_then(|()| balloon.sync_all())
         .expect("it shrinks");
     let mut backlog = Backlog::default();
-    for _ in 0..3 {
+    for round in 0..3 {
         let engine = open(root, 2 * SEGMENT_BYTES);
+        if round > 0 {
+            // The shard now writes through the page cache.
+            let written = engine.topic("written").durability(Durability::Written);
+            written.open().expect("the topic opens");
+        }
         drop(subscribe(&engine));
         backlog.send_until_refused(&engine);
         assert!(!packs(root).is_empty());

@@ -346,7 +346,11 @@ impl Broker {
         self.serials.advance_to(carried.serials);
         let slot = match carried.payload {
             Payload::Memory(entries) => cx.log.import_topic(entries),
-            Payload::Stored(_) => carried.topic.info().slot,
+            Payload::Stored(_) => {
+                // The topic may be returning after a copy that failed.
+                cx.log.cancel_copy(carried.topic.info().slot);
+                carried.topic.info().slot
+            }
         };
         let topic = self
             .topics

@@ -347,8 +347,7 @@ impl Broker {
         let slot = match carried.payload {
             Payload::Memory(entries) => cx.log.import_topic(entries),
             Payload::Stored(_) => {
-                // The topic may be returning after a copy that failed.
-                cx.log.cancel_copy(carried.topic.info().slot);
+                cx.log.resume_collection(carried.topic.info().slot);
                 carried.topic.info().slot
             }
         };

@@ -74,7 +74,7 @@ impl Topic {
 
     pub(crate) fn cancel_export(&mut self, cx: &mut Ctx) {
         self.gate.export = None;
-        cx.log.cancel_copy(self.info.slot);
+        cx.log.resume_collection(self.info.slot);
         self.update_gate();
         self.schedule_trim(cx);
     }

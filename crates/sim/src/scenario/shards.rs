@@ -345,7 +345,7 @@ impl Shards {
                 break;
             };
             self.move_on(topic);
-            self.now.mono_ns += 1_000_000;
+            self.now.mono_ns += 50_000_000;
         }
         ensure(
             "unfinished migration",

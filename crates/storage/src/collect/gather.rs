@@ -76,7 +76,7 @@ impl Gather {
             let (reference, key) = (parts.topics.reference(slot), parts.topics.key(slot));
             let topic = parts.topics.get(slot).expect("the walk found it");
             let may_have = match merges {
-                true => !topic.is_exported(),
+                true => !topic.is_moving(),
                 false => topic.index().has_unpacked(),
             };
             work += 2;

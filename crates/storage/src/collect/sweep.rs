@@ -61,7 +61,7 @@ impl Sweep {
             if cut > 0 {
                 continue;
             }
-            let topic = parts.topics.get(slot).filter(|it| !it.is_exported());
+            let topic = parts.topics.get(slot).filter(|it| !it.is_moving());
             let next = topic
                 .filter(|it| it.index().has_extents())
                 .and_then(|topic| {
@@ -109,8 +109,7 @@ impl Sweep {
         let (topic, segments) = (parts.topics.get_or_default(slot), &mut parts.io.segments);
         let tail = topic.index().tail();
         let first = tail.get(tail.first()).zip(self.through);
-        if topic.is_exported()
-            || !first.is_some_and(|(it, by)| segments.is_sealed_by(it.segment, by))
+        if topic.is_moving() || !first.is_some_and(|(it, by)| segments.is_sealed_by(it.segment, by))
         {
             return 0;
         }

@@ -102,14 +102,14 @@ impl Log {
         slot
     }
 
-    /// Keeps the collector away from a durable topic until [`Log::cancel_copy`]. Returns whether
+    /// Keeps the collector away from a durable topic until [`Log::resume_collection`]. Returns whether
     /// the copy can start: the collector first completes what it has begun.
     pub fn prepare_copy(&mut self, slot: TopicSlot) -> bool {
         let (reference, topic) = (
             self.topics.reference(slot),
             self.topics.get_or_default(slot),
         );
-        topic.set_exported(true);
+        topic.set_moving(true);
         let is_collecting = (self.store.as_ref()).is_some_and(|it| it.is_collecting(reference));
         !is_collecting && !topic.index().has_unpacked()
     }
@@ -124,8 +124,8 @@ impl Log {
     }
 
     /// Lets the collector work on the topic again.
-    pub fn cancel_copy(&mut self, slot: TopicSlot) {
-        self.topics.get_or_default(slot).set_exported(false);
+    pub fn resume_collection(&mut self, slot: TopicSlot) {
+        self.topics.get_or_default(slot).set_moving(false);
     }
 
     /// Returns the starting point for a copy from this log, which is that of `shard`. The topic must
@@ -174,7 +174,8 @@ impl Log {
     }
 
     /// Opens the destination of a copy, and starts linking its packs. `key` must be new to this log.
-    /// The copy may continue or be dropped once [`Log::poll_links`] has a result.
+    /// The copy may continue or be dropped once [`Log::poll_links`] has a result. The collector
+    /// leaves it alone until [`Log::resume_collection`].
     pub fn open_copy(
         &mut self,
         key: TopicKey,
@@ -193,7 +194,8 @@ impl Log {
                 index.append(extent.in_file(packs[*pack]), &mut io.segments);
             }
         }
-        let state = TopicState::stored(start.live_from, start.ledgers.clone(), index);
+        let mut state = TopicState::stored(start.live_from, start.ledgers.clone(), index);
+        state.set_moving(true);
         self.topics.import(slot, Box::new(state));
         slot
     }

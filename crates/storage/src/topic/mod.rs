@@ -70,8 +70,8 @@ pub(crate) struct TopicState {
     ready_queued: bool,
     /// The topic's group in the open batch.
     batch_slot: BatchSlot,
-    /// Another log is copying the topic, so it gets no new extents and its packs stay as they are.
-    is_exported: bool,
+    /// The topic is being copied to or from another log, so its extents must stay as they are.
+    is_moving: bool,
 }
 
 impl TopicState {
@@ -129,12 +129,12 @@ impl TopicState {
         (&mut self.index, &self.ledgers)
     }
 
-    pub(crate) fn is_exported(&self) -> bool {
-        self.is_exported
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_moving
     }
 
-    pub(crate) fn set_exported(&mut self, is_exported: bool) {
-        self.is_exported = is_exported;
+    pub(crate) fn set_moving(&mut self, is_moving: bool) {
+        self.is_moving = is_moving;
     }
 
     pub(crate) fn cursors(&self) -> &Cursors {

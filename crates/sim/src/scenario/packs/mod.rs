@@ -389,6 +389,8 @@ impl World {
 
     /// Seeks to an entry, or skips through it. No consumer is attached meanwhile.
     fn reposition(&mut self, sub @ (topic, at): Sub, number: usize, is_seek: bool) -> Check {
+        // A skip ends at the entries that may be dispatched, which can lag behind the receipts.
+        self.pass_ms(0)?;
         self.close(sub)?;
         self.flushes.retain(|flush| flush.1 != sub);
         let position = self.topics[topic].entries[number]

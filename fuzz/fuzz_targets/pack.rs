@@ -14,6 +14,7 @@
 #[expect(dead_code, reason = "shared with the `recover` target")]
 mod disk;
 #[cfg(all(test, not(fuzzing)))]
+#[expect(dead_code, reason = "this target has no findings to replay")]
 mod inputs;
 
 use std::collections::BTreeMap;
@@ -126,7 +127,7 @@ impl World {
             messages: 1 + u32::from(code % 3),
             key_hash: u32::from(code % 5),
             publish_ms: 1_000 + u64::from(code),
-            deadline_ms: u64::from(code % 7 == 0),
+            deadline_ms: u64::from(code.is_multiple_of(7)),
             ..NewEntry::default()
         };
         let position = self
@@ -320,11 +321,6 @@ fn main() -> std::io::Result<()> {
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {
-    #[test]
-    fn regression_inputs_pass() {
-        crate::inputs::findings("pack", super::check);
-    }
-
     #[test]
     fn packs_survive_generated_corruption() {
         crate::inputs::each(500, 300, super::check);

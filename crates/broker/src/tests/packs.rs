@@ -126,7 +126,7 @@ fn a_page_that_cannot_be_read_is_explained_and_retried() {
         matches!(refused, Err(RequestError::ReadFailed { .. })),
         "{refused:?}"
     );
-    assert_eq!(world.drain("s"), []);
+    assert!(world.drain("s").is_empty());
     assert!(
         world
             .why()

@@ -121,6 +121,9 @@ pub(crate) struct Collector {
     is_stuck: bool,
     /// The age of the oldest segment with live entries, as a multiple of `log_bytes`.
     lag: u64,
+    /// The lag at which appends wait. A log that was opened with more, as after an upgrade, only has
+    /// to shrink.
+    hold_at: u64,
 }
 
 impl Collector {
@@ -139,6 +142,7 @@ impl Collector {
             rested_ns: 0,
             is_stuck: false,
             lag: 0,
+            hold_at: u64::MAX,
         };
         collector.on_roll(segments, false);
         collector
@@ -164,7 +168,7 @@ impl Collector {
     /// Returns whether the log has outgrown the collector.
     #[inline]
     pub(crate) fn holds_appends(&self) -> bool {
-        self.lag >= HOLD_AT && !self.is_stuck
+        self.lag >= self.hold_at && !self.is_stuck
     }
 
     /// Schedules a round because entries were acked or trimmed.
@@ -340,5 +344,6 @@ impl Collector {
 
     fn measure(&mut self, segments: &Segments) {
         self.lag = segments.pinned().map(|it| it.age).max().unwrap_or(0) / self.log_bytes;
+        self.hold_at = self.hold_at.min(self.lag + HURRY_AT).max(HOLD_AT);
     }
 }

@@ -404,15 +404,17 @@ impl World {
                 false => ClientRequest::Skip(id, name, SkipTo::Through(position)),
             },
         );
-        let entries = self.topics[topic].entries.iter_mut().enumerate();
+        let entries = self.topics[topic].entries.iter_mut();
         match result {
-            Ok(_) if is_seek => entries.for_each(|(other, it)| match other < number {
-                true => it.set(at, Due::Gone),
-                false => it.rewind(at),
-            }),
-            Ok(_) => entries.take(number + 1).for_each(|(_, it)| it.ack(at)),
+            Ok(_) if is_seek => entries
+                .enumerate()
+                .for_each(|(other, it)| match other < number {
+                    true => it.set(at, Due::Gone),
+                    false => it.rewind(at),
+                }),
+            Ok(_) => entries.take(number + 1).for_each(|it| it.ack(at)),
             Err(violation) => {
-                entries.for_each(|(_, it)| it.set(at, Due::Maybe));
+                entries.for_each(|it| it.set(at, Due::Maybe));
                 return match self.may_fail(&violation) {
                     true => self.crash(End::Kill, 0),
                     false => Err(violation),

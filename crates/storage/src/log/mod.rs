@@ -6,6 +6,7 @@ mod memory;
 pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;
+pub(crate) mod salvaged;
 mod upkeep;
 
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};

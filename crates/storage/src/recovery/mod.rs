@@ -4,7 +4,7 @@ pub(crate) mod chain;
 mod index;
 mod packs;
 pub(crate) mod rebuild;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod scan;
 
 use crate::op::{DiskError, SegmentId};

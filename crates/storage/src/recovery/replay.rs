@@ -22,7 +22,7 @@ pub(super) fn replay(scan: &SegmentScan, floor_seq: u64, topics: &mut RecoveredT
 }
 
 /// Applies one record. Returns `None` if it is truncated.
-fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()> {
+pub(crate) fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()> {
     let mut r = Reader::new(&record.payload);
     match record.kind {
         section::MARKS => {

@@ -10,6 +10,7 @@ mod memory;
 mod partial;
 mod reads;
 mod retain;
+mod salvage;
 mod seg;
 mod sequences;
 

@@ -39,6 +39,10 @@ impl RecoveredTopic {
         self.index.end() > 0 || !self.cursors.is_empty() || !self.sequences.is_empty()
     }
 
+    pub(crate) fn last_position(&self) -> Option<Position> {
+        self.ledgers.before(self.index.end())
+    }
+
     pub(crate) fn trimmed(&self) -> Option<Position> {
         self.trimmed
     }

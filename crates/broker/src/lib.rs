@@ -9,6 +9,7 @@
 //! | module | owns |
 //! |---|---|
 //! | `broker` | event routing, and requests that span several parts |
+//! | `rebuild` | the metadata that matches a set of logs, for repair |
 //! | `watchdog`, `scan` | detection of stuck subscriptions; requests that read entry bodies |
 //! | `rate_limit`, `unacked_limit` | limits shared by subscriptions and shards |
 //! | `topic` | producers, publishing, retention, backlog quota, expiry |
@@ -31,6 +32,7 @@ pub mod keys;
 mod metadata;
 mod metrics;
 mod rate_limit;
+mod rebuild;
 mod scan;
 mod scheduler;
 mod selector;
@@ -47,5 +49,6 @@ pub use pelton_storage as storage;
 
 pub use api::*;
 pub use broker::{Broker, DetachedTopic, QueueWait};
+pub use rebuild::RebuiltMetadata;
 pub use topic::{HotTopic, TopicLoad};
 pub use watchdog::Faults;

@@ -17,13 +17,13 @@ use crate::api::{
 use crate::ids::SubId;
 
 /// The prefix of the records that hold each shard's next durable key.
-const NEXT_KEY_PREFIX: &str = "next-key/";
-const DISPATCH_RATE_KEY: &str = "dispatch-rate";
+pub(crate) const NEXT_KEY_PREFIX: &str = "next-key/";
+pub(crate) const DISPATCH_RATE_KEY: &str = "dispatch-rate";
 /// Stands in for the topic name in changes to the engine itself.
 pub(crate) const ENGINE_NAME: &str = "";
 /// The bits of a durable key below the shard number.
-const KEY_BITS: u32 = 48;
-const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
+pub(crate) const KEY_BITS: u32 = 48;
+pub(crate) const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
 
 /// A change to apply once it is stored.
 #[derive(Debug)]

@@ -188,5 +188,5 @@ pub use pelton_shard::{
     BackupError, BackupReport, Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict,
     FailureKind, Fault, HostReport, HotSpot, Idle, LongTurn, ManualClock, OpenError, Outlook,
     SHARDS_MAX, ShardHealth, ShardReport, ShutdownReport, TopicMove, TopicMoved, TurnWork,
-    Unhealthy, Work, host_report, inspect, limits,
+    Unhealthy, Work, host_report, inspect, limits, repair,
 };

@@ -37,7 +37,7 @@ pub enum OpenError {
         /// The foreign file.
         path: PathBuf,
     },
-    /// The directory was created with more shards.
+    /// The directory has more shards. Opening handles this by moving their topics.
     #[error(
         "the directory holds {found} shards: open it with shards({found}) or more, not {asked}"
     )]
@@ -46,6 +46,25 @@ pub enum OpenError {
         found: usize,
         /// Shards requested.
         asked: usize,
+    },
+    /// The topics of the surplus shards could not be moved. Each is on its old or its new shard.
+    #[error(
+        "reducing the directory from {found} shards to {asked} failed: {why}; open it with {found} \
+         shards, or remove the cause (`pelton log verify` finds damage) and try again"
+    )]
+    Shrink {
+        /// Shards in the directory.
+        found: usize,
+        /// Shards requested.
+        asked: usize,
+        /// The cause.
+        why: String,
+    },
+    /// A repair is replacing files of the directory, or was interrupted at that.
+    #[error("a repair of {} has not finished: run `pelton log repair` on it again", dir.display())]
+    RepairUnfinished {
+        /// The data directory.
+        dir: PathBuf,
     },
     /// The requested disk driver is unavailable.
     #[error(transparent)]

@@ -1,8 +1,8 @@
 //! Read-only inspection of a data directory, used by `pelton log verify` and `pelton log dump`.
 //!
 //! Each log is recovered as at startup, but repairs are only reported. Every live entry is then
-//! read and its checksum verified. Stop the engine first: a commit in progress looks like a torn
-//! write.
+//! read from its segment or pack and its checksum verified. Entries and index pages are released as
+//! they are passed. Stop the engine first: a commit in progress looks like a torn write.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,15 +13,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_broker::storage::{
-    CursorState, DiskDone, DiskOpKind, Durability, EntryBuf, EntryMeta, Fetch, Log, Options, Place,
-    Position, RecoverError, RecoverReport, Recovered, Repair, TopicKey, TopicSlot,
+    CursorState, DiskDone, DiskOpKind, Durability, EntryBuf, EntryMeta, Fetch, FoundTopic, Log,
+    Options, Place, Position, RecoverError, RecoverReport, Recovered, Repair, SegmentInfo,
+    TopicKey, TopicSlot, flipped_tail,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{Kv, private_file};
 
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
-use crate::backend::layout::{META_FILE, count_shards, lacks_metadata, list_segments, shard_dir};
+use crate::backend::layout::{
+    META_FILE, Records, count_shards, lacks_metadata, list_segments, shard_dir,
+};
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
 
@@ -47,7 +50,7 @@ pub struct ShardLog {
     pub shard: u32,
     /// Its folder.
     pub dir: PathBuf,
-    /// Segment files in it.
+    /// Segments and packs in it.
     pub files: u64,
     /// Their total size, in bytes.
     pub bytes: u64,
@@ -76,7 +79,8 @@ pub struct TopicLog {
     pub bytes: u64,
     /// Entries with a deliver-at time or a deadline.
     pub timed: u64,
-    /// Runs of consecutive entries, in order. Two runs of one ledger indicate a gap.
+    /// Runs of consecutive entries, in order. The entries between two runs of one ledger were
+    /// acked and removed, or are damaged.
     pub runs: Vec<EntryRun>,
     /// Entries that cannot be read or whose checksum is wrong; not in the counts above.
     pub bad: Vec<Position>,
@@ -127,13 +131,35 @@ impl DirReport {
     /// Returns true if all durable data is present and readable.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        let is_sound = |shard: &ShardLog| {
-            shard.error.is_none()
-                && shard.found.reached.is_none()
-                && shard.found.lost_segments.is_empty()
-                && shard.topics.iter().all(|topic| topic.bad.is_empty())
-        };
-        !self.metadata_missing && self.shards.iter().all(is_sound)
+        !self.metadata_missing && self.shards.iter().all(|shard| shard.fault().is_none())
+    }
+}
+
+impl ShardLog {
+    /// Describes the first reason why the log is not sound, without a remedy.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let (end, bad) = (
+            self.found.end,
+            self.topics.iter().map(|it| it.bad.len()).sum::<usize>(),
+        );
+        let error = self.error.as_ref().map(|error| match error {
+            RecoverError::Damaged {
+                segment,
+                offset,
+                why,
+                ..
+            } => {
+                format!("{segment} is damaged at byte {offset}: {why}")
+            }
+            RecoverError::NotASegment { segment } => format!("{segment} has no valid header"),
+            error => error.to_string(),
+        });
+        let short = |reached| format!("the log ends at block {end} but had reached {reached}");
+        let missing = self.found.lost_segments.first();
+        error
+            .or(missing.map(|file| format!("{file} is missing")))
+            .or(self.found.reached.map(short))
+            .or((bad > 0).then(|| format!("{bad} of its entries cannot be read")))
     }
 }
 
@@ -154,27 +180,19 @@ pub fn dump(
     dir: &Path,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
 ) -> Result<DirReport, OpenError> {
-    let failed = |source| OpenError::Directory {
-        path: dir.to_owned(),
-        source,
-    };
-    let shards = count_shards(dir)?;
-    let metadata = Metadata::load(dir)?;
-    let shards = shards.max(metadata.reached.len());
-    if shards == 0 {
-        let text = "it contains no engine data";
-        return Err(failed(io::Error::new(io::ErrorKind::NotFound, text)));
-    }
+    let folders = count_shards(dir)?;
+    let metadata = Metadata::new(&read_store(&dir.join(META_FILE))?.unwrap_or_default())?;
+    let shards = metadata.count_shards(dir, folders)?;
     let mut report = DirReport {
         metadata_missing: lacks_metadata(dir, shards),
         ..DirReport::default()
     };
     for shard in 0..shards as u32 {
         let folder = shard_dir(dir, shard);
-        if !folder.exists() && metadata.reached(shard) == 0 {
+        if !folder.exists() && metadata.reached(shard, &folder, &[]) == 0 {
             continue;
         }
-        let (log, flow) = inspect_shard(shard, folder, &metadata, each)?;
+        let (log, _, flow) = inspect_shard(shard, folder, &metadata, each)?;
         report.shards.push(log);
         if flow.is_break() {
             break;
@@ -185,67 +203,100 @@ pub fn dump(
 
 /// Topic records by shard and durable id, and the logs' high-water marks.
 #[derive(Default)]
-struct Metadata {
+pub(crate) struct Metadata {
     topics: BTreeMap<(u32, u64), TopicRecord>,
     /// High-water marks by shard, without trailing zeros.
     reached: Vec<u64>,
 }
 
 impl Metadata {
-    fn reached(&self, shard: u32) -> u64 {
-        self.reached.get(shard as usize).copied().unwrap_or(0)
-    }
-
-    /// Opening the store writes to it, so a copy is opened.
-    fn load(dir: &Path) -> Result<Metadata, OpenError> {
-        static COPIES: AtomicU64 = AtomicU64::new(0);
-        let from = dir.join(META_FILE);
-        if from.metadata().map_or(0, |file| file.len()) == 0 {
-            return Ok(Metadata::default());
-        }
-        let number = COPIES.fetch_add(1, Ordering::Relaxed);
-        let name = format!("pelton-inspect-{}-{number}.redb", std::process::id());
-        let copy = std::env::temp_dir().join(name);
-        let _ = fs::remove_file(&copy); // left by a killed process with the same ID
-        // `fs::copy` would also copy read-only permissions.
-        let records = fs::read(&from)
-            .and_then(|bytes| {
-                let mut file = private_file().write(true).create_new(true).open(&copy)?;
-                file.write_all(&bytes)
-            })
-            .and_then(|()| Kv::open(&copy))
-            .and_then(|kv| kv.load())
-            .map_err(|error| {
-                let text = format!("{} (a copy of {})", error, from.display());
-                OpenError::Metadata(io::Error::new(error.kind(), text))
-            });
-        let _ = fs::remove_file(&copy);
-        let records = records?;
+    pub(crate) fn new(records: &Records) -> Result<Metadata, OpenError> {
         let mut metadata = Metadata {
-            reached: high_water::load(&records, SHARDS_MAX),
+            reached: high_water::load(records, SHARDS_MAX),
             ..Metadata::default()
         };
         while metadata.reached.pop_if(|reached| *reached == 0).is_some() {}
         for (key, value) in records {
             if key.starts_with(TOPIC_PREFIX) {
-                let record = TopicRecord::decode(&key, &value)?;
+                let record = TopicRecord::decode(key, value)?;
                 metadata.topics.insert((record.shard, record.key), record);
             }
         }
         Ok(metadata)
     }
+
+    /// Returns the block that the log in a shard's `folder` is known to have reached.
+    pub(crate) fn reached(&self, shard: u32, folder: &Path, files: &[SegmentInfo]) -> u64 {
+        // Without a mark, these still show that the log has lost its start.
+        let has_packs = files.iter().any(|file| file.id.is_pack());
+        let is_gone = !folder.exists() && self.keys(shard).next().is_some();
+        let mark = self.reached.get(shard as usize).copied().unwrap_or(0);
+        mark.max((has_packs || is_gone).into())
+    }
+
+    pub(crate) fn keys(&self, shard: u32) -> impl Iterator<Item = TopicKey> {
+        let topics = self.topics.range((shard, 0)..=(shard, u64::MAX));
+        topics.map(|(&(_, key), _)| TopicKey(key))
+    }
+
+    /// Returns the number of shards of a directory with this many `folders`, some of which may be
+    /// lost.
+    pub(crate) fn count_shards(&self, dir: &Path, folders: usize) -> Result<usize, OpenError> {
+        let owners = self.topics.keys().map(|&(shard, _)| shard as usize + 1);
+        let shards = owners.fold(folders.max(self.reached.len()), usize::max);
+        if shards == 0 {
+            return Err(OpenError::Directory {
+                path: dir.to_owned(),
+                source: io::Error::new(io::ErrorKind::NotFound, "it contains no engine data"),
+            });
+        }
+        Ok(shards.min(SHARDS_MAX))
+    }
 }
 
-fn inspect_shard(
+/// Returns the records of a store, or `None` if it is missing or empty. Opening a store writes to
+/// it, so a copy is opened.
+pub(crate) fn read_store(path: &Path) -> Result<Option<Records>, OpenError> {
+    static COPIES: AtomicU64 = AtomicU64::new(0);
+    if path.metadata().map_or(0, |file| file.len()) == 0 {
+        return Ok(None);
+    }
+    let number = COPIES.fetch_add(1, Ordering::Relaxed);
+    let name = format!("pelton-inspect-{}-{number}.redb", std::process::id());
+    let copy = std::env::temp_dir().join(name);
+    let _ = fs::remove_file(&copy); // left by a killed process with the same ID
+    // `fs::copy` would also copy read-only permissions.
+    let records = fs::read(path)
+        .and_then(|bytes| {
+            let mut file = private_file().write(true).create_new(true).open(&copy)?;
+            file.write_all(&bytes)
+        })
+        .and_then(|()| Kv::open(&copy))
+        .and_then(|kv| kv.load())
+        .map_err(|error| {
+            let text = format!("{} (a copy of {})", error, path.display());
+            OpenError::metadata(io::Error::new(error.kind(), text))
+        });
+    let _ = fs::remove_file(&copy);
+    records.map(Some)
+}
+
+/// Lists the segments and packs in a shard's folder, which may be lost.
+pub(crate) fn list_files(folder: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
+    match folder.exists() {
+        true => list_segments(folder),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// Checks one log. Also returns what it says about its topics, unless it cannot be recovered.
+pub(crate) fn inspect_shard(
     shard: u32,
     dir: PathBuf,
     metadata: &Metadata,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
-) -> Result<(ShardLog, ControlFlow<()>), OpenError> {
-    let segments = match dir.exists() {
-        true => list_segments(&dir)?,
-        false => Vec::new(),
-    };
+) -> Result<(ShardLog, Vec<FoundTopic>, ControlFlow<()>), OpenError> {
+    let segments = list_files(&dir)?;
     let mut report = ShardLog {
         shard,
         dir: dir.clone(),
@@ -256,13 +307,12 @@ fn inspect_shard(
     let mut files = SegmentReader::new(&dir);
     let options = Options {
         log_id: 1,
-        reached: metadata.reached(shard),
+        reached: metadata.reached(shard, &dir, &segments),
         accept_loss: true,
         ..Options::default()
     };
-    let recovered = Log::recover(options, &segments, &mut |segment, offset, into| {
-        files.read(segment, offset, into)
-    });
+    let mut read = |segment, offset, into: &mut [u8]| files.read(segment, offset, into);
+    let recovered = Log::recover(options, &segments, &mut read);
     let Recovered {
         mut log,
         repairs,
@@ -273,10 +323,12 @@ fn inspect_shard(
         Ok(recovered) => recovered,
         Err(error) => {
             report.error = Some(error);
-            return Ok((report, ControlFlow::Continue(())));
+            return Ok((report, Vec::new(), ControlFlow::Continue(())));
         }
     };
+    report.error = flipped_tail(&segments, &found, &mut read);
     (report.found, report.repairs) = (found, repairs);
+    let described = log.found_topics().collect();
     let mut flow = ControlFlow::Continue(());
     for key in topics {
         let record = metadata.topics.get(&(shard, key.0));
@@ -297,7 +349,7 @@ fn inspect_shard(
             break;
         }
     }
-    Ok((report, flow))
+    Ok((report, described, flow))
 }
 
 fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState]) -> TopicLog {
@@ -307,9 +359,9 @@ fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState
             .find(|known| known.key == sub)
             .map(|known| known.name.clone())
     };
-    let cursors = cursors
+    let cursors = cursors[cursors.partition_point(|cursor| cursor.topic < key)..]
         .iter()
-        .filter(|cursor| cursor.topic == key)
+        .take_while(|cursor| cursor.topic == key)
         .map(|cursor| CursorLog {
             key: cursor.sub.0,
             name: name_of(cursor.sub.0),
@@ -332,10 +384,15 @@ fn read_topic(
     topic: &mut TopicLog,
     each: &mut dyn FnMut(&EntryBuf, u32) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let (first, end) = (log.first(slot), log.end(slot));
-    for ordinal in first..end {
-        if (ordinal - first).is_multiple_of(TRIM_EVERY) {
-            // Frees memory only: the resulting disk operations are never executed.
+    let (mut next, end) = (log.first(slot), log.end(slot));
+    for count in 0_u64.. {
+        let ordinal = log.live_from(slot, next).start;
+        if ordinal >= end {
+            break;
+        }
+        next = ordinal + 1;
+        if count.is_multiple_of(TRIM_EVERY) {
+            // Frees entries and index pages: the resulting disk operations are never executed.
             log.trim(slot, ordinal);
         }
         loop {
@@ -363,7 +420,8 @@ fn read_topic(
     ControlFlow::Continue(())
 }
 
-/// Executes the reads that the log requests for an entry. Returns false if there were none.
+/// Executes the reads that the log requests for an entry or its index page. Returns false if there
+/// were none.
 fn fetch(log: &mut Log, slot: TopicSlot, ordinal: u64, files: &mut SegmentReader<'_>) -> bool {
     if matches!(
         log.fetch(slot, ordinal, READ_ENTRIES, READ_AHEAD_BYTES),

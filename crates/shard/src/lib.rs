@@ -7,6 +7,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | [`repair`] | replaces the damaged files of a data directory |
 //! | [`inspect`], [`limits`] | read-only verification of a data directory; machine baselines |
 //! | `lifecycle` | opens an engine, runs its shards and shuts them down |
 //! | `backup` | copies the directory of a running engine |
@@ -24,6 +25,7 @@
 pub mod inspect;
 pub mod limits;
 pub mod port;
+pub mod repair;
 
 mod backend;
 mod backup;

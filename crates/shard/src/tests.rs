@@ -11,4 +11,5 @@ mod inspect;
 mod lanes;
 mod mesh;
 mod open;
+mod repair;
 mod stop;

@@ -37,7 +37,7 @@ impl Builder {
     /// Sets the number of shards, each of which is a thread. The default is 1.
     ///
     /// New topics are assigned to shards by a hash of their name. A directory can be reopened with
-    /// more shards, but not with fewer.
+    /// any number. With fewer, opening first moves the topics of the surplus shards.
     pub fn shards(mut self, shards: usize) -> Builder {
         self.options.shards = shards;
         self.has_auto_shards = false;

@@ -68,7 +68,8 @@ impl Simulation {
     /// real thread and is not simulated.
     ///
     /// # Errors
-    /// Fails like [`Simulation::open`], and if there are fewer shards than before.
+    /// Fails like [`Simulation::open`], and if there are fewer shards than before and an injected
+    /// fault keeps their topics from moving.
     pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
         let builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES);
         builder.shards(shards).open_simulated(&self.world)

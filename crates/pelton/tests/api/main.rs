@@ -35,6 +35,7 @@ mod producers;
 mod rates;
 mod redelivery;
 mod retention;
+mod shrink;
 mod shutdown;
 mod simulated;
 mod slow;

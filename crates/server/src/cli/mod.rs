@@ -34,6 +34,9 @@ pub fn run() -> ExitCode {
         Command::Log(log) => match &log.command {
             LogCommand::Verify { dir } => commands::log::verify(dir),
             LogCommand::Dump { dir, limit } => commands::log::dump(dir, *limit),
+            LogCommand::Repair { dir, dry_run, json } => {
+                commands::repair::run(dir, *dry_run, *json)
+            }
         },
     };
     match result {

@@ -5,7 +5,10 @@
 )]
 
 mod flow;
+mod repair;
+mod shrink;
 mod simulate;
+mod stocked;
 
 use std::{
     path::PathBuf,

@@ -4,8 +4,6 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-use pelton_shard::{Kv, KvWrite};
-
 use crate::server::Server;
 
 pub(crate) fn serve_once(data: &Path, shards: &str) {
@@ -46,28 +44,23 @@ fn a_start_without_its_ports_or_keys_adds_no_shards() {
     ] {
         check_refused(data.path(), &["--shards", "4", flag, value], value);
     }
+    assert!(!data.path().join("shard-1").exists());
     serve_once(data.path(), "1");
 }
 
 #[test]
-fn remedies_for_too_few_shards_and_a_truncated_catalog_work() {
+fn fewer_shards_and_the_remedy_for_a_truncated_catalog_work() {
     let data = tempfile::tempdir().expect("a directory");
     serve_once(data.path(), "2");
-    check_refused(data.path(), &[], "--shards 2 or more");
+    serve_once(data.path(), "1");
     let path = data.path().join("server.redb");
     let whole = std::fs::read(&path).unwrap();
     std::fs::write(&path, &whole[..1_000]).expect("writable");
     check_refused(data.path(), &["--shards", "2"], "a copy, or move it away");
     std::fs::remove_file(&path).unwrap();
-    accept_loss_of_catalog(data.path());
+    let report = pelton::repair::repair(data.path()).unwrap();
+    assert_eq!(report.server_store, Some("missing"));
     serve_once(data.path(), "2");
-}
-
-/// Removes the record that the directory has had a catalog, as `pelton log repair` does.
-fn accept_loss_of_catalog(data: &Path) {
-    let (key, value) = ("server-store".to_owned(), None);
-    let metadata = Kv::open(&data.join("meta.redb")).unwrap();
-    metadata.apply(&[KvWrite { key, value }]).unwrap();
 }
 
 #[test]

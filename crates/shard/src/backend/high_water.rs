@@ -27,6 +27,15 @@ pub(crate) fn load(records: &Records, shards: usize) -> Vec<u64> {
     marks
 }
 
+/// Removes the marks of shards whose logs are about to be removed.
+pub(crate) fn remove(kv: &Kv, shards: std::ops::Range<usize>) -> std::io::Result<()> {
+    let writes = shards.map(|shard| KvWrite {
+        key: format!("{PREFIX}{shard}"),
+        value: None,
+    });
+    kv.apply(&Vec::from_iter(writes))
+}
+
 /// Stores a shard's mark durably.
 pub(crate) fn store(kv: &Kv, shard: u32, sequence: u64) -> std::io::Result<()> {
     kv.apply(&[KvWrite {

@@ -24,6 +24,11 @@ const FORMAT: u32 = 4;
 /// The server's own store in the data directory, e.g. for schemas. The engine ignores it.
 pub const SERVER_FILE: &str = "server.redb";
 
+/// The folder of a repair that is replacing files. No engine opens the directory while it exists.
+pub(crate) const REPAIRING_DIR: &str = "REPAIRING";
+/// Followed by a number, names a folder with the files that a repair has replaced.
+pub(crate) const DAMAGED_PREFIX: &str = "damaged-";
+
 /// Keys and values of the metadata.
 pub(crate) type Records = Vec<(String, Vec<u8>)>;
 
@@ -109,8 +114,12 @@ pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let known = [META_FILE, SERVER_FILE, LOCK_FILE, FORMAT_FILE];
-        if known.contains(&&*name) || is_ignored(&name) {
+        if known.contains(&&*name) || is_ignored(&name) || name.starts_with(DAMAGED_PREFIX) {
             continue;
+        }
+        if name == REPAIRING_DIR {
+            let dir = dir.to_owned();
+            return Err(OpenError::RepairUnfinished { dir });
         }
         match name
             .strip_prefix("shard-")

@@ -5,5 +5,6 @@ pub(crate) mod driver;
 pub(crate) mod options;
 pub(crate) mod plan;
 pub(crate) mod runtime;
+mod shrink;
 pub(crate) mod spawn;
 pub(crate) mod start;

@@ -61,7 +61,7 @@ impl Plan {
             options.clock = world.clock();
         }
         let (mut notes, mut failures) = (Vec::new(), Vec::new());
-        // Before the directory is touched, because adding shards to it cannot be undone.
+        // Before the directory is touched, so that a bad CPU list does not change its shards.
         let cpus = match (options.cpus.as_deref(), options.pin) {
             (None, false) => CpuClaim::default(),
             (None, true) => CpuClaim::take(options.shards, None).unwrap_or_else(|why| {
@@ -227,7 +227,7 @@ fn partition_records(
 }
 
 /// Returns a random log id, from the standard library's hash seed, the time and the process id.
-fn random_id() -> u128 {
+pub(crate) fn random_id() -> u128 {
     let half = |salt: u64| {
         let mut hasher = RandomState::new().build_hasher();
         hasher.write_u64(salt);

@@ -7,12 +7,14 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_sys::spawn_named;
 
+use crate::SHARDS_MAX;
 use crate::backend::simulated::World;
 use crate::error::OpenError;
 use crate::lifecycle::driver::{DrivenShard, Driver};
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::plan::Plan;
 use crate::lifecycle::runtime::{Executor, ExitGuard, Runtime};
+use crate::lifecycle::shrink::shrink;
 use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::port::{FailureKind, ON_SHARD_THREAD};
 use crate::turn::Shard;
@@ -20,12 +22,17 @@ use crate::turn::Shard;
 /// Builds a shard on the thread that will run it.
 pub(crate) type Build = fn(ShardConfig, &Resources) -> Result<Shard, OpenError>;
 
-/// Locks the directory, recovers every shard, and starts a thread `pelton-shard-N` for each.
+/// Locks the directory, recovers every shard, and starts a thread `pelton-shard-N` for each. If
+/// the directory has more shards than asked for, their topics are moved to the others first.
 ///
 /// # Errors
 /// On [`OpenError`] no thread is left running. Repairs already made persist, and opening can be
 /// retried.
 pub fn open(options: EngineOptions) -> Result<Runtime, OpenError> {
+    with_any_shards(options, None, open_as_it_is)
+}
+
+fn open_as_it_is(options: EngineOptions) -> Result<Runtime, OpenError> {
     open_with(options, ShardConfig::build)
 }
 
@@ -83,7 +90,7 @@ pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime,
 /// # Errors
 /// As [`open`], and if more than one shard is requested.
 pub fn open_driven(options: EngineOptions) -> Result<(Runtime, Driver), OpenError> {
-    drive(options, None)
+    with_any_shards(options, None, |options| drive(options, None))
 }
 
 /// Opens a driven engine with any number of shards and no threads, on the clock and disks of
@@ -99,7 +106,27 @@ pub fn open_simulated(
         let text = "a simulated engine has no directory".to_owned();
         return Err(OpenError::Options(text));
     }
-    drive(options, Some(world))
+    with_any_shards(options, Some(world), |options| drive(options, Some(world)))
+}
+
+/// Calls `open`, and again after removing the shards that the directory has too many of.
+fn with_any_shards<T>(
+    options: EngineOptions,
+    world: Option<&World>,
+    open: impl Fn(EngineOptions) -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    let mut opened = open(options.clone());
+    // The metadata can name more shards than there are folders.
+    while let Err(OpenError::TooFewShards { found, .. }) = opened
+        && found <= SHARDS_MAX
+    {
+        let shrunk = shrink(&options, found, world, |options| match world {
+            Some(_) => drive(options, world).map(|(runtime, driver)| (runtime, Some(driver))),
+            None => Ok((open_as_it_is(options)?, None)),
+        });
+        opened = shrunk.and_then(|()| open(options.clone()));
+    }
+    opened
 }
 
 fn drive(options: EngineOptions, world: Option<&World>) -> Result<(Runtime, Driver), OpenError> {

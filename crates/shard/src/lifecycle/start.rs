@@ -1,13 +1,15 @@
 //! Builds a shard. This runs on the shard's own thread, because an io_uring is bound to the thread
 //! that created it.
 
+use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use pelton_broker::storage::{Log, RecoverReport, Recovered};
 use pelton_broker::{Broker, Now, Options as BrokerOptions};
 use pelton_sys::{
-    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads,
+    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads, sync_dir,
 };
 
 use crate::backend::layout::{META_FILE, Records, lacks_metadata, lock_dir, shard_dir};
@@ -20,6 +22,9 @@ use crate::event_loop::idle::Parker;
 use crate::lifecycle::options::EngineOptions;
 use crate::port::{FailureKind, Shared};
 use crate::turn::{Links, Shard};
+
+/// The name of a removed shard's folder while it is deleted. The engine ignores hidden files.
+const REMOVED_DIR: &str = ".removed-shard";
 
 /// Everything needed to build one shard.
 #[derive(Debug)]
@@ -57,6 +62,7 @@ impl Resources {
         options: &EngineOptions,
     ) -> Result<(Resources, Records), OpenError> {
         let lock = lock_dir(dir, options.shards)?;
+        discard_removed(dir);
         let plan = DiskPlan::decide(options.disk, options.shards)?;
         let path = dir.join(META_FILE);
         if lacks_metadata(dir, options.shards) {
@@ -74,6 +80,26 @@ impl Resources {
         });
         let cpus = CpuClaim::default();
         Ok((Resources { data_dir, cpus }, records))
+    }
+
+    /// Removes shards that own no topic. If this is interrupted, the shards that remain are whole.
+    pub(super) fn remove_shards(&self, shards: Range<usize>) -> Result<(), OpenError> {
+        let Some(DataDir { path, kv, .. }) = &self.data_dir else {
+            return Ok(());
+        };
+        // A mark without its log would look like data loss once the shard is added again. The
+        // shard's next key stays, because its subscriptions keep their keys on other shards.
+        high_water::remove(kv, shards.clone()).map_err(OpenError::Metadata)?;
+        for shard in shards.rev() {
+            let folder = shard_dir(path, shard as u32);
+            let renamed = fs::rename(&folder, path.join(REMOVED_DIR)).and_then(|()| sync_dir(path));
+            renamed.map_err(|source| OpenError::Directory {
+                path: folder,
+                source,
+            })?;
+            discard_removed(path);
+        }
+        Ok(())
     }
 
     pub(super) fn with_cpus(self, cpus: CpuClaim) -> Resources {
@@ -94,6 +120,11 @@ impl Resources {
     pub(super) fn disk_plan(&self) -> Option<&DiskPlan> {
         self.data_dir.as_ref().map(|dir| &dir.plan)
     }
+}
+
+/// Deletes the folder of a removed shard, if there is one. The next open tries again after an error.
+fn discard_removed(dir: &Path) {
+    let _ = fs::remove_dir_all(dir.join(REMOVED_DIR));
 }
 
 impl ShardConfig {

@@ -14,7 +14,7 @@ use crate::{EngineOptions, open};
 const BODY_BYTES: usize = 1_000;
 
 /// Writes `entries` entries of 1,000 bytes, of which the first 100 are acked, and stops.
-fn populate(dir: &Path, entries: u32) {
+pub(super) fn populate(dir: &Path, entries: u32) {
     let log = LogOptions {
         segment_bytes: 256 << 10,
         ..options().log
@@ -46,7 +46,7 @@ fn populate(dir: &Path, entries: u32) {
 }
 
 /// Every file under `dir` with its bytes.
-fn snapshot(dir: &Path) -> Vec<(String, Vec<u8>)> {
+pub(super) fn snapshot(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();
     let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {

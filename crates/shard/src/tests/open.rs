@@ -87,7 +87,7 @@ fn damaged_metadata_is_an_error_with_the_path_and_not_a_panic() {
 }
 
 #[test]
-fn too_few_shards_error_names_the_required_count() {
+fn a_directory_loses_and_gains_shards() {
     let dir = tempfile::tempdir().unwrap();
     drop(
         open(EngineOptions {
@@ -96,12 +96,8 @@ fn too_few_shards_error_names_the_required_count() {
         })
         .unwrap(),
     );
-    let (error, text) = open_error(in_dir(dir.path()));
-    assert!(
-        matches!(error, OpenError::TooFewShards { found: 3, asked: 1 }),
-        "{text}"
-    );
-    // Adding shards is allowed, and existing topics keep their owner.
+    assert_eq!(open(in_dir(dir.path())).unwrap().shards(), 1);
+    assert!(!dir.path().join("shard-1").exists() && !dir.path().join("shard-2").exists());
     drop(
         open(EngineOptions {
             shards: 4,

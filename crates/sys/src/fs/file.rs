@@ -219,8 +219,11 @@ impl SegmentFile {
         }
     }
 
-    /// See [`fallocate`].
-    pub(crate) fn allocate(&self, offset: u64, bytes: u64) -> io::Result<bool> {
+    /// Reserves disk space for a range. Returns false if the file system cannot.
+    ///
+    /// # Errors
+    /// The error of `fallocate`.
+    pub fn allocate(&self, offset: u64, bytes: u64) -> io::Result<bool> {
         fallocate(&self.buffered, offset, bytes)
     }
 

@@ -49,19 +49,33 @@ impl DirLock {
     /// [`LockError::Held`] if any process, including this one, holds the lock.
     pub fn take(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK_FILE);
-        match Self::try_take(&path) {
+        match Self::try_take(&path, true) {
             Ok(Ok(file)) => Ok(Self { file }),
             Ok(Err(holder)) => Err(LockError::Held { path, holder }),
             Err(source) => Err(LockError::Io { path, source }),
         }
     }
 
-    fn try_take(path: &Path) -> io::Result<Result<File, String>> {
+    /// Like [`DirLock::take`], but writes nothing. Returns `None` if there is no lock file.
+    ///
+    /// # Errors
+    /// As [`DirLock::take`].
+    pub fn take_read_only(dir: &Path) -> Result<Option<Self>, LockError> {
+        let path = dir.join(LOCK_FILE);
+        match Self::try_take(&path, false) {
+            Ok(Ok(file)) => Ok(Some(Self { file })),
+            Ok(Err(holder)) => Err(LockError::Held { path, holder }),
+            Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(LockError::Io { path, source }),
+        }
+    }
+
+    fn try_take(path: &Path, writes: bool) -> io::Result<Result<File, String>> {
         let mut options = super::file::private_file();
         let mut file = options
             .read(true)
-            .write(true)
-            .create(true)
+            .write(writes)
+            .create(writes)
             .truncate(false)
             .open(path)?;
         let fd = file.as_raw_fd();
@@ -80,6 +94,9 @@ impl DirLock {
             } else {
                 "unknown".to_owned()
             }));
+        }
+        if !writes {
+            return Ok(Ok(file));
         }
         let named = file
             .set_len(0)

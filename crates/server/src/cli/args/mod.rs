@@ -337,6 +337,17 @@ pub(crate) enum LogCommand {
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
     },
+    /// Replaces damaged files with ones that hold every intact message, and lists what was lost
+    Repair {
+        /// Data directory of a stopped engine
+        dir: PathBuf,
+        /// Reports what a repair would do, and changes nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Prints the report as JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 fn scenario_parser() -> impl clap::builder::TypedValueParser<Value = Scenario> {

@@ -1,4 +1,4 @@
-//! `pelton log`: reads a data directory without changing it.
+//! `pelton log verify` and `dump`: read a data directory without changing it.
 
 use std::{
     fmt::Write as _,
@@ -94,7 +94,7 @@ fn render(report: &DirReport) -> String {
         ),
         false => writeln!(
             out,
-            "{RED}NOT SOUND{PLAIN}: back up the directory before changing it"
+            "{RED}NOT SOUND{PLAIN}: restore a backup, or see what `pelton log repair --dry-run` would keep"
         ),
     };
     out
@@ -104,7 +104,7 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
     let found = &shard.found;
     let _ = writeln!(
         out,
-        "{BOLD}shard {}{PLAIN}  {}: {} of segments in {}, {} in {}",
+        "{BOLD}shard {}{PLAIN}  {}: {} of segments and packs in {}, {} in {}",
         shard.shard,
         shard.dir.display(),
         units::bytes(shard.bytes as f64),
@@ -122,8 +122,11 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
     };
     let _ = writeln!(
         out,
-        "  {stop}; {} segments with blocks, {} of them read block by block, {} spares",
-        found.segments, found.segments_scanned, found.spares
+        "  {stop}; {} segments with blocks, {} of them read block by block, {} spares, {}",
+        found.segments,
+        found.segments_scanned,
+        found.spares,
+        units::many(found.packs, "pack")
     );
     if let Some((segment, offset)) = found.torn {
         let _ = writeln!(

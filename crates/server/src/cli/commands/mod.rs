@@ -6,6 +6,7 @@ pub(crate) mod check;
 pub(crate) mod explain;
 pub(crate) mod flow;
 pub(crate) mod log;
+pub(crate) mod repair;
 pub(crate) mod serve;
 pub(crate) mod simulate;
 pub(crate) mod token;

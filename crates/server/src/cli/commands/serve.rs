@@ -163,9 +163,6 @@ impl From<StartError> for CliError {
 fn describe_open_error(error: &OpenError, data: &Path) -> String {
     let data = data.display();
     match error {
-        OpenError::TooFewShards { found, asked } => format!(
-            "{data} holds {found} shards: serve it with --shards {found} or more, not {asked}"
-        ),
         OpenError::Recover { dir, source } => {
             let cause = match source {
                 RecoverError::Missing { segments } => {
@@ -178,7 +175,7 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
                 _ => return error.to_string(),
             };
             format!(
-                "recover {}: {cause}; restore them from a copy, or see what is left with `pelton log dump {data}`",
+                "recover {}: {cause}; restore them from a copy, or keep what is left with `pelton log repair {data}`",
                 dir.display()
             )
         }
@@ -280,7 +277,7 @@ mod tests {
             let dir = "d/shard-0".into();
             let line = describe_open_error(&OpenError::Recover { dir, source }, Path::new("d"));
             assert!(line.starts_with("recover d/shard-0: "), "{line}");
-            assert!(line.ends_with("`pelton log dump d`"), "{line}");
+            assert!(line.ends_with("`pelton log repair d`"), "{line}");
             assert!(!line.contains("accept_loss"), "{line}");
         }
     }

@@ -1,0 +1,70 @@
+//! Opening a simulated engine with fewer shards than before, with faults and power cuts.
+
+use std::time::Duration;
+
+use pelton::{Engine, Fault, InitialPosition};
+
+const TOPICS: usize = 6;
+
+#[test]
+fn no_number_of_shards_loses_a_message_or_an_ack() {
+    for seed in 0..20 {
+        let world = Engine::simulated(seed);
+        // For each topic, the numbers of its messages that are receipted and not acked.
+        let (mut backlogs, mut shards) = (vec![0..0_u32; TOPICS], 4);
+        for life in 0..6 {
+            let asked = if life % 2 == 0 {
+                4
+            } else {
+                1 + world.below(3) as usize
+            };
+            if asked < shards && world.below(2) == 0 {
+                let shard = world.below(asked as u64) as usize;
+                match world.below(3) {
+                    0 => world.metadata_fault_of(shard),
+                    1 => world.fault_of(shard, Fault::Sync),
+                    _ => world.fault_of(shards - 1, Fault::ReadOutage),
+                }
+            }
+            let (engine, mut driver) = world.open_with_shards(asked).unwrap();
+            // A fault that no move met must not fail the checks.
+            world.cut_power(driver);
+            drop(engine);
+            let engine;
+            (engine, driver) = world.open_with_shards(asked).unwrap();
+            shards = asked;
+            for (index, backlog) in backlogs.iter_mut().enumerate() {
+                let name = format!("topic-{index}");
+                let topic = driver.run_until(engine.topic(&name).begin()).unwrap();
+                assert!((topic.shard() as usize) < shards);
+                let subscribe = topic.subscribe("s").initial(InitialPosition::Earliest);
+                let mut consumer = driver.run_until(subscribe.begin()).unwrap();
+                let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+                for _ in 0..10 {
+                    let receipt = producer.send(backlog.end.to_string()).unwrap();
+                    driver.run_until(receipt).unwrap();
+                    backlog.end += 1;
+                }
+                for number in backlog.clone() {
+                    let delivery = driver.run_until(consumer.recv_async()).unwrap();
+                    assert_eq!(
+                        delivery.payload(),
+                        number.to_string().as_bytes(),
+                        "seed {seed}"
+                    );
+                    if number < backlog.end - 5 {
+                        delivery.ack();
+                        backlog.start += 1;
+                    }
+                }
+                driver.run_for(Duration::from_secs(1));
+                drop((consumer, producer));
+                if index % shards != topic.shard() as usize {
+                    let moved = engine.begin_move_topic(&name, (index % shards) as u32, "test");
+                    driver.run_until(moved).unwrap();
+                }
+            }
+            world.cut_power(driver);
+        }
+    }
+}

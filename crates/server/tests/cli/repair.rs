@@ -1,0 +1,406 @@
+//! `pelton log repair` on damaged directories.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use pelton::{Position, inspect};
+use pelton_shard::{Kv, KvWrite};
+use serde_json::Value;
+
+use crate::stocked::{Backlogs, assert_backlogs, backlog, builder, copy_of, snapshot, stock};
+use crate::{pelton, text};
+
+fn log(command: &str, dir: &Path, flags: &[&str]) -> (Option<i32>, String) {
+    let out = pelton(&[&["log", command, dir.to_str().unwrap()], flags].concat());
+    (out.status.code(), text(&out.stdout) + &text(&out.stderr))
+}
+
+fn report(dir: &Path, flags: &[&str]) -> Value {
+    let out = pelton(&[&["log", "repair", dir.to_str().unwrap(), "--json"], flags].concat());
+    assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
+    serde_json::from_slice(&out.stdout).unwrap()
+}
+
+/// Repairs a directory after a dry run with the same result, and checks that the originals survive.
+fn repair(dir: &Path) -> Value {
+    let before = snapshot(dir);
+    let mut planned = report(dir, &["--dry-run"]);
+    assert!(snapshot(dir) == before, "the dry run changed something");
+    let done = report(dir, &[]);
+    (planned["dry_run"], planned["set_aside"]) = (false.into(), done["set_aside"].clone());
+    assert_eq!(planned, done);
+    let (after, aside) = (
+        snapshot(dir),
+        snapshot(done["set_aside"].as_str().unwrap().as_ref()),
+    );
+    for (path, bytes) in before.iter().filter(|(path, _)| *path != Path::new("LOCK")) {
+        assert!(
+            aside.get(path).or(after.get(path)) == Some(bytes),
+            "{path:?} is gone"
+        );
+    }
+    assert_eq!(log("verify", dir, &[]).0, Some(0));
+    assert_eq!(report(dir, &[])["was_sound"], true);
+    done
+}
+
+/// Returns the backlogs without the entries that the report lists as lost.
+fn without_lost(backlogs: &Backlogs, report: &Value) -> Backlogs {
+    let (mut rest, list) = (backlogs.clone(), |it: &Value| {
+        it.as_array().unwrap().clone()
+    });
+    for topic in list(&report["shards"])
+        .iter()
+        .flat_map(|shard| list(&shard["topics"]))
+    {
+        for run in list(&topic["lost"]) {
+            let [ledger, entry] =
+                ["ledger", "entry"].map(|key| run["first"][key].as_u64().unwrap());
+            let first = Position { ledger, entry };
+            let lost = first..first.nth(run["entries"].as_u64().unwrap());
+            let backlog = rest.get_mut(topic["name"].as_str().unwrap()).unwrap();
+            backlog.retain(|(at, _)| !lost.contains(at));
+        }
+    }
+    rest
+}
+
+/// Returns the files of shard 0 whose name starts with `kind` and that hold `what`, with its offset.
+fn find(dir: &Path, kind: &str, what: &str) -> Vec<(PathBuf, usize)> {
+    let files = snapshot(&dir.join("shard-0")).into_iter();
+    let found = files.filter(|(name, _)| name.to_string_lossy().starts_with(kind));
+    let found = found.filter_map(|(name, bytes)| {
+        let at = bytes
+            .windows(what.len())
+            .position(|it| it == what.as_bytes())?;
+        Some((dir.join("shard-0").join(name), at))
+    });
+    found.collect()
+}
+
+fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_sound_directory_is_verified_and_left_alone_and_one_in_use_is_refused() {
+    let (dir, backlogs) = stock(1, 1, 1_500);
+    let (dir, before) = (dir.path(), snapshot(dir.path()));
+    let (code, out) = log("repair", dir, &[]);
+    assert!(code == Some(0) && out.starts_with("sound"), "{out}");
+    let mut dumped = Vec::new();
+    let verified = inspect::dump(dir, &mut |entry| {
+        dumped.push(entry.meta.position);
+        std::ops::ControlFlow::Continue(())
+    });
+    let shard = verified.unwrap().shards.remove(0);
+    assert!(
+        shard.found.packs > 0 && shard.topics[0].runs.len() > 10,
+        "packs with holes"
+    );
+    assert!(shard.topics[0].bad.is_empty() && shard.found.entries == dumped.len() as u64);
+    assert!(
+        backlogs["topic-0"]
+            .iter()
+            .all(|(at, _)| dumped.binary_search(at).is_ok())
+    );
+    assert!(snapshot(dir) == before);
+
+    let _engine = builder(dir, 1).open().unwrap();
+    for flags in [&[][..], &["--dry-run"]] {
+        let (code, out) = log("repair", dir, flags);
+        assert!(code == Some(1) && out.contains("is in use"), "{out}");
+    }
+    let other = tempfile::tempdir().unwrap();
+    let (code, out) = log("repair", other.path(), &[]);
+    assert!(code == Some(1) && out.contains("no engine data"), "{out}");
+    assert!(snapshot(other.path()).is_empty());
+}
+
+#[test]
+fn a_flipped_bit_loses_only_the_message_that_it_is_in() {
+    let (original, backlogs) = stock(2, 2, 1_500);
+    for (kind, number, lost) in [("seg", 1_499, 0), ("seg", 1_497, 1), ("pack", 3, 1)] {
+        let dir = copy_of(original.path());
+        for (path, at) in find(dir.path(), kind, &format!("<topic-0 {number}>")) {
+            change(&path, |bytes| bytes[at + 100] ^= 4);
+        }
+        let (code, out) = log("verify", dir.path(), &[]);
+        assert!(
+            code == Some(1) && out.contains("pelton log repair"),
+            "{out}"
+        );
+        let (_, out) = log("repair", dir.path(), &["--dry-run"]);
+        assert_eq!(out.matches("LOST").count(), lost, "{out}");
+        assert_eq!(
+            out.contains(&format!(" entry {number}\n")),
+            lost == 1,
+            "{out}"
+        );
+        let report = repair(dir.path());
+        assert_eq!(report["lost_entries"], lost, "{report:#}");
+        assert_eq!(report["shards"].as_array().unwrap().len(), 1);
+        assert_backlogs(dir.path(), 2, &without_lost(&backlogs, &report));
+    }
+}
+
+#[test]
+fn damage_to_headers_and_indexes_loses_nothing() {
+    let (original, backlogs) = stock(1, 1, 1_500);
+    // The pack's first index page starts on a page with the offset of the first entry.
+    let index = |bytes: &[u8]| {
+        bytes
+            .chunks(4_096)
+            .rposition(|it| it.starts_with(&[32, 0, 0, 0]))
+            .unwrap()
+            * 4_096
+    };
+    let directory = |bytes: &[u8]| {
+        u32::from_le_bytes(bytes[bytes.len() - 12..][..4].try_into().unwrap()) as usize
+    };
+    for case in 0..6 {
+        let dir = copy_of(original.path());
+        let (kind, what) = if case < 3 {
+            ("seg", "<topic-0 1497>")
+        } else {
+            ("pack", "<topic-0 3>")
+        };
+        for (path, _) in find(dir.path(), kind, what) {
+            change(&path, |bytes| {
+                let at = match case {
+                    0 => 20,
+                    1 => 4_096 + 13,
+                    2 => 4_096 + 97,
+                    3 => index(bytes) + 6,
+                    4 => directory(bytes) + 2,
+                    _ => bytes.len() - 1,
+                };
+                bytes[at] ^= 1;
+            });
+        }
+        let report = repair(dir.path());
+        assert!(
+            report["lost_entries"] == 0 && report["shards"][0]["is_exact"] == true,
+            "{report:#}"
+        );
+        assert_backlogs(dir.path(), 1, &backlogs);
+    }
+}
+
+#[test]
+fn the_entries_of_a_lost_or_truncated_pack_are_listed() {
+    let (original, backlogs) = stock(1, 1, 1_500);
+    for is_lost in [true, false] {
+        let dir = copy_of(original.path());
+        for (path, at) in find(dir.path(), "pack", "<topic-0 30>") {
+            match is_lost {
+                true => fs::remove_file(path).unwrap(),
+                false => change(&path, |bytes| bytes.truncate(at)),
+            }
+        }
+        let report = repair(dir.path());
+        let rest = without_lost(&backlogs, &report);
+        assert_eq!(rest["topic-0"][0].0.entry == 0, !is_lost);
+        assert!(rest["topic-0"].len() < backlogs["topic-0"].len());
+        assert_backlogs(dir.path(), 1, &rest);
+    }
+}
+
+#[test]
+fn later_acks_show_what_a_lost_segment_held_at_the_end_of_a_topic() {
+    let (dir, backlogs) = stock(1, 2, 500);
+    for (path, _) in find(dir.path(), "", "<topic-0 498>") {
+        fs::remove_file(path).unwrap();
+    }
+    let rest = without_lost(&backlogs, &repair(dir.path()));
+    assert!(rest["topic-0"].len() < backlogs["topic-0"].len());
+    assert_backlogs(dir.path(), 1, &rest);
+}
+
+#[test]
+fn a_lost_open_segment_or_shard_is_reported_as_inexact_and_spares_the_rest() {
+    let (original, mut backlogs) = stock(2, 2, 1_500);
+    let expected = backlogs.remove("topic-0").unwrap();
+    for is_shard_lost in [false, true] {
+        let dir = copy_of(original.path());
+        match is_shard_lost {
+            true => fs::remove_dir_all(dir.path().join("shard-0")).unwrap(),
+            false => {
+                // The log may have rolled after the last message.
+                let last = find(dir.path(), "seg", "<topic-0 1499>").remove(0).0;
+                let later = find(dir.path(), "seg", "PSG1")
+                    .into_iter()
+                    .filter(|it| it.0 >= last);
+                later.for_each(|(path, _)| fs::remove_file(path).unwrap());
+            }
+        }
+        let survives = |(_, payload): &&(Position, String)| {
+            !is_shard_lost && !find(dir.path(), "", payload.trim_end()).is_empty()
+        };
+        let survivors = Vec::from_iter(expected.iter().step_by(25).filter(survives));
+        let shard = &repair(dir.path())["shards"][0];
+        assert!(
+            shard["is_exact"] == false && shard["may_have_lost_acks"] == true,
+            "{shard:#}"
+        );
+        assert_backlogs(dir.path(), 2, &backlogs);
+        let found = backlog(&builder(dir.path(), 2).open().unwrap(), "topic-0", "s");
+        assert_eq!(found.is_empty(), is_shard_lost);
+        assert!(survivors.iter().all(|it| found.contains(it)));
+    }
+}
+
+#[test]
+fn lost_corrupt_or_outdated_metadata_is_rebuilt_from_the_logs() {
+    let (original, backlogs) = stock(2, 4, 400);
+    let outdated = fs::read(original.path().join("meta.redb")).unwrap();
+    {
+        let engine = builder(original.path(), 2).open().unwrap();
+        let topic = engine.topic("later").open().unwrap();
+        let _consumer = topic.subscribe("s").open().unwrap();
+        topic
+            .producer()
+            .open()
+            .unwrap()
+            .send("x")
+            .unwrap()
+            .wait()
+            .unwrap();
+    }
+    for (state, bytes) in [
+        ("missing", None),
+        ("corrupt", Some(&outdated[..1_000])),
+        ("invalid or older than the logs", Some(&outdated[..])),
+    ] {
+        let dir = copy_of(original.path());
+        let path = dir.path().join("meta.redb");
+        bytes
+            .map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it))
+            .unwrap();
+        assert!(builder(dir.path(), 2).open().is_err());
+        let report = repair(dir.path());
+        assert!(
+            report["metadata"] == state && report["shards"][0].is_null(),
+            "{report:#}"
+        );
+        assert_eq!(report["placeholders"], serde_json::json!([]));
+        assert_backlogs(dir.path(), 2, &backlogs);
+        assert_eq!(
+            backlog(&builder(dir.path(), 2).open().unwrap(), "later", "s").len(),
+            1
+        );
+    }
+}
+
+#[test]
+fn topics_of_an_earlier_format_get_placeholder_names_when_the_metadata_is_lost() {
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/compat/19aa724/library.tar.gz");
+    let (dir, mut tar) = (tempfile::tempdir().unwrap(), Command::new("tar"));
+    assert!(
+        tar.arg("-xzf")
+            .arg(fixture)
+            .arg("-C")
+            .arg(dir.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let entries = || {
+        let shards = inspect::verify(dir.path()).unwrap().shards;
+        let topics = shards.into_iter().flat_map(|shard| shard.topics);
+        Vec::from_iter(
+            topics
+                .filter(|it| it.entries > 0)
+                .map(|it| (it.key, it.runs)),
+        )
+    };
+    let before = entries();
+    fs::remove_file(dir.path().join("meta.redb")).unwrap();
+    let report = repair(dir.path());
+    let names = report["placeholders"].as_array().unwrap();
+    assert!(!names.is_empty() && names.len() == before.len() && entries() == before);
+    let stats = builder(dir.path(), 2).open().unwrap().stats().unwrap();
+    let backlogs = names.iter().map(|name| {
+        let topic = stats.topic(name.as_str().unwrap()).unwrap();
+        assert!(topic.name.starts_with("recovered-") && !topic.subscriptions.is_empty());
+        topic
+            .subscriptions
+            .iter()
+            .map(|it| it.backlog_entries)
+            .sum::<u64>()
+    });
+    assert!(backlogs.sum::<u64>() > 0);
+}
+
+#[test]
+fn the_loss_of_the_servers_store_is_accepted_and_named() {
+    let (original, backlogs) = stock(1, 1, 10);
+    let (key, value) = ("server-store".to_owned(), Some(Vec::new()));
+    let meta = |dir: &Path| Kv::open(&dir.join("meta.redb")).unwrap();
+    meta(original.path())
+        .apply(&[KvWrite { key, value }])
+        .unwrap();
+    for state in ["missing", "corrupt"] {
+        let dir = copy_of(original.path());
+        let path = dir.path().join("server.redb");
+        if state == "corrupt" {
+            fs::write(&path, [7; 5_000]).unwrap();
+        }
+        let (_, out) = log("repair", dir.path(), &["--dry-run"]);
+        assert!(
+            out.contains("LOST: partition counts, policies, permissions"),
+            "{out}"
+        );
+        assert_eq!(repair(dir.path())["server_store"], state);
+        assert!(
+            meta(dir.path())
+                .load()
+                .unwrap()
+                .iter()
+                .all(|(key, _)| key != "server-store")
+        );
+        assert_eq!(Kv::open(&path).unwrap().load().unwrap(), []);
+        assert_backlogs(dir.path(), 1, &backlogs);
+    }
+}
+
+#[test]
+fn a_killed_repair_is_completed_by_the_next() {
+    let (original, backlogs) = stock(2, 2, 600);
+    for (path, at) in find(original.path(), "seg", "<topic-0 599>") {
+        change(&path, |bytes| bytes[at] ^= 1);
+    }
+    fs::remove_file(original.path().join("meta.redb")).unwrap();
+    let stages = [
+        ".repair",
+        ".repair/new/shard-0",
+        ".repair/new/meta.redb",
+        "REPAIRING",
+        "REPAIRING/shard-0",
+    ];
+    for stage in stages {
+        let dir = copy_of(original.path());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
+        let command = command.args(["log", "repair"]).arg(dir.path());
+        let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+        while !dir.path().join(stage).exists() && child.try_wait().unwrap().is_none() {
+            std::thread::yield_now();
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let is_finished = dir.path().join("damaged-1").exists();
+        assert_eq!(
+            builder(dir.path(), 2).open().is_ok(),
+            is_finished,
+            "{stage}"
+        );
+        assert_eq!(log("repair", dir.path(), &[]).0, Some(0), "{stage}");
+        let saved = fs::read_to_string(dir.path().join("damaged-1/REPORT.txt")).unwrap();
+        assert!(saved.contains("lost but already acked 1"), "{saved}");
+        assert_backlogs(dir.path(), 2, &backlogs);
+    }
+}

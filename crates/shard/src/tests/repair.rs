@@ -1,0 +1,72 @@
+//! Repairs that are interrupted.
+
+use std::fs;
+
+use super::harness::options;
+use super::inspect::{populate, snapshot};
+use crate::inspect::verify;
+use crate::repair::{dry_run, interrupt_after, repair};
+use crate::{EngineOptions, OpenError, SERVER_FILE, open};
+
+#[test]
+fn a_repair_interrupted_at_any_step_keeps_the_engine_out_and_is_finished_by_the_next() {
+    for steps in 0.. {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        populate(dir, 600);
+        let report = verify(dir).unwrap();
+        let shard = report
+            .shards
+            .iter()
+            .find(|it| !it.topics.is_empty())
+            .unwrap();
+        fs::remove_file(shard.dir.join("seg-0000000000000002.log")).unwrap();
+        fs::write(dir.join(SERVER_FILE), "not a store").unwrap();
+        // An earlier repair was killed while it wrote its files.
+        fs::create_dir_all(dir.join(".repair/new/shard-7")).unwrap();
+        let (originals, planned) = (snapshot(&shard.dir), dry_run(dir).unwrap());
+        assert!(planned.lost_entries() > 0);
+        if !interrupt_after(dir, steps) {
+            assert_eq!(
+                steps, 8,
+                "two renames for each of three files, and two steps to end"
+            );
+            break;
+        }
+        let engine = || {
+            open(EngineOptions {
+                dir: Some(dir.to_owned()),
+                shards: 2,
+                ..options()
+            })
+        };
+        assert!(matches!(engine(), Err(OpenError::RepairUnfinished { .. })));
+        assert!(matches!(
+            verify(dir),
+            Err(OpenError::RepairUnfinished { .. })
+        ));
+        let before = snapshot(dir);
+        assert_eq!(dry_run(dir).unwrap().interrupted, Some(planned.to_string()));
+        assert!(before == snapshot(dir));
+
+        let finished = repair(dir).unwrap();
+        assert_eq!(finished.interrupted, Some(planned.to_string()));
+        let set_aside = finished.set_aside.unwrap();
+        let moved = snapshot(&set_aside.join(shard.dir.file_name().unwrap()));
+        assert!(
+            moved
+                .iter()
+                .map(|it| &it.1)
+                .eq(originals.iter().map(|it| &it.1))
+        );
+        assert_eq!(
+            fs::read(set_aside.join(SERVER_FILE)).unwrap(),
+            b"not a store"
+        );
+        let after = verify(dir).unwrap();
+        assert!(after.is_sound() && after.shards.len() == 2);
+        let entries = after.shards[shard.shard as usize].topics[0].entries;
+        assert_eq!(entries, planned.shards[0].topics[0].kept);
+        drop(engine().unwrap());
+    }
+}

@@ -155,6 +155,8 @@ impl Model {
             let found = world.log.found_topics().find(|it| it.key.0 == key).unwrap();
             assert_eq!(found.description, Some(kept(key).description));
             let slot = world.topic(key);
+            // This keeps the collector from removing acked entries during the check.
+            world.log.open_sub(slot, SubKey(99), None);
             let mut bodies = BTreeMap::new();
             for body in world.bodies(slot, 0) {
                 let index = u32::from_le_bytes(body[MARKER.len()..][..4].try_into().unwrap());

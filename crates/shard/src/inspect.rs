@@ -228,7 +228,7 @@ impl Metadata {
     /// Returns the block that the log in a shard's `folder` is known to have reached.
     pub(crate) fn reached(&self, shard: u32, folder: &Path, files: &[SegmentInfo]) -> u64 {
         // Without a mark, these still show that the log has lost its start.
-        let has_packs = files.iter().any(|file| file.id.is_pack());
+        let has_packs = files.iter().any(|file| file.id.is_own_pack());
         let is_gone = !folder.exists() && self.keys(shard).next().is_some();
         let mark = self.reached.get(shard as usize).copied().unwrap_or(0);
         mark.max((has_packs || is_gone).into())

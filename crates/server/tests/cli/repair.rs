@@ -404,3 +404,14 @@ fn a_killed_repair_is_completed_by_the_next() {
         assert_backlogs(dir.path(), 2, &backlogs);
     }
 }
+
+#[test]
+fn a_pack_without_a_log_is_damage_unless_an_interrupted_move_linked_it() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(builder(dir.path(), 1).open().unwrap());
+    for (number, is_sound) in [(2, true), (1, false)] {
+        let pack = format!("shard-0/pack-{number:016x}.pack");
+        fs::write(dir.path().join(pack), []).unwrap();
+        assert_eq!(report(dir.path(), &["--dry-run"])["was_sound"], is_sound);
+    }
+}

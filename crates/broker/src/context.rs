@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Encoding, Log};
+use pelton_storage::{Encoding, Log, TopicSlot};
 
 use crate::api::{Effect, Now, Reason, RequestError, RequestId, Response, Why};
 use crate::consumer::Consumers;
@@ -51,6 +51,17 @@ impl Ctx {
         if let Some(reply) = response.transpose() {
             self.effects.push_back(Effect::Reply { id, reply });
         }
+    }
+
+    /// Returns the Unix millisecond at which to continue a sweep that has yielded or that waits for
+    /// an index page.
+    pub(crate) fn resume_ms(&self, slot: TopicSlot) -> u64 {
+        self.now.wall_ms
+            + if self.log.has_read_failure(slot) {
+                1_000
+            } else {
+                1
+            }
     }
 
     pub(crate) fn poison(&mut self, error: String) {

@@ -339,6 +339,7 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         missing(subs[topic.find_sub(name, subs)?].skip_start(after, log)).or_else(end)
     };
     match request {
+        Request::Subscribe(it) if it.initial == InitialPosition::Earliest => None,
         Request::Subscribe(it) if topic.find_sub(&it.subscription, subs).is_none() => {
             missing(topic.initial_ordinal(it.initial, log))
         }
@@ -359,8 +360,12 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         } => skip(subscription, *to, *after),
         Request::LastPosition { .. } => missing(log.live_before(slot, log.ready_end(slot))?),
         Request::Ack(acks) => {
-            let mut positions = acks.entries.iter().map(|(position, _)| *position);
-            positions.find_map(|position| missing(log.ordinal(slot, position)?))
+            // A whole entry can be acked without its page.
+            let mut parts = acks
+                .entries
+                .iter()
+                .filter(|(_, unacked)| unacked.iter().any(|&it| it != 0));
+            parts.find_map(|(position, _)| missing(log.ordinal(slot, *position)?))
         }
         _ => None,
     }

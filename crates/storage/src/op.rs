@@ -147,7 +147,8 @@ pub enum DiskOpKind {
         /// The id of each pack there and here.
         packs: Vec<(SegmentId, SegmentId)>,
     },
-    /// Unlink the file, if it exists, and sync the directory.
+    /// Unlink the file, if it exists. Sync the directory, unless it is a pack: recovery removes
+    /// those that the log does not list.
     Unlink {
         /// Segment to remove.
         segment: SegmentId,

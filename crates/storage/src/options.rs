@@ -16,6 +16,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// A segment's live entries are moved to packs once this many bytes of newer segments are
     /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
+    /// With `u64::MAX` nothing is moved, not even on a full disk.
     pub log_bytes: u64,
     /// Memory for caching recently written entries of durable topics.
     pub tail_bytes: u64,

@@ -40,4 +40,15 @@ impl Position {
     pub fn is_behind(self, first: Position, entries: u64) -> bool {
         self == first.nth(entries)
     }
+
+    /// Splits `entries` consecutive entries from this one on into ranges whose length fits a record.
+    pub(crate) fn chunks(self, entries: u64) -> impl Iterator<Item = (Position, u32)> {
+        let starts = (0..entries).step_by(u32::MAX as usize);
+        starts.map(move |at| {
+            (
+                self.nth(at),
+                u32::try_from(entries - at).unwrap_or(u32::MAX),
+            )
+        })
+    }
 }

@@ -33,19 +33,29 @@ fn publish(producer: &mut Producer, bytes_per_s: u64, ticks: usize) -> Vec<f64> 
     latencies
 }
 
-/// Nothing is acked, so every byte is collected. The collector works in bursts, and the ticks in
-/// them are compared with those between.
+/// Fills the log once. Returns the rate and the ticks of the measurement that follows.
+fn warm_up(run: &Run, producer: &mut Producer) -> (u64, usize) {
+    send(producer, LARGE, 4 * segment_bytes() / LARGE.len() as u64);
+    run.settle();
+    let bytes_per_s = shrunk(32 * MIB);
+    (bytes_per_s, (run.size * 1_000 / bytes_per_s) as usize)
+}
+
+/// Everything is acked at once, so nothing is collected.
+pub(super) fn without_collection(run: &Run) {
+    let engine = run.open(1);
+    let (topic, _guard) = consumed(&engine, "acked");
+    let mut producer = topic.producer().open().unwrap();
+    let (bytes_per_s, ticks) = warm_up(run, &mut producer);
+    run.save(percentile(99, publish(&mut producer, bytes_per_s, ticks)));
+}
+
+/// Nothing is acked, so every byte is collected. The collector works in bursts, and only the ticks
+/// in them count.
 pub(super) fn during_collection(run: &Run) {
     let engine = run.open(1);
     let mut producer = backlogged(&engine, "t");
-    send(
-        &mut producer,
-        LARGE,
-        4 * segment_bytes() / LARGE.len() as u64,
-    );
-    run.settle();
-    let bytes_per_s = shrunk(32 * MIB);
-    let ticks = (run.size * 1_000 / bytes_per_s) as usize;
+    let (bytes_per_s, ticks) = warm_up(run, &mut producer);
     let (latencies, packed) = thread::scope(|scope| {
         let publisher = scope.spawn(|| publish(&mut producer, bytes_per_s, ticks));
         let start = Instant::now();
@@ -56,11 +66,11 @@ pub(super) fn during_collection(run: &Run) {
         let packed = Vec::from_iter(packed);
         (publisher.join().unwrap(), packed)
     });
-    let (mut during, mut without) = (Vec::new(), Vec::new());
+    let (mut during, mut between) = (Vec::new(), Vec::new());
     for (window, ticks) in latencies.chunks(WINDOW_TICKS).enumerate() {
         // A pack is read for before it grows, and written to after.
         match packed[window.saturating_sub(1)] == packed[window + 2] {
-            true => without.extend(ticks),
+            true => between.extend(ticks),
             false => during.extend(ticks),
         }
     }
@@ -68,9 +78,9 @@ pub(super) fn during_collection(run: &Run) {
         "collecting_percent",
         100.0 * during.len() as f64 / ticks as f64,
     );
-    let [during, without] = [during, without].map(|it| percentile(99, it));
-    run.note("without_ms", without);
-    run.target("during_ms", during, 2.0 * without);
+    run.note("between_ms", percentile(99, between));
+    run.note("without_ms", run.saved());
+    run.target("during_ms", percentile(99, during), 2.0 * run.saved());
 }
 
 /// A hot topic runs beside a slow one, a delayed one and clients that come and go. The last three of

@@ -42,6 +42,12 @@ impl CopyHead {
     pub fn first(&self) -> u64 {
         self.start.first
     }
+
+    /// Returns the size of the packs that the target has to link.
+    #[must_use]
+    pub fn pack_bytes(&self) -> u64 {
+        self.start.pack_bytes()
+    }
 }
 
 /// A topic in the log of a shard that does not own it yet.

@@ -128,8 +128,8 @@ impl Broker {
         let cx = &mut self.cx;
         while let Some(id) = cx.scheduler.acked.pop() {
             if let Some(sub) = self.subs.get_mut(id) {
+                sub.record_acks(cx);
                 let topic = &mut self.topics[sub.info().topic.id];
-                sub.record_acks(topic.messages(), cx);
                 topic.schedule_trim(cx);
                 topic.notify_if_ended(sub, cx);
                 self.unacked_limit.arm(cx);
@@ -193,6 +193,9 @@ impl Broker {
         match event {
             LogEvent::Ready(slot) | LogEvent::Fetched(slot) => {
                 if let Some(topic) = self.topics.at_slot(slot) {
+                    if matches!(event, LogEvent::Fetched(_)) {
+                        topic.correct_estimates(subs, &cx.log);
+                    }
                     topic.on_entries_ready(subs, cx);
                 }
             }

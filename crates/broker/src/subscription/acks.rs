@@ -73,7 +73,8 @@ impl Subscription {
                 waiting => {
                     self.backpressure.request_pass();
                     let Some(unacked) = self.unacked_in(&cx.log, ordinal) else {
-                        let (end, messages) = self.count_unloaded(ordinal..ordinals.end, &cx.log);
+                        let (end, messages) =
+                            self.count_unloaded(ordinal..ordinals.end, &mut cx.log);
                         self.cursor.ack_unread(ordinal..end);
                         self.stats.count_acked(messages);
                         ordinals.start = end;
@@ -163,10 +164,16 @@ impl Subscription {
         } else {
             // A dead letter is acked only when its copy is durable. It may pin the floor for a long
             // time, so each entry is visited once.
-            for ordinal in self.cursor.advance_cumulative(end) {
-                if self.cursor.state(ordinal) != State::DeadLettering {
-                    self.ack(ordinal..ordinal + 1, cx);
-                }
+            let mut rest = self.cursor.advance_cumulative(end);
+            while !rest.is_empty() {
+                let is_letter = |state| state == State::DeadLettering;
+                let letter = self
+                    .cursor
+                    .window()
+                    .find(rest.clone(), is_letter)
+                    .unwrap_or(end);
+                self.ack(rest.start..letter, cx);
+                rest.start = letter + 1;
             }
         }
         if !whole {
@@ -217,12 +224,9 @@ impl Subscription {
         }
     }
 
-    /// Writes this turn's acks to the log, on a topic that has had `appended` messages.
+    /// Writes this turn's acks to the log.
     #[inline(always)]
-    pub(crate) fn record_acks(&mut self, appended: u64, cx: &mut Ctx) {
-        if self.stats.is_estimated() {
-            self.correct_backlog(appended, &cx.log);
-        }
+    pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
         self.wakeup.acks_queued = false;
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
@@ -270,7 +274,7 @@ impl Subscription {
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
             let (end, messages) = match self.unacked_in(&cx.log, ordinal) {
                 Some(messages) => (ordinal + 1, messages.into()),
-                None => self.count_unloaded(ordinal..rest.end, &cx.log),
+                None => self.count_unloaded(ordinal..rest.end, &mut cx.log),
             };
             match self.cursor.state(ordinal) {
                 State::Held(port) => self.release_held(port, ordinal, messages, cx),

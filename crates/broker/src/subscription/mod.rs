@@ -42,6 +42,7 @@ use self::backpressure::Backpressure;
 use self::chunks::Chunks;
 use self::cursor::Cursor;
 use self::delayed::DelayedIndex;
+use self::pages::Estimates;
 use self::reads::Reads;
 use self::redelivery::Redeliveries;
 use self::replay::Replay;
@@ -107,6 +108,7 @@ pub(crate) struct Subscription {
     redeliveries: Redeliveries,
     delayed: DelayedIndex,
     reads: Reads,
+    estimates: Estimates,
     seeks: Seeks,
     rate: RateState,
     wakeup: Wakeup,
@@ -154,6 +156,7 @@ impl Subscription {
             redeliveries: Redeliveries::default(),
             delayed: DelayedIndex::default(),
             reads: Reads::default(),
+            estimates: Estimates::default(),
             seeks: Seeks::default(),
             rate: RateState::default(),
             wakeup: Wakeup::default(),
@@ -191,7 +194,7 @@ impl Subscription {
             (None, None) => {}
         }
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
-        self.on_placed(appended, &cx.log);
+        self.on_placed(appended, &mut cx.log);
         self.set_own_rate(record.dispatch_rate);
         self.set_paused(record.paused, cx);
     }

@@ -1,7 +1,7 @@
 //! The subscription's side of packed entries, whose index pages are not always in memory.
 //!
 //! An entry is read only with its page, and keeps the page until it is acked. An unread entry can
-//! be acked without it; its messages are then estimated, and the backlog is counted again later.
+//! be acked without it; its messages are then estimated until the page has been read.
 
 use std::ops::Range;
 
@@ -11,6 +11,10 @@ use super::Subscription;
 use super::dispatch::Candidate;
 use super::window::State;
 use crate::context::Ctx;
+
+/// Entries that have left the backlog without their page, and the messages they were taken for.
+#[derive(Debug, Default)]
+pub(super) struct Estimates(Vec<(Range<u64>, u64)>);
 
 impl Subscription {
     /// Returns whether the page of these entries must stay in memory.
@@ -41,7 +45,7 @@ impl Subscription {
     /// Returns the end of the unread entries from the start of `ordinals` on that share a page which
     /// is not loaded, and their messages. The state of the first is not examined.
     #[cold]
-    pub(super) fn count_unloaded(&mut self, ordinals: Range<u64>, log: &Log) -> (u64, u64) {
+    pub(super) fn count_unloaded(&mut self, ordinals: Range<u64>, log: &mut Log) -> (u64, u64) {
         let (slot, first) = (self.slot(), ordinals.start);
         let most = log
             .live_from(slot, first)
@@ -54,33 +58,47 @@ impl Subscription {
             false => window.run_of(first + 1, State::Unread, most as u32),
         };
         let end = first + 1 + u64::from(more);
-        if !(log.is_exact_from(slot, first) && log.is_exact_from(slot, end)) {
-            self.stats.set_estimated(true);
+        (end, self.count_finished(first..end, log))
+    }
+
+    /// Returns the messages of entries in one page. If that is an estimate, has it corrected.
+    fn count_finished(&mut self, ordinals: Range<u64>, log: &mut Log) -> u64 {
+        let (slot, Range { start, end }) = (self.slot(), ordinals);
+        let messages = log.messages_in(slot, start..end);
+        if !(log.is_exact_from(slot, start) && log.is_exact_from(slot, end)) {
+            log.load_page(slot, log.live_from(slot, start).start);
+            self.estimates.0.push((start..end, messages));
         }
-        (end, log.messages_in(slot, first..end))
+        messages
+    }
+
+    /// Corrects the backlog for the pages that have been loaded. The estimates of a page that is
+    /// trimmed without that add up to its total.
+    pub(crate) fn correct_estimates(&mut self, log: &Log) {
+        let slot = self.slot();
+        self.estimates.0.retain(|(ordinals, estimate)| {
+            if ordinals.start < log.first(slot) {
+                return false;
+            }
+            let is_exact =
+                log.is_exact_from(slot, ordinals.start) && log.is_exact_from(slot, ordinals.end);
+            if is_exact {
+                self.stats
+                    .recount(*estimate, log.messages_in(slot, ordinals.clone()));
+            }
+            !is_exact
+        });
     }
 
     /// Prepares a new or moved cursor on a topic that has had `appended` messages.
-    pub(super) fn on_placed(&mut self, appended: u64, log: &Log) {
-        self.cursor.skip_holes(self.info.topic.slot, log);
-        self.count_backlog(appended, log);
-    }
-
-    /// Replaces an estimated backlog once it is cheap to count.
-    #[cold]
-    pub(super) fn correct_backlog(&mut self, appended: u64, log: &Log) {
-        if self.cursor.window().acked_ranges() == 0 {
-            self.count_backlog(appended, log);
+    pub(super) fn on_placed(&mut self, appended: u64, log: &mut Log) {
+        let slot = self.slot();
+        self.cursor.skip_holes(slot, log);
+        self.stats
+            .set_backlog(appended, self.cursor.backlog_messages(slot, log));
+        self.estimates = Estimates::default();
+        if let Some(page) = log.unloaded(slot, self.floor()) {
+            self.count_finished(page.start..self.floor(), log);
         }
-    }
-
-    fn count_backlog(&mut self, appended: u64, log: &Log) {
-        let (slot, window) = (self.slot(), self.cursor.window());
-        let is_exact = |at| log.is_exact_from(slot, at);
-        let mut packed = window.unacked(log.tail_start(slot));
-        let are_exact = packed.all(|run| is_exact(run.start) && is_exact(run.end));
-        self.stats.set_estimated(!are_exact);
-        let backlog = self.cursor.backlog_messages(slot, log);
-        self.stats.set_backlog(appended, backlog);
     }
 }

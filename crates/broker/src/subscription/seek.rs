@@ -225,7 +225,7 @@ impl Subscription {
         self.dispatcher.chunks = Chunks::default();
         self.redeliveries = Redeliveries::default();
         self.stats.on_seek(ordinal);
-        self.on_placed(appended, &cx.log);
+        self.on_placed(appended, &mut cx.log);
         self.arm_timer(cx);
         self.check_ack_ranges(cx);
         self.arm_delayed(cx);

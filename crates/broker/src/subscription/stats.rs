@@ -35,8 +35,6 @@ pub(super) struct Stats {
     acked: u64,
     /// Messages that are neither backlog nor acked in this run. Negative after a backward seek.
     skipped: i64,
-    /// The backlog includes an estimate for entries without their index page.
-    is_estimated: bool,
     /// The time of the last delivery, or of creation.
     sent_ns: u64,
     /// The last observed floor, and when acks moved it there.
@@ -73,7 +71,6 @@ impl Stats {
             delivered_bytes: 0,
             acked: 0,
             skipped: 0,
-            is_estimated: false,
             sent_ns: now_ns,
             floor,
             floor_ns: 0,
@@ -140,13 +137,9 @@ impl Stats {
         self.count_removed(cause, messages);
     }
 
-    #[inline]
-    pub(super) fn is_estimated(&self) -> bool {
-        self.is_estimated
-    }
-
-    pub(super) fn set_estimated(&mut self, is_estimated: bool) {
-        self.is_estimated = is_estimated;
+    /// Replaces an estimate of messages that have left the backlog.
+    pub(super) fn recount(&mut self, estimate: u64, exact: u64) {
+        self.skipped += exact.cast_signed() - estimate.cast_signed();
     }
 
     pub(super) fn set_backlog(&mut self, appended: u64, backlog: u64) {

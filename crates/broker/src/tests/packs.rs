@@ -7,7 +7,7 @@ use super::keeping::{keeps, limits};
 use super::world::World;
 use crate::{
     Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, OpenProducer, Options,
-    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, Why,
+    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, SubscriptionKind, Why,
 };
 
 /// Enough for several pages.
@@ -68,7 +68,7 @@ impl World {
             let producer = opened.id;
             self.send(Event::Publish { producer, entry });
             self.settle();
-            self.pass_ns(SECOND_NS / 10);
+            self.pass_ns(SECOND_NS / 2);
         }
         assert!(self.broker.log().stats().packs > 0);
         self
@@ -227,6 +227,11 @@ fn acks_of_unread_entries_apply_and_the_backlog_becomes_exact_again() {
     world.disk.holds_reads = true;
     (2_100..2_110).for_each(|entry| world.ack(consumer, at(entry)));
     world.disk.let_go(true);
+    world.settle();
+    assert_eq!(
+        world.backlog().1,
+        messages_from(0) - (2_100..2_110).map(messages).sum::<u64>()
+    );
     let acks = Acks {
         topic: world.topic,
         subscription: "s".to_owned(),
@@ -241,6 +246,40 @@ fn acks_of_unread_entries_apply_and_the_backlog_becomes_exact_again() {
     assert_eq!(world.backlog(), (0, 0));
     world.publish(1, 3);
     assert_eq!(world.backlog(), (1, 3));
+}
+
+#[test]
+fn a_trim_that_a_missing_page_held_back_does_not_follow_a_seek() {
+    let mut world = packed(|_, _| {});
+    let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
+    world.disk.fails_reads = true;
+    let (position, still) = (at(1_499), &[][..]);
+    world.send(Event::AckCumulative {
+        consumer,
+        position,
+        still,
+    });
+    world.close(consumer);
+    let first = ENTRIES - world.stored();
+    assert!(first < 1_500);
+    world.disk.fails_reads = false;
+    world.pass_ns(SECOND_NS);
+    world.seek_earliest();
+    world.publish(1, 1);
+    world.settle();
+    assert_eq!(world.stored(), ENTRIES - first + 1);
+}
+
+#[test]
+fn an_unreadable_segment_does_not_stop_the_collection_of_later_ones() {
+    let (mut world, _) = published(|_, _| {});
+    world.disk.bad_bytes = Some(77_u64.to_le_bytes());
+    let mut world = world.pack();
+    assert_eq!(world.broker.log().stats().collections_failed, 1);
+    world.disk.bad_bytes = None;
+    world.pass_ns(61 * SECOND_NS);
+    assert!(world.broker.log().stats().segments_in_use <= 2);
+    assert_eq!(world.drain("s"), Vec::from_iter(0..ENTRIES));
 }
 
 #[test]
@@ -263,10 +302,10 @@ fn age_and_size_limits_stop_at_the_right_entry() {
         let mut world = packed(|_, _| {});
         world.at_ms(START_MS + 2_499 + 10_000);
         world.policy(policy.clone());
-        // The sweep waits a millisecond for the pages, in which one more entry grows too old.
-        world.pass_ns(SECOND_NS / 1_000);
+        // The sweep waits a millisecond for each pack's pages, in which one more entry grows too old.
+        world.pass_ns(3 * SECOND_NS / 1_000);
         let (entries, backlog) = world.backlog();
-        assert!((499..=500).contains(&entries), "{entries}: {policy:?}");
+        assert!((497..=500).contains(&entries), "{entries}: {policy:?}");
         assert_eq!(backlog, messages_from(ENTRIES - entries));
     }
 }

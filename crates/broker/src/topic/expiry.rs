@@ -168,7 +168,7 @@ impl Topic {
         }
         if more {
             // Yield to other topics.
-            expiry.not_before_ms = now_ms + 1;
+            expiry.not_before_ms = cx.resume_ms(self.info.slot);
             return expiry.arm(self.info.id, now_ms, cx);
         }
         self.arm_next_sweep(subs, cx);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_storage::{AckedExtent, Removal};
+use pelton_storage::{AckedExtent, Log, Removal};
 
 use super::Topic;
 use crate::context::Ctx;
@@ -25,8 +25,17 @@ impl Topic {
         !is_retained && !self.subs_in(subs).any(Subscription::is_seeking)
     }
 
+    /// Updates the backlogs after index pages were loaded.
+    pub(crate) fn correct_estimates(&self, subs: &mut Subscriptions, log: &Log) {
+        self.subs
+            .iter()
+            .for_each(|&id| subs[id].correct_estimates(log));
+    }
+
     /// Removes entries that every durable subscription has acked.
     pub(crate) fn remove(&self, removal: &Removal, subs: &mut Subscriptions, cx: &mut Ctx) {
+        // A merge can load a page without a read.
+        self.correct_estimates(subs, &cx.log);
         for &id in &self.subs {
             let sub = &mut subs[id];
             if !sub.info().durable {

@@ -228,7 +228,7 @@ fn evict_from(sub: &mut Subscription, quota: BacklogQuota, cx: &mut Ctx) -> Evic
             break;
         }
         if entries == EVICTED_MAX || !cx.log.require_page(slot, to) {
-            evicted.old_at_ms = cx.now.wall_ms + 1; // Yield to other topics.
+            evicted.old_at_ms = cx.resume_ms(slot); // Yield to other topics.
             break;
         }
         if to >= end {

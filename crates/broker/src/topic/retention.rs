@@ -135,7 +135,7 @@ impl Trimmer {
                 break;
             }
             if !cx.log.require_page(slot, kept) {
-                due_ms = cx.now.wall_ms + 1;
+                due_ms = cx.resume_ms(slot);
                 break;
             }
             bytes = bytes.saturating_sub(cx.log.bytes(slot, kept).unwrap_or(0).into());

@@ -274,7 +274,11 @@ impl LocalDisk {
                 let path = path(segment);
                 self.packs.remove(segment);
                 self.driver.close_file(FileId(segment.0));
-                (Kind::Task, task(FileTask::Unlink { path }))
+                // A move removes many packs, and a sync for each would delay the commits.
+                match segment.is_pack() {
+                    true => (Kind::Task, task(FileTask::Discard { path })),
+                    false => (Kind::Task, task(FileTask::Unlink { path })),
+                }
             }
             DiskOpKind::DropCache { segment } => (
                 Kind::Task,

@@ -16,6 +16,8 @@ use crate::port::{Barrier, Control, MoveError, MoveRecord, MoveTopic, ReplyTo, S
 /// How long to wait for the target, or for the topic to become movable. It is generous because
 /// nothing is paused during the offer, and the target may just have been preempted.
 const TIMEOUT_NS: u64 = 2_000_000_000;
+/// Extends the offer for a target on another file system, which has to copy the packs: 20 MB/s.
+const PACK_NS_PER_BYTE: u64 = 50;
 /// How long to wait for the pack that is being written of a topic. Nothing is paused meanwhile.
 const PACKING_TIMEOUT_NS: u64 = 30_000_000_000;
 /// Interval between attempts to detach the topic.
@@ -328,12 +330,15 @@ impl Outgoing {
             id: self.last_id,
         };
         let copy = cx.broker.begin_copy(topic);
+        let link_ns = copy
+            .as_ref()
+            .map_or(0, |it| it.pack_bytes() * PACK_NS_PER_BYTE);
         self.active = Some(Migration {
             target,
             reply: request.reply,
             record: MoveRecord::new((topic, from, to), &request.reason, requested_ns),
             phase: Phase::Offered {
-                deadline_ns: cx.now.mono_ns + TIMEOUT_NS,
+                deadline_ns: cx.now.mono_ns + TIMEOUT_NS + link_ns,
             },
             export: copy.as_deref().map(Export::new),
             detached: None,

@@ -36,6 +36,8 @@ const STEP_WORK: u64 = 4_096;
 const REST_NS: u64 = 1_000_000_000;
 /// The rest grows by this much with each step of a sweep, which bounds the share of the CPU.
 const REST_PER_STEP_NS: u64 = 10_000_000;
+/// The time between attempts at a segment that cannot be read.
+const RETRY_NS: u64 = 60_000_000_000;
 /// How often a step that waits for an index page is retried.
 const POLL_NS: u64 = 1_000_000;
 /// Multiples of `log_bytes` at which the collector stops pausing, and at which appends wait.
@@ -117,6 +119,8 @@ pub(crate) struct Collector {
     /// Acks or trims may have left something to collect, at `rested_ns` or later.
     is_dirty: bool,
     rested_ns: u64,
+    /// When to try skipped segments again, or `u64::MAX`.
+    retry_ns: u64,
     /// The last round achieved nothing, so waiting for the next would not help an append.
     is_stuck: bool,
     /// The age of the oldest segment with live entries, as a multiple of `log_bytes`.
@@ -140,6 +144,7 @@ impl Collector {
             waiting_since_ns: 0,
             is_dirty: segments.packs().listed().next().is_some(),
             rested_ns: 0,
+            retry_ns: u64::MAX,
             is_stuck: false,
             lag: 0,
             hold_at: u64::MAX,
@@ -151,9 +156,10 @@ impl Collector {
     /// Returns when the next step is due, or `u64::MAX`.
     #[inline]
     pub(crate) fn due_ns(&self) -> u64 {
-        match self.is_dirty && matches!(self.phase, Phase::Idle) {
-            true => self.wake_ns.min(self.rested_ns),
-            false => self.wake_ns,
+        match self.phase {
+            Phase::Idle if self.is_dirty => self.wake_ns.min(self.rested_ns),
+            Phase::Idle => self.wake_ns.min(self.retry_ns),
+            _ => self.wake_ns,
         }
     }
 
@@ -254,7 +260,10 @@ impl Collector {
                     self.window = pack.take_window();
                 }
                 if let Some(is_written) = self.schedule(step, now_ns) {
-                    parts.io.stats.collections_failed += u64::from(!is_written);
+                    if !is_written {
+                        parts.io.stats.collections_failed += 1;
+                        self.retry_ns = self.retry_ns.min(now_ns + RETRY_NS);
+                    }
                     self.end_round(is_written, parts);
                 }
             }
@@ -275,8 +284,12 @@ impl Collector {
 
     fn begin_round(&mut self, parts: &mut Parts<'_>) {
         let segments = &mut parts.io.segments;
+        if parts.io.now_ns >= self.retry_ns {
+            self.retry_ns = u64::MAX;
+            segments.retry_skipped();
+        }
         // On a full disk the log does not roll, so even the newest segment cannot grow old.
-        let through = match parts.is_disk_full {
+        let through = match parts.is_disk_full && self.log_bytes != u64::MAX {
             true => segments.pinned().min_by_key(|it| it.age),
             false => self.oldest_due(segments),
         };

@@ -21,7 +21,7 @@ use crate::queue::OpId;
 use crate::read::plan::is_near;
 use crate::segment::Io;
 use crate::segment::packs::PackFile;
-use crate::segment::slot::{Live, SegmentSlot};
+use crate::segment::slot::SegmentSlot;
 use crate::topic::table::TopicRef;
 
 /// The size of a read, which bounds the work of copying its entries in one turn.
@@ -39,7 +39,7 @@ struct Cursor {
 
 /// An entry of the read in flight.
 #[derive(Clone, Debug)]
-struct Copy {
+struct Placement {
     from: Range<usize>,
     to: usize,
     piece: usize,
@@ -78,7 +78,7 @@ pub(super) struct PackWriter {
     cursors: Vec<Cursor>,
     /// The file and offset of each cursor's next entry.
     order: BinaryHeap<Reverse<(SegmentSlot, u32, usize)>>,
-    copies: Vec<Copy>,
+    placements: Vec<Placement>,
     /// The index pages, which follow the entries from `index_at` on.
     index: Vec<u8>,
     index_at: u64,
@@ -111,7 +111,7 @@ impl PackWriter {
             read: PageBuf::default(),
             cursors: Vec::new(),
             order: BinaryHeap::new(),
-            copies: Vec::new(),
+            placements: Vec::new(),
             index: Vec::new(),
             index_at: 0,
             publish_time,
@@ -161,7 +161,10 @@ impl PackWriter {
                 self.read = buffer;
                 match (is_intact, is_last, is_complete) {
                     (false, false, _) => self.submit_read(file, offset, attempts + 1, parts.io),
-                    (false, true, false) => self.fail(parts.io),
+                    (false, true, false) => {
+                        parts.io.segments.skip(file);
+                        self.fail(parts.io)
+                    }
                     _ => self.read_or_store(parts.io),
                 }
             }
@@ -240,7 +243,7 @@ impl PackWriter {
         };
         let offset = u64::from(first) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         let mut stop = u64::from(first);
-        self.copies.clear();
+        self.placements.clear();
         while let Some(mut next) = self.order.peek_mut() {
             let cursor = &mut self.cursors[next.0.2];
             let Source { page, records, .. } = &mut cursor.source;
@@ -249,14 +252,14 @@ impl PackWriter {
                 .expect("the cursor is not at its end");
             location.segment = next.0.0;
             let end = page.stored_end(records.start, &location);
-            let fits = self.copies.is_empty() || end <= offset + READ_BYTES;
+            let fits = self.placements.is_empty() || end <= offset + READ_BYTES;
             if !fits || !is_near(file, stop, &location) {
                 break;
             }
             let from = (u64::from(location.offset) - offset) as usize..(end - offset) as usize;
             let (to, piece) = (cursor.to, cursor.piece);
             (cursor.to, stop, records.start) = (to + from.len(), end, records.start + 1);
-            self.copies.push(Copy { from, to, piece });
+            self.placements.push(Placement { from, to, piece });
             match page.get(records.start) {
                 Some(location) => next.0.1 = location.offset,
                 None => drop(PeekMut::pop(next)),
@@ -292,7 +295,7 @@ impl PackWriter {
     /// Copies the entries of a read to the window. Returns whether all are intact.
     fn copy(&mut self, read: &[u8], io: &mut Io) -> bool {
         let (window, mut are_intact) = (self.window.as_mut_slice(), true);
-        for Copy { from, to, piece } in self.copies.iter().cloned() {
+        for Placement { from, to, piece } in self.placements.iter().cloned() {
             let (stored, summary) = (&read[from], &mut self.pieces[piece].summary);
             window[to..to + stored.len()].copy_from_slice(stored);
             io.stats.collected_bytes += stored.len() as u64;
@@ -338,13 +341,11 @@ impl PackWriter {
     fn record(&mut self, crc: u32, parts: &mut Parts<'_>) {
         let summaries = self.pieces.iter().map(|it| &it.summary);
         let (id, alias, packs) = (self.id, None, parts.io.segments.packs_mut());
-        let pack = packs.insert(PackFile {
-            reference: PackRef { id, crc, alias },
-            bytes: self.stored,
-            entry_bytes: summaries
-                .map(|it| Live::new(it.entries(), it.bytes).bytes)
-                .sum(),
-        });
+        let pack = packs.insert(PackFile::new(
+            PackRef { id, crc, alias },
+            self.stored,
+            summaries,
+        ));
         parts.writer.record_pack(packs.list(pack));
         parts.io.stats.packs_written += 1;
         (self.state, self.next) = (State::Install(pack), 0);

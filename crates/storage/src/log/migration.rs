@@ -52,6 +52,14 @@ pub struct CopyStart {
     next_ledger: u64,
 }
 
+impl CopyStart {
+    /// Returns the size of the packs.
+    #[must_use]
+    pub fn pack_bytes(&self) -> u64 {
+        self.packs.iter().map(|file| file.bytes).sum()
+    }
+}
+
 /// The state of a topic other than its entries.
 #[derive(Clone, Debug, Default)]
 pub struct CopyState {
@@ -162,7 +170,12 @@ impl Log {
             return CopyState::default();
         };
         let subs = topic.cursors().keys();
-        let extents = topic.index().extents_from(0).enumerate();
+        let most = if topic.index().has_loaded() {
+            usize::MAX
+        } else {
+            1
+        };
+        let extents = topic.index().extents_from(0).take(most).enumerate();
         let extents = extents.filter(|(at, extent)| *at == 0 || extent.is_loaded());
         CopyState {
             packed_from: topic.first().min(topic.index().tail().first()),

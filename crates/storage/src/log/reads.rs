@@ -127,6 +127,14 @@ impl Log {
         }
     }
 
+    /// Returns whether the last read of any of the topic's entries or pages has failed.
+    #[must_use]
+    pub fn has_read_failure(&self, slot: TopicSlot) -> bool {
+        self.topics
+            .get(slot)
+            .is_some_and(|it| it.reads().has_failure())
+    }
+
     /// Returns the failure of an entry whose last read failed.
     #[must_use]
     pub fn read_failure(&self, slot: TopicSlot, ordinal: u64) -> Option<&ReadFailure> {

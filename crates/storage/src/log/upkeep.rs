@@ -73,11 +73,11 @@ impl Log {
         !is_missing
     }
 
-    /// Returns whether the sums from `ordinal` on are exact.
+    /// Returns whether the count of messages from `ordinal` on is exact.
     #[must_use]
     pub fn is_exact_from(&self, slot: TopicSlot, ordinal: u64) -> bool {
         let next = self.index(slot).and_then(|it| it.extent_from(ordinal));
-        next.is_none_or(|it| it.is_loaded() || ordinal <= it.first())
+        next.is_none_or(|it| it.is_countable() || ordinal <= it.first())
     }
 
     /// Returns the number of live entries.
@@ -110,9 +110,10 @@ impl Log {
 
     /// Returns the holes from `ordinal` on, in order.
     pub fn holes(&self, slot: TopicSlot, ordinal: u64) -> impl Iterator<Item = Range<u64>> {
-        self.index(slot)
-            .into_iter()
-            .flat_map(move |it| it.holes(ordinal))
+        let index = self
+            .index(slot)
+            .filter(|it| it.count_holes(self.first(slot)) > 0);
+        index.into_iter().flat_map(move |it| it.holes(ordinal))
     }
 
     /// Returns the extents that have entries with a delivery time or deadline, each as its ordinals

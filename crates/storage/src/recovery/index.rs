@@ -173,10 +173,14 @@ impl IndexBuilder {
         let has_extents = self.index.has_extents();
         for cursor in topic.cursors().values().filter(|_| has_extents) {
             let ranges = cursor.acked().flat_map(|(at, count)| [at, at.nth(count)]);
-            let mark = cursor.mark_position().map(|last| last.nth(1));
-            for bound in ranges.chain(mark) {
+            let mark = cursor.mark_position().map(|last| (last.nth(1), true));
+            for (bound, is_mark) in ranges.map(|it| (it, false)).chain(mark) {
                 let ordinal = self.ordinal_from(bound);
-                if (self.index.extent_from(ordinal)).is_some_and(|it| it.first() < ordinal) {
+                let extent = self
+                    .index
+                    .extent_from(ordinal)
+                    .filter(|it| it.first() < ordinal);
+                if extent.is_some_and(|it| is_mark || !it.is_countable()) {
                     self.load(ordinal, segments, read)?;
                 }
             }

@@ -15,7 +15,6 @@ use crate::recovery::replay::replay;
 use crate::recovery::scan::ReadAt;
 use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 use crate::segment::packs::PackFile;
-use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::store::Store;
 use crate::topic::index::Location;
@@ -152,14 +151,8 @@ impl Rebuilder {
             if crc != reference.crc {
                 return Err(damaged(info, 0, "it is not the pack that the log recorded"));
             }
-            let sizes = summaries
-                .iter()
-                .map(|it| Live::new(it.entries(), it.bytes).bytes);
-            let slot = self.segments.packs_mut().insert(PackFile {
-                reference,
-                bytes: info.bytes,
-                entry_bytes: sizes.sum(),
-            });
+            let file = PackFile::new(reference, info.bytes, summaries.iter());
+            let slot = self.segments.packs_mut().insert(file);
             self.segments.packs_mut().list(slot);
             slots.push(slot);
             for summary in summaries {

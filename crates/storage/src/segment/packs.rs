@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use slab::Slab;
 
-use crate::format::pack::PackRef;
+use crate::format::pack::{PackRef, Summary};
 use crate::op::SegmentId;
 use crate::segment::slot::{Live, SegmentSlot};
 
@@ -21,6 +21,23 @@ pub(crate) struct PackFile {
     pub(crate) entry_bytes: u64,
 }
 
+impl PackFile {
+    pub(crate) fn new<'a>(
+        reference: PackRef,
+        bytes: u64,
+        summaries: impl Iterator<Item = &'a Summary>,
+    ) -> PackFile {
+        let entry_bytes = summaries
+            .map(|it| Live::new(it.entries(), it.bytes).bytes)
+            .sum();
+        PackFile {
+            reference,
+            bytes,
+            entry_bytes,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Pack {
     file: PackFile,
@@ -29,7 +46,7 @@ struct Pack {
     pins: u32,
     /// Checkpoints list it: the file exists, and no block has its `freed` record.
     is_listed: bool,
-    /// Has a damaged index page, so merging it would drop entries that repair can still find.
+    /// Cannot be read, or has a damaged index page, so merging it would drop entries that repair can still find.
     quarantined: bool,
 }
 

@@ -39,6 +39,8 @@ struct Segment {
     sealed_at: u64,
     /// The index has moved some of its entries to extents, which should be packed soon.
     has_extents: bool,
+    /// The collector could not read it, and leaves it out for a while.
+    is_skipped: bool,
     /// Has stored entries, whether live or trimmed.
     has_entries: bool,
     reads_in_flight: u32,
@@ -109,6 +111,7 @@ impl Segments {
             live: Live::default(),
             sealed_at: self.sealed_bytes,
             has_extents: false,
+            is_skipped: false,
             has_entries: false,
             reads_in_flight: 0,
             quarantined: false,
@@ -151,10 +154,25 @@ impl Segments {
         &mut self.extent_memory
     }
 
+    /// Keeps a file from being collected: a segment until [`Segments::retry_skipped`], a pack until
+    /// the log is reopened.
+    pub(crate) fn skip(&mut self, slot: SegmentSlot) {
+        match slot.is_pack() {
+            true => _ = self.packs.quarantine(slot),
+            false => self.get_mut(slot).is_skipped = true,
+        }
+    }
+
+    pub(crate) fn retry_skipped(&mut self) {
+        self.slab
+            .iter_mut()
+            .for_each(|(_, it)| it.is_skipped = false);
+    }
+
     /// Returns the segments that only their live entries keep from being freed.
     pub(crate) fn pinned(&self) -> impl Iterator<Item = Pinned> {
         let sealed = self.in_state(SegmentState::Sealed);
-        let pinned = sealed.filter(|(_, it)| it.synced && it.live.entries > 0);
+        let pinned = sealed.filter(|(_, it)| it.synced && it.live.entries > 0 && !it.is_skipped);
         pinned.map(|(slot, it)| Pinned {
             slot,
             age: self.age(slot),

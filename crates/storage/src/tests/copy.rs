@@ -118,7 +118,8 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
             cursor,
             "seed {seed}"
         );
-        let found = (0..to.log.end(copied)).map(|at| to.log.position(copied, at));
+        let found =
+            (to.log.first(copied)..to.log.end(copied)).map(|at| to.log.position(copied, at));
         assert!(found.eq(positions.into_iter().chain([Some(next)])));
         assert_eq!(
             to.bodies(copied, 0),

@@ -66,6 +66,9 @@ fn options(rng: &mut Rng) -> Options {
         segment_bytes: if rng.one_in(4) { 1 << 20 } else { 64 << 10 },
         tail_bytes: 16 << 10 << rng.below(3),
         read_buffers: 2 + rng.below(6) as u32,
+        // The model expects no holes. The simulator covers collection.
+        log_bytes: u64::MAX,
+        spares_min: 2,
         spares_max: 2 + rng.below(3) as u32,
         block_bytes: 4096 << rng.below(5),
         commit_bytes: 4096 << rng.below(6),

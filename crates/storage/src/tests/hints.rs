@@ -227,7 +227,7 @@ fn a_directory_of_an_older_format_is_refused_by_name_and_number() {
         }
     );
     let text = error.to_string();
-    let wanted = format!("format {VERSION}");
+    let wanted = format!("formats 3 to {VERSION}");
     assert!(
         text.contains("has format 1") && text.contains(&wanted),
         "{text}"

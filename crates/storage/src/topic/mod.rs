@@ -315,8 +315,10 @@ impl TopicState {
     /// Trims a durable topic as far as its entries are ready, and defers the rest.
     #[inline(never)]
     fn trim_stored(&mut self, before: u64, cache: &mut Cache, segments: &mut Segments) {
+        // What a missing page holds back is not deferred: a seek may need it once the page is there.
+        let before = self.index.releasable(before);
         self.trim_target = self.trim_target.max(before);
-        let before = self.index.releasable(before.min(self.ready));
+        let before = before.min(self.ready);
         if before <= self.first {
             return;
         }

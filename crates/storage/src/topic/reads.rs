@@ -94,6 +94,10 @@ impl ReadState {
         Some(self.in_flight.iter().find(|it| it.contains(&ordinal))?.end)
     }
 
+    pub(crate) fn has_failure(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
     pub(crate) fn failure(&self, ordinal: u64) -> Option<&ReadFailure> {
         self.failures.get(&ordinal)
     }

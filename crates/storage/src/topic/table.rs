@@ -39,7 +39,7 @@ pub(crate) struct Topic {
     durability: Durability,
     generation: u32,
     state: Option<Box<TopicState>>,
-    description: Option<Description>,
+    description: Option<Box<Description>>,
 }
 
 impl Topic {
@@ -111,7 +111,7 @@ impl Topics {
         if durability.is_stored()
             && let Some(recovered) = self.unopened.remove(&key)
         {
-            topic.description = recovered.description().cloned();
+            topic.description = recovered.description().cloned().map(Box::new);
             topic.state = recovered.open().map(Box::new);
         }
         let Some(slot) = self.vacant.pop() else {
@@ -250,11 +250,11 @@ impl Topics {
     }
 
     pub(crate) fn description(&self, slot: TopicSlot) -> Option<&Description> {
-        self.row(slot).description.as_ref()
+        self.row(slot).description.as_deref()
     }
 
     pub(crate) fn set_description(&mut self, slot: TopicSlot, description: Description) {
-        self.rows[slot.0 as usize].description = Some(description);
+        self.rows[slot.0 as usize].description = Some(Box::new(description));
     }
 
     #[inline]

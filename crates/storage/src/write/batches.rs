@@ -154,8 +154,9 @@ impl Batches {
                     let from = ledgers.ordinal_at_or_after(at, first, end);
                     let to = ledgers.ordinal_after(at.last_of(count), first, end);
                     cursor.ack(from, to, ledgers);
-                    let count = u32::try_from(count).unwrap_or(u32::MAX);
-                    self.reserve(ACKED_SECTION_BYTES).push_acked(key, at, count);
+                    for (at, count) in at.chunks(count) {
+                        self.reserve(ACKED_SECTION_BYTES).push_acked(key, at, count);
+                    }
                 }
             }
             AckDelta::Batch(sets) => {

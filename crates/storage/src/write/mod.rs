@@ -476,14 +476,14 @@ impl Writer {
         if !self.can_stage(size.pages * PAGE_BYTES) {
             return Err(Wait::Completion);
         }
-        // Acks may use only half of the reserve. Arriving one by one, they would otherwise leave no
-        // room for the records and checkpoints that free a segment.
-        let reserve = if batch.has_entries() {
-            reserve_pages(&io.segments)
-        } else if batch.freed().is_empty() && !self.checkpoint.is_active() {
-            reserve_pages(&io.segments) / 2
-        } else {
-            0
+        // Acks may use only half of the reserve, and freed packs a little more. Arriving one by one,
+        // they would otherwise leave no room for the records and checkpoints that free a segment.
+        let reserve = reserve_pages(&io.segments);
+        let reserve = match batch.freed() {
+            _ if batch.has_entries() => reserve,
+            freed if self.checkpoint.is_active() || freed.iter().any(|it| !it.is_pack()) => 0,
+            [] => reserve / 2,
+            _ => reserve * 3 / 8,
         };
         if io.segments.active().is_none() {
             let spare = allocator.spare_for(batch.has_entries(), &io.segments);

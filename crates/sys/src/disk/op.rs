@@ -118,6 +118,11 @@ pub enum FileTask {
         /// The file to remove.
         path: PathBuf,
     },
+    /// Removes a file if it exists. It may be there again after a crash.
+    Discard {
+        /// The file to remove.
+        path: PathBuf,
+    },
     /// Evicts a file's clean pages from the page cache.
     DropCache {
         /// The file to evict.

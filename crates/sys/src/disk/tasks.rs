@@ -99,6 +99,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             (prewrite(&path, range, closing), None)
         }
         FileTask::Unlink { path } => (unlink(&path).inspect(|_| restore()), None),
+        FileTask::Discard { path } => (discard(&path).inspect(|_| restore()), None),
         FileTask::DropCache { .. } => (
             work.file.map_or(Ok(()), |file| file.forget()).map(|()| 0),
             None,
@@ -240,13 +241,17 @@ fn prewrite(path: &Path, range: Range<u64>, closing: &AtomicBool) -> io::Result<
 }
 
 fn unlink(path: &Path) -> io::Result<usize> {
+    discard(path)?;
+    sync_dir(parent(path)).map(|()| 0)
+}
+
+fn discard(path: &Path) -> io::Result<usize> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(with_path("unlink", path, &error));
         }
         _ => record_effect("unlink", path),
     }
-    sync_dir(parent(path))?;
     Ok(0)
 }
 

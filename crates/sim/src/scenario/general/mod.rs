@@ -600,6 +600,8 @@ fn log_options(rng: &mut Rng, shard: usize) -> LogOptions {
         read_buffer_bytes: 16 << 10 << rng.below(2),
         gather_bytes_max: 32 << 10 << rng.below(4),
         slice_bytes: 4_096 << rng.below(5),
+        // The model expects no holes. Collection has its own scenario.
+        log_bytes: u64::MAX,
         spares_min: 2,
         spares_max: 2 + rng.below(3) as u32,
         memory_backlog_bytes: 64 << 10 << rng.below(5),

@@ -60,8 +60,6 @@ struct Topic {
     /// Numbers of the entries published since the last restart.
     sent: Vec<usize>,
     consumers: [Option<Consumer>; SUBS],
-    /// An entry was acked without being delivered, so a backlog may be an estimate.
-    has_blind_acks: bool,
 }
 
 fn log_options(rng: &mut Rng) -> LogOptions {
@@ -202,7 +200,6 @@ impl World {
                 );
             }
             Step::InvalidAck { pick, kind, .. } => {
-                self.topics[topic].has_blind_acks = true;
                 let from = usize::from(pick) * stored.len() / 256;
                 self.ack(
                     sub,
@@ -471,12 +468,15 @@ impl World {
     }
 
     fn check_backlogs(&mut self) -> Check {
+        let had_outage = self.shards.disks.iter().any(|disk| disk.had_outage);
         for core in &mut self.shards.cores {
             core.check_reasons()?;
+            // An ack of an unread entry is estimated until its page has been read.
+            let is_exact = core.broker().log().stats().reads_in_flight == 0 && !had_outage;
             for stats in topic_stats(core, self.shards.now)? {
                 let topic = TOPICS.iter().position(|&name| name == stats.name);
                 let topic = &self.topics[topic.expect("it is one of ours")];
-                for sub in stats.subscriptions.iter().filter(|_| !topic.has_blind_acks) {
+                for sub in stats.subscriptions.iter().filter(|_| is_exact) {
                     let at = SUB_NAMES.iter().position(|&name| name == sub.name);
                     let bounds = topic
                         .entries

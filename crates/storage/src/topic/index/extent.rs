@@ -167,6 +167,11 @@ impl Extent {
         self.page.is_some()
     }
 
+    /// Returns whether the messages in any part of it can be counted exactly.
+    pub(crate) fn is_countable(&self) -> bool {
+        self.is_loaded() || self.totals.messages == u64::from(self.entries())
+    }
+
     pub(crate) fn loaded_ns(&self) -> u64 {
         self.loaded_ns
     }
@@ -296,6 +301,11 @@ impl Extent {
             page.push(location, &hints);
         }
         (self.page, self.loaded_ns) = (Some(Arc::new(page)), now_ns);
+    }
+
+    pub(super) fn is_placeholder(&self) -> bool {
+        let first = self.page().and_then(|(page, live)| page.get(live.start));
+        first.is_some_and(|it| it.offset == 0)
     }
 
     pub(super) fn unload(&mut self) {

@@ -329,13 +329,17 @@ impl Index {
         let rest = self.extents[index].without(removed);
         let gone =
             self.extents[index].totals() - rest.as_ref().map(Extent::totals).unwrap_or_default();
-        for earlier in self.extents.range_mut(..index) {
-            earlier.through = earlier.through + gone;
-        }
         if let Some(rest) = rest {
             self.set(index, rest, segments);
         } else if let Some(extent) = self.extents.remove(index) {
             self.uncount(&extent, segments);
+        }
+        // Only differences of the running sums matter, so either side can take the change.
+        match index < self.extents.len() / 2 {
+            true => (self.extents.range_mut(..index)).for_each(|it| it.through = it.through + gone),
+            false => {
+                (self.extents.range_mut(index..)).for_each(|it| it.through = it.through - gone)
+            }
         }
     }
 
@@ -397,11 +401,15 @@ impl Index {
     /// Takes the page and the trimmed start of an extent from the log that this index was copied
     /// from.
     pub(crate) fn adopt(&mut self, theirs: &Extent, segments: &mut Segments) {
-        self.update(theirs.first(), segments, |ours| {
+        let file = self.update(theirs.first(), segments, |ours| {
             // The sums of earlier extents no longer add up, but all of them are about to be trimmed.
             let through = ours.through;
             *ours = theirs.in_file(ours.file());
             ours.through = through;
+            ours.file()
         });
+        if theirs.is_placeholder() {
+            segments.quarantine(file);
+        }
     }
 }

@@ -134,6 +134,16 @@ pub enum OpenError {
         /// The newest format that this version reads.
         newest: u32,
     },
+    /// The folder of a shard that owns durable topics is missing.
+    #[error(
+        "{} is missing, but the metadata lists topics in it: restore it from a backup, or discard \
+         their entries with `pelton log repair` or Builder::accept_loss",
+        dir.display()
+    )]
+    NoShard {
+        /// The expected path of the folder.
+        dir: PathBuf,
+    },
 }
 
 impl OpenError {

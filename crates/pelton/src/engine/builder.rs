@@ -228,8 +228,8 @@ impl Builder {
 
     /// Opens the engine even if log data is missing, and reports the loss. Disabled by default.
     ///
-    /// This covers missing segments that held live entries, and a log that is shorter than when the
-    /// engine was last opened or closed.
+    /// This covers missing files that held live entries, the missing folder of a shard with durable
+    /// topics, and a log that is shorter than when the engine was last opened or closed.
     pub fn accept_loss(mut self, accept: bool) -> Builder {
         self.options.log.accept_loss = accept;
         self

@@ -311,3 +311,45 @@ fn damage(dir: &std::path::Path, what: &[u8]) {
     }
     assert_eq!(found, 1, "the payload is stored as it is, once");
 }
+
+#[test]
+fn sizes_take_units_in_flags_and_in_the_configuration_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("pelton.toml");
+    let keys = [
+        "segment_bytes",
+        "log_bytes",
+        "memory_backlog_bytes",
+        "max_message_bytes",
+    ];
+    std::fs::write(
+        &file,
+        keys.map(|key| format!("{key} = \"1MiB\"\n")).concat(),
+    )
+    .unwrap();
+    let flags = Vec::from(keys.map(|key| format!("--{}=1MiB", key.replace('_', "-"))));
+    for flags in [flags, vec![format!("--config={}", file.display())]] {
+        let flags = flags.iter().map(String::as_str);
+        let out = pelton(&Vec::from_iter(
+            ["serve", "--print-config"].into_iter().chain(flags),
+        ));
+        for key in keys {
+            let line = format!("\n{key} = 1048576\n");
+            assert!(text(&out.stdout).contains(&line), "{}", text(&out.stderr));
+        }
+    }
+    for flag in [
+        "--log-bytes=0MiB",
+        "--segment-bytes=4GiB",
+        "--segment-bytes=1KiB",
+    ] {
+        let out = pelton(&["serve", "--print-config", flag]);
+        assert_eq!(out.status.code(), Some(2), "{flag}");
+    }
+}
+
+#[test]
+fn the_help_of_log_says_that_repair_changes_the_directory() {
+    let help = text(&pelton(&["log", "--help"]).stdout);
+    assert!(help.contains("only repair changes it"), "{help}");
+}

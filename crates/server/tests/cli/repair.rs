@@ -4,11 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use pelton::{Position, inspect};
+use pelton::{OnDrop, OpenError, Position, inspect};
 use pelton_shard::{Kv, KvWrite};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::stocked::{Backlogs, assert_backlogs, backlog, builder, copy_of, snapshot, stock};
+use crate::stocked::{
+    Backlogs, assert_backlogs, backlog, builder, copy_of, payload, snapshot, stock,
+};
 use crate::{pelton, text};
 
 fn log(command: &str, dir: &Path, flags: &[&str]) -> (Option<i32>, String) {
@@ -142,6 +144,10 @@ fn a_flipped_bit_loses_only_the_message_that_it_is_in() {
         );
         let report = repair(dir.path());
         assert_eq!(report["lost_entries"], lost, "{report:#}");
+        assert!(
+            report["may_have_lost_more"] == false && !out.contains("at least"),
+            "{out}"
+        );
         assert_eq!(report["shards"].as_array().unwrap().len(), 1);
         assert_backlogs(dir.path(), 2, &without_lost(&backlogs, &report));
     }
@@ -286,7 +292,7 @@ fn lost_corrupt_or_outdated_metadata_is_rebuilt_from_the_logs() {
             report["metadata"] == state && report["shards"][0].is_null(),
             "{report:#}"
         );
-        assert_eq!(report["placeholders"], serde_json::json!([]));
+        assert_eq!(report["placeholders"], json!([]));
         assert_backlogs(dir.path(), 2, &backlogs);
         assert_eq!(
             backlog(&builder(dir.path(), 2).open().unwrap(), "later", "s").len(),
@@ -339,6 +345,17 @@ fn topics_of_an_earlier_format_get_placeholder_names_when_the_metadata_is_lost()
 #[test]
 fn the_loss_of_the_servers_store_is_accepted_and_named() {
     let (original, backlogs) = stock(1, 1, 10);
+    {
+        let engine = builder(original.path(), 1).open().unwrap();
+        for name in [
+            "p-partition-0",
+            "p-partition-10",
+            "p-partition-2",
+            "q-partition-01",
+        ] {
+            engine.topic(name).open().unwrap();
+        }
+    }
     let (key, value) = ("server-store".to_owned(), Some(Vec::new()));
     let meta = |dir: &Path| Kv::open(&dir.join("meta.redb")).unwrap();
     meta(original.path())
@@ -350,12 +367,27 @@ fn the_loss_of_the_servers_store_is_accepted_and_named() {
         if state == "corrupt" {
             fs::write(&path, [7; 5_000]).unwrap();
         }
+        let (code, out) = log("verify", dir.path(), &[]);
+        let line = format!("{}: server.redb", state.to_uppercase());
+        assert!(
+            code == Some(1) && out.contains(&line) && out.contains("NOT SOUND"),
+            "{out}"
+        );
         let (_, out) = log("repair", dir.path(), &["--dry-run"]);
+        assert!(
+            out.contains("BEFORE clients connect") && out.contains("topic \"p\": partitions 11"),
+            "{out}"
+        );
         assert!(
             out.contains("LOST: partition counts, policies, permissions"),
             "{out}"
         );
-        assert_eq!(repair(dir.path())["server_store"], state);
+        let report = repair(dir.path());
+        assert_eq!(report["server_store"], state);
+        assert_eq!(
+            report["partitioned"],
+            json!([{"name": "p", "partitions": 11}])
+        );
         assert!(
             meta(dir.path())
                 .load()
@@ -414,4 +446,111 @@ fn a_pack_without_a_log_is_damage_unless_an_interrupted_move_linked_it() {
         fs::write(dir.path().join(pack), []).unwrap();
         assert_eq!(report(dir.path(), &["--dry-run"])["was_sound"], is_sound);
     }
+}
+
+/// Returns a backup from a directory's first run, which has no high-water marks, with a message in
+/// `topic-N` on each shard.
+fn first_run(shards: usize) -> tempfile::TempDir {
+    let (live, backup) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let engine = builder(live.path(), shards).open().unwrap();
+    for shard in 0..shards {
+        let name = format!("topic-{shard}");
+        let topic = engine.topic(&name).open().unwrap();
+        if topic.shard() != shard {
+            engine.move_topic(&name, shard as u32, "test").unwrap();
+        }
+        let _consumer = topic.subscribe("s").on_drop(OnDrop::Keep).open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        producer.send(payload(&name, 0)).unwrap().wait().unwrap();
+    }
+    engine.backup(backup.path().join("data")).unwrap();
+    copy_of(&backup.path().join("data"))
+}
+
+#[test]
+fn a_shard_folder_lost_in_the_first_run_fails_the_open_with_any_number_of_shards() {
+    let original = first_run(2);
+    for (lost, other) in [(0, 1), (1, 0)] {
+        let dir = copy_of(original.path());
+        let (dir, folder) = (dir.path(), dir.path().join(format!("shard-{lost}")));
+        fs::remove_dir_all(&folder).unwrap();
+        for shards in [2, 1, 3] {
+            let error = builder(dir, shards).open().unwrap_err();
+            assert!(
+                matches!(&error, OpenError::NoShard { dir } if *dir == folder),
+                "{error}"
+            );
+            assert!(!folder.exists() && !dir.join("shard-2").exists());
+        }
+        assert_eq!(log("verify", dir, &[]).0, Some(1));
+
+        for shards in [2, 1] {
+            let accepted = copy_of(dir);
+            let open = || builder(accepted.path(), shards);
+            drop(open().accept_loss(true).open().unwrap());
+            drop(open().open().expect("the loss was accepted"));
+        }
+
+        let topic = &repair(dir)["shards"][0]["topics"][0];
+        assert!(topic["may_have_lost_more"] == true && topic["last_kept"].is_null());
+        let engine = builder(dir, 2).open().unwrap();
+        let entries = |shard: usize| backlog(&engine, &format!("topic-{shard}"), "s").len();
+        assert_eq!((entries(lost), entries(other)), (0, 1));
+    }
+}
+
+#[test]
+fn a_shard_may_have_a_topic_before_its_first_segment() {
+    let dir = first_run(1);
+    let folder = dir.path().join("shard-0");
+    fs::remove_dir_all(&folder).unwrap();
+    fs::create_dir(&folder).unwrap();
+    assert_eq!(log("verify", dir.path(), &[]).0, Some(0));
+    builder(dir.path(), 2).open().unwrap();
+}
+
+#[test]
+fn a_topic_whose_last_entries_may_be_lost_says_so_and_names_the_last_kept() {
+    let (dir, _) = stock(1, 2, 1_500);
+    let dir = dir.path();
+    let (newest, _) = find(dir, "pack", "<topic-0 ").pop().unwrap();
+    fs::remove_file(newest).unwrap();
+    let (_, out) = log("repair", dir, &["--dry-run"]);
+    assert_eq!(out.matches("lost at least ").count(), 2, "{out}");
+    let report = repair(dir);
+    assert_eq!(report["may_have_lost_more"], true);
+    let kept = inspect::verify(dir).unwrap().shards.remove(0).topics;
+    assert_eq!(kept.len(), 2);
+    for (index, kept) in kept.iter().enumerate() {
+        let run = kept.runs.last().unwrap();
+        let Position { ledger, entry } = run.first.last_of(run.entries);
+        let topic = &report["shards"][0]["topics"][index];
+        assert_eq!(topic["may_have_lost_more"], true);
+        assert_eq!(
+            topic["last_kept"],
+            json!({"ledger": ledger, "entry": entry})
+        );
+        let line = format!("MAY BE LOST: anything sent after ledger {ledger} entry {entry},");
+        assert!(out.contains(&line), "{out}");
+    }
+}
+
+#[test]
+fn verify_mentions_an_unfinished_commit_only_if_there_is_one() {
+    let (clean, _) = stock(1, 1, 1_500);
+    let crashed = first_run(1);
+    let check = |dir: &Path, is_unfinished: bool| {
+        let (code, out) = log("verify", dir, &[]);
+        assert_eq!(code, Some(0), "{out}");
+        assert_eq!(out.contains("unfinished commit"), is_unfinished, "{out}");
+    };
+    check(clean.path(), false);
+    check(crashed.path(), false);
+    // Tears the last block.
+    let (path, _) = find(crashed.path(), "seg", "<topic-0 0>").remove(0);
+    change(&path, |bytes| {
+        let end = bytes.iter().rposition(|&byte| byte != 0).unwrap();
+        bytes[end - 7..=end].iter_mut().for_each(|it| *it = !*it);
+    });
+    check(crashed.path(), true);
 }

@@ -2,7 +2,7 @@
 //! packs per shard.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use pelton_broker::storage::{SegmentId, SegmentInfo};
@@ -37,12 +37,13 @@ pub(crate) fn shard_dir(dir: &Path, shard: u32) -> PathBuf {
     dir.join(format!("shard-{shard}"))
 }
 
-/// Locks and validates a data directory, creating it and its shard folders if needed.
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    let path = path.to_owned();
+    move |source| OpenError::Directory { path, source }
+}
+
+/// Locks and validates a data directory, creating it if needed.
 pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> {
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |source| OpenError::Directory { path, source }
-    };
     if !dir.exists() {
         create_private_dir(dir).map_err(failed(dir))?;
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -59,6 +60,12 @@ pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> 
     }
     disable_copy_on_write(dir);
     mark_format(dir)?;
+    sync_dir(dir).map_err(failed(dir))?;
+    Ok(lock)
+}
+
+/// Creates the shard folders that a directory lacks, and syncs it.
+pub(crate) fn create_shard_dirs(dir: &Path, shards: usize) -> Result<(), OpenError> {
     for index in 0..shards {
         let shard = shard_dir(dir, index as u32);
         if !shard.exists() {
@@ -66,8 +73,7 @@ pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> 
         }
         disable_copy_on_write(&shard);
     }
-    sync_dir(dir).map_err(failed(dir))?;
-    Ok(lock)
+    sync_dir(dir).map_err(failed(dir))
 }
 
 /// Returns the format that a directory is marked with, unless the mark is missing or damaged.

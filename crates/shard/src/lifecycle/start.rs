@@ -1,18 +1,21 @@
 //! Builds a shard. This runs on the shard's own thread, because an io_uring is bound to the thread
 //! that created it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use pelton_broker::storage::{Log, RecoverReport, Recovered};
-use pelton_broker::{Broker, Now, Options as BrokerOptions};
+use pelton_broker::storage::{Log, RecoverError, RecoverReport, Recovered};
+use pelton_broker::{Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{
     CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads, sync_dir,
 };
 
-use crate::backend::layout::{META_FILE, Records, lacks_metadata, lock_dir, shard_dir};
+use crate::backend::layout::{
+    META_FILE, Records, create_shard_dirs, lacks_metadata, lock_dir, shard_dir,
+};
 use crate::backend::local::LocalDisk;
 use crate::backend::recovery::{open_segments, recover, report_recovery};
 use crate::backend::simulated::World;
@@ -69,7 +72,19 @@ impl Resources {
             return Err(OpenError::NoMetadata { path });
         }
         let kv = Kv::open(&path).map_err(OpenError::metadata)?;
-        let records = kv.load().map_err(OpenError::Metadata)?;
+        let mut records = kv.load().map_err(OpenError::Metadata)?;
+        for shard in lost_shards(dir, options.shards, &records)? {
+            let reached = high_water::load(&records, options.shards)[shard as usize];
+            if !options.log.accept_loss {
+                return Err(lost_shard_error(shard_dir(dir, shard), reached));
+            }
+            if reached == 0 {
+                // Once the folder exists, only a mark makes recovery report the loss.
+                high_water::store(&kv, shard, 1).map_err(OpenError::Metadata)?;
+                records = kv.load().map_err(OpenError::Metadata)?;
+            }
+        }
+        create_shard_dirs(dir, options.shards)?;
         let pool = IoPool::new(pool_threads(options.shards)).map_err(OpenError::Pool)?;
         let data_dir = Some(DataDir {
             path: dir.to_owned(),
@@ -119,6 +134,32 @@ impl Resources {
 
     pub(super) fn disk_plan(&self) -> Option<&DiskPlan> {
         self.data_dir.as_ref().map(|dir| &dir.plan)
+    }
+}
+
+/// Returns those of the first `shards` that own a topic and have no folder. A crash cannot cause
+/// this: a folder is synced before its shard stores a topic, and removed after the last has left.
+/// An empty folder proves nothing, because a topic is stored before the first segment is created.
+fn lost_shards(dir: &Path, shards: usize, records: &Records) -> Result<BTreeSet<u32>, OpenError> {
+    let is_absent = |&shard: &u32| matches!(shard_dir(dir, shard).try_exists(), Ok(false));
+    let absent = BTreeSet::from_iter((0..shards as u32).filter(is_absent));
+    let mut lost = BTreeSet::new();
+    for (key, value) in records {
+        if !absent.is_empty() && key.starts_with(TOPIC_PREFIX) {
+            lost.extend(absent.get(&TopicRecord::decode(key, value)?.shard));
+        }
+    }
+    Ok(lost)
+}
+
+/// Describes the loss of a folder whose log had `reached` a block, or 0 if it has no mark.
+fn lost_shard_error(dir: PathBuf, reached: u64) -> OpenError {
+    match reached {
+        0 => OpenError::NoShard { dir },
+        _ => OpenError::Recover {
+            dir,
+            source: RecoverError::Short { found: 0, reached },
+        },
     }
 }
 

@@ -12,6 +12,13 @@ pub fn name(topic: &str, index: u32) -> String {
     format!("{topic}-partition-{index}")
 }
 
+/// Returns the topic and index that [`name`] turns into `partition`, if there are any.
+pub(crate) fn parse(partition: &str) -> Option<(&str, u32)> {
+    let (topic, index) = partition.rsplit_once("-partition-")?;
+    let index = index.parse().ok()?;
+    (name(topic, index) == partition).then_some((topic, index))
+}
+
 /// The reason a topic cannot have a given number of partitions.
 #[derive(Debug)]
 pub enum CountError {

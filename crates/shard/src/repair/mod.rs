@@ -8,6 +8,7 @@ mod executor;
 mod report;
 mod staging;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
 use crate::inspect::{Metadata, ShardLog, inspect_shard, list_files, read_store};
 use crate::lifecycle::plan::random_id;
+use crate::port::partition;
 
 pub use self::report::{FileDamage, RepairReport, RepairedShard, RepairedTopic};
 
@@ -95,6 +97,39 @@ impl Store {
             Store::Missing | Store::Corrupt => None,
         }
     }
+
+    /// Returns what is wrong with this store as the [`SERVER_FILE`] beside `meta`.
+    fn server_fault(&self, meta: &Store) -> Option<&'static str> {
+        let mut records = meta.records().into_iter().flatten();
+        match self {
+            Store::Missing => records
+                .any(|(key, _)| key == SERVER_MARK)
+                .then_some("missing"),
+            Store::Corrupt => Some("corrupt"),
+            Store::Intact(_) => None,
+        }
+    }
+}
+
+/// Returns "missing" or "corrupt" if that is why a server would refuse a directory's `server.redb`.
+/// It changes nothing.
+///
+/// # Errors
+/// If a store cannot be read.
+pub fn server_store_fault(dir: &Path) -> Result<Option<&'static str>, OpenError> {
+    let meta = Store::read(&dir.join(META_FILE))?;
+    Ok(Store::read(&dir.join(SERVER_FILE))?.server_fault(&meta))
+}
+
+/// Returns the topics that have partitions, each with the count that includes the last of them.
+fn partitioned(metadata: &RebuiltMetadata, shards: usize) -> Vec<(String, u32)> {
+    let mut counts = BTreeMap::new();
+    let topics = (0..shards as u32).flat_map(|shard| metadata.topics_of(shard));
+    for (parent, index) in topics.filter_map(|(record, _)| partition::parse(&record.name)) {
+        let count = counts.entry(parent.to_owned()).or_insert(0);
+        *count = index.saturating_add(1).max(*count);
+    }
+    Vec::from_iter(counts)
 }
 
 /// What is wrong with a directory, and the metadata that it should have.
@@ -129,10 +164,8 @@ impl Findings {
             }
             logs.push(topics);
         }
-        let had_server = meta
-            .records()
-            .is_some_and(|it| it.iter().any(|(key, _)| key == SERVER_MARK));
-        let is_served = had_server || !matches!(server, Store::Missing);
+        let server_store = server.server_fault(&meta);
+        let is_served = server_store.is_some() || server.records().is_some();
         let prefix = if is_served { PULSAR_PREFIX } else { "" };
         let metadata = RebuiltMetadata::new(meta.records().map(Vec::as_slice), &logs, prefix);
         let report = RepairReport {
@@ -143,11 +176,8 @@ impl Findings {
                     .is_from_logs()
                     .then_some("invalid or older than the logs"),
             },
-            server_store: match server {
-                Store::Missing => had_server.then_some("missing"),
-                Store::Corrupt => Some("corrupt"),
-                Store::Intact(_) => None,
-            },
+            server_store,
+            partitioned: server_store.map_or_else(Vec::new, |_| partitioned(&metadata, shards)),
             placeholders: metadata.placeholders().to_vec(),
             ..RepairReport::default()
         };

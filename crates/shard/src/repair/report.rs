@@ -19,6 +19,9 @@ pub struct RepairReport {
     pub metadata: Option<&'static str>,
     /// What was wrong with `server.redb`, if its loss is accepted.
     pub server_store: Option<&'static str>,
+    /// If `server.redb` is lost, the topics that have durable partitions, each with the count that
+    /// their names imply. These counts must be set again before clients connect.
+    pub partitioned: Vec<(String, u32)>,
     /// The names given to topics whose own are lost.
     pub placeholders: Vec<String>,
     /// The text of an interrupted repair's report, if all that was left to do was to finish that
@@ -71,6 +74,12 @@ pub struct RepairedTopic {
     pub lost: Vec<EntryRun>,
     /// The number of lost entries that every subscription had acked.
     pub lost_acked: u64,
+    /// Whether entries may be lost that [`RepairedTopic::lost`] does not list: any after
+    /// [`RepairedTopic::last_kept`], and those at the end of an earlier ledger or in all of one.
+    pub may_have_lost_more: bool,
+    /// The position of the last entry kept. Without any, that of the last entry that had been
+    /// removed before the damage, if it is known.
+    pub last_kept: Option<Position>,
     /// The name and mark-delete position of each subscription.
     pub subscriptions: Vec<(String, Option<Position>)>,
 }
@@ -94,6 +103,13 @@ impl RepairReport {
     pub fn lost_entries(&self) -> u64 {
         let topics = self.shards.iter().flat_map(|shard| &shard.topics);
         topics.map(RepairedTopic::lost_entries).sum()
+    }
+
+    /// Returns whether entries may be lost that [`RepairReport::lost_entries`] does not count.
+    #[must_use]
+    pub fn may_have_lost_more(&self) -> bool {
+        let mut topics = self.shards.iter().flat_map(|shard| &shard.topics);
+        topics.any(|topic| topic.may_have_lost_more)
     }
 }
 
@@ -119,6 +135,9 @@ impl RepairedShard {
                     .map(|(first, entries)| EntryRun { first, entries })
                     .collect(),
                 lost_acked: topic.lost_acked,
+                // Only the lost index said which topics had entries in a file.
+                may_have_lost_more: !copied.is_exact,
+                last_kept: topic.last,
                 subscriptions: names.zip(topic.marks).collect(),
             }
         });
@@ -177,6 +196,16 @@ impl fmt::Display for RepairReport {
                  operations, but no message"
             )?;
         }
+        if !self.partitioned.is_empty() {
+            writeln!(
+                f,
+                "  set these counts BEFORE clients connect, or a client creates an unpartitioned \
+                 topic of that name, which blocks it:"
+            )?;
+        }
+        for (name, count) in &self.partitioned {
+            writeln!(f, "    topic {name:?}: partitions {count}")?;
+        }
         Ok(())
     }
 }
@@ -203,7 +232,15 @@ impl fmt::Display for RepairedShard {
         }
         for topic in &self.topics {
             let (name, kept, lost) = (&topic.name, topic.kept, topic.lost_entries());
-            write!(f, "  topic {name:?}: entries kept {kept}, lost {lost}")?;
+            let bound = if topic.may_have_lost_more {
+                "at least "
+            } else {
+                ""
+            };
+            write!(
+                f,
+                "  topic {name:?}: entries kept {kept}, lost {bound}{lost}"
+            )?;
             match topic.lost_acked {
                 0 => writeln!(f)?,
                 acked => writeln!(f, ", lost but already acked {acked}")?,
@@ -214,6 +251,14 @@ impl fmt::Display for RepairedShard {
                     1 => writeln!(f, "    LOST: ledger {ledger} entry {entry}")?,
                     _ => writeln!(f, "    LOST: ledger {ledger} entries {entry} to {last}")?,
                 }
+            }
+            match topic.last_kept {
+                _ if !topic.may_have_lost_more => {}
+                Some(Position { ledger, entry }) => writeln!(
+                    f,
+                    "    MAY BE LOST: anything sent after ledger {ledger} entry {entry}, the last position kept"
+                )?,
+                None => writeln!(f, "    MAY BE LOST: anything sent to this topic")?,
             }
             for (name, mark) in topic
                 .subscriptions

@@ -73,6 +73,8 @@ pub struct SalvagedTopic {
     pub lost: Vec<(Position, u64)>,
     /// The number of damaged entries that every subscription had acked.
     pub lost_acked: u64,
+    /// The position of the last entry that was copied or, without any, that had been trimmed.
+    pub last: Option<Position>,
     /// The mark-delete position of each kept subscription, in their order.
     pub marks: Vec<Option<Position>>,
 }
@@ -284,6 +286,7 @@ struct TopicCopy<'a> {
     partly_acked: BTreeSet<Position>,
     losses: Losses,
     entries: u64,
+    last: Option<Position>,
 }
 
 impl<'a> TopicCopy<'a> {
@@ -304,6 +307,7 @@ impl<'a> TopicCopy<'a> {
             partly_acked: cursors.flat_map(|it| it.partly_acked()).collect(),
             losses: Losses::new(state.trimmed(), &stored.suspects),
             entries: 0,
+            last: state.trimmed(),
         }
     }
 
@@ -338,6 +342,7 @@ impl<'a> TopicCopy<'a> {
             return Ok(());
         }
         self.entries += 1;
+        self.last = Some(meta.position);
         if let Some(log) = log {
             log.append(self.slot, stored, meta)?;
             if self.partly_acked.contains(&meta.position) {
@@ -369,6 +374,7 @@ impl<'a> TopicCopy<'a> {
             entries: self.entries,
             lost,
             lost_acked,
+            last: self.last,
             marks: cursors.iter().map(|&it| it?.mark_position()).collect(),
         })
     }

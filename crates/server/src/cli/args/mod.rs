@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Check(Check),
     /// Shows why a server's subscriptions and consumers are not receiving messages
     Explain(Explain),
-    /// Reads a data directory without changing it
+    /// Verifies, dumps or repairs a data directory; only repair changes it
     Log(Log),
     /// Serves Apache Pulsar clients until SIGTERM or Ctrl-C
     Serve(Box<Serve>),

@@ -117,18 +117,18 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes, allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<u64>,
 
-    /// Memory limit per shard for the backlog of in-memory topics, bytes; at its default it follows
-    /// --memory-limit
-    #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
+    /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; at its default
+    /// it follows --memory-limit
+    #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 
-    /// Size of a log segment, bytes; each shard preallocates four and a half
+    /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
     pub(crate) segment_bytes: u32,
 
-    /// Size of a shard's log beyond which its oldest live entries move to packs, bytes; at least one
-    /// segment is used
-    #[arg(long, value_name = "BYTES", default_value_t = 128 << 20, value_parser = at_least_1, allow_negative_numbers = true)]
+    /// Size of a shard's log beyond which its oldest live entries move to packs, bytes or e.g. 128MiB; at
+    /// least one segment is used
+    #[arg(long, value_name = "BYTES", default_value_t = 128 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
     pub(crate) log_bytes: u64,
 
     /// Acked entries that a durable topic without retention keeps for seeks, within its shard's two newest
@@ -141,7 +141,7 @@ pub(crate) struct Serve {
     )]
     pub(crate) acked_tail_entries: u32,
 
-    /// Maximum message size, bytes
+    /// Maximum message size, bytes or e.g. 5MiB
     #[arg(long, value_name = "BYTES", default_value_t = pelton_wire::MESSAGE_BYTES_MAX, value_parser = message_bytes, allow_negative_numbers = true)]
     pub(crate) max_message_bytes: u32,
 
@@ -267,17 +267,29 @@ fn memory_bytes(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected a whole number of bytes, KiB, MiB, GiB or TiB, e.g. 512MiB".into())
 }
 
+/// Parses any integer that fits, or a size with a unit.
+fn size<T: TryFrom<u64>>(text: &str) -> Option<T> {
+    let bytes = text.parse().or_else(|_| memory_bytes(text));
+    bytes.ok()?.try_into().ok()
+}
+
+fn positive_bytes(text: &str) -> Result<u64, String> {
+    size(text).filter(|&bytes| bytes > 0).ok_or_else(|| {
+        "expected an integer of at least 1, in bytes or with KiB, MiB, GiB or TiB".into()
+    })
+}
+
 fn segment_bytes(text: &str) -> Result<u32, String> {
-    match text.parse::<u32>() {
-        Ok(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
-        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB)".into()),
+    match size::<u32>(text) {
+        Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
+        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB), e.g. 64MiB".into()),
     }
 }
 
 /// The upper bound fits both a default segment and a protocol frame.
 fn message_bytes(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),
+    match size(text) {
+        Some(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),
         _ => Err("expected an integer from 1024 to 50331648 (48 MiB)".into()),
     }
 }

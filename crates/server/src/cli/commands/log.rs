@@ -10,8 +10,10 @@ use std::{
 use pelton::{
     Messages,
     inspect::{self, DirReport, DumpedEntry, ShardLog, TopicLog},
+    repair,
 };
 use pelton_load::units;
+use pelton_shard::{SERVER_FILE, broker::storage::Repair};
 use pelton_wire::{Batch, Compression, Entry};
 
 use crate::cli::outcome::{CliError, check_stdout, print};
@@ -30,8 +32,10 @@ const PLAIN: &str = "\x1b[0m";
 
 pub(crate) fn verify(dir: &Path) -> Result<(), CliError> {
     let report = inspect::verify(dir).map_err(|error| unreadable(dir, error))?;
-    print(&render(&report))?;
-    match report.is_sound() {
+    let server_fault = repair::server_store_fault(dir).map_err(|error| unreadable(dir, error))?;
+    let is_sound = report.is_sound() && server_fault.is_none();
+    print(&render(&report, server_fault, is_sound))?;
+    match is_sound {
         true => Ok(()),
         false => Err(CliError::Reported),
     }
@@ -76,7 +80,7 @@ fn unreadable(dir: &Path, error: impl std::fmt::Display) -> CliError {
     ))
 }
 
-fn render(report: &DirReport) -> String {
+fn render(report: &DirReport, server_fault: Option<&str>, is_sound: bool) -> String {
     let mut out = String::new();
     for shard in &report.shards {
         shard_lines(&mut out, shard);
@@ -87,7 +91,14 @@ fn render(report: &DirReport) -> String {
             "{RED}MISSING{PLAIN}: meta.redb, which names the topics: the directory cannot be opened without it"
         );
     }
-    let _ = match report.is_sound() {
+    if let Some(fault) = server_fault {
+        let _ = writeln!(
+            out,
+            "{RED}{}{PLAIN}: {SERVER_FILE}, which holds partition counts, policies, permissions and schemas: the server does not start",
+            fault.to_uppercase()
+        );
+    }
+    let _ = match is_sound {
         true => writeln!(
             out,
             "{GREEN}sound{PLAIN}: all confirmed data is present and readable"
@@ -135,11 +146,16 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
              confirmed; the next open truncates it"
         );
     }
-    if !shard.repairs.is_empty() {
+    // Every open also syncs segments and removes unused files, which says nothing about a commit.
+    let zeroed = shard.repairs.iter();
+    let zeroed = zeroed
+        .filter(|it| matches!(it, Repair::Zero { .. }))
+        .count();
+    if zeroed > 0 {
         let _ = writeln!(
             out,
-            "  the next open will apply {} (sync, truncate or zero) for an unfinished commit",
-            units::many(shard.repairs.len() as u64, "repair")
+            "  the next open will zero {} left by an unfinished commit",
+            units::many(zeroed as u64, "range")
         );
     }
     if let Some(reached) = found.reached {

@@ -33,15 +33,19 @@ pub(crate) fn run(dir: &Path, dry_run: bool, as_json: bool) -> Result<(), CliErr
 }
 
 fn to_json(report: &RepairReport, dry_run: bool) -> Value {
+    let partitioned = report.partitioned.iter();
+    let partitioned = partitioned.map(|(name, count)| json!({"name": name, "partitions": count}));
     json!({
         "schema": 1,
         "dry_run": dry_run,
         "was_sound": report.was_sound(),
         // The figures of an interrupted repair are only in its text.
         "lost_entries": report.interrupted.is_none().then(|| report.lost_entries()),
+        "may_have_lost_more": report.interrupted.is_none().then(|| report.may_have_lost_more()),
         "shards": Value::from_iter(report.shards.iter().map(shard_json)),
         "metadata": report.metadata,
         "server_store": report.server_store,
+        "partitioned": Value::from_iter(partitioned),
         "placeholders": report.placeholders,
         "interrupted": report.interrupted,
         "set_aside": report.set_aside.as_ref().map(|folder| folder.to_string_lossy()),
@@ -72,6 +76,8 @@ fn topic_json(topic: &RepairedTopic) -> Value {
         "kept": topic.kept,
         "lost": Value::from_iter(lost),
         "lost_acked": topic.lost_acked,
+        "may_have_lost_more": topic.may_have_lost_more,
+        "last_kept": topic.last_kept.map(position),
         "subscriptions": Value::from_iter(subs),
     })
 }

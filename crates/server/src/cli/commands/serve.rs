@@ -167,7 +167,7 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
             let cause = match source {
                 RecoverError::Missing { segments } => {
                     let files = Vec::from_iter(segments.iter().map(ToString::to_string)).join(", ");
-                    format!("segments with live entries are missing: {files}")
+                    format!("files with live entries are missing: {files}")
                 }
                 RecoverError::Short { found, reached } => format!(
                     "the log ends at block {found} but had reached block {reached}, so files were truncated or removed"
@@ -179,6 +179,10 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
                 dir.display()
             )
         }
+        OpenError::NoShard { dir } => format!(
+            "{} is missing, but the metadata lists topics in it; restore it from a copy, or keep what is left with `pelton log repair {data}`",
+            dir.display()
+        ),
         OpenError::Options(text) if text.starts_with("memory_limit") => format!(
             "{}; raise it, or lower --shards, --max-message-bytes or --memory-backlog-bytes",
             text.replacen("memory_limit", "--memory-limit", 1)
@@ -264,7 +268,26 @@ fn addresses(serve: &Serve, shards: usize, first: SocketAddr, offset: u16) -> Ve
 
 #[cfg(test)]
 mod tests {
+    use pelton_shard::broker::storage::SegmentId;
+
     use super::*;
+
+    #[test]
+    fn a_missing_pack_or_folder_is_not_called_a_segment() {
+        let (dir, segments) = (Path::new("d/shard-0"), vec![SegmentId::pack(1)]);
+        let source = RecoverError::Missing { segments };
+        let pack = OpenError::Recover {
+            dir: dir.into(),
+            source,
+        };
+        for error in [pack, OpenError::NoShard { dir: dir.into() }] {
+            let line = describe_open_error(&error, Path::new("d"));
+            assert!(
+                line.ends_with("`pelton log repair d`") && !line.contains("segment"),
+                "{line}"
+            );
+        }
+    }
 
     #[test]
     fn missing_segments_get_a_command_line_remedy() {

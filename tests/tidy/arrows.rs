@@ -1,26 +1,28 @@
 //! Checks the dependency graph of the workspace.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 14] = [
+const ALLOWED: [(&str, &[&str]); 15] = [
     (
-        "pelton-server",
+        "pelton-cli",
         &[
             "pelton",
+            "pelton-server",
             "pelton-shard",
             "pelton-load",
             "pelton-balance",
-            "pelton-metrics",
             "pelton-wire",
         ],
     ),
-    ("pelton-load", &["pelton", "pelton-metrics", "pelton-wire"]),
-    ("pelton", &["pelton-shard"]),
+    ("pelton-load", &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"]),
+    ("pelton", &["pelton-server", "pelton-shard"]),
+    ("pelton-server", &["pelton-shard", "pelton-metrics", "pelton-wire"]),
     (
         "pelton-shard",
         &[
@@ -30,6 +32,7 @@ const ALLOWED: [(&str, &[&str]); 14] = [
             "pelton-rings",
             "pelton-balance",
             "pelton-metrics",
+            "pelton-wire",
         ],
     ),
     ("pelton-sim", &["pelton-broker", "pelton-fakes"]),
@@ -143,4 +146,19 @@ fn every_package_takes_its_lints_from_the_workspace() {
         }
     }
     expect_none(&findings, "every package must inherit the workspace lints:");
+}
+
+#[test]
+fn only_the_server_feature_compiles_tokio_hyper_or_rustls() {
+    let compiled = |features: &str| {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["tree", "--offline", "--package=pelton", "--edges=no-dev"]);
+        cargo.args(["--prefix=none", "--features", features]);
+        let output = cargo.current_dir(root()).output().expect("cargo runs");
+        assert!(output.status.success(), "{output:?}");
+        let tree = String::from_utf8(output.stdout).expect("text");
+        ["tokio ", "hyper ", "rustls "].map(|name| tree.lines().any(|it| it.starts_with(name)))
+    };
+    assert_eq!(compiled("stream"), [false; 3]);
+    assert_eq!(compiled("server"), [true; 3]);
 }

@@ -11,7 +11,6 @@
 //!   over rounds, and noisy measurements are flagged.
 #![forbid(unsafe_code)]
 
-pub mod text;
 pub mod units;
 
 mod baseline;
@@ -32,6 +31,7 @@ pub use flow::{
     Expected, Figure as FlowFigure, FlowOptions, FlowReport, Scene, SceneClock, SceneResult, Value,
     flow,
 };
+pub use pelton_sys::text;
 pub use report::compare::{Comparison, Figure, Round};
 pub use report::hgrm::hgrm;
 pub use report::html::escape;

@@ -1,13 +1,12 @@
-//! The Pulsar-compatible server and the `pelton` command line.
+//! The Pulsar-compatible server. This crate is internal: programs use the feature `server` of crate
+//! `pelton`.
 //!
-//! [`run`] is the whole binary. To embed a server, open an engine with [`engine_options`] and pass it to
-//! [`Server::start`], or use [`BoundServer`] to add the admin API.
+//! `pelton serve` and `pelton::server` both start it with [`BoundServer`].
 //!
 //! Each module imports only from those below it.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `cli` | arguments, configuration file and subcommands |
 //! | `server` | startup and shutdown |
 //! | `admin` | the HTTP admin API |
 //! | `pulsar` | the binary protocol, served on the shard threads |
@@ -21,7 +20,6 @@
 mod admin;
 mod auth;
 mod catalog;
-mod cli;
 mod error;
 mod pulsar;
 mod registry;
@@ -30,9 +28,8 @@ mod state;
 mod topic;
 
 pub use crate::admin::MetricsDetail;
-pub use crate::auth::{ConfigError, FileError, SecurityOptions};
+pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
 pub use crate::catalog::PARTITIONS_MAX;
-pub use crate::cli::run;
 pub use crate::server::{
     BoundServer, SegmentTooSmall, Server, ServerOptions, StartError, engine_options,
 };

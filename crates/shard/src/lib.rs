@@ -66,7 +66,7 @@ pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
     Verdict as FactVerdict, disable_huge_pages, format_cpu_list, host_report, log, logging, nanos,
-    parse_cpu_list, raise_open_files, spawn_named,
+    parse_cpu_list, raise_open_files, spawn_named, text,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

@@ -17,6 +17,7 @@
 #[cfg(feature = "counting-alloc")]
 pub mod alloc;
 pub mod logging;
+pub mod text;
 
 mod clock;
 mod cpu;

@@ -1,14 +1,13 @@
 //! The level of detail of `/metrics`.
 
-use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
 use super::request::Request;
 use super::response::{HttpError, Result};
 
 /// The smallest object that has its own series in `/metrics`. Each level includes the previous ones.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum, serde::Serialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum MetricsDetail {
     /// Shards, connections and totals
@@ -25,8 +24,8 @@ pub enum MetricsDetail {
 impl MetricsDetail {
     /// Returns the level that a request asks for, or else this one.
     pub(super) fn or_requested(self, request: &Request) -> Result<MetricsDetail> {
-        let mut level = match request.query("detail")? {
-            Some(name) => MetricsDetail::from_str(&name, true).map_err(|_| {
+        let mut level: MetricsDetail = match request.query("detail")? {
+            Some(name) => serde_json::from_value(name.to_ascii_lowercase().into()).map_err(|_| {
                 HttpError::invalid(format!(
                     "parameter detail must be server, topic, subscription or consumer, not {name:?}"
                 ))

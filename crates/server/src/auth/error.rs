@@ -34,7 +34,7 @@ pub enum FileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Text(#[from] pelton_load::text::TextError),
+    Text(#[from] pelton_shard::text::TextError),
     #[error(
         "line {0} is not user:hash with a valid bcrypt or SHA-crypt hash; create it with `htpasswd -B`"
     )]

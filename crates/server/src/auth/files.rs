@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pelton_load::text;
+use pelton_shard::text;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject as _};
 

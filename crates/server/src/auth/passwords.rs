@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pelton_load::text::{self, TextError};
+use pelton_shard::text::{self, TextError};
 use sha_crypt::{Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
 
 use super::error::{ConfigError, FileError};

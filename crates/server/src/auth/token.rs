@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use pelton_load::text;
+use pelton_shard::text;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,10 @@ use super::{SecurityOptions, files, jwt_provider, x509};
 const SECRET_BYTES_MIN: usize = 32;
 
 /// Reads an HMAC secret as raw bytes, the format of `pulsar tokens create-secret-key`.
-pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
+///
+/// # Errors
+/// The file is unreadable or too short.
+pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
     files::load(path, |secret| match secret.len() {
         len @ ..SECRET_BYTES_MIN => Err(FileError::ShortSecret {
             len,
@@ -46,20 +49,26 @@ fn secret_keys(secret: &[u8]) -> Vec<DecodingKey> {
 
 /// The claims of a token to be signed.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct NewToken<'a> {
+pub struct NewToken<'a> {
     /// Unix seconds; `None` never expires.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) exp: Option<u64>,
-    pub(crate) sub: &'a str,
+    pub exp: Option<u64>,
+    /// The role.
+    pub sub: &'a str,
+    /// The audience.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) aud: Option<&'a str>,
+    pub aud: Option<&'a str>,
+    /// The issuer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) iss: Option<&'a str>,
+    pub iss: Option<&'a str>,
 }
 
 impl NewToken<'_> {
     /// Signs the claims with HS256.
-    pub(crate) fn sign(&self, secret: &[u8]) -> Result<String, Error> {
+    ///
+    /// # Errors
+    /// The secret is unusable.
+    pub fn sign(&self, secret: &[u8]) -> Result<String, Error> {
         jwt_provider::install();
         let header = Header {
             typ: None,

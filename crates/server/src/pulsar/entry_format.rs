@@ -18,10 +18,7 @@ pub(crate) const PULSAR: EntryFormat = EntryFormat {
     }),
 };
 
-/// Every stored Pulsar entry starts with the checksum marker. So does a library message of 270 bytes,
-/// so the checksum decides if the body also parses as library messages.
+/// A library message of 270 bytes starts with the checksum marker too, so the checksum decides.
 fn is_pulsar_entry(body: &[u8]) -> bool {
-    let mut messages = pelton::Messages::of(body);
-    messages.by_ref().for_each(drop);
-    body.starts_with(&[0x0e, 0x01]) && (!messages.intact() || Entry::decode(body).is_ok())
+    body.starts_with(&[0x0e, 0x01]) && Entry::decode(body).is_ok()
 }

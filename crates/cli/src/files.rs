@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use crate::cli::outcome::CliError;
+use crate::outcome::CliError;
 
 /// Checks that `path` is writable and is not `input`, without changing it, so that a typo is reported
 /// before a long run.

@@ -3,7 +3,7 @@
 use pelton_load::FlowOptions;
 
 use super::bench::with_progress;
-use crate::cli::{
+use crate::{
     args::Flow,
     outcome::{CliError, print},
 };

@@ -10,14 +10,14 @@ use pelton_shard::{
     Clock, EngineOptions, MemoryOptions, OpenError, Rounds, Runtime, format_cpu_list, log,
 };
 
-use crate::auth::SecurityOptions;
-use crate::cli::args::{Durability, Serve, Shards};
-use crate::cli::config;
-use crate::cli::logging::{self, LogFormat};
-use crate::cli::outcome::{CliError, print};
-use crate::cli::signals::{Signal, Signals};
-use crate::server::{BoundServer, Server, ServerOptions, StartError, engine_options};
-use crate::state::Limits;
+use pelton_server::SecurityOptions;
+use crate::args::{Durability, Serve, Shards};
+use crate::config;
+use crate::logging::{self, LogFormat};
+use crate::outcome::{CliError, print};
+use crate::signals::{Signal, Signals};
+use pelton_server::{BoundServer, Server, ServerOptions, StartError, engine_options};
+use pelton_server::Limits;
 
 /// The time for connections to drain, and then for the engine to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 
 use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
-use crate::admin::MetricsDetail;
-use crate::cli::logging::{LogFormat, LogLevel};
+use pelton_server::MetricsDetail;
+use crate::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on its own port. Clients need only the --listen address and find the others by
 /// lookup.
@@ -232,10 +232,10 @@ fn allowed_host(text: &str) -> Result<String, String> {
 
 fn partitions(text: &str) -> Result<u32, String> {
     match text.parse() {
-        Ok(partitions) if partitions <= crate::catalog::PARTITIONS_MAX => Ok(partitions),
+        Ok(partitions) if partitions <= pelton_server::PARTITIONS_MAX => Ok(partitions),
         _ => Err(format!(
             "expected an integer from 0 to {}",
-            crate::catalog::PARTITIONS_MAX
+            pelton_server::PARTITIONS_MAX
         )),
     }
 }

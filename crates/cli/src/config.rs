@@ -10,8 +10,8 @@ use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use pelton_load::text;
 use toml::{Spanned, Table, Value};
 
-use crate::cli::args::Serve;
-use crate::cli::outcome::CliError;
+use crate::args::Serve;
+use crate::outcome::CliError;
 
 /// Flags that have no configuration key.
 const NOT_KEYS: [&str; 2] = ["config", "print_config"];
@@ -140,7 +140,7 @@ fn to_argument(key: &str, value: &Value) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::{Cpus, Idle, Shards};
+    use crate::args::{Cpus, Idle, Shards};
 
     fn flags(args: &[&str]) -> Vec<OsString> {
         args.iter().map(Into::into).collect()

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use pelton_load::{LoadError, Options, Scenario, Watch};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::cli::{
+use crate::{
     args::{Bench, BenchCommand, Shards},
     commands::flow,
     files::{check_output, write},

@@ -11,7 +11,7 @@ use pelton_balance::{
     simulate::{Run, Scenario, run as run_scenario, scenarios},
 };
 
-use crate::cli::{
+use crate::{
     args::simulate::{ISSUE, Simulate},
     files::{check_output, write},
     outcome::{CliError, print},

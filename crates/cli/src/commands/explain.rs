@@ -6,9 +6,9 @@ use hyper::{Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::cli::args::Explain;
-use crate::cli::client::AdminClient;
-use crate::cli::outcome::{CliError, print};
+use crate::args::Explain;
+use crate::client::AdminClient;
+use crate::outcome::{CliError, print};
 
 /// The time limit for the whole request.
 const TIMEOUT: Duration = Duration::from_secs(30);

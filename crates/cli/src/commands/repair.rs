@@ -6,7 +6,7 @@ use pelton::Position;
 use pelton::repair::{self, RepairReport, RepairedShard, RepairedTopic};
 use serde_json::{Value, json};
 
-use crate::cli::outcome::{CliError, print};
+use crate::outcome::{CliError, print};
 
 pub(crate) fn run(dir: &Path, dry_run: bool, as_json: bool) -> Result<(), CliError> {
     let report = match dry_run {

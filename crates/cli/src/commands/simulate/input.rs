@@ -7,7 +7,7 @@ use pelton_load::text;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::cli::outcome::CliError;
+use crate::outcome::CliError;
 
 /// The limit on shards times rounds. Every round is kept, which at this limit takes about 100 MB for
 /// all strategies.

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::{net::TcpStream, time};
 
-use crate::cli::outcome::CliError;
+use crate::outcome::CliError;
 
 pub(crate) struct AdminClient<'a> {
     url: &'a str,

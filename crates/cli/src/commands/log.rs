@@ -16,7 +16,7 @@ use pelton_load::units;
 use pelton_shard::{SERVER_FILE, broker::storage::Repair};
 use pelton_wire::{Batch, Compression, Entry};
 
-use crate::cli::outcome::{CliError, check_stdout, print};
+use crate::outcome::{CliError, check_stdout, print};
 
 /// The most entry ranges shown per topic. A scattered backlog has thousands.
 const RUNS_SHOWN: usize = 20;

@@ -11,7 +11,7 @@ use pelton::{Fact, FactVerdict, HostReport};
 use pelton_load::units;
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     args::Check,
     outcome::{CliError, print},
 };

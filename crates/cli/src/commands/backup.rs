@@ -4,9 +4,9 @@ use hyper::Request;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::cli::args::Backup;
-use crate::cli::client::AdminClient;
-use crate::cli::outcome::{CliError, print};
+use crate::args::Backup;
+use crate::client::AdminClient;
+use crate::outcome::{CliError, print};
 
 /// The response of `/pelton/backup`.
 #[derive(Debug, Deserialize)]

@@ -8,9 +8,9 @@ use std::path::Path;
 use pelton_shard::Clock;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::auth::{NewToken, read_secret};
-use crate::cli::args::TokenCommand;
-use crate::cli::outcome::{CliError, print};
+use pelton_server::{NewToken, read_secret};
+use crate::args::TokenCommand;
+use crate::outcome::{CliError, print};
 
 /// The digest size of HS256.
 const SECRET_BYTES: usize = 32;

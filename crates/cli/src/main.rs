@@ -1,4 +1,5 @@
 //! The `pelton` command line.
+#![forbid(unsafe_code)]
 
 mod args;
 mod client;
@@ -13,15 +14,17 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::cli::{
+use crate::{
     args::{Args, Command, LogCommand},
     outcome::CliError,
 };
 
-/// Runs the command line. Exits with 0 on success, 1 on a failure or failed check, and 2 on a usage
-/// error.
-#[must_use]
-pub fn run() -> ExitCode {
+/// The engine frees many small blocks on a thread other than the one that allocated them.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Exits with 0 on success, 1 on a failure or failed check, and 2 on a usage error.
+fn main() -> ExitCode {
     let args = Args::parse();
     let result = match &args.command {
         Command::Backup(backup) => commands::backup::run(backup),

@@ -4,7 +4,7 @@
 //! acks and closes continue meanwhile. Requests that depend on the outcome queue behind the write
 //! in order of arrival.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use pelton_flow::DispatchRate;
@@ -33,7 +33,8 @@ pub(crate) enum Change {
     /// Creates a subscription and attaches its first consumer.
     NewSubscription(SubKey, Box<Subscribe>),
     Unsubscribe(SubId),
-    Policy(TopicId, Arc<Policy>),
+    /// A policy and its pinned fields.
+    Policy(TopicId, Arc<Policy>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
     DispatchRate(DispatchRate),

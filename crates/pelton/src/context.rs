@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::error::Failure;
+use crate::link::Link;
 use crate::pending::Pending;
 use crate::port::{LogOptions, Ports, Reply, Request, ShardHandle, TopicId};
 use crate::shards::Shards;
@@ -20,6 +21,7 @@ pub(crate) struct EngineContext {
     /// Empty for an in-memory engine.
     pub(crate) dir: Arc<Path>,
     pub(crate) log: Arc<LogOptions>,
+    pub(crate) link: Link,
 }
 
 /// The maximum encoded size of an entry, and the [`crate::Builder`] option that sets it.

@@ -147,6 +147,7 @@ mod consumer;
 mod context;
 mod engine;
 mod error;
+mod link;
 mod message;
 mod pending;
 mod port;
@@ -154,6 +155,9 @@ mod producer;
 mod shards;
 mod topic;
 mod wait;
+
+#[cfg(feature = "server")]
+pub mod server;
 
 pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, LastPosition, OnDrop, Reader,

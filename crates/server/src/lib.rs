@@ -29,8 +29,9 @@ mod topic;
 
 pub use crate::admin::MetricsDetail;
 pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
-pub use crate::catalog::PARTITIONS_MAX;
+pub use crate::catalog::{Link, LinkClaim, PARTITIONS_MAX};
 pub use crate::server::{
-    BoundServer, SegmentTooSmall, Server, ServerOptions, StartError, engine_options,
+    BoundServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError, engine_options,
+    message_bytes_max, url_host,
 };
 pub use crate::state::Limits;

@@ -18,7 +18,7 @@ pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
     pub(crate) backups: Backups,
-    /// The advertised URL of each shard.
+    /// The advertised URL of each shard; empty if only the admin API is served.
     pub(crate) urls: Vec<String>,
     /// The advertised TLS URL of each shard; empty without TLS.
     pub(crate) tls_urls: Vec<String>,
@@ -32,6 +32,10 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     /// Set when shutdown begins.
     pub(crate) draining: AtomicBool,
+    /// When the connections that are still draining are dropped, in monotonic nanoseconds.
+    pub(crate) drop_at_ns: AtomicU64,
+    /// Whether a program uses the engine too, through the library.
+    pub(crate) is_embedded: bool,
     /// The start time, which keeps generated producer names unique across restarts.
     pub(crate) started_ms: u64,
 }

@@ -19,11 +19,12 @@
 //! | `mesh` | rings and messages between shards |
 //! | `endpoint` | the shard's side of producers and consumers |
 //! | `backend` | disk and metadata I/O, real or simulated; recovery |
-//! | [`port`], `error` | types shared with other threads |
+//! | [`port`], [`names`], `error` | types shared with other threads; the spellings of topic names |
 #![forbid(unsafe_code)]
 
 pub mod inspect;
 pub mod limits;
+pub mod names;
 pub mod port;
 pub mod repair;
 

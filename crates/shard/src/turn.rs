@@ -22,6 +22,7 @@
 mod control;
 mod effects;
 mod input;
+mod respell;
 mod wait;
 
 use std::sync::Arc;

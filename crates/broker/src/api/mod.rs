@@ -8,6 +8,7 @@ mod migration;
 mod name;
 mod options;
 mod peer;
+mod pinned;
 mod policy;
 mod properties;
 mod reason;

@@ -1,5 +1,7 @@
 //! The stored metadata of topics and subscriptions. Entries and cursors are stored in the log.
 
+use std::collections::BTreeSet;
+
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,13 @@ pub struct TopicRecord {
     /// The policy, or `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Policy>,
+    /// The fields of the policy that the program has changed, by their JSON names. Absent if there
+    /// are none and the name is a full one, and in the records of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<BTreeSet<String>>,
+    /// Whether the library created it as part of a partitioned topic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partition: bool,
     /// The exclusive-producer epoch, if there ever was such a producer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_epoch: Option<u64>,
@@ -72,6 +81,8 @@ impl TopicRecord {
             shard,
             durability: durability_name(durability).to_owned(),
             policy: None,
+            pinned: None,
+            is_partition: false,
             topic_epoch: None,
             terminated: false,
             subscriptions: Vec::new(),
@@ -92,6 +103,25 @@ impl TopicRecord {
             return Err(error(format!("unknown durability {:?}", record.durability)));
         }
         Ok(record)
+    }
+
+    pub(crate) fn set_policy(&mut self, policy: Policy, pinned: &BTreeSet<String>) {
+        self.policy = Some(policy);
+        self.pinned = (!pinned.is_empty() || self.has_short_name()).then(|| pinned.clone());
+    }
+
+    /// Returns the pinned fields. Earlier releases stored none, but their server could not reach a
+    /// topic with a short name, so the program has set all of such a policy.
+    pub(crate) fn pinned_fields(&self) -> BTreeSet<String> {
+        match (&self.pinned, &self.policy) {
+            (Some(pinned), _) => pinned.clone(),
+            (None, Some(policy)) if self.has_short_name() => policy.differences(&Policy::default()),
+            (None, _) => BTreeSet::new(),
+        }
+    }
+
+    fn has_short_name(&self) -> bool {
+        !self.name.contains("://")
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -30,6 +30,17 @@ pub enum Request {
         durability: Durability,
         /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
         subscriptions: BTreeSet<String>,
+        /// Becomes [`FoundTopic::is_partition`]. Ignored if the topic exists.
+        is_partition: bool,
+    },
+    /// Sets the fields of a topic's policy that are not [pinned](FoundTopic::pinned).
+    ApplyPolicy {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// The new values.
+        policy: Box<Policy>,
+        /// The fields to unpin first.
+        unpin: BTreeSet<String>,
     },
     /// Looks up a topic without creating it.
     FindTopic {
@@ -236,6 +247,7 @@ impl Request {
             | Request::PlanSkip { topic, .. }
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
+            | Request::ApplyPolicy { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
             | Request::SetPolicy { topic, .. }
@@ -278,6 +290,7 @@ impl Request {
             | Request::PlanSkip { topic, .. }
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
+            | Request::ApplyPolicy { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
             | Request::SetPolicy { topic, .. }
@@ -761,10 +774,16 @@ pub enum SkipTo {
 pub struct FoundTopic {
     /// The topic's id.
     pub id: TopicId,
+    /// The name under which the topic was created.
+    pub name: String,
+    /// Whether the library created the topic as part of a partitioned topic.
+    pub is_partition: bool,
     /// The topic's durability.
     pub durability: Durability,
     /// The topic's policy.
     pub policy: Policy,
+    /// The JSON names of the fields that [`Request::SetPolicy`] has changed.
+    pub pinned: BTreeSet<String>,
     /// The override set by [`crate::Request::SetAgeQuota`].
     pub age_quota: Option<BacklogQuota>,
     /// Names of its durable subscriptions.

@@ -56,12 +56,20 @@ impl Broker {
             subs.collect_earlier_acks(Port(consumer.slot), cx);
         }
         match request {
-            Request::OpenTopic { name, durability } => self.open_topic(id, name, durability, []),
+            Request::OpenTopic { name, durability } => {
+                self.open_topic(id, name, durability, [], false)
+            }
             Request::CreateTopic {
                 name,
                 durability,
                 subscriptions,
-            } => self.open_topic(id, name, durability, subscriptions),
+                is_partition,
+            } => self.open_topic(id, name, durability, subscriptions, is_partition),
+            Request::ApplyPolicy {
+                topic,
+                policy,
+                unpin,
+            } => self.apply_policy(id, topic, *policy, &unpin),
             Request::FindTopic { name } => match self.topics.named(&name) {
                 Some(topic) => Ok(Some(Reply::Found(Box::new(topic.describe(subs))))),
                 None => Err(RequestError::not_found(Resource::Topic, name)),
@@ -265,10 +273,9 @@ impl Broker {
         match change {
             Change::NewTopic(record, durability) => {
                 let key = TopicKey(record.key);
-                let topic = topics
-                    .create(&record.name, key, durability, &mut cx.log)
-                    .info()
-                    .id;
+                let topic = topics.create(&record.name, key, durability, &mut cx.log);
+                topic.set_partition(record.is_partition);
+                let topic = topic.info().id;
                 for stored in &record.subscriptions {
                     self.create_subscription(
                         topic,
@@ -293,9 +300,9 @@ impl Broker {
                 return self.attach_consumer(sub, *request);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
-            Change::Policy(topic, policy) => {
+            Change::Policy(topic, policy, pinned) => {
                 if let Some(topic) = topics.get_mut(topic) {
-                    topic.set_policy(policy, subs, cx);
+                    topic.set_policy(policy, pinned, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }
             }

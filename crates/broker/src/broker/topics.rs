@@ -1,5 +1,6 @@
 //! Requests for topics and producers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pelton_storage::{Durability, SubKey, TopicKey};
@@ -13,12 +14,19 @@ use crate::metadata::Change;
 use crate::topic::Admit;
 
 impl Broker {
+    /// Returns whether a topic of exactly this name exists or is being created.
+    #[must_use]
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.topics.named(name).is_some() || self.metadata.is_busy(name)
+    }
+
     pub(super) fn open_topic(
         &mut self,
         id: RequestId,
         name: String,
         durability: Durability,
         subscriptions: impl IntoIterator<Item = String>,
+        is_partition: bool,
     ) -> Response {
         check_name(Resource::Topic, &name)?;
         if durability.is_stored() && !self.options.durable {
@@ -39,6 +47,7 @@ impl Broker {
             return Ok(Some(Reply::Topic(topic.info().id)));
         }
         let mut record = self.new_record(&name, durability);
+        record.is_partition = is_partition;
         for name in subscriptions {
             check_name(Resource::Subscription, &name)?;
             let key = SubKey(self.metadata.new_key());
@@ -73,10 +82,34 @@ impl Broker {
         Ok(None)
     }
 
+    /// Replaces the policy, and pins the fields that change.
     pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
-        let is_stored = self.topics.find(topic)?.is_stored();
+        self.check_policy(topic, &policy)?;
+        let current = &self.topics[topic];
+        let pinned = current.pinned() | &policy.differences(current.policy());
+        self.store_policy(id, topic, policy, pinned)
+    }
+
+    pub(super) fn apply_policy(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        mut policy: Policy,
+        unpin: &BTreeSet<String>,
+    ) -> Response {
+        self.check_policy(topic, &policy)?;
+        let current = &self.topics[topic];
+        let pinned = current.pinned() - unpin;
+        if !pinned.is_empty() {
+            policy = policy.with_fields_of(current.policy(), &pinned);
+        }
+        self.store_policy(id, topic, policy, pinned)
+    }
+
+    fn check_policy(&self, topic: TopicId, policy: &Policy) -> Result<(), RequestError> {
+        let topic = self.topics.find(topic)?;
         if let Err(why) = policy.check() {
-            let topic = self.topics[topic].info().name.to_string();
+            let topic = topic.info().name.to_string();
             return Err(RequestError::InvalidPolicy { topic, why });
         }
         if let Some(dead_letter) = &policy.dead_letter {
@@ -86,9 +119,20 @@ impl Broker {
                 .as_deref()
                 .map_or(Ok(()), |name| check_name(Resource::Topic, name))?;
         }
-        let change = Change::Policy(topic, Arc::new(policy.clone()));
+        Ok(())
+    }
+
+    fn store_policy(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        policy: Policy,
+        pinned: BTreeSet<String>,
+    ) -> Response {
+        let is_stored = self.topics[topic].is_stored();
+        let change = Change::Policy(topic, Arc::new(policy.clone()), pinned.clone());
         self.change(id, topic, is_stored, change, |record| {
-            record.policy = Some(policy);
+            record.set_policy(policy, &pinned);
         })
     }
 

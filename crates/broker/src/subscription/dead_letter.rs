@@ -93,7 +93,7 @@ impl Subscription {
             return SendOutcome::Reading;
         };
         let letter = self.letter(entry, &block, at);
-        if letter.topic == *self.info.topic.name {
+        if crate::api::may_be_same_topic(&letter.topic, &self.info.topic.name) {
             return SendOutcome::Refused(
                 "it is the entry's own topic, which would loop: configure another",
             );

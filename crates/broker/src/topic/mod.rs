@@ -15,7 +15,7 @@ mod retention;
 mod table;
 mod time_index;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
@@ -50,6 +50,9 @@ pub(crate) struct Topic {
     policy: Arc<Policy>,
     /// False while the topic uses the default policy, which is not stored.
     has_own_policy: bool,
+    /// The fields of the policy that the program has changed.
+    pinned: BTreeSet<String>,
+    is_partition: bool,
     subs: Vec<SubId>,
     entries: Appends,
     gate: Gate,
@@ -91,6 +94,8 @@ impl Topic {
             key,
             policy,
             has_own_policy: false,
+            pinned: BTreeSet::new(),
+            is_partition: false,
             subs: Vec::new(),
             entries: Appends::default(),
             gate: Gate::default(),
@@ -108,6 +113,14 @@ impl Topic {
 
     pub(crate) fn policy(&self) -> &Policy {
         &self.policy
+    }
+
+    pub(crate) fn pinned(&self) -> &BTreeSet<String> {
+        &self.pinned
+    }
+
+    pub(crate) fn set_partition(&mut self, is_partition: bool) {
+        self.is_partition = is_partition;
     }
 
     pub(crate) fn subs(&self) -> &[SubId] {
@@ -172,6 +185,7 @@ impl Topic {
         if let Some(policy) = &record.policy {
             (self.policy, self.has_own_policy) = (Arc::new(policy.clone()), true);
         }
+        (self.pinned, self.is_partition) = (record.pinned_fields(), record.is_partition);
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {
@@ -184,22 +198,27 @@ impl Topic {
 
     pub(crate) fn record(&self, shard: u32, subs: &Subscriptions) -> TopicRecord {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
-        TopicRecord {
-            policy: self.has_own_policy.then(|| Policy::clone(&self.policy)),
+        let mut record = TopicRecord {
+            is_partition: self.is_partition,
             terminated: self.gate.terminated,
             topic_epoch: self.access.epoch(),
             subscriptions: durable.map(Subscription::record).collect(),
             ..TopicRecord::new(&self.info.name, self.key, shard, self.info.durability)
+        };
+        if self.has_own_policy {
+            record.set_policy(Policy::clone(&self.policy), &self.pinned);
         }
+        record
     }
 
     pub(crate) fn set_policy(
         &mut self,
         policy: Arc<Policy>,
+        pinned: BTreeSet<String>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        (self.policy, self.has_own_policy) = (policy, true);
+        (self.policy, self.pinned, self.has_own_policy) = (policy, pinned, true);
         self.update_gate();
         for &id in &self.subs {
             subs[id].set_policy(Arc::clone(&self.policy), cx);
@@ -386,8 +405,11 @@ impl Topic {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
         FoundTopic {
             id: self.info.id,
+            name: self.info.name.to_string(),
+            is_partition: self.is_partition,
             durability: self.info.durability,
             policy: Policy::clone(&self.policy),
+            pinned: self.pinned.clone(),
             age_quota: self.quota.age_override(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
         }

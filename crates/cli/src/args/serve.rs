@@ -1,15 +1,12 @@
 //! The flags of `pelton serve`, which are also the keys of its configuration file.
 
-use std::{
-    net::{Ipv6Addr, SocketAddr},
-    path::PathBuf,
-};
+use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
+use pelton_server::{MetricsDetail, url_host as host};
 use serde::Serialize;
 
 use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
-use pelton_server::MetricsDetail;
 use crate::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on its own port. Clients need only the --listen address and find the others by
@@ -196,19 +193,6 @@ pub(crate) struct Serve {
     /// Comma-separated roles that have every right; * matches any role
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) superuser_roles: Vec<String>,
-}
-
-/// Parses a host into its URL form, with brackets around an IPv6 address.
-fn host(text: &str) -> Result<String, String> {
-    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    match bare.unwrap_or(text).parse::<Ipv6Addr>() {
-        Ok(address) => Ok(format!("[{address}]")),
-        Err(_) if !text.is_empty() && text.bytes().all(is_name_byte) => Ok(text.to_owned()),
-        Err(_) => {
-            Err("expected a name or an IP address without a port: each shard has its own".into())
-        }
-    }
 }
 
 fn allowed_host(text: &str) -> Result<String, String> {

@@ -1,23 +1,22 @@
 //! `pelton serve`: runs a server until it receives a stop signal.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use pelton_server::{
+    BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, StartError, engine_options,
+};
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
 use pelton_shard::{
     Clock, EngineOptions, MemoryOptions, OpenError, Rounds, Runtime, format_cpu_list, log,
 };
 
-use pelton_server::SecurityOptions;
 use crate::args::{Durability, Serve, Shards};
 use crate::config;
 use crate::logging::{self, LogFormat};
 use crate::outcome::{CliError, print};
 use crate::signals::{Signal, Signals};
-use pelton_server::{BoundServer, Server, ServerOptions, StartError, engine_options};
-use pelton_server::Limits;
 
 /// The time for connections to drain, and then for the engine to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +55,6 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
         };
         runtime.balancer().map_err(CliError::failed)?.run(rounds);
     }
-    warn_of_insecure_ports(serve, &server);
     let urls = [server.urls(), server.tls_urls()].concat().join(" ");
     let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
     let cpus = match runtime.cpus() {
@@ -195,31 +193,12 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
     }
 }
 
-/// Warns of remotely reachable ports that lack authentication or encryption.
-fn warn_of_insecure_ports(serve: &Serve, server: &Server) {
-    let has_tls = serve.tls_cert.is_some();
-    let tls = has_tls.then_some((serve.listen_tls, true));
-    // With a certificate, the admin port requires TLS from remote clients.
-    let ports = [(serve.listen, false), (serve.admin, has_tls)];
-    for (address, is_encrypted) in ports.into_iter().chain(tls) {
-        let risk = match (server.requires_auth(), is_encrypted) {
-            _ if address.ip().is_loopback() => continue,
-            (false, _) => "does not authenticate clients",
-            (true, false) => "accepts tokens and passwords without TLS",
-            (true, true) => continue,
-        };
-        log!(
-            WARN,
-            "insecure_listener",
-            "{address} is reachable from other hosts and {risk}"
-        );
-    }
-}
-
 fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
+    let base = serve.shard_port_base;
+    let ports = ShardPorts { shards, base };
     ServerOptions {
-        addresses: addresses(serve, shards, serve.listen, 0),
-        tls_addresses: addresses(serve, shards, serve.listen_tls, TLS_PORT_OFFSET),
+        addresses: ports.plain(serve.listen),
+        tls_addresses: ports.tls(serve.listen_tls),
         security: SecurityOptions {
             tls_cert: serve.tls_cert.clone(),
             tls_key: serve.tls_key.clone(),
@@ -248,22 +227,6 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             ..Limits::default()
         },
     }
-}
-
-/// The offset of a shard's TLS port from its plain port.
-const TLS_PORT_OFFSET: u16 = 100;
-
-/// Returns each shard's address: `first`, then ports counted from `--shard-port-base` plus `offset`.
-fn addresses(serve: &Serve, shards: usize, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
-    let port = |shard: usize| match serve.shard_port_base {
-        0 => 0,
-        base => base.saturating_add(offset).saturating_add(shard as u16),
-    };
-    let address = |shard: usize| match shard {
-        0 => first,
-        _ => SocketAddr::new(first.ip(), port(shard)),
-    };
-    (0..shards).map(address).collect()
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use pelton_server::{NewToken, read_secret};
 use pelton_shard::Clock;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use pelton_server::{NewToken, read_secret};
 use crate::args::TokenCommand;
 use crate::outcome::{CliError, print};
 

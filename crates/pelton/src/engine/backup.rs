@@ -42,7 +42,8 @@ impl Engine {
         &self,
         to: impl Into<PathBuf>,
     ) -> Pending<Result<BackupReport, BackupError>> {
-        let reply = self.runtime.backups().start(to.into(), None);
+        let server_store = self.context.link.database();
+        let reply = self.runtime.backups().start(to.into(), server_store);
         Pending::new(self.wait_policy(), move |waker| {
             Some(poll_reply(&reply, waker)?.unwrap_or(Err(BackupError::EngineClosed)))
         })

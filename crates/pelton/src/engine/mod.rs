@@ -16,6 +16,7 @@ use pelton_shard::Runtime;
 
 use crate::context::EngineContext;
 use crate::error::{DeleteError, Failure, RateError, StatsError};
+use crate::link::{Link, then_report};
 use crate::pending::{Call, Pending};
 use crate::port::{Control, LogOptions, MoveTopic, Request, ShardHandle, reply};
 use crate::shards::Shards;
@@ -89,6 +90,7 @@ impl Engine {
             clock: runtime.clock(),
             dir: runtime.dir().unwrap_or(Path::new("")).into(),
             log: log.into(),
+            link: Link::default(),
         };
         Engine { runtime, context }
     }
@@ -96,7 +98,10 @@ impl Engine {
     /// Returns a builder that opens the topic `name`, creating it if necessary.
     ///
     /// A name has 1 to 512 bytes, with no control characters and no leading or trailing whitespace.
-    /// Pulsar names such as `persistent://public/default/orders` are valid.
+    ///
+    /// As in Pulsar, `orders`, `public/default/orders` and `persistent://public/default/orders`
+    /// name the same topic. Statistics and explanations use the spelling that created it. If an
+    /// earlier release stored several of them, each remains a topic of its own.
     pub fn topic(&self, name: impl Into<String>) -> TopicBuilder {
         let name = name.into();
         let durability = if self.runtime.durable() {
@@ -120,8 +125,10 @@ impl Engine {
     pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), DeleteError>> {
         let (shard, name) = (self.owner(name), name.to_owned());
         let request = Request::DeleteTopic { name: name.clone() };
+        let (link, topic) = (self.context.link.clone(), name.clone());
         let to_error = |failure| DeleteError::new("topic", name, failure);
-        self.context.shards.command(shard, request, to_error)
+        let deleted = self.context.shards.command(shard, request, to_error);
+        then_report(self.wait_policy(), deleted, move || link.deleted(&topic))
     }
 
     /// Changes the engine-wide [dispatch rate limit](Builder::dispatch_rate). Blocks until the
@@ -331,6 +338,11 @@ impl Engine {
             };
             Some(result.unwrap_or_else(closed))
         })
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn parts(&self) -> (&Runtime, &EngineContext) {
+        (&self.runtime, &self.context)
     }
 
     fn wait_policy(&self) -> WaitPolicy {

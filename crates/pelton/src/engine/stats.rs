@@ -28,10 +28,10 @@ impl EngineStats {
     /// Returns the statistics of a topic.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&TopicStats> {
-        self.shards
-            .iter()
-            .flat_map(|shard| &shard.broker.topics)
-            .find(|topic| topic.name == name)
+        let topics = || self.shards.iter().flat_map(|shard| &shard.broker.topics);
+        let short = pelton_shard::names::short;
+        let exact = topics().find(|topic| topic.name == name);
+        exact.or_else(|| topics().find(|topic| short(&topic.name) == short(name)))
     }
 
     /// Returns the statistics of a subscription.

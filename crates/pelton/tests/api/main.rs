@@ -28,6 +28,7 @@ mod messages;
 mod moves;
 mod moves_random;
 mod moves_staged;
+mod names;
 mod partitions;
 mod permits;
 mod positions;

@@ -123,6 +123,13 @@ impl Context {
         }
     }
 
+    /// Replaces the name under which a topic was created by its full name, if clients can reach it.
+    fn qualify(&self, topic: &mut String) {
+        if let Some(full) = self.shared.router.full_name(topic) {
+            *topic = full;
+        }
+    }
+
     /// Returns whether the caller may see `topic`.
     pub(super) fn is_visible(&self, topic: &str) -> bool {
         self.restricted_to.as_ref().is_none_or(|role| {
@@ -139,7 +146,10 @@ impl Context {
             call(shard, request, Ports::None).await
         };
         match ask.await {
-            Ok(Reply::TopicStats { shard, stats }) => Ok(Some((shard, *stats))),
+            Ok(Reply::TopicStats { shard, mut stats }) => {
+                self.qualify(&mut stats.name);
+                Ok(Some((shard, *stats)))
+            }
             Ok(other) => Err(unexpected(&other)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -169,7 +179,10 @@ impl Context {
         let mut shards = self.walk(|shard| self.shard_stats(shard)).await?;
         let topics = shards.iter_mut().flat_map(|stats| {
             let (shard, topics) = (stats.shard, std::mem::take(&mut stats.broker.topics));
-            topics.into_iter().map(move |topic| (shard, topic))
+            topics.into_iter().map(move |mut topic| {
+                self.qualify(&mut topic.name);
+                (shard, topic)
+            })
         });
         let mut collector = self.admin.collector.borrow_mut();
         let mut topics = collector.record_all(self.clock.now_ns(), topics);
@@ -190,7 +203,7 @@ impl Context {
         Ok(shard.complete_stats(first).await?)
     }
 
-    /// Returns the names of all topics.
+    /// Returns the full names of all topics that clients can reach.
     pub(super) async fn topic_names(&self) -> Result<Vec<String>> {
         let shards = self.walk(|shard| async move {
             let mut names = Vec::new();
@@ -198,6 +211,7 @@ impl Context {
             Ok(names)
         });
         let names = shards.await?.into_iter().flatten();
+        let names = names.filter_map(|name| self.shared.router.full_name(&name));
         Ok(names.filter(|name| self.is_visible(name)).collect())
     }
 
@@ -253,8 +267,9 @@ impl Context {
         }
     }
 
-    /// Removes the names of other topics that the client may not see from the reasons.
+    /// Uses full names, and removes other topics that the client may not see from the reasons.
     fn hide_topics(&self, mut all: Vec<Explanation>) -> Vec<Explanation> {
+        all.iter_mut().for_each(|it| self.qualify(&mut it.topic));
         for reason in all.iter_mut().flat_map(|it| &mut it.reasons) {
             reason.why.hide_topics(|topic| self.is_visible(topic));
         }

@@ -30,7 +30,7 @@ impl HostPolicy {
     pub(super) fn new(listener: &TcpListener, shared: &Shared) -> HostPolicy {
         let address = listener.local_addr().ok();
         let is_loopback = address.is_none_or(|address| address.ip().to_canonical().is_loopback());
-        let url = shared.urls[0].parse::<Uri>().ok();
+        let url = shared.urls.first().and_then(|url| url.parse::<Uri>().ok());
         HostPolicy {
             allowed: shared.security.options().allowed_hosts.clone(),
             advertised: url.and_then(|url| host_name(url.host()?)),

@@ -16,7 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use pelton_shard::broker::flow::{Admission, CONTROL_BURST};
-use pelton_shard::{Clock, DescriptorBudget, spawn_named};
+use pelton_shard::{Clock, DescriptorBudget, reply, spawn_named};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -66,12 +66,19 @@ pub(crate) fn start(
     metrics_detail: MetricsDetail,
 ) -> io::Result<AdminHandle> {
     let hosts = HostPolicy::new(&listener, &shared);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
     listener.set_nonblocking(true)?;
     let (stop, stopped) = oneshot::channel();
+    let (start, started) = reply();
     spawn_named("pelton-admin", move || {
+        // Built here, because the caller may be in a runtime, where dropping another one panics.
+        let runtime = match tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+        {
+            Ok(runtime) => runtime,
+            Err(error) => return start.send(Err(error)),
+        };
+        start.send(Ok(()));
         let service = Rc::new(Service {
             admin: Rc::new(Admin::new(shared.handles.len(), metrics_detail)),
             quotas: RefCell::default(),
@@ -86,6 +93,7 @@ pub(crate) fn start(
         });
         let _ = tasks.block_on(&runtime, stopped);
     })?;
+    started.wait().map_err(io::Error::other)??;
     Ok(AdminHandle { _stop: stop })
 }
 

@@ -13,10 +13,12 @@ use pelton_shard::{Kv, ReplyFrom, Runtime, reply, spawn_named};
 use serde_json::Value;
 
 use super::lifecycle::{Operation, Outcome};
+use super::link::LinkClaim;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::quotas::{QuotaType, Quotas};
 use super::rights::Rights;
 use super::schemas::{StoredSchema, VersionedSchema};
+use super::store::Store;
 use super::{Job, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
@@ -28,18 +30,34 @@ type Pending<T> = ReplyFrom<Result<T, Refusal>>;
 /// A handle to the catalog thread. Requests never block and run in the order they were made.
 #[derive(Debug)]
 pub(crate) struct Catalog {
-    jobs: Sender<Job>,
+    jobs: Arc<Sender<Job>>,
     published: Arc<Published>,
 }
 
 impl Catalog {
-    /// Recovers the catalog and starts its thread, which exits when the handle is dropped.
-    pub(crate) fn start(runtime: &Runtime, durability: Durability) -> io::Result<Catalog> {
-        let worker = Worker::recover(runtime, durability)?;
-        let published = Arc::clone(&worker.published);
+    /// Recovers the catalog and starts its thread, which exits when the handle is dropped. The
+    /// returned channel closes once that thread has closed the store and given up `claim`.
+    pub(crate) fn start(
+        runtime: &Runtime,
+        durability: Durability,
+        claim: Option<LinkClaim>,
+    ) -> io::Result<(Catalog, ReplyFrom<()>)> {
+        let store = Store::open_for(runtime)?;
         let (jobs, receiver) = unbounded();
-        spawn_named("pelton-catalog", move || worker.run(&receiver))?;
-        Ok(Catalog { jobs, published })
+        let jobs = Arc::new(jobs);
+        // First, so that a topic is either found by the recovery or reported.
+        if let Some(claim) = &claim {
+            claim.connect(&jobs, store.downgrade());
+        }
+        let worker = Worker::recover(store, runtime, durability)?;
+        let published = Arc::clone(&worker.published);
+        let (exit, exited) = reply();
+        spawn_named("pelton-catalog", move || {
+            worker.run(&receiver);
+            drop(claim);
+            exit.send(());
+        })?;
+        Ok((Catalog { jobs, published }, exited))
     }
 
     pub(crate) fn rights(&self) -> Guard<Arc<Rights>> {

@@ -15,6 +15,7 @@ use pelton_wire::ServerError;
 use serde_json::Value;
 
 use super::intents::Intent;
+use super::library::is_library_partition;
 use super::policies::is_dead_letter_target;
 use super::{Worker, unfinished};
 use crate::error::Refusal;
@@ -317,7 +318,9 @@ impl Worker {
                     self.shards
                         .subscribe(&new, name, InitialPosition::Earliest)?;
                 }
-                // Last, because producers may use the new partitions from here on.
+                // Last, because producers may use the new partitions from here on. The library may
+                // have added more since a crash.
+                let to = to.max(self.partitions.count(&topic.name));
                 self.partitions.grow(&self.store, topic, to).map(drop)
             }
             Intent::Delete {
@@ -359,12 +362,16 @@ impl Worker {
             // Producers still route to a partition that was deleted on its own, so it comes back empty.
             return self.repair(&topic.parent);
         }
+        match keep_schema {
+            true => Ok(()),
+            false => self.purge_unused_schemas(topic),
+        }
+    }
+
+    pub(super) fn purge_unused_schemas(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
         let shares_schema = |other: &TopicPath| other.parent == topic.parent;
-        if !keep_schema
-            && self.schemas.has(&topic.parent)
-            && !self.shards.topics()?.iter().any(shares_schema)
-        {
-            self.schemas.purge(store, &topic.parent)?;
+        if self.schemas.has(&topic.parent) && !self.shards.topics()?.iter().any(shares_schema) {
+            self.schemas.purge(&self.store, &topic.parent)?;
         }
         Ok(())
     }
@@ -385,13 +392,15 @@ impl Worker {
             .collect();
         let missing = topics.iter().filter(|it| !existing.contains(&it.name));
         self.shards.run(missing.map(|topic| {
-            let durability = match topic.persistent {
-                true => self.durability,
-                false => Durability::NonPersistent,
+            // The library opens all partitions with one durability.
+            let durability = match inherited.first().filter(|it| is_library_partition(it)) {
+                Some(first) => first.durability,
+                None if topic.persistent => self.durability,
+                None => Durability::NonPersistent,
             };
             (
                 topic,
-                inherited.create_request(topic.name.clone(), durability),
+                inherited.create_request(&topic.name, durability, false),
             )
         }))?;
         self.policies.apply(topics)

@@ -5,7 +5,9 @@
 
 mod handle;
 mod intents;
+mod library;
 mod lifecycle;
+mod link;
 mod partitions;
 mod policies;
 mod policy_fields;
@@ -28,6 +30,7 @@ use pelton_shard::broker::storage::Durability;
 
 pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
+pub use link::{Link, LinkClaim};
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
@@ -70,13 +73,13 @@ struct Worker {
 
 impl Worker {
     /// Loads the store and completes the changes that a previous run left unfinished.
-    fn recover(runtime: &Runtime, durability: Durability) -> io::Result<Worker> {
-        let store = Store::open_for(runtime)?;
+    fn recover(store: Store, runtime: &Runtime, durability: Durability) -> io::Result<Worker> {
+        let failed = |refusal: Refusal| io::Error::other(refusal.text);
         let snapshot = store.snapshot()?;
         let policies = Policies::load(&snapshot, Shards::new(runtime))?;
-        policies
-            .restore()
-            .map_err(|refusal| io::Error::other(refusal.text))?;
+        let shards = Shards::new(runtime);
+        let topics = shards.topics().map_err(failed)?;
+        policies.restore(&topics).map_err(failed)?;
         let mut worker = Worker {
             published: Arc::new(Published {
                 any_partitioned: AtomicBool::new(false),
@@ -88,9 +91,10 @@ impl Worker {
             partitions: Partitions::load(&snapshot)?,
             policies,
             schemas: Schemas::load(&snapshot)?,
-            shards: Shards::new(runtime),
+            shards,
             durability,
         };
+        worker.count_all_partitions(&topics).map_err(failed)?;
         worker.retry();
         worker.repair_all();
         worker.update_admission();

@@ -21,30 +21,50 @@ pub const PARTITIONS_MAX: u32 = 1_000;
 /// A count of 0 is the tombstone of a deleted topic. Without it, a producer that still has the old
 /// count would recreate partitions that no subscriber of the topic reads.
 #[derive(Debug, Default)]
-pub(super) struct Partitions(BTreeMap<String, u32>);
+pub(super) struct Partitions {
+    stored: BTreeMap<String, u32>,
+    /// The stored counts, raised by the partitions that the library has added.
+    counts: BTreeMap<String, u32>,
+}
 
 impl Partitions {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Partitions> {
-        snapshot.table(TABLE).map(Partitions)
+        let stored = snapshot.table(TABLE)?;
+        let counts = stored.clone();
+        Ok(Partitions { stored, counts })
     }
 
     pub(super) fn any(&self) -> bool {
-        !self.0.is_empty()
+        !self.counts.is_empty()
     }
 
     /// Returns 0 if the topic is not partitioned.
     pub(super) fn count(&self, topic: &str) -> u32 {
-        self.0.get(topic).copied().unwrap_or(0)
+        self.counts.get(topic).copied().unwrap_or(0)
+    }
+
+    /// Like [`Self::count`], without the partitions that the library has added.
+    pub(super) fn stored_count(&self, topic: &str) -> u32 {
+        self.stored.get(topic).copied().unwrap_or(0)
+    }
+
+    /// Sets the count up to the library's last partition, or 0 if it has added none.
+    pub(super) fn set_library_count(&mut self, topic: &str, count: u32) {
+        let stored = self.stored.get(topic).copied();
+        match stored.max((count > 0).then_some(count)) {
+            Some(count) => self.counts.insert(topic.to_owned(), count),
+            None => self.counts.remove(topic),
+        };
     }
 
     /// The names of all partitioned topics.
     pub(super) fn topics(&self) -> impl Iterator<Item = &String> {
-        self.0.keys().filter(|topic| self.count(topic) > 0)
+        self.counts.keys().filter(|topic| self.count(topic) > 0)
     }
 
     /// Whether `path` is a partition of a deleted topic.
     pub(super) fn is_orphan(&self, path: &TopicPath) -> bool {
-        path.partition.is_some() && self.0.get(&path.parent) == Some(&0)
+        path.partition.is_some() && self.counts.get(&path.parent) == Some(&0)
     }
 
     /// Whether `path` is a declared partition.
@@ -55,7 +75,7 @@ impl Partitions {
 
     /// The names of all partitions.
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
-        self.0
+        self.counts
             .iter()
             .flat_map(|(topic, &count)| (0..count).map(|index| partition::name(topic, index)))
             .filter(|name| check_name(Resource::Topic, name).is_ok())
@@ -117,18 +137,21 @@ impl Partitions {
         partitions: u32,
     ) -> Result<u32, Refusal> {
         self.check_growth(path, partitions)?;
-        let (name, current) = (&path.name, self.count(&path.name));
-        if partitions > current {
-            store.put(TABLE, name, &partitions)?;
+        if partitions > self.stored_count(&path.name) {
+            self.put(store, path, partitions)?;
         }
-        self.0.insert(name.clone(), partitions);
         Ok(partitions)
     }
 
     /// Leaves a tombstone for a topic whose partitions have been deleted.
     pub(super) fn remove(&mut self, store: &Store, path: &TopicPath) -> Result<(), Refusal> {
-        store.put(TABLE, &path.name, &0)?;
-        self.0.insert(path.name.clone(), 0);
+        self.put(store, path, 0)
+    }
+
+    fn put(&mut self, store: &Store, path: &TopicPath, count: u32) -> Result<(), Refusal> {
+        store.put(TABLE, &path.name, &count)?;
+        self.stored.insert(path.name.clone(), count);
+        self.counts.insert(path.name.clone(), count);
         Ok(())
     }
 }

@@ -3,11 +3,14 @@
 //! A topic takes each field from the nearest scope that sets it: itself, its partitioned parent, then
 //! its namespace. A change is stored first and then applied to the topics. Everything is applied
 //! again at startup, so a crash between the two steps loses nothing.
+//!
+//! A field that the program has set through the library is pinned in the topic's own record, and
+//! overrides all scopes. Setting or unsetting it on the topic or its parent unpins it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::broker::{DeadLetter, Policy, Request};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Request};
 use serde_json::{Value, json};
 
 use super::policy_fields::{DEAD_LETTER_POLICY, POLICY_FIELDS, PolicyField};
@@ -30,8 +33,8 @@ pub(super) struct Policies {
     scopes: BTreeMap<String, Values>,
     /// The server-wide limit, in messages.
     unacked_limit: Option<u64>,
-    /// Scopes with a stored change that has not reached all of their topics.
-    pending: BTreeSet<String>,
+    /// Scopes with a stored change that has not reached all of their topics, and the changed fields.
+    pending: BTreeMap<String, BTreeSet<&'static str>>,
     shards: Shards,
 }
 
@@ -40,7 +43,7 @@ impl Policies {
         Ok(Policies {
             scopes: snapshot.table(TABLE)?,
             unacked_limit: snapshot.table(CONFIG_TABLE)?.remove(UNACKED_KEY),
-            pending: BTreeSet::new(),
+            pending: BTreeMap::new(),
             shards,
         })
     }
@@ -124,14 +127,17 @@ impl Policies {
         &mut self,
         store: &Store,
         scope: &str,
-        name: &str,
+        name: &'static str,
         value: Option<Value>,
     ) -> Result<(), Refusal> {
         let mut values = self.scopes.get(scope).cloned().unwrap_or_default();
         values.insert(name.to_owned(), value);
         store.put(TABLE, scope, &values)?;
         self.scopes.insert(scope.to_owned(), values);
-        self.pending.insert(scope.to_owned());
+        self.pending
+            .entry(scope.to_owned())
+            .or_default()
+            .insert(name);
         self.apply_pending().map_err(|refusal| unfinished(&refusal))
     }
 
@@ -139,7 +145,11 @@ impl Policies {
     pub(super) fn apply_pending(&mut self) -> Result<(), Refusal> {
         if self.has_pending() {
             let mut topics = self.shards.topics()?;
-            topics.retain(|path| scopes_of(path).iter().any(|&it| self.pending.contains(it)));
+            topics.retain(|path| {
+                scopes_of(path)
+                    .iter()
+                    .any(|&it| self.pending.contains_key(it))
+            });
             self.apply(&topics)?;
             self.pending.clear();
         }
@@ -163,10 +173,10 @@ impl Policies {
         self.limit_shards(limit.unwrap_or(0))
     }
 
-    /// Applies everything that is stored.
-    pub(super) fn restore(&self) -> Result<(), Refusal> {
+    /// Applies everything that is stored to all `topics`.
+    pub(super) fn restore(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
         if self.any() {
-            self.apply(&self.shards.topics()?)?;
+            self.apply(topics)?;
         }
         self.unacked_limit
             .map_or(Ok(()), |messages| self.limit_shards(messages))
@@ -190,15 +200,26 @@ impl Policies {
     /// Applies the stored policies to those of `topics` that exist.
     pub(super) fn apply(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
         let mut changes = Vec::new();
-        for (path, found) in self.shards.find(topics)? {
+        for (path, mut found) in self.shards.find(topics)? {
             let topic = found.id;
-            let mut policy = Box::new(self.effective_policy(path, found.policy.clone())?);
+            let unpin =
+                BTreeSet::from_iter(found.pinned.extract_if(.., |key| self.unpins(path, key)));
+            let mut policy = Box::new(self.effective_policy(path, &found)?);
             let mut quota = None;
-            if let Some(quotas) = self.quotas(&scopes_of(path))? {
+            if !found.pinned.contains(QUOTA_POLICY)
+                && let Some(quotas) = self.quotas(&scopes_of(path))?
+            {
                 (policy.backlog_quota, quota) = quotas.for_engine();
             }
-            if *policy != found.policy {
-                changes.push((path, Request::SetPolicy { topic, policy }));
+            if *policy != found.policy || !unpin.is_empty() {
+                changes.push((
+                    path,
+                    Request::ApplyPolicy {
+                        topic,
+                        policy,
+                        unpin,
+                    },
+                ));
             }
             if quota != found.age_quota {
                 changes.push((path, Request::SetAgeQuota { topic, quota }));
@@ -207,11 +228,19 @@ impl Policies {
         self.shards.run(changes).map(drop)
     }
 
-    /// Overrides the fields that any of the topic's scopes has ever set.
-    fn effective_policy(&self, path: &TopicPath, mut policy: Policy) -> Result<Policy, Refusal> {
+    /// Returns whether a pending change to the topic or its parent replaces the pinned field `key`.
+    fn unpins(&self, path: &TopicPath, key: &str) -> bool {
+        let scopes = [&path.name, &path.parent].into_iter();
+        let mut changed = scopes.filter_map(|scope| self.pending.get(scope)).flatten();
+        changed.any(|name| PolicyField::find(name).is_some_and(|field| field.sets(key)))
+    }
+
+    /// Overrides the fields that any of the topic's scopes has ever set, unless they are pinned.
+    fn effective_policy(&self, path: &TopicPath, found: &FoundTopic) -> Result<Policy, Refusal> {
+        let mut policy = found.policy.clone();
         for field in POLICY_FIELDS
             .iter()
-            .filter(|field| field.name() != QUOTA_POLICY)
+            .filter(|field| field.name() != QUOTA_POLICY && !field.is_pinned(found))
         {
             let values = scopes_of(path).map(|scope| self.scopes.get(scope)?.get(field.name()));
             if values.iter().any(Option::is_some) {
@@ -222,7 +251,9 @@ impl Policies {
         }
         // A dead-letter topic that inherits this policy must not dead-letter into itself.
         let is_own = |dead_letter: &mut DeadLetter| dead_letter.topic.as_ref() == Some(&path.name);
-        if policy.dead_letter.take_if(is_own).is_some() {
+        if !found.pinned.contains(DEAD_LETTER_POLICY)
+            && policy.dead_letter.take_if(is_own).is_some()
+        {
             policy.max_delivery_lag_millis = 0;
         }
         Ok(policy)

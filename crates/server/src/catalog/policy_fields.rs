@@ -3,7 +3,7 @@
 //! An entry in [`POLICY_FIELDS`] gives a field of [`Policy`] its routes on namespaces and topics,
 //! persistence and inheritance.
 
-use pelton_shard::broker::{DeadLetter, Policy, Resource, check_name};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Resource, check_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -13,6 +13,11 @@ use crate::error::Refusal;
 use crate::topic::TopicPath;
 
 pub(super) const DEAD_LETTER_POLICY: &str = "deadLetter";
+
+/// The one entry that sets two fields of [`Policy`], and their JSON names.
+const DELAYED_DELIVERY: &str = "delayedDelivery";
+const DELAYED_DELIVERY_FIELDS: [&str; 2] =
+    ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
 
 /// A field of a policy, with its JSON conversions.
 #[derive(Debug)]
@@ -74,7 +79,7 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("keySharedLookAheadMsgInReplayThresholdPerSubscription", key_shared_look_ahead_msg_in_replay_threshold_per_subscription),
     field!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
     field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
-    PolicyField { name: "delayedDelivery", aliases: &[], get: delayed_delivery, set: set_delayed_delivery },
+    PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery },
 ];
 
 fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
@@ -115,6 +120,19 @@ impl PolicyField {
 
     pub(crate) fn name(&self) -> &'static str {
         self.name
+    }
+
+    /// Returns whether this sets the field of [`Policy`] that has the JSON name `key`.
+    pub(super) fn sets(&self, key: &str) -> bool {
+        match self.name {
+            DELAYED_DELIVERY => DELAYED_DELIVERY_FIELDS.contains(&key),
+            name => name == key || self.aliases.contains(&key),
+        }
+    }
+
+    /// Returns whether the program has set this field of a topic through the library.
+    pub(crate) fn is_pinned(&self, topic: &FoundTopic) -> bool {
+        topic.pinned.iter().any(|key| self.sets(key))
     }
 
     pub(crate) fn get(&self, policy: &Policy) -> Value {
@@ -172,11 +190,12 @@ mod tests {
             dead_letter: Some(DeadLetter::default()),
             ..Policy::default()
         };
-        let combined = ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
         for (name, value) in json!(policy).as_object().unwrap() {
+            let setters = POLICY_FIELDS.iter().filter(|field| field.sets(name));
+            assert_eq!(setters.count(), 1, "{name}");
             match PolicyField::find(name) {
                 Some(field) => assert_eq!(field.get(&policy), *value, "{name}"),
-                None => assert!(combined.contains(&name.as_str()), "{name}"),
+                None => assert!(DELAYED_DELIVERY_FIELDS.contains(&name.as_str()), "{name}"),
             }
         }
     }

@@ -59,15 +59,17 @@ impl Shards {
                 block_on(shard.topic_names(|page| names.extend(page)))?;
             }
             if self.router.is_stable_since(moves) {
-                return Ok(names
-                    .iter()
-                    .flat_map(|name| TopicPath::parse(name))
-                    .collect());
+                return Ok(names.iter().filter_map(|name| self.path_of(name)).collect());
             }
         }
         Err(Refusal::not_ready(
             "topics cannot be listed while they are moving",
         ))
+    }
+
+    /// Returns the path by which clients reach a topic, if they can.
+    pub(super) fn path_of(&self, name: &str) -> Option<TopicPath> {
+        TopicPath::parse(&self.router.full_name(name)?).ok()
     }
 
     /// Returns those of `topics` that exist.

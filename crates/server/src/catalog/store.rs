@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::{Arc, Weak};
 
 use pelton_shard::{Kv, KvWrite, Runtime, SERVER_FILE};
 use pelton_wire::ServerError;
@@ -16,7 +17,7 @@ const MARK: &str = "server-store";
 
 /// The catalog's database. Without a data directory, writes succeed and store nothing.
 #[derive(Default)]
-pub(super) struct Store(Option<Kv>);
+pub(super) struct Store(Option<Arc<Kv>>);
 
 /// A copy of every record in the store.
 pub(super) struct Snapshot(Vec<(String, Vec<u8>)>);
@@ -52,18 +53,23 @@ impl Store {
 
     /// Returns the database, for a backup.
     pub(super) fn database(&self) -> Option<Kv> {
-        self.0.clone()
+        self.0.as_deref().cloned()
+    }
+
+    /// Returns the database for as long as the store is open.
+    pub(super) fn downgrade(&self) -> Weak<Kv> {
+        self.0.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
 
     pub(super) fn open(dir: Option<&Path>) -> io::Result<Store> {
-        dir.map(|dir| Kv::open(&dir.join(SERVER_FILE)))
+        dir.map(|dir| Kv::open(&dir.join(SERVER_FILE)).map(Arc::new))
             .transpose()
             .map(Store)
     }
 
     pub(super) fn snapshot(&self) -> io::Result<Snapshot> {
         self.0
-            .as_ref()
+            .as_deref()
             .map_or(Ok(Vec::new()), Kv::load)
             .map(Snapshot)
     }

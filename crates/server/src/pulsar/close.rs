@@ -34,6 +34,8 @@ pub(crate) enum CloseReason {
     TooManyHandshakes,
     #[error("the server is stopping")]
     Shutdown,
+    #[error("the server is stopping, and the time to finish has run out")]
+    ShutdownTimeout,
     #[error("write timed out: the client is not reading")]
     WriteTimeout,
     #[error("the client is not reading, and other consumers wait for the memory of its messages")]
@@ -54,11 +56,19 @@ impl CloseReason {
     /// Returns `true` if the connection is dropped without waiting for outstanding receipts.
     pub(crate) fn is_abort(&self) -> bool {
         use CloseReason::{
-            HoldsDeliveries, Io, KeepAliveTimeout, Panic, ProbeTimeout, Shed, WriteTimeout,
+            HoldsDeliveries, Io, KeepAliveTimeout, Panic, ProbeTimeout, Shed, ShutdownTimeout,
+            WriteTimeout,
         };
         matches!(
             self,
-            Io(_) | WriteTimeout | HoldsDeliveries | KeepAliveTimeout | ProbeTimeout | Shed | Panic
+            Io(_)
+                | WriteTimeout
+                | HoldsDeliveries
+                | KeepAliveTimeout
+                | ProbeTimeout
+                | Shed
+                | ShutdownTimeout
+                | Panic
         )
     }
 }

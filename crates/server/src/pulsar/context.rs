@@ -65,6 +65,10 @@ impl Context {
         self.cleanup.push(async move { drop(task.await) });
     }
 
+    pub(crate) fn has_cleanup(&self) -> bool {
+        self.cleanup.len() > 0
+    }
+
     pub(crate) fn poll_cleanup(&mut self) {
         let mut pass = Pass::default();
         while self.cleanup.next(&mut pass).is_some() {}

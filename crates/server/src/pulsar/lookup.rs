@@ -285,7 +285,9 @@ impl Listing {
     async fn scan(&mut self, shared: &Shared) -> Result<bool, Refusal> {
         let moves = shared.router.moves();
         for shard in shared.handles.iter().rev() {
-            shard.topic_names(|names| self.extend(names)).await?;
+            let full = |name: String| shared.router.full_name(&name);
+            let extend = |names: Vec<String>| self.extend(names.into_iter().filter_map(full));
+            shard.topic_names(extend).await?;
         }
         // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
         if !shared.router.is_stable_since(moves) {
@@ -315,7 +317,6 @@ impl Listing {
     }
 
     fn matches(&self, name: &str) -> bool {
-        // The library can create topics whose names are invalid in Pulsar.
         let Ok(name) = TopicName::parse(name) else {
             return false;
         };

@@ -2,6 +2,7 @@
 
 use pelton_shard::EngineOptions;
 use pelton_shard::broker::Retention;
+use pelton_shard::broker::storage::Options as LogOptions;
 
 use super::error::SegmentTooSmall;
 use crate::pulsar::entry_format;
@@ -16,6 +17,9 @@ const UNCLAIMED: Retention = Retention {
 
 /// The allowance for a message's metadata and log framing.
 const FRAMING_BYTES: u32 = 16 << 10;
+
+/// The largest message that fits both a default segment and a protocol frame.
+const MESSAGE_BYTES_LIMIT: u32 = 48 << 20;
 
 /// Sets the entry format, maximum entry size and initial retention that a server needs.
 ///
@@ -37,4 +41,17 @@ pub fn engine_options(
     options.unclaimed = UNCLAIMED;
     options.format = entry_format::PULSAR;
     Ok(options)
+}
+
+/// Returns the size limit for clients of an engine that [`engine_options`] did not configure.
+#[must_use]
+pub fn message_bytes_max(log: &LogOptions, has_disk: bool) -> u32 {
+    let segment = log.segment_bytes;
+    let capacity = match has_disk {
+        true => segment.saturating_sub((segment / 4).min(2 << 20)),
+        false => log.memory_entry_bytes_max() as u64,
+    };
+    let entry = capacity.min(log.entry_bytes_max.into()) as u32;
+    // With small entries, the full allowance would leave nothing for the payload.
+    (entry - FRAMING_BYTES.min(entry / 2)).min(MESSAGE_BYTES_LIMIT)
 }

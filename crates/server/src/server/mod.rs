@@ -6,19 +6,19 @@ mod options;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton_shard::net::TcpListener;
-use pelton_shard::{Clock, Runtime, ShardHandle, ShutdownReport, nanos};
+use pelton_shard::{Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, nanos};
 
-pub use engine::engine_options;
+pub use engine::{engine_options, message_bytes_max};
 pub use error::{SegmentTooSmall, StartError};
-pub use options::ServerOptions;
+pub use options::{ServerOptions, ShardPorts, url_host};
 
 use crate::admin::{self, AdminHandle, MetricsDetail};
 use crate::auth::{ConfigError, Security};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, LinkClaim};
 use crate::pulsar;
 use crate::registry::Registry;
 use crate::state::{Counters, Shared};
@@ -26,13 +26,19 @@ use crate::state::{Counters, Shared};
 /// How often a shutdown checks whether all connections have closed.
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
+/// How long a failed start waits for its ports and its store to close.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A running server.
 ///
 /// Dropping it stops the admin API. Pulsar clients are served until the engine stops.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
-    _admin: Option<AdminHandle>,
+    admin: Option<AdminHandle>,
+    clock: Clock,
+    /// Closes when the catalog has stopped, which waits for every owner of `shared`.
+    stopped: ReplyFrom<()>,
 }
 
 /// A server that has its ports and keys but no engine yet. Clients wait in the listen backlog.
@@ -47,6 +53,7 @@ pub struct BoundServer {
     tls: Vec<(String, TcpListener)>,
     admin: Option<std::net::TcpListener>,
     metrics_detail: MetricsDetail,
+    claim: Option<LinkClaim>,
 }
 
 impl BoundServer {
@@ -73,6 +80,7 @@ impl BoundServer {
             },
             admin: None,
             metrics_detail: MetricsDetail::default(),
+            claim: None,
             options,
             security,
         })
@@ -93,12 +101,48 @@ impl BoundServer {
         self.metrics_detail = detail;
     }
 
+    /// Shares the engine with the program that holds the [`Link`](crate::Link) of `claim`.
+    pub fn embed(&mut self, claim: LinkClaim) {
+        self.claim = Some(claim);
+    }
+
+    /// Warns of remotely reachable ports that lack authentication or encryption.
+    fn warn_of_insecure_ports(&self) {
+        let address = |ports: &[(String, TcpListener)]| ports.first()?.1.local_addr().ok();
+        let admin = self.admin.as_ref().and_then(|it| it.local_addr().ok());
+        // With a certificate, the admin port requires TLS from remote clients.
+        let has_tls = self.security.tls().is_some();
+        let ports = [
+            (address(&self.plain), false),
+            (admin, has_tls),
+            (address(&self.tls), true),
+        ];
+        for (address, is_encrypted) in ports {
+            let Some(address) = address.filter(|it| !it.ip().is_loopback()) else {
+                continue;
+            };
+            let risk = match (self.security.requires_auth(), is_encrypted) {
+                (false, _) => "does not authenticate clients",
+                (true, false) => "accepts tokens and passwords without TLS",
+                (true, true) => continue,
+            };
+            log!(
+                WARN,
+                "insecure_listener",
+                "{address} is reachable from other hosts and {risk}"
+            );
+        }
+    }
+
     /// Opens the catalog and starts accepting clients.
     ///
     /// # Errors
     /// The catalog cannot be opened, or a thread or listener cannot be started.
     pub fn start(self, runtime: &Runtime) -> Result<Server, StartError> {
-        let options = self.options;
+        self.warn_of_insecure_ports();
+        let (options, is_embedded) = (self.options, self.claim.is_some());
+        let (catalog, stopped) =
+            Catalog::start(runtime, options.durability, self.claim).map_err(StartError::Catalog)?;
         let (urls, plain): (_, Vec<_>) = self.plain.into_iter().unzip();
         let (tls_urls, tls): (_, Vec<_>) = self.tls.into_iter().unzip();
         let shared = Arc::new(Shared {
@@ -110,31 +154,48 @@ impl BoundServer {
             security: self.security,
             durability: options.durability,
             limits: options.limits,
-            catalog: Catalog::start(runtime, options.durability).map_err(StartError::Catalog)?,
+            catalog,
             registry: Registry::new(plain.len()),
             default_partitions: options.default_partitions,
             counters: Counters::default(),
             draining: AtomicBool::new(false),
+            drop_at_ns: AtomicU64::new(u64::MAX),
+            is_embedded,
             started_ms: runtime.clock().wall_ms(),
         });
         let mut tls = tls.into_iter();
-        for (shard, listener) in (0..).zip(plain) {
+        let frontends = (0..).zip(plain).try_for_each(|(shard, listener)| {
             let listeners = [listener].into_iter().chain(tls.next());
             pulsar::start(&shared, shard, listeners.collect())
-                .map_err(|source| StartError::Frontend { shard, source })?;
-        }
-        let admin = self.admin.map(|listener| {
+                .map_err(|source| StartError::Frontend { shard, source })
+        });
+        let start_admin = |listener| {
             admin::start(
                 listener,
                 Arc::clone(&shared),
                 runtime.clock(),
                 self.metrics_detail,
             )
-        });
-        Ok(Server {
+            .map_err(StartError::Admin)
+        };
+        let admin = frontends.and_then(|()| self.admin.map(start_admin).transpose());
+        let mut server = Server {
             shared,
-            _admin: admin.transpose().map_err(StartError::Admin)?,
-        })
+            admin: None,
+            clock: runtime.clock(),
+            stopped,
+        };
+        match admin {
+            Ok(admin) => {
+                server.admin = admin;
+                Ok(server)
+            }
+            // The engine may go on, so the shards that have begun to listen must stop.
+            Err(error) => {
+                let _ = server.stop(Duration::ZERO).wait_timeout(UNDO_TIMEOUT);
+                Err(error)
+            }
+        }
     }
 }
 
@@ -188,6 +249,16 @@ impl Server {
     pub fn drain(&self) {
         self.shared.draining.store(true, Ordering::Release);
         self.shared.handles.iter().for_each(ShardHandle::wake);
+    }
+
+    /// Stops the server and leaves the engine running. Connections that have not drained after
+    /// `timeout` are dropped. The returned channel closes once the ports and the store are closed.
+    pub fn stop(self, timeout: Duration) -> ReplyFrom<()> {
+        let drop_at_ns = self.clock.now_ns().saturating_add(nanos(timeout));
+        self.shared.drop_at_ns.store(drop_at_ns, Ordering::Relaxed);
+        self.drain();
+        drop(self.admin);
+        self.stopped
     }
 
     /// Drains the connections and then stops the engine, waiting up to `timeout` for each.

@@ -1,6 +1,6 @@
 //! Server options.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 
 use pelton_shard::broker::storage::Durability;
 
@@ -10,7 +10,7 @@ use crate::state::Limits;
 /// The configuration of a server.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
-    /// The listen address of each shard. Port 0 selects a free port.
+    /// The listen address of each shard, or none for the admin API alone. Port 0 selects a free port.
     pub addresses: Vec<SocketAddr>,
     /// The TLS listen address of each shard. Ignored without a certificate.
     pub tls_addresses: Vec<SocketAddr>,
@@ -34,6 +34,60 @@ impl ServerOptions {
             Some(host) => format!("{scheme}://{host}:{port}"),
             None if address.ip().is_unspecified() => format!("{scheme}://{}:{port}", host_name()),
             None => format!("{scheme}://{address}"),
+        }
+    }
+}
+
+/// The offset of a shard's TLS port from its plain port.
+const TLS_PORT_OFFSET: u16 = 100;
+
+/// Assigns ports to the shards after the first.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardPorts {
+    /// The number of shards.
+    pub shards: usize,
+    /// Shard N listens on this port plus N; 0 selects free ports.
+    pub base: u16,
+}
+
+impl ShardPorts {
+    /// Returns each shard's address, given that of the first.
+    #[must_use]
+    pub fn plain(self, first: SocketAddr) -> Vec<SocketAddr> {
+        self.addresses(first, 0)
+    }
+
+    /// Returns each shard's TLS address, given that of the first.
+    #[must_use]
+    pub fn tls(self, first: SocketAddr) -> Vec<SocketAddr> {
+        self.addresses(first, TLS_PORT_OFFSET)
+    }
+
+    fn addresses(self, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
+        let port = |shard: usize| match self.base {
+            0 => 0,
+            base => base.saturating_add(offset).saturating_add(shard as u16),
+        };
+        let address = |shard: usize| match shard {
+            0 => first,
+            _ => SocketAddr::new(first.ip(), port(shard)),
+        };
+        (0..self.shards).map(address).collect()
+    }
+}
+
+/// Parses a host into its URL form, with brackets around an IPv6 address.
+///
+/// # Errors
+/// Says what is expected.
+pub fn url_host(text: &str) -> Result<String, String> {
+    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    match bare.unwrap_or(text).parse::<Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if !text.is_empty() && text.bytes().all(is_name_byte) => Ok(text.to_owned()),
+        Err(_) => {
+            Err("expected a name or an IP address without a port: each shard has its own".into())
         }
     }
 }

@@ -182,31 +182,7 @@ impl Server {
         headers: &str,
         body: &str,
     ) -> (String, Vec<u8>) {
-        let admin = self.address_of("http");
-        let mut stream = TcpStream::connect(admin).expect("connect");
-        let length = body.len();
-        let head = format!("{method} {path} HTTP/1.1\r\nhost: {admin}\r\ncontent-length: {length}");
-        write!(stream, "{head}\r\n{headers}connection: close\r\n\r\n{body}").expect("a socket");
-        let (mut stream, mut head, mut body) = (BufReader::new(stream), String::new(), Vec::new());
-        while !head.ends_with("\r\n\r\n") {
-            assert!(stream.read_line(&mut head).expect("a head") > 0, "{head}");
-        }
-        if method == "HEAD" || !head.contains("transfer-encoding: chunked") {
-            stream.read_to_end(&mut body).expect("a body");
-            return (head, body);
-        }
-        loop {
-            let mut line = String::new();
-            stream.read_line(&mut line).expect("a chunk");
-            match u64::from_str_radix(line.trim(), 16).expect("a length") {
-                0 => return (head, body),
-                length => (&mut stream)
-                    .take(length)
-                    .read_to_end(&mut body)
-                    .expect("a chunk"),
-            };
-            stream.read_line(&mut line).expect("a line break");
-        }
+        http_at(self.address_of("http"), method, path, headers, body)
     }
 
     /// Requests a graceful shutdown.
@@ -227,6 +203,40 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// Sends a request to an admin address, and returns the head and body.
+pub(crate) fn http_at(
+    admin: &str,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> (String, Vec<u8>) {
+    let mut stream = TcpStream::connect(admin).expect("connect");
+    let length = body.len();
+    let head = format!("{method} {path} HTTP/1.1\r\nhost: {admin}\r\ncontent-length: {length}");
+    write!(stream, "{head}\r\n{headers}connection: close\r\n\r\n{body}").expect("a socket");
+    let (mut stream, mut head, mut body) = (BufReader::new(stream), String::new(), Vec::new());
+    while !head.ends_with("\r\n\r\n") {
+        assert!(stream.read_line(&mut head).expect("a head") > 0, "{head}");
+    }
+    if method == "HEAD" || !head.contains("transfer-encoding: chunked") {
+        stream.read_to_end(&mut body).expect("a body");
+        return (head, body);
+    }
+    loop {
+        let mut line = String::new();
+        stream.read_line(&mut line).expect("a chunk");
+        match u64::from_str_radix(line.trim(), 16).expect("a length") {
+            0 => return (head, body),
+            length => (&mut stream)
+                .take(length)
+                .read_to_end(&mut body)
+                .expect("a chunk"),
+        };
+        stream.read_line(&mut line).expect("a line break");
     }
 }
 

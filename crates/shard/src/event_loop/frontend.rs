@@ -38,7 +38,9 @@ impl FrontendHost {
     /// Lets the frontend write its output. Returns the number of items it processed.
     #[inline]
     pub(crate) fn flush(&mut self, now: Now) -> Result<u32, FrontendPanicked> {
-        self.call(|frontend| frontend.flush(now))
+        let items = self.call(|frontend| frontend.flush(now))?;
+        self.frontend.take_if(|frontend| frontend.is_finished());
+        Ok(items)
     }
 
     #[inline(always)]

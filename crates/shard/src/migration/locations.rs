@@ -90,6 +90,11 @@ impl Locations {
         }
     }
 
+    /// Returns whether a topic of exactly this name ever moved from or to this shard.
+    pub(crate) fn has_seen(&self, topic: &str) -> bool {
+        self.topics.named(topic).is_some()
+    }
+
     /// Replaces the global topic id in `request` with the local one.
     pub(crate) fn localize(&self, request: &mut Request) {
         if let Some(topic) = request.topic() {

@@ -14,6 +14,7 @@ use pelton_balance::{
 use pelton_broker::HotTopic;
 use pelton_sys::{Clock, nanos, spawn_named};
 
+use crate::names;
 use crate::port::{
     Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, ShardLoad, reply,
 };
@@ -148,7 +149,7 @@ impl Balancer {
 
     /// Pins a topic to its shard, or unpins it.
     pub fn pin(&self, topic: &str, pinned: bool) {
-        self.send(Command::Pin(topic.to_owned(), pinned));
+        self.send(Command::Pin(names::short(topic).to_owned(), pinned));
     }
 
     /// Sending fails only after the engine has stopped, and the dropped reply reports that.
@@ -299,7 +300,8 @@ impl Coordinator {
             for unit in &mut sample.units {
                 let mut topics = load.topics.iter();
                 let named = topics.find(|(id, _)| *id == unit.unit);
-                unit.pinned |= named.is_none_or(|(_, name)| self.pinned.contains(name));
+                unit.pinned |=
+                    named.is_none_or(|(_, name)| self.pinned.contains(names::short(name)));
             }
             sample.report()
         };

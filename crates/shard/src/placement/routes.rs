@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use pelton_broker::{Explanation, Reason, Why};
 
+use crate::names::Twins;
 use crate::port::ShardHandle;
 
 /// Looks up topic owners from any thread. Cheap to clone.
@@ -27,6 +28,12 @@ impl Router {
         self.0.shard_of(topic)
     }
 
+    /// Returns the name by which Pulsar clients reach a topic, or `None` if they cannot.
+    #[must_use]
+    pub fn full_name(&self, topic: &str) -> Option<String> {
+        self.0.twins.full_name(topic)
+    }
+
     /// Returns how many times a detached topic has been attached to a shard, over all topics.
     #[must_use]
     pub fn moves(&self) -> u64 {
@@ -36,7 +43,8 @@ impl Router {
     /// Like [`Router::moves`], for one topic.
     #[must_use]
     pub fn moves_of(&self, topic: &str) -> u64 {
-        let moved = self.0.moved.get(topic, hash(topic));
+        let key = self.0.twins.key(topic);
+        let moved = self.0.moved.get(&key, hash(&key));
         moved.map_or(0, |moved| moved.moves.load(Ordering::Acquire))
     }
 
@@ -87,6 +95,13 @@ impl Owners {
         self.at(self.routes.shard_of(topic))
     }
 
+    /// Returns whether the topic was stored when the engine was opened.
+    #[must_use]
+    pub fn was_stored(&self, topic: &str) -> bool {
+        let routes = &self.routes;
+        routes.initial.contains_key(&*routes.twins.key(topic))
+    }
+
     /// Returns the shard with this index.
     ///
     /// # Panics
@@ -99,10 +114,11 @@ impl Owners {
 }
 
 /// The routing table. A topic's owner is given by its latest move, else by the metadata at startup,
-/// else by the hash of its name.
+/// else by the hash of its name. All three use [`Twins::key`] in place of the name.
 #[derive(Debug)]
 pub(crate) struct Routes {
     shards: u32,
+    twins: Twins,
     initial: BTreeMap<Box<str>, u32>,
     moved: MovedTopics,
     /// Topics ever detached from a shard. Equals `arrivals` while none is in transit.
@@ -112,16 +128,25 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(shards: u32, initial: BTreeMap<Box<str>, u32>) -> Routes {
+        let twins = Twins::among(initial.keys().map(|name| &**name));
+        let by_key = |(name, shard): (Box<str>, u32)| (twins.key(&name).into(), shard);
         Routes {
             shards,
-            initial,
+            initial: initial.into_iter().map(by_key).collect(),
+            twins,
             moved: MovedTopics::default(),
             departures: AtomicU64::new(0),
             arrivals: AtomicU64::new(0),
         }
     }
 
+    /// Returns the other spellings of a topic's name.
+    pub(crate) fn aliases(&self, topic: &str) -> Vec<String> {
+        self.twins.aliases(topic)
+    }
+
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {
+        let topic = &*self.twins.key(topic);
         let hash = hash(topic);
         let initial = || self.initial.get(topic).copied();
         self.moved
@@ -136,7 +161,8 @@ impl Routes {
     }
 
     pub(crate) fn record_arrival(&self, topic: &str, shard: u32) {
-        self.moved.set(topic, hash(topic), shard);
+        let key = self.twins.key(topic);
+        self.moved.set(&key, hash(&key), shard);
         self.arrivals.fetch_add(1, Ordering::AcqRel);
     }
 }

@@ -26,6 +26,11 @@ pub trait Frontend {
 
     /// Returns when it needs a turn even without input, in monotonic nanoseconds.
     fn next_deadline_ns(&self) -> Option<u64>;
+
+    /// Returns true once the frontend can be dropped. Checked after each [`Frontend::flush`].
+    fn is_finished(&self) -> bool {
+        false
+    }
 }
 
 /// Builds a [`Frontend`] on the shard's thread.

@@ -40,39 +40,66 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
     check_name(Resource::Topic, &name(topic, count - 1)).map_err(CountError::InvalidName)
 }
 
-/// The durable subscriptions that new partitions inherit, collected from the existing ones.
+/// What new partitions take over from the existing ones: their durable subscriptions, and the
+/// spelling of their name.
 ///
 /// A topic without subscriptions retains nothing, so a partition created without them would lose
-/// every message published before consumers discover it.
+/// every message published before consumers discover it. The partitions share rate limits and a
+/// dead-letter topic by the name of their parent.
 #[derive(Debug, Default)]
-pub struct Inherited(BTreeSet<String>);
+pub struct Inherited {
+    subscriptions: BTreeSet<String>,
+    first: Option<Box<FoundTopic>>,
+}
 
 impl Inherited {
     /// Returns the names of the subscriptions.
     #[must_use]
     pub fn subscriptions(&self) -> &BTreeSet<String> {
-        &self.0
+        &self.subscriptions
     }
 
-    /// Returns the request that creates a topic and these subscriptions atomically.
+    /// Returns the first of the existing partitions.
     #[must_use]
-    pub fn create_request(&self, name: String, durability: Durability) -> Request {
+    pub fn first(&self) -> Option<&FoundTopic> {
+        self.first.as_deref()
+    }
+
+    /// Returns the request that creates a topic and these subscriptions atomically. `is_partition`
+    /// marks a partition whose count no catalog stores.
+    #[must_use]
+    pub fn create_request(
+        &self,
+        topic: &str,
+        durability: Durability,
+        is_partition: bool,
+    ) -> Request {
+        let name = match (
+            self.first().and_then(|first| parse(&first.name)),
+            parse(topic),
+        ) {
+            (Some((parent, _)), Some((_, index))) => name(parent, index),
+            _ => topic.to_owned(),
+        };
         Request::CreateTopic {
             name,
             durability,
-            subscriptions: self.0.clone(),
+            subscriptions: self.subscriptions.clone(),
+            is_partition,
         }
     }
 }
 
 impl FromIterator<Box<FoundTopic>> for Inherited {
     fn from_iter<I: IntoIterator<Item = Box<FoundTopic>>>(partitions: I) -> Inherited {
-        Inherited(
-            partitions
-                .into_iter()
-                .flat_map(|found| found.subscriptions)
-                .collect(),
-        )
+        let mut inherited = Inherited::default();
+        for found in partitions {
+            inherited
+                .subscriptions
+                .extend(found.subscriptions.iter().cloned());
+            inherited.first.get_or_insert(found);
+        }
+        inherited
     }
 }
 

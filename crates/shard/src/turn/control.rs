@@ -24,13 +24,14 @@ enum Selection<'a> {
 }
 
 impl Shard {
-    pub(super) fn on_control(&mut self, item: Stamped, now: Now) {
+    pub(super) fn on_control(&mut self, mut item: Stamped, now: Now) {
         let waited_ns = now.mono_ns.saturating_sub(item.pushed_ns);
         let metrics = self.observer.metrics();
         match item.fenced {
             true => metrics.fenced_wait.record(waited_ns),
             false => metrics.control_wait.record(waited_ns),
         }
+        self.respell_control(&mut item.control);
         match self.migrations.locations().of_control(&item.control) {
             Location::Local => self.handle_control(item, now),
             location => self.migrations.redirect(

@@ -235,7 +235,8 @@ impl Shard {
     }
 
     /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.
-    fn on_redirected(&mut self, item: Redirected, now: Now) {
+    fn on_redirected(&mut self, mut item: Redirected, now: Now) {
+        self.respell_item(&mut item);
         let location = self.migrations.locations().of_item(&item);
         if let Location::Remote(_) | Location::Detached = location {
             return self.migrations.redirect(item, location, &mut self.outbox);

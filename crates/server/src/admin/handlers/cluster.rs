@@ -19,13 +19,14 @@ pub(in crate::admin) async fn list(_: &Context) -> Result {
 }
 
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
-    let url = &cx.shared().urls[0];
+    let url = cx.shared().urls.first();
     Ok(response::json(json!({ "brokerServiceUrl": url })))
 }
 
 pub(in crate::admin) async fn brokers(cx: &Context) -> Result {
-    let address = cx.shared().urls[0].trim_start_matches("pulsar://");
-    Ok(response::json([address]))
+    let first = cx.shared().urls.first();
+    let address = first.map(|url| url.trim_start_matches("pulsar://"));
+    Ok(response::json(address.as_slice()))
 }
 
 pub(in crate::admin) async fn setting_names(_: &Context) -> Result {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_shard::broker::{Request, RequestError, Resource};
 
 use crate::admin::context::{Context, receive};
-use crate::admin::response::Result;
+use crate::admin::response::{HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::catalog::Operation;
 use crate::registry::{Claim, OwnerRequest, Registration};
@@ -35,6 +35,7 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
             fences,
         })
     };
+    refuse_library_users(cx, &topics, None).await?;
     if !force {
         return delete(
             false,
@@ -74,6 +75,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let partitions = sub.topic.partition_count().await?;
     let topics = sub.topic.path.or_partitions(partitions);
     let consumers = |topic: &str| cx.shared().registry.consumers().of(topic, &sub.name);
+    refuse_library_users(cx, &topics, Some(&sub.name)).await?;
     let fences = exclude_clients(cx, &topics, Some(&sub.name), force, consumers).await?;
     if partitions > 0 {
         let operation = Operation::Unsubscribe {
@@ -88,6 +90,47 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         subscription,
     })
     .await
+}
+
+/// Fails if the program that embeds the server has a producer or consumer attached. Those cannot be
+/// closed from here, so the deletion would be committed but could not finish.
+async fn refuse_library_users(
+    cx: &Context,
+    topics: &[TopicPath],
+    subscription: Option<&str>,
+) -> Result<()> {
+    let registry = &cx.shared().registry;
+    for topic in topics.iter().filter(|_| cx.shared().is_embedded) {
+        let name = &topic.name;
+        // With the fence, no more clients can be attached than are registered now.
+        let _fence = registry.fence(name, subscription);
+        let clients = match subscription {
+            Some(subscription) => registry.consumers().of(name, subscription).len(),
+            None => {
+                registry.consumers().of_topic(name).len()
+                    + registry.producers().of_topic(name).len()
+            }
+        };
+        let Some((_, stats)) = cx.topic_stats(name).await? else {
+            continue;
+        };
+        let subscriptions = stats.subscriptions.iter();
+        let selected = subscriptions.filter(|it| subscription.is_none_or(|name| it.name == name));
+        let producers = subscription.map_or(stats.producers, |_| 0);
+        let users = producers + selected.map(|it| it.consumers.len()).sum::<usize>();
+        if users > clients {
+            return Err(in_use(topic, subscription, users));
+        }
+    }
+    Ok(())
+}
+
+fn in_use(topic: &TopicPath, subscription: Option<&str>, users: usize) -> HttpError {
+    let (what, name) = subscription.map_or((Resource::Topic, &*topic.name), |it| {
+        (Resource::Subscription, it)
+    });
+    let name = name.to_owned();
+    RequestError::InUse { what, name, users }.into()
 }
 
 /// Fences out new clients, closes attached ones if `force` is set, and fails if any remain.
@@ -110,15 +153,7 @@ async fn exclude_clients(
     for topic in topics {
         let users = clients(&topic.name).len();
         if users > 0 {
-            let (what, name) = subscription.map_or((Resource::Topic, &*topic.name), |it| {
-                (Resource::Subscription, it)
-            });
-            return Err(RequestError::InUse {
-                what,
-                name: name.to_owned(),
-                users,
-            }
-            .into());
+            return Err(in_use(topic, subscription, users));
         }
     }
     Ok(fences)

@@ -1,6 +1,7 @@
 //! Reads and changes the policies of namespaces and topics.
 
-use pelton_shard::broker::Policy;
+use pelton_shard::broker::{FoundTopic, Policy};
+use pelton_shard::partition;
 use serde_json::{Map, Value, json};
 
 use crate::admin::context::{Context, receive};
@@ -17,6 +18,8 @@ pub(in crate::admin) struct Scope<'a> {
     outer: Vec<String>,
     /// The policy on the shard, if this is a single topic.
     effective: Option<Policy>,
+    /// The topic or its first partition, which has the fields that the program has set.
+    found: Option<FoundTopic>,
 }
 
 impl<'a> Scope<'a> {
@@ -26,14 +29,21 @@ impl<'a> Scope<'a> {
             name: ns.validated()?,
             outer: Vec::new(),
             effective: None,
+            found: None,
         })
     }
 
     /// Fails with 404 if the topic does not exist.
     pub(in crate::admin) async fn topic(topic: Topic<'a>) -> Result<Scope<'a>> {
-        let effective = match topic.partition_count().await? {
-            0 => Some(topic.find().await?.1.policy),
-            _ => None,
+        let (effective, found) = match topic.partition_count().await? {
+            0 => {
+                let (_, found) = topic.find().await?;
+                (Some(found.policy.clone()), Some(found))
+            }
+            _ => {
+                let first = topic.cx.find(&partition::name(&topic.path.name, 0)).await;
+                (None, first.ok().map(|(_, found)| found))
+            }
         };
         let Topic { cx, path } = topic;
         Ok(Scope {
@@ -41,7 +51,14 @@ impl<'a> Scope<'a> {
             outer: vec![path.parent.clone(), path.namespace().to_owned()],
             name: path.name,
             effective,
+            found,
         })
+    }
+
+    /// Returns the topic's policy if the program has set `field` through the library.
+    fn pinned(&self, field: &PolicyField) -> Option<&Policy> {
+        let found = self.found.as_ref()?;
+        field.is_pinned(found).then_some(&found.policy)
     }
 
     /// Returns the value set on this scope, or with `?applied=true` the effective value.
@@ -49,7 +66,11 @@ impl<'a> Scope<'a> {
         if field.name() == QUOTA_POLICY {
             return Ok(self.quotas(field).await?.get(None).map(|it| json!(it)));
         }
-        if !self.cx.request().flag("applied", false)? {
+        let is_applied = self.cx.request().flag("applied", false)?;
+        if let Some(policy) = self.pinned(field) {
+            return Ok(Some(field.get(policy)).filter(|value| is_applied || !value.is_null()));
+        }
+        if !is_applied {
             return self.stored(&self.name, field).await;
         }
         if let Some(policy) = &self.effective {
@@ -64,6 +85,9 @@ impl<'a> Scope<'a> {
     }
 
     async fn quotas(&self, field: &'static PolicyField) -> Result<Quotas> {
+        if let Some(policy) = self.pinned(field) {
+            return Ok(Quotas::untyped(policy.backlog_quota));
+        }
         let mut quotas = Quotas::stored(self.stored(&self.name, field).await?)?;
         if self.cx.request().flag("applied", false)? {
             for scope in &self.outer {

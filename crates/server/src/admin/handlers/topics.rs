@@ -12,7 +12,8 @@ use crate::catalog::Operation;
 use crate::registry::OwnerRequest;
 
 pub(in crate::admin) async fn lookup(Topic { cx, path }: Topic<'_>) -> Result {
-    let url = &cx.shared().urls[cx.owner(&path.name).index() as usize];
+    let url = cx.shared().urls.get(cx.owner(&path.name).index() as usize);
+    let url = url.ok_or_else(|| HttpError::not_found("this server has no Pulsar port"))?;
     let tls_url = cx.shared().tls_url_of(&path.name).unwrap_or_default();
     Ok(response::json(json!({
         "brokerUrl": url, "nativeUrl": url, "brokerUrlTls": tls_url,

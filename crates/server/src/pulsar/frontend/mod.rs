@@ -170,8 +170,15 @@ impl PulsarFrontend {
             self.shutdown_ns.get_or_insert(now_ns + SHUTDOWN_GRACE_NS);
             self.listeners.close(&self.sockets);
             self.visit_all(|connection, _| connection.poll_shutdown(now_ns));
+            if now_ns >= self.drop_at_ns() {
+                self.visit_all(|_, _| Err(CloseReason::ShutdownTimeout));
+            }
         }
         work
+    }
+
+    fn drop_at_ns(&self) -> u64 {
+        self.cx.shared.drop_at_ns.load(Ordering::Relaxed)
     }
 
     fn write_next(&mut self) -> usize {
@@ -408,10 +415,17 @@ impl Frontend for PulsarFrontend {
             has_connections.then_some(self.next_tick_ns),
             self.shutdown_ns
                 .filter(|&ns| has_connections && ns > self.cx.now.mono_ns),
+            self.shutdown_ns
+                .filter(|_| has_connections)
+                .map(|_| self.drop_at_ns()),
             self.listeners.deadline_ns(),
             self.connections.deadline_ns(),
             self.owner_calls.deadline_ns(),
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.shutdown_ns.is_some() && self.connections.len() == 0 && !self.cx.has_cleanup()
     }
 }

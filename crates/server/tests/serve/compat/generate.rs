@@ -59,6 +59,31 @@ fn freeze_this_format() {
     pack(&out.join("packed.tar.gz"), write_packed);
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_shared_catalog() {
+    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
+    fs::create_dir_all(&out).unwrap();
+    pack(&out.join("shared.tar.gz"), |data| {
+        let engine = library(data).open().unwrap();
+        let policy = Policy {
+            max_consumers_per_subscription: 7,
+            ..Policy::default()
+        };
+        let parts = engine.topic("persistent://public/default/parts");
+        parts
+            .open_partitioned(2)
+            .unwrap()
+            .set_policy(&policy)
+            .unwrap();
+        open(&engine, "short").set_policy(&policy).unwrap();
+        drop(engine);
+        let server = serve(data);
+        server.post(&format!("{NAMESPACE}/messageTTL"), "60");
+        stop(server);
+    });
+}
+
 fn pack(archive: &Path, write: fn(&Path)) {
     let data = tempfile::tempdir().unwrap();
     write(data.path());

@@ -5,6 +5,7 @@ mod generate;
 mod interface;
 mod library_data;
 mod server_data;
+mod shared_data;
 
 use std::path::Path;
 use std::process::Command;

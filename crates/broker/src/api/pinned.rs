@@ -1,0 +1,62 @@
+//! Compares and merges policies field by field.
+//!
+//! A topic's policy has two writers: the program, and a server that applies what the topic
+//! inherits. A field that the program has changed is *pinned*, and the server leaves it alone.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use super::Policy;
+
+impl Policy {
+    /// Returns the JSON names of the fields that differ from `other`.
+    pub(crate) fn differences(&self, other: &Policy) -> BTreeSet<String> {
+        let (own, other) = (self.fields(), other.fields());
+        let names = own.keys().chain(other.keys());
+        let differs = |name: &&String| own.get(*name) != other.get(*name);
+        names.filter(differs).cloned().collect()
+    }
+
+    /// Returns this policy with the named fields taken from `other`. Both must be valid.
+    pub(crate) fn with_fields_of(&self, other: &Policy, names: &BTreeSet<String>) -> Policy {
+        let mut fields = self.fields();
+        fields.retain(|name, _| !names.contains(name));
+        fields.extend(
+            other
+                .fields()
+                .into_iter()
+                .filter(|it| names.contains(&it.0)),
+        );
+        serde_json::from_value(Value::Object(fields)).expect("the fields of valid policies")
+    }
+
+    fn fields(&self) -> Map<String, Value> {
+        match serde_json::json!(self) {
+            Value::Object(fields) => fields,
+            _ => unreachable!("a struct is a JSON object"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::DeadLetter;
+
+    #[test]
+    fn a_field_that_json_omits_is_compared_and_merged_too() {
+        let plain = Policy::default();
+        let changed = Policy {
+            dead_letter: Some(DeadLetter::default()),
+            message_ttl_seconds: 5,
+            ..Policy::default()
+        };
+        let names = plain.differences(&changed);
+        assert_eq!(Vec::from_iter(&names), ["deadLetter", "messageTTL"]);
+        assert_eq!(changed.differences(&plain), names);
+        assert_eq!(plain.with_fields_of(&changed, &names), changed);
+        assert_eq!(changed.with_fields_of(&plain, &names), plain);
+        assert_eq!(changed.with_fields_of(&plain, &BTreeSet::new()), changed);
+    }
+}

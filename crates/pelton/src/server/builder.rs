@@ -1,0 +1,206 @@
+//! Server configuration.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+
+use pelton_server::{
+    BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, message_bytes_max,
+};
+
+use super::{Server, ServerError};
+use crate::{Durability, Engine};
+
+/// Configures and starts a [`Server`]. Created by [`Server::builder`].
+///
+/// An address is a [`SocketAddr`] or a string such as `"127.0.0.1:6650"`. Port 0 selects a free
+/// port. Every client has full access unless a token key or a password file is set.
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until it is started"]
+pub struct ServerBuilder {
+    pulsar: Option<String>,
+    pulsar_tls: Option<String>,
+    admin: Option<String>,
+    shard_port_base: u16,
+    advertised_host: Option<String>,
+    security: SecurityOptions,
+}
+
+impl ServerBuilder {
+    pub(super) fn new() -> ServerBuilder {
+        ServerBuilder {
+            pulsar: None,
+            pulsar_tls: None,
+            admin: None,
+            shard_port_base: 0,
+            advertised_host: None,
+            security: SecurityOptions::default(),
+        }
+    }
+
+    /// Serves Pulsar clients at `address`. Their usual port is 6650.
+    pub fn pulsar(mut self, address: impl ToString) -> ServerBuilder {
+        self.pulsar = Some(address.to_string());
+        self
+    }
+
+    /// Also serves Pulsar clients over TLS at `address`. This needs [`pulsar`](Self::pulsar) and
+    /// [`tls`](Self::tls).
+    pub fn pulsar_tls(mut self, address: impl ToString) -> ServerBuilder {
+        self.pulsar_tls = Some(address.to_string());
+        self
+    }
+
+    /// Serves the admin API, `/metrics` and the status page at `address`.
+    pub fn admin(mut self, address: impl ToString) -> ServerBuilder {
+        self.admin = Some(address.to_string());
+        self
+    }
+
+    /// Fixes the Pulsar ports of the shards after the first: shard N listens on `port + N`, and on
+    /// `port + 100 + N` with TLS. By default they get free ports.
+    ///
+    /// Clients find these ports by lookup, and must be able to reach them.
+    pub fn shard_port_base(mut self, port: u16) -> ServerBuilder {
+        self.shard_port_base = port;
+        self
+    }
+
+    /// Sets the host name or IP address, without a port, that lookups return to Pulsar clients.
+    ///
+    /// The default is the address of the Pulsar port, or the machine's name if that is a wildcard.
+    pub fn advertised_host(mut self, host: impl Into<String>) -> ServerBuilder {
+        self.advertised_host = Some(host.into());
+        self
+    }
+
+    /// Sets the names by which the admin port may be requested, besides `localhost`, IP addresses
+    /// and the advertised host. `*` allows any.
+    ///
+    /// Without this list, only an unauthenticated port on loopback refuses other names.
+    pub fn allowed_hosts(mut self, hosts: impl IntoIterator<Item: Into<String>>) -> ServerBuilder {
+        self.security.allowed_hosts = hosts.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the PEM files of the certificate chain and its private key.
+    ///
+    /// The admin port then accepts HTTPS, and plain HTTP from this host only.
+    pub fn tls(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> ServerBuilder {
+        self.security.tls_cert = Some(certificate.into());
+        self.security.tls_key = Some(key.into());
+        self
+    }
+
+    /// Authenticates clients by JWTs that are signed with the HMAC secret in `file`.
+    pub fn token_secret(mut self, file: impl Into<PathBuf>) -> ServerBuilder {
+        self.security.token_secret = Some(file.into());
+        self
+    }
+
+    /// Authenticates clients by JWTs that the RSA or P-256 public key in `file` verifies.
+    pub fn token_public_key(mut self, file: impl Into<PathBuf>) -> ServerBuilder {
+        self.security.token_public_key = Some(file.into());
+        self
+    }
+
+    /// Authenticates clients by the `user:hash` lines in `file`, as `htpasswd -B` writes them.
+    pub fn password_file(mut self, file: impl Into<PathBuf>) -> ServerBuilder {
+        self.security.password_file = Some(file.into());
+        self
+    }
+
+    /// Sets the roles that have every right; `*` matches any. Authentication needs at least one.
+    /// Other roles get their permissions through the admin API.
+    pub fn superuser_roles(
+        mut self,
+        roles: impl IntoIterator<Item: Into<String>>,
+    ) -> ServerBuilder {
+        self.security.superuser_roles = roles.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Binds the ports and starts to serve `engine`. Blocks until clients can connect.
+    ///
+    /// Topics that clients create get the same default durability as those of the program. The size
+    /// of their messages is limited by [`Builder::entry_bytes_max`](crate::Builder::entry_bytes_max).
+    ///
+    /// # Errors
+    /// Fails if no port is set, an address cannot be bound, a file is unusable, or the engine is
+    /// closed or has a server. Nothing is then left listening.
+    pub fn start(self, engine: &Engine) -> Result<Server, ServerError> {
+        let (runtime, context) = engine.parts();
+        let wait = context.shards.wait_policy();
+        self.check()?;
+        if engine.is_closed() {
+            return Err(ServerError::EngineClosed);
+        }
+        if !wait.may_block() {
+            return Err(ServerError::WouldBlock);
+        }
+        let claim = context.link.claim().ok_or(ServerError::AlreadyServing)?;
+        let ports = ShardPorts {
+            shards: engine.shards(),
+            base: self.shard_port_base,
+        };
+        let admin = resolve(self.admin)?;
+        let options = ServerOptions {
+            addresses: resolve(self.pulsar)?.map_or(Vec::new(), |first| ports.plain(first)),
+            tls_addresses: resolve(self.pulsar_tls)?.map_or(Vec::new(), |first| ports.tls(first)),
+            security: self.security,
+            advertised_host: self.advertised_host.as_deref().map(url_host).transpose()?,
+            durability: match runtime.durable() {
+                true => Durability::Synced,
+                false => Durability::Memory,
+            },
+            limits: Limits {
+                message_bytes_max: message_bytes_max(&context.log, runtime.durable()),
+                ..Limits::default()
+            },
+            default_partitions: 0,
+        };
+        let mut bound = BoundServer::bind(options, engine.clock()).map_err(ServerError::start)?;
+        let admin = admin.map(|address| bound.bind_admin(address)).transpose();
+        let admin = admin.map_err(ServerError::start)?;
+        bound.embed(claim);
+        let running = Some(bound.start(runtime).map_err(ServerError::start)?);
+        Ok(Server {
+            running,
+            admin,
+            wait,
+        })
+    }
+
+    fn check(&self) -> Result<(), ServerError> {
+        let lacks_tls_part = self.pulsar.is_none() || self.security.tls_cert.is_none();
+        let why = if self.pulsar_tls.is_some() && lacks_tls_part {
+            "pulsar_tls needs both pulsar and tls"
+        } else if self.pulsar.is_none() && self.admin.is_none() {
+            "there is no port; set pulsar, admin or both"
+        } else {
+            return Ok(());
+        };
+        Err(ServerError::Options(why.to_owned()))
+    }
+}
+
+fn url_host(host: &str) -> Result<String, ServerError> {
+    pelton_server::url_host(host)
+        .map_err(|why| ServerError::Options(format!("advertised_host is {host:?}: {why}")))
+}
+
+fn resolve(address: Option<String>) -> Result<Option<SocketAddr>, ServerError> {
+    let Some(address) = address else {
+        return Ok(None);
+    };
+    let first = address
+        .to_socket_addrs()
+        .and_then(|mut all| all.next().ok_or(io::ErrorKind::AddrNotAvailable.into()));
+    first
+        .map(Some)
+        .map_err(|source| ServerError::Listen { address, source })
+}

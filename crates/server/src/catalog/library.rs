@@ -1,0 +1,81 @@
+//! Keeps the catalog in step with the topics that a program creates and deletes through the library.
+//!
+//! The library stores no partition count: a topic has the partitions that exist. The catalog reads
+//! that count from the shards at startup, and again whenever a [`Link`](super::Link) reports a change.
+
+use pelton_shard::broker::FoundTopic;
+
+use super::Worker;
+use crate::error::Refusal;
+use crate::topic::TopicPath;
+
+impl Worker {
+    pub(super) fn on_opened(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        self.count_partitions(&topic.parent)?;
+        if !self.policies.any() {
+            return Ok(());
+        }
+        let mut topics = topic.partitions(0..self.partitions.count(&topic.name));
+        topics.push(topic.clone());
+        self.policies.apply(&topics)
+    }
+
+    pub(super) fn on_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        let had_partitions = self.partitions.count(&topic.parent) > 0;
+        self.count_partitions(&topic.parent)?;
+        if self.partitions.count(&topic.name) == 0 {
+            self.policies.remove(&self.store, &topic.name)?;
+        }
+        if self.partitions.count(&topic.parent) > 0 {
+            return Ok(());
+        }
+        if had_partitions {
+            self.policies.remove(&self.store, &topic.parent)?;
+        }
+        self.purge_unused_schemas(topic)
+    }
+
+    /// Counts the library's partitions of every one of `topics` that is a partition.
+    pub(super) fn count_all_partitions(&mut self, topics: &[TopicPath]) -> Result<(), Refusal> {
+        // The library's partitions begin where those of the server end.
+        for topic in topics {
+            if topic.partition == Some(self.partitions.stored_count(&topic.parent).cast_signed()) {
+                self.count_partitions(&topic.parent)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_partitions(&mut self, topic: &str) -> Result<(), Refusal> {
+        let topic = TopicPath::parse(topic)?;
+        let stored = self.partitions.stored_count(&topic.name);
+        let mut count = 0;
+        for next in stored + 1.. {
+            match self.shards.find(&topic.partitions(next - 1..next))?.pop() {
+                Some((_, found)) if is_library_partition(&found) => count = next,
+                Some(_) => {}
+                None => break,
+            }
+        }
+        // Clients that have a plain topic of this name must not lose sight of it.
+        if stored == 0
+            && count > 0
+            && let [(_, plain)] = &self.shards.find(std::slice::from_ref(&topic))?[..]
+            && has_full_name(plain)
+        {
+            count = 0;
+        }
+        self.partitions.set_library_count(&topic.name, count);
+        Ok(())
+    }
+}
+
+/// Clients can create a topic that is only named like a partition. Earlier releases marked no
+/// partitions, but only the library creates topics under a short name.
+pub(super) fn is_library_partition(found: &FoundTopic) -> bool {
+    found.is_partition || !has_full_name(found)
+}
+
+fn has_full_name(found: &FoundTopic) -> bool {
+    found.name.contains("://")
+}

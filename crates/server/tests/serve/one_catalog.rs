@@ -1,0 +1,405 @@
+//! The library and the server share names, partitions and policies, at once and in turns.
+
+use pelton::{
+    BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention, TopicError,
+};
+use pelton_wire::commands::{Command, GetTopicsOfNamespace, PartitionedMetadata, SubType};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::embedded::{Ports, TOPICS, both_ports};
+use crate::server::{Server, TIMEOUT};
+
+const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
+
+fn full(name: &str) -> String {
+    format!("persistent://public/default/{name}")
+}
+
+/// A data directory that the library and the server use.
+struct Shared {
+    /// If set, both sides use it at once. Otherwise each opens the directory when it is called.
+    running: Option<(pelton::server::Server, Engine)>,
+    dir: TempDir,
+}
+
+impl Shared {
+    fn each_way(test: impl Fn(&Shared)) {
+        for is_embedded in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut shared = Shared { running: None, dir };
+            if is_embedded {
+                let engine = shared.open();
+                shared.running = Some((both_ports().start(&engine).unwrap(), engine));
+            }
+            println!("embedded: {is_embedded}");
+            test(&shared);
+        }
+    }
+
+    fn open(&self) -> Engine {
+        let builder = Engine::builder(self.dir.path()).shards(2);
+        builder.segment_bytes(1 << 20).open().unwrap()
+    }
+
+    fn library<T>(&self, call: impl FnOnce(&Engine) -> T) -> T {
+        match &self.running {
+            Some((_, engine)) => call(engine),
+            None => call(&self.open()),
+        }
+    }
+
+    fn server(&self, call: impl FnOnce(&Ports)) {
+        if let Some((server, _)) = &self.running {
+            return call(&Ports::of(server));
+        }
+        let data = format!("--data={}", self.dir.path().display());
+        let sizes = ["--segment-bytes=1MiB", "--max-message-bytes=64KiB"];
+        let mut server = Server::start(&[
+            &data,
+            "--shards=2",
+            "--durability=synced",
+            sizes[0],
+            sizes[1],
+        ]);
+        call(&Ports {
+            pulsar: server.address.clone(),
+            admin: server.address_of("http").to_owned(),
+        });
+        server.terminate();
+        assert!(server.child.wait().unwrap().success());
+    }
+}
+
+/// Returns the partition count that a client is told.
+fn partitions_of(ports: &Ports, topic: &str) -> u32 {
+    let mut client = ports.client();
+    client.send(PartitionedMetadata {
+        topic,
+        ..PartitionedMetadata::default()
+    });
+    client.expect("a count", |command| match command {
+        Command::PartitionedMetadataResponse(response) => response.partitions,
+        _ => None,
+    })
+}
+
+fn names(engine: &Engine) -> Vec<String> {
+    let shards = engine.stats().unwrap().shards.into_iter();
+    let topics = shards.flat_map(|shard| shard.broker.topics);
+    let mut names = Vec::from_iter(topics.map(|topic| topic.name));
+    names.sort();
+    names
+}
+
+#[test]
+fn each_side_reaches_the_topics_of_the_other_and_keeps_its_own_names() {
+    Shared::each_way(|shared| {
+        shared.library(|engine| {
+            for name in ["own", "acme/prod/own", "not/pulsar"] {
+                let topic = engine.topic(name).open().unwrap();
+                topic.subscribe("s").open().unwrap();
+            }
+        });
+        shared.server(|ports| {
+            let mut client = ports.client();
+            client.subscribe("theirs", "s", SubType::Shared, 1).unwrap();
+            for (id, topic) in (2..).zip(["own", "persistent://acme/prod/own", "theirs"]) {
+                client.produce(topic, id, "p").unwrap();
+                client.publish(id, 0, b"m");
+                client.receipt(0);
+            }
+            client.send(GetTopicsOfNamespace {
+                namespace: "public/default",
+                ..GetTopicsOfNamespace::default()
+            });
+            let listed = client.expect("a list", |command| match command {
+                Command::GetTopicsOfNamespaceResponse(it) => Some(json!(Vec::from_iter(it.topics))),
+                _ => None,
+            });
+            let expected = json!([full("own"), full("theirs")]);
+            assert_eq!([&listed, &ports.get(TOPICS)], [&expected; 2]);
+            let waiting = ports.get("/pelton/explain?topic=own");
+            assert_eq!(waiting["waiting"][0]["topic"], full("own"));
+            ports.update("PUT", &format!("{TOPICS}/own/unload"), "");
+        });
+        shared.library(|engine| {
+            assert_eq!(engine.topic("theirs").open().unwrap().name(), "theirs");
+            assert_eq!(
+                names(engine),
+                ["acme/prod/own", "not/pulsar", "own", &full("theirs")]
+            );
+            let stats = engine.stats().unwrap();
+            for topic in ["own", "acme/prod/own", "theirs"] {
+                assert_eq!(stats.subscription(topic, "s").unwrap().backlog_messages, 1);
+            }
+        });
+    });
+}
+
+#[test]
+fn clients_see_the_partitions_of_the_library_and_the_admin_api_adds_to_them() {
+    Shared::each_way(|shared| {
+        for (local, name) in [("short", "short".to_owned()), ("long", full("long"))] {
+            let open = |engine: &Engine, count| {
+                let topic = engine.topic(&name).durability(Durability::Written);
+                topic.open_partitioned(count)
+            };
+            shared
+                .library(|engine| drop(open(engine, 2).unwrap().subscribe("s", |it| it).unwrap()));
+            shared.server(|ports| {
+                assert_eq!(partitions_of(ports, local), 2);
+                let refused = ports.client().produce(local, 1, "p").unwrap_err();
+                assert!(refused.contains("has partitions"), "{refused}");
+                let stats = ports.get(&format!("{TOPICS}/{local}/partitioned-stats"));
+                assert!(
+                    stats["partitions"][full(local) + "-partition-1"].is_object(),
+                    "{stats}"
+                );
+                ports.update("POST", &format!("{TOPICS}/{local}/partitions"), "3");
+            });
+            shared.library(|engine| {
+                assert_eq!(engine.topic(local).partition_count().unwrap(), 3);
+                assert!(matches!(open(engine, 2), Err(TopicError::Refused { .. })));
+                open(engine, 5).unwrap();
+                for index in 0..5 {
+                    let partition = format!("{name}-partition-{index}");
+                    assert!(names(engine).contains(&partition));
+                    assert!(
+                        engine
+                            .stats()
+                            .unwrap()
+                            .subscription(&partition, "s")
+                            .is_some()
+                    );
+                }
+            });
+            shared.server(|ports| assert_eq!(partitions_of(ports, local), 5));
+        }
+    });
+}
+
+#[test]
+fn the_library_sees_the_partitions_of_the_admin_api_and_adds_to_them() {
+    Shared::each_way(|shared| {
+        shared.server(|ports| {
+            ports.update("PUT", &format!("{TOPICS}/t/partitions"), "2");
+            ports.update("PUT", &format!("{TOPICS}/t/subscription/s"), "");
+            ports.update("POST", &format!("{TOPICS}/t/messageTTL"), "60");
+            ports.update("PUT", &format!("{TOPICS}/plain"), "");
+            ports.client().produce("stray-partition-0", 1, "p").unwrap();
+        });
+        shared.library(|engine| {
+            let plain = engine.topic("t").open().unwrap_err().to_string();
+            assert!(plain.contains("it has partitions"), "{plain}");
+            let split = engine.topic("plain").open_partitioned(2).unwrap_err();
+            assert!(split.to_string().contains("without partitions"), "{split}");
+            engine.topic("t").open_partitioned(3).unwrap();
+            assert!(names(engine).contains(&full("t-partition-2")));
+        });
+        shared.server(|ports| {
+            let counts = ["t", "plain", "stray"].map(|topic| partitions_of(ports, topic));
+            assert_eq!(counts, [3, 0, 0]);
+            let new = format!("{TOPICS}/t-partition-2");
+            assert_eq!(ports.get(&format!("{new}/messageTTL?applied=true")), 60);
+            assert_eq!(ports.get(&format!("{new}/subscriptions")), json!(["s"]));
+        });
+    });
+}
+
+#[test]
+fn partitions_that_the_library_deletes_are_gone_for_clients() {
+    Shared::each_way(|shared| {
+        shared.library(|engine| engine.topic("t").open_partitioned(2).unwrap());
+        shared.server(|ports| {
+            assert_eq!(
+                ports.get(&format!("{TOPICS}/partitioned")),
+                json!([full("t")])
+            )
+        });
+        shared.library(|engine| {
+            engine.delete_topic("t-partition-0").unwrap();
+            engine.delete_topic("t-partition-1").unwrap();
+        });
+        shared.server(|ports| {
+            assert_eq!(
+                (partitions_of(ports, "t"), ports.get(TOPICS)),
+                (0, json!([]))
+            );
+        });
+    });
+}
+
+#[test]
+fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
+    let retention = Retention {
+        retention_time_in_minutes: 5,
+        retention_size_in_mb: 6,
+    };
+    let policy = Policy {
+        retention,
+        message_ttl_seconds: 20,
+        delayed_delivery_enabled: false,
+        backlog_quota: BacklogQuota {
+            limit_size: 4_096,
+            ..BacklogQuota::default()
+        },
+        ..Policy::default()
+    };
+    Shared::each_way(|shared| {
+        shared.server(|ports| {
+            ports.update("PUT", &format!("{TOPICS}/t"), "");
+            ports.update("POST", &format!("{TOPICS}/t/messageTTL"), "10");
+            ports.update(
+                "POST",
+                &format!("{TOPICS}/t/maxConsumersPerSubscription"),
+                "3",
+            );
+        });
+        shared.library(|engine| {
+            engine
+                .topic("t")
+                .open()
+                .unwrap()
+                .set_policy(&policy)
+                .unwrap()
+        });
+        shared.server(|ports| {
+            ports.update("POST", &format!("{NAMESPACE}/messageTTL"), "30");
+            ports.update("POST", &format!("{NAMESPACE}/maxDeliveryLagMillis"), "40");
+            ports.update(
+                "POST",
+                &format!("{NAMESPACE}/backlogQuota"),
+                r#"{"limitSize":1}"#,
+            );
+            // Attaching applies the catalog's policies again.
+            ports.client().produce("t", 1, "p").unwrap();
+            for query in ["", "?applied=true"] {
+                let set = ports.get(&format!("{TOPICS}/t/policies{query}"));
+                assert_eq!(
+                    (&set["messageTTL"], &set["retention"]),
+                    (&json!(20), &json!(retention))
+                );
+                assert_eq!(
+                    set["maxConsumersPerSubscription"], 0,
+                    "set_policy replaces it"
+                );
+                assert_eq!(set["backlogQuota"]["limitSize"], 4_096);
+                assert_eq!(set["delayedDelivery"]["active"], false);
+            }
+            assert_eq!(
+                ports.get(&format!("{TOPICS}/t/maxDeliveryLagMillis?applied=true")),
+                40
+            );
+            ports.update(
+                "POST",
+                &format!("{TOPICS}/t/maxConsumersPerSubscription"),
+                "1",
+            );
+            ports.update("DELETE", &format!("{TOPICS}/t/messageTTL"), "");
+        });
+        shared.library(|engine| {
+            let topic = engine.topic("t").open().unwrap();
+            let subscribe = || {
+                topic
+                    .subscribe("s")
+                    .kind(pelton::SubscriptionKind::Shared)
+                    .open()
+            };
+            let _only = subscribe().unwrap();
+            assert!(subscribe().is_err());
+        });
+        shared.server(|ports| {
+            assert_eq!(ports.get(&format!("{TOPICS}/t/messageTTL")), Value::Null);
+            let applied = ports.get(&format!("{TOPICS}/t/policies?applied=true"));
+            assert_eq!(
+                (&applied["messageTTL"], &applied["retention"]),
+                (&json!(30), &json!(retention))
+            );
+        });
+    });
+}
+
+#[test]
+fn a_partitioned_topic_has_one_policy_on_both_sides() {
+    let policy = Policy {
+        dispatch_rate: DispatchRate::messages_per_second(100),
+        ..Policy::default()
+    };
+    Shared::each_way(|shared| {
+        shared.library(|engine| {
+            let topic = engine.topic("t").open_partitioned(2).unwrap();
+            topic.set_policy(&policy).unwrap();
+        });
+        shared.server(|ports| {
+            let rate = |path: &str| {
+                ports.get(&format!("{TOPICS}/{path}"))["dispatchThrottlingRateInMsg"].take()
+            };
+            assert_eq!(rate("t/dispatchRate"), 100);
+            let body = r#"{"dispatchThrottlingRateInMsg":7}"#;
+            ports.update("POST", &format!("{TOPICS}/t/dispatchRate"), body);
+            assert_eq!(rate("t/dispatchRate"), 7);
+            assert_eq!(rate("t-partition-1/dispatchRate?applied=true"), 7);
+        });
+    });
+}
+
+#[test]
+fn a_running_server_gives_a_new_topic_its_policies_and_forgets_those_of_a_deleted_one() {
+    let engine = Engine::in_memory().open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    ports.update("POST", &format!("{NAMESPACE}/messageTTL"), "30");
+    let ttl = || ports.get(&format!("{TOPICS}/t/messageTTL?applied=true"));
+    engine.topic("t").open().unwrap();
+    assert_eq!(ttl(), 30);
+    ports.update("POST", &format!("{TOPICS}/t/messageTTL"), "5");
+    engine.delete_topic("t").unwrap();
+    engine.topic("t").open().unwrap();
+    assert_eq!(ttl(), 30);
+}
+
+#[test]
+fn dead_letters_reach_a_topic_that_a_client_created() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    Ports::of(&server).update("PUT", &format!("{TOPICS}/t-s-DLQ"), "");
+    let mut letters = engine
+        .topic("t-s-DLQ")
+        .open()
+        .unwrap()
+        .subscribe("dlq")
+        .open()
+        .unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let policy = Policy {
+        dead_letter: Some(DeadLetter::default()),
+        ..Policy::default()
+    };
+    topic.set_policy(&policy).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    topic.producer().open().unwrap().send("poison").unwrap();
+    consumer.recv().unwrap().reject();
+    assert_eq!(
+        letters.recv_timeout(TIMEOUT).unwrap().unwrap().payload(),
+        b"poison"
+    );
+    assert_eq!(names(&engine), [&full("t-s-DLQ"), "t"]);
+}
+
+#[test]
+fn serving_does_not_change_what_the_library_retains() {
+    let engine = Engine::in_memory().open().unwrap();
+    let _server = both_ports().start(&engine).unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    producer.send("unclaimed").unwrap().wait().unwrap();
+    // A round trip, after which the turn that trims has ended.
+    engine.stats().unwrap();
+    let subscription = topic
+        .subscribe("s")
+        .initial(pelton::InitialPosition::Earliest);
+    let mut consumer = subscription.open().unwrap();
+    producer.send("kept").unwrap();
+    assert_eq!(consumer.recv().unwrap().payload(), b"kept");
+}

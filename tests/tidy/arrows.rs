@@ -20,9 +20,15 @@ const ALLOWED: [(&str, &[&str]); 15] = [
             "pelton-wire",
         ],
     ),
-    ("pelton-load", &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"]),
+    (
+        "pelton-load",
+        &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"],
+    ),
     ("pelton", &["pelton-server", "pelton-shard"]),
-    ("pelton-server", &["pelton-shard", "pelton-metrics", "pelton-wire"]),
+    (
+        "pelton-server",
+        &["pelton-shard", "pelton-metrics", "pelton-wire"],
+    ),
     (
         "pelton-shard",
         &[
@@ -57,7 +63,12 @@ const ALLOWED_IN_TESTS: [(&str, &str); 1] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 3] = ["pelton-tests", "pelton-benches", "pelton-fuzz"];
+const OUTSIDE: [&str; 4] = [
+    "pelton-example-service",
+    "pelton-tests",
+    "pelton-benches",
+    "pelton-fuzz",
+];
 
 /// Crates that would bring I/O, threads, clocks or randomness into the core.
 const NOT_IN_CORE: [&str; 10] = [
@@ -161,4 +172,25 @@ fn only_the_server_feature_compiles_tokio_hyper_or_rustls() {
     };
     assert_eq!(compiled("stream"), [false; 3]);
     assert_eq!(compiled("server"), [true; 3]);
+}
+
+#[test]
+fn packages_say_whether_they_are_internal() {
+    let mut findings = Vec::new();
+    for package in &metadata().packages {
+        let name = package.name.as_str();
+        let description = package.description.as_deref().unwrap_or_default();
+        let is_marked = match name {
+            _ if OUTSIDE.contains(&name) => package.publish == Some(Vec::new()),
+            "pelton" | "pelton-cli" => !description.is_empty(),
+            _ => description.starts_with("Internal to Pelton"),
+        };
+        if !is_marked {
+            findings.push(name.to_owned());
+        }
+    }
+    expect_none(
+        &findings,
+        "add a `description` like those of the other crates, or `publish = false`:",
+    );
 }

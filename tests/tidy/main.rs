@@ -38,7 +38,7 @@ impl Source {
 /// Returns all Rust files in the workspace, sorted by path.
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
-    for folder in ["crates", "tests", "benches", "fuzz"] {
+    for folder in ["crates", "examples", "tests", "benches", "fuzz"] {
         collect(&root().join(folder), &mut paths);
     }
     paths.sort();

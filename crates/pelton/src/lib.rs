@@ -145,6 +145,7 @@
 
 mod consumer;
 mod context;
+mod coop;
 mod engine;
 mod error;
 mod message;

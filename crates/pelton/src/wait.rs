@@ -53,6 +53,7 @@ impl WaitPolicy {
     /// Records that the current thread drives the engine.
     pub(crate) fn register_driver(self) {
         DRIVES.with_borrow_mut(|ids| ids.push(self.engine_id));
+        crate::coop::reset();
     }
 
     pub(crate) fn unregister_driver(self) {

@@ -7,6 +7,7 @@ use super::acks::{Acker, OnDrop};
 use super::handler::{HandlerDelivery, HandlerGuard, wrap};
 use super::window::Window;
 use crate::context::TopicContext;
+use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
@@ -174,6 +175,7 @@ impl SubscribeBuilder {
                 taken: 0,
                 inline,
                 waiter: Waiter::new(shards.wait_policy()),
+                coop: Coop::new(&builder.topic.engine.clock),
                 topic: builder.topic,
                 subscription: builder.subscription,
                 kind: builder.kind,

@@ -13,7 +13,7 @@ mod window;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use self::acks::Acker;
@@ -21,6 +21,7 @@ use self::delivery::Storage;
 use self::position::Cursor;
 use self::window::Window;
 use crate::context::TopicContext;
+use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
 use crate::port::{AckSet, ConsumerHandle, Data, InlineReceiver, Popped, Request, Run};
@@ -72,6 +73,7 @@ pub struct Consumer {
     taken: u32,
     inline: InlineReceiver,
     waiter: Waiter,
+    coop: Coop,
     topic: Arc<TopicContext>,
     subscription: String,
     kind: SubscriptionKind,
@@ -164,6 +166,8 @@ impl Consumer {
 
     /// Receives the next entry asynchronously, on any executor.
     ///
+    /// A loop over a backlog [yields](crate#cooperative-yielding) to other tasks.
+    ///
     /// # Cancel safety
     /// This method is cancel safe: an entry is removed only by the poll that returns it.
     pub fn recv_async(&mut self) -> Recv<'_> {
@@ -172,15 +176,18 @@ impl Consumer {
 
     /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
+    /// To [yield](crate#cooperative-yielding), this may wake the task and return `Pending` although
+    /// an entry is available. [`Consumer::try_recv`] never does.
+    ///
     /// # Errors
     /// Same as [`Consumer::try_recv`].
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
-        match self.take_or_end(None) {
-            Some(result) => Poll::Ready(result),
-            None => self
-                .take_or_end(Some(context.waker()))
-                .map_or(Poll::Pending, Poll::Ready),
-        }
+        ready!(self.coop.poll_proceed(context));
+        let found = self
+            .take_or_end(None)
+            .or_else(|| self.take_or_end(Some(context.waker())));
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
+        self.coop.record(context, polled)
     }
 
     /// Grants permits for `n` messages, in addition to any automatic grants. Never blocks.

@@ -1,11 +1,12 @@
 //! Handles that span all partitions of a topic.
 
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::Topic;
 use crate::Policy;
 use crate::consumer::{Consumer, Delivery, SubscribeBuilder};
+use crate::coop::Coop;
 use crate::error::{
     PolicyError, ProducerError, ReceiptError, RecvError, SendError, SubscribeError,
 };
@@ -96,6 +97,7 @@ impl PartitionedTopic {
             consumers: self.partitions.iter().map(open).collect::<Result<_, _>>()?,
             last: 0,
             waiter: Waiter::new(wait),
+            coop: Coop::new(&self.partitions[0].inner.engine.clock),
         })
     }
 }
@@ -148,6 +150,7 @@ pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,
     last: usize,
     waiter: Waiter,
+    coop: Coop,
 }
 
 impl PartitionedConsumer {
@@ -193,10 +196,12 @@ impl PartitionedConsumer {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<(usize, Delivery), RecvError>> {
+        ready!(self.coop.poll_proceed(context));
         let found = self
             .poll_partitions(None)
             .or_else(|| self.poll_partitions(Some(context.waker())));
-        found.map_or(Poll::Pending, Poll::Ready)
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
+        self.coop.record(context, polled)
     }
 
     fn wait(&mut self, timeout: Option<Duration>) -> Option<Result<(usize, Delivery), RecvError>> {

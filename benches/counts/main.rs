@@ -13,6 +13,9 @@ mod baseline;
 mod disk;
 mod dispatch;
 mod engine;
+mod histogram;
+#[path = "../latencies.rs"]
+mod latencies;
 mod limits;
 mod rings;
 mod storage;
@@ -23,8 +26,8 @@ mod world;
 use gungraun::prelude::*;
 
 use crate::{
-    dispatch::dispatch_group, engine::engine_group, limits::limit_group, rings::ring_group,
-    storage::storage_group, wire::wire_group,
+    dispatch::dispatch_group, engine::engine_group, histogram::histogram_group,
+    limits::limit_group, rings::ring_group, storage::storage_group, wire::wire_group,
 };
 
 main!(
@@ -32,6 +35,7 @@ main!(
         ring_group,
         dispatch_group,
         engine_group,
+        histogram_group,
         limit_group,
         storage_group,
         wire_group

@@ -1,5 +1,7 @@
 //! Every counter of a shard, in one table.
 
+use crate::warning::Warning;
+
 /// The unit of a counter, which determines its formatting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -164,6 +166,7 @@ impl Counter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counters {
     values: [u64; TABLE.len()],
+    warnings: [u64; Warning::ALL.len()],
 }
 
 impl Counters {
@@ -172,6 +175,7 @@ impl Counters {
     pub const fn new() -> Counters {
         Counters {
             values: [0; TABLE.len()],
+            warnings: [0; Warning::ALL.len()],
         }
     }
 
@@ -194,6 +198,18 @@ impl Counters {
         self.values[counter as usize]
     }
 
+    /// Adds `n` occurrences of a warning; saturates at `u64::MAX`.
+    pub fn add_warnings(&mut self, kind: Warning, n: u64) {
+        let value = &mut self.warnings[kind as usize];
+        *value = value.saturating_add(n);
+    }
+
+    /// Returns the occurrences of a warning, whether or not they were logged.
+    #[must_use]
+    pub fn warnings(&self, kind: Warning) -> u64 {
+        self.warnings[kind as usize]
+    }
+
     /// Returns every counter in the order of the table with its value.
     pub fn iter(&self) -> impl Iterator<Item = (Counter, u64)> + '_ {
         Counter::ALL
@@ -207,6 +223,9 @@ impl Counters {
         for (counter, value) in other.iter() {
             self.add(counter, value);
         }
+        for &kind in Warning::ALL {
+            self.add_warnings(kind, other.warnings(kind));
+        }
     }
 
     /// Returns the increase since the snapshot `earlier`, saturating at zero.
@@ -215,6 +234,10 @@ impl Counters {
         let mut difference = Counters::new();
         for (counter, value) in self.iter() {
             difference.add(counter, value.saturating_sub(earlier.get(counter)));
+        }
+        for &kind in Warning::ALL {
+            let increase = self.warnings(kind).saturating_sub(earlier.warnings(kind));
+            difference.add_warnings(kind, increase);
         }
         difference
     }

@@ -1,4 +1,4 @@
-//! A fixed-range latency histogram with saturating counts.
+//! A latency histogram: an [`hdrhistogram::Histogram`] with its exact sum and extremes.
 
 use std::fmt;
 
@@ -15,21 +15,53 @@ const SAMPLES_ABOVE_MIN: u128 = 10;
 /// counts in the top bucket and in [`Histogram::clamped`]. `min` and the sum are exact, `max` is
 /// exact up to [`MAX_NS`]. Counts and sum saturate: they stay at their largest value, never wrap.
 ///
-/// The bucket layout matches HdrHistogram, which the tests verify. Recording is on the hot path, so
-/// it is implemented here: 30 instructions (6 for a zero) against the library's 100.
+/// The samples are kept in an [`hdrhistogram::Histogram`], which [`Histogram::as_hdr`] returns.
 #[derive(Clone)]
 pub struct Histogram {
-    /// Records per bucket, in the order of [`index`].
-    counts: Box<[u64]>,
-    digits: u8,
-    /// Each power of two is cut into 2^`half_bits` buckets of equal width.
-    half_bits: u32,
+    hdr: hdrhistogram::Histogram<u64>,
+    exact: Exact,
+}
+
+/// The figures that buckets cannot hold.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Exact {
     /// The sum of the values before clamping.
     sum_ns: u128,
     /// The smallest non-zero value, or `u64::MAX` if there is none.
     min_ns: u64,
     max_ns: u64,
     clamped: u64,
+}
+
+impl Exact {
+    pub(crate) const EMPTY: Exact = Exact {
+        sum_ns: 0,
+        min_ns: u64::MAX,
+        max_ns: 0,
+        clamped: 0,
+    };
+
+    /// Includes a value `count` times, where neither is 0. Returns the value, clamped.
+    #[inline(always)]
+    pub(crate) fn record(&mut self, value_ns: u64, count: u64) -> u64 {
+        let bounded_ns = value_ns.min(MAX_NS);
+        self.sum_ns = self
+            .sum_ns
+            .saturating_add(u128::from(value_ns) * u128::from(count));
+        self.min_ns = self.min_ns.min(bounded_ns);
+        self.max_ns = self.max_ns.max(bounded_ns);
+        if value_ns > MAX_NS {
+            self.clamped = self.clamped.saturating_add(count);
+        }
+        bounded_ns
+    }
+
+    fn merge(&mut self, other: &Exact) {
+        self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
+        self.min_ns = self.min_ns.min(other.min_ns);
+        self.max_ns = self.max_ns.max(other.max_ns);
+        self.clamped = self.clamped.saturating_add(other.clamped);
+    }
 }
 
 /// One bucket in use. Values in nanoseconds, both ends included.
@@ -51,18 +83,17 @@ impl Histogram {
             (1..=5).contains(&digits),
             "a histogram keeps 1 to 5 digits, not {digits}"
         );
-        // The precision requires one bucket per value below 2 x 10^digits.
-        let half_bits = (2 * 10_u64.pow(digits.into())).next_power_of_two().ilog2() - 1;
-        let length = index(MAX_NS, half_bits) + 1;
+        let hdr = hdrhistogram::Histogram::new_with_max(MAX_NS, digits);
         Histogram {
-            counts: vec![0; length.next_multiple_of(1 << half_bits)].into_boxed_slice(),
-            digits,
-            half_bits,
-            sum_ns: 0,
-            min_ns: u64::MAX,
-            max_ns: 0,
-            clamped: 0,
+            hdr: hdr.expect("the range and the digits are valid"),
+            exact: Exact::EMPTY,
         }
+    }
+
+    /// Returns the samples, in nanoseconds, for use with the [`hdrhistogram`] crate.
+    #[must_use]
+    pub fn as_hdr(&self) -> &hdrhistogram::Histogram<u64> {
+        &self.hdr
     }
 
     /// Records one value in nanoseconds.
@@ -72,67 +103,82 @@ impl Histogram {
     }
 
     /// Records a value `count` times in constant time.
-    #[inline]
     pub fn record_n(&mut self, value_ns: u64, count: u64) {
-        if value_ns == 0 || count == 0 {
-            // With one clock read a turn, most stages of most messages take no time.
-            self.counts[0] = self.counts[0].saturating_add(count);
-            return;
-        }
-        let bounded_ns = value_ns.min(MAX_NS);
-        let bucket = &mut self.counts[index(bounded_ns, self.half_bits)];
-        *bucket = bucket.saturating_add(count);
-        self.sum_ns = self
-            .sum_ns
-            .saturating_add(u128::from(value_ns) * u128::from(count));
-        self.min_ns = self.min_ns.min(bounded_ns);
-        self.max_ns = self.max_ns.max(bounded_ns);
-        if value_ns > MAX_NS {
-            self.clamped = self.clamped.saturating_add(count);
-        }
+        let bounded_ns = match (value_ns, count) {
+            (_, 0) => return,
+            (0, _) => 0,
+            _ => self.exact.record(value_ns, count),
+        };
+        self.hdr.saturating_record_n(bounded_ns, count);
     }
 
     /// Adds the samples of `other`. If the precisions differ, the result has the lower one.
     pub fn merge(&mut self, other: &Histogram) {
-        for bucket in other.buckets() {
-            let mine = &mut self.counts[index(bucket.high_ns, self.half_bits)];
-            *mine = mine.saturating_add(bucket.count);
+        if self.digits() == other.digits() {
+            self.hdr.add(&other.hdr).expect("the ranges are equal");
+            self.exact.merge(&other.exact);
+        } else {
+            // The crate would take the lower bound of each bucket, and so understate latencies.
+            self.add_buckets(other.recorded(), &other.exact);
         }
-        self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
-        self.min_ns = self.min_ns.min(other.min_ns);
-        self.max_ns = self.max_ns.max(other.max_ns);
-        self.clamped = self.clamped.saturating_add(other.clamped);
+    }
+
+    /// Adds values with their non-zero counts, and the exact figures of the same samples.
+    pub(crate) fn add_buckets(&mut self, buckets: impl Iterator<Item = (u64, u64)>, exact: &Exact) {
+        buckets.for_each(|(value_ns, count)| self.hdr.saturating_record_n(value_ns, count));
+        self.exact.merge(exact);
+    }
+
+    /// Returns the samples that were added since `earlier`, a snapshot of the same histogram.
+    ///
+    /// The minimum and maximum of the result are only as precise as its buckets. If `earlier` has
+    /// samples that `self` lacks, as after a restart, the result is a copy of `self`.
+    #[must_use]
+    pub fn since(&self, earlier: &Histogram) -> Histogram {
+        let (mut hdr, all) = (self.hdr.clone(), self.exact);
+        if hdr.subtract(&earlier.hdr).is_err() {
+            return self.clone();
+        }
+        let exact = Exact {
+            sum_ns: all.sum_ns.saturating_sub(earlier.exact.sum_ns),
+            min_ns: hdr.min_nz().max(all.min_ns),
+            max_ns: hdr.max().min(all.max_ns),
+            clamped: all.clamped.saturating_sub(earlier.exact.clamped),
+        };
+        Histogram { hdr, exact }
     }
 
     /// Removes all samples, keeping the histogram memory.
     pub fn clear(&mut self) {
-        self.counts.fill(0);
-        (self.sum_ns, self.min_ns, self.max_ns, self.clamped) = (0, u64::MAX, 0, 0);
+        if !self.hdr.is_empty() {
+            self.hdr.reset();
+        }
+        self.exact = Exact::EMPTY;
     }
 
-    /// Returns the number of samples, saturating. Scans all buckets, so avoid it on hot paths.
+    /// Returns the number of samples, saturating.
     #[must_use]
     pub fn count(&self) -> u64 {
-        u64::try_from(self.total()).unwrap_or(u64::MAX)
+        self.hdr.len()
     }
 
     /// Returns the exact sum of all values, in nanoseconds, clamped ones with their true size;
     /// saturates.
     #[must_use]
     pub fn sum_ns(&self) -> u128 {
-        self.sum_ns
+        self.exact.sum_ns
     }
 
     /// Returns the number of samples above [`MAX_NS`], saturating.
     #[must_use]
     pub fn clamped(&self) -> u64 {
-        self.clamped
+        self.exact.clamped
     }
 
     /// Returns the number of significant decimal digits kept.
     #[must_use]
     pub fn digits(&self) -> u8 {
-        self.digits
+        self.hdr.sigfig()
     }
 
     /// Returns the value in nanoseconds that `per_10_000` ten-thousandths of the records do not
@@ -150,10 +196,10 @@ impl Histogram {
     pub fn summary(&self) -> Summary {
         let [p50, p90, p99, p999, p9999] = self.quantiles([5_000, 9_000, 9_900, 9_990, 9_999]);
         let count = self.count();
-        let min = if self.counts[0] > 0 || count == 0 {
+        let min = if self.hdr.count_at(0) > 0 || count == 0 {
             0
         } else {
-            self.min_ns
+            self.exact.min_ns
         };
         Summary {
             count,
@@ -163,7 +209,7 @@ impl Histogram {
             p99,
             p999,
             p9999,
-            max: self.max_ns,
+            max: self.exact.max_ns,
         }
     }
 
@@ -174,31 +220,17 @@ impl Histogram {
     }
 
     pub(crate) fn buckets(&self) -> impl Iterator<Item = Bucket> + '_ {
-        let used = self
-            .counts
-            .iter()
-            .enumerate()
-            .filter(|(_, count)| **count > 0);
-        used.map(|(i, &count)| {
-            // The inverse of `index`.
-            let shift = (i >> self.half_bits).saturating_sub(1);
-            let low_ns = (i as u64 - ((shift as u64) << self.half_bits)) << shift;
-            Bucket {
-                low_ns,
-                high_ns: (low_ns + (1 << shift) - 1).min(MAX_NS),
-                count,
-            }
+        self.hdr.iter_recorded().map(|bucket| Bucket {
+            low_ns: self.hdr.lowest_equivalent(bucket.value_iterated_to()),
+            high_ns: bucket.value_iterated_to().min(MAX_NS),
+            count: bucket.count_at_value(),
         })
     }
 
-    fn total(&self) -> u128 {
-        self.counts.iter().map(|count| u128::from(*count)).sum()
-    }
-
-    /// `wanted` must be ascending. Ranks are integers: at 2^60 records a rank in floating point is
-    /// off by 64.
+    /// `wanted` must be ascending. Ranks are integers, because the crate's floating-point ones can
+    /// be off by one, and it overflows once the count has saturated.
     fn quantiles<const N: usize>(&self, wanted: [u16; N]) -> [Option<u64>; N] {
-        let total = self.total();
+        let total: u128 = self.buckets().map(|it| u128::from(it.count)).sum();
         let mut found = [None; N];
         let mut next = 0;
         let mut seen = 0_u128;
@@ -215,7 +247,7 @@ impl Histogram {
                     break;
                 }
                 if total - rank >= SAMPLES_ABOVE_MIN {
-                    found[next] = Some(bucket.high_ns.min(self.max_ns));
+                    found[next] = Some(bucket.high_ns.min(self.exact.max_ns));
                 }
                 next += 1;
             }
@@ -224,26 +256,14 @@ impl Histogram {
     }
 }
 
-/// Returns the bucket of a value. Below 2^(`half_bits` + 1) the value itself; above, each power of
-/// two has 2^`half_bits` buckets, told apart by the bits below its highest.
-#[inline]
-fn index(value_ns: u64, half_bits: u32) -> usize {
-    // `shift` is below 64, so nothing overflows. Wrapping operations avoid the cost of checks.
-    let shift = (value_ns | 1_u64.wrapping_shl(half_bits))
-        .ilog2()
-        .wrapping_sub(half_bits);
-    let first = u64::from(shift).wrapping_shl(half_bits);
-    first.wrapping_add(value_ns.wrapping_shr(shift)) as usize
-}
-
 impl fmt::Debug for Histogram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omit the buckets, of which there are thousands.
         f.debug_struct("Histogram")
             .field("digits", &self.digits())
             .field("summary", &self.summary())
-            .field("sum_ns", &self.sum_ns)
-            .field("clamped", &self.clamped)
+            .field("sum_ns", &self.exact.sum_ns)
+            .field("clamped", &self.exact.clamped)
             .finish()
     }
 }
@@ -416,49 +436,29 @@ mod tests {
         let _ = Histogram::new(6);
     }
 
-    /// Returns the library's histogram of the same values.
-    fn library(digits: u8, values: &[u64]) -> hdrhistogram::Histogram<u64> {
-        let mut library = hdrhistogram::Histogram::new_with_bounds(1, MAX_NS, digits).unwrap();
-        values
-            .iter()
-            .for_each(|value| library.record(*value).unwrap());
-        library
+    #[test]
+    fn the_samples_are_those_of_an_hdrhistogram() {
+        let histogram = of(3, [0, 1_000, 2_000, u64::MAX]);
+        let hdr = histogram.as_hdr();
+        assert_eq!((hdr.len(), hdr.sigfig()), (4, 3));
+        assert_eq!((hdr.min(), hdr.value_at_quantile(0.5)), (0, 1_000));
+        assert!(hdr.equivalent(hdr.max(), MAX_NS));
     }
 
     #[test]
-    fn bucket_edges_match_hdrhistogram() {
-        for digits in 1..=5 {
-            let library = library(digits, &[]);
-            let edges = (0..36).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
-            for value in edges.chain([MAX_NS - 1, MAX_NS]).filter(|v| *v <= MAX_NS) {
-                let expected = Bucket {
-                    low_ns: library.lowest_equivalent(value),
-                    high_ns: library.highest_equivalent(value).min(MAX_NS),
-                    count: 1,
-                };
-                let ours: Vec<Bucket> = of(digits, [value]).buckets().collect();
-                assert_eq!(ours, [expected], "{value} at {digits} digits");
-            }
-        }
+    fn the_difference_of_two_snapshots_has_the_samples_in_between() {
+        let earlier = of(2, [0, 5, 1_000_000, u64::MAX]);
+        let mut later = earlier.clone();
+        assert_eq!(later.since(&earlier).summary(), Summary::default());
+        later.merge(&of(2, [7, 100]));
+        let between = later.since(&earlier);
+        assert_eq!(between.summary(), of(2, [7, 100]).summary());
+        assert_eq!((between.sum_ns(), between.clamped()), (107, 0));
+        assert_eq!(earlier.since(&later).summary(), earlier.summary());
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-
-        #[test]
-        fn recorded_buckets_match_hdrhistogram(
-            bits in prop::collection::vec((any::<u64>(), 0..64_u32), 1..500),
-            digits in 1..=3_u8,
-        ) {
-            let values: Vec<u64> = bits.iter().map(|(v, shift)| (v >> shift).min(MAX_NS)).collect();
-            let (ours, library) = (of(digits, values.iter().copied()), library(digits, &values));
-            let theirs = library.iter_recorded().map(|bucket| Bucket {
-                low_ns: library.lowest_equivalent(bucket.value_iterated_to()),
-                high_ns: bucket.value_iterated_to().min(MAX_NS),
-                count: bucket.count_at_value(),
-            });
-            prop_assert!(ours.buckets().eq(theirs));
-        }
 
         #[test]
         fn every_quantile_is_within_one_percent_of_the_sorted_values(

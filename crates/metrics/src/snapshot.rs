@@ -33,9 +33,7 @@ impl Lapse {
 
 /// The metrics of one shard. Plain fields without atomics: the shard is the only writer.
 ///
-/// On request, the shard swaps its active set with an empty spare and sends it to the collector,
-/// which merges, clears and returns it. Each set is therefore a delta, and the collector holds the
-/// totals.
+/// A set covers a period: the engine's lifetime, or the time since statistics were last requested.
 #[derive(Clone, Debug)]
 pub struct ShardMetrics {
     /// Duration of a busy turn, in nanoseconds.
@@ -97,6 +95,22 @@ impl ShardMetrics {
             *self.hot_topics.entry(topic.clone()).or_default() += times;
         }
         self.counters.merge(&other.counters);
+    }
+
+    /// Returns what was recorded since `earlier`, a snapshot of the same totals.
+    #[must_use]
+    pub fn since(&self, earlier: &ShardMetrics) -> ShardMetrics {
+        let mut between = self.clone();
+        for (mine, theirs) in between.histograms_mut().zip(earlier.histograms()) {
+            *mine = mine.since(theirs);
+        }
+        between.stages = self.stages.since(&earlier.stages);
+        between.hot_topics.retain(|topic, times| {
+            *times = times.saturating_sub(earlier.hot_topics.get(topic).map_or(0, |it| *it));
+            *times > 0
+        });
+        between.counters = self.counters.since(&earlier.counters);
+        between
     }
 
     /// Removes all samples, keeping the histogram memory.
@@ -198,6 +212,22 @@ mod tests {
                 .all(|h| h.count() == 2 && h.sum_ns() == 40)
         );
         assert!(merged.counters.iter().all(|(_, value)| value == 40));
+    }
+
+    #[test]
+    fn the_difference_of_two_totals_covers_every_part() {
+        let mut earlier = filled(10);
+        earlier.hot_topics = BTreeMap::from([("a".into(), 1), ("b".into(), 1)]);
+        earlier.stages.record(&[1; 9], 1);
+        let mut later = earlier.clone();
+        later.merge(&filled(30));
+        later.hot_topics.insert("b".into(), 3);
+        later.stages.record(&[2; 9], 1);
+        let between = later.since(&earlier);
+        assert!(between.histograms().all(|h| h.sum_ns() == 30));
+        assert!(between.counters.iter().all(|(_, value)| value == 30));
+        assert_eq!(between.hot_topics, BTreeMap::from([("b".into(), 2)]));
+        assert_eq!(between.stages.end_to_end().sum_ns(), 18);
     }
 
     #[test]

@@ -118,6 +118,15 @@ impl Stages {
         self.end_to_end.merge(&other.end_to_end);
     }
 
+    /// Applies [`Histogram::since`] to every histogram.
+    pub(crate) fn since(&self, earlier: &Stages) -> Stages {
+        Stages {
+            each: std::array::from_fn(|stage| self.each[stage].since(&earlier.each[stage])),
+            dispatch: self.dispatch.since(&earlier.dispatch),
+            end_to_end: self.end_to_end.since(&earlier.end_to_end),
+        }
+    }
+
     /// Removes all samples, keeping the histogram memory.
     pub fn clear(&mut self) {
         self.each.iter_mut().for_each(Histogram::clear);

@@ -6,6 +6,7 @@ use crate::{
     counter::{Counter, Unit},
     histogram::Histogram,
     snapshot::{Lapse, ShardMetrics},
+    warning::Warning,
 };
 
 /// Bucket upper bounds in nanoseconds, with labels in seconds. The labels are literals so that they
@@ -233,6 +234,7 @@ pub fn shard_page(shards: &[(u32, &ShardMetrics)]) -> String {
         .collect();
     let mut page = Page::new();
     counters(&mut page, &shards);
+    warnings(&mut page, &shards);
     histograms(&mut page, &shards);
     plans(&mut page, &shards);
     hot_topics(&mut page, &shards);
@@ -261,6 +263,17 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
                 Unit::Count => page.number(labels, value),
                 Unit::Nanos => page.seconds(labels, u128::from(value)),
             }
+        }
+    }
+}
+
+fn warnings(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
+    let help = "Messages affected by a likely mistake, by the event name of its log lines.";
+    page.family("pelton_warnings_total", Kind::Counter, help);
+    for (shard, metrics) in shards {
+        for &kind in Warning::ALL {
+            let labels = [("shard", shard.as_str()), ("kind", kind.name())];
+            page.number(&labels, metrics.counters.warnings(kind));
         }
     }
 }

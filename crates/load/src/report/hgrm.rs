@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use pelton_metrics::Histogram;
 
 /// Points per halving of the distance to 100 %, as the reference tools use.
-const TICKS_PER_HALF: f64 = 5.0;
+const TICKS_PER_HALF: u32 = 5;
 
 /// One row of the distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -20,32 +20,19 @@ pub(crate) struct Point {
 
 /// Returns points at shrinking percentile steps, ending at the maximum. Empty without samples.
 pub(crate) fn points(histogram: &Histogram) -> Vec<Point> {
-    let total = histogram.count();
     let max_ns = histogram.summary().max;
-    let mut points: Vec<Point> = Vec::new();
-    let mut wanted = 0.0_f64;
-    let mut samples = 0;
-    for (value_ns, count) in histogram.recorded() {
-        samples += count;
-        let share = samples as f64 / total as f64;
-        if share < wanted {
-            continue;
-        }
-        points.push(Point {
-            value_ns: value_ns.min(max_ns),
-            share,
-            samples,
-        });
-        while wanted <= share && samples < total {
-            wanted = next_tick(wanted);
-        }
-    }
-    points
-}
-
-fn next_tick(share: f64) -> f64 {
-    let halvings = (1.0 / (1.0 - share)).log2().floor() + 1.0;
-    share + 1.0 / (TICKS_PER_HALF * 2.0_f64.powf(halvings))
+    let ticks = histogram.as_hdr().iter_quantiles(TICKS_PER_HALF);
+    // A bucket that spans several ticks is listed once.
+    let buckets = ticks.filter(|tick| tick.count_since_last_iteration() > 0);
+    let points = buckets.scan(0, |samples, tick| {
+        *samples += tick.count_since_last_iteration();
+        Some(Point {
+            value_ns: tick.value_iterated_to().min(max_ns),
+            share: tick.quantile(),
+            samples: *samples,
+        })
+    });
+    points.collect()
 }
 
 /// Renders `histogram` in the `.hgrm` format, in microseconds.
@@ -71,7 +58,11 @@ pub fn hgrm(histogram: &Histogram) -> String {
     let count = histogram.count();
     let mean_us = histogram.sum_ns() as f64 / 1e3 / count.max(1) as f64;
     let max_us = histogram.summary().max as f64 / 1e3;
-    let _ = writeln!(out, "#[Mean    = {mean_us:>12.3}]");
+    let deviation_us = histogram.as_hdr().stdev() / 1e3;
+    let _ = writeln!(
+        out,
+        "#[Mean    = {mean_us:>12.3}, StdDeviation   = {deviation_us:>12.3}]"
+    );
     let _ = writeln!(
         out,
         "#[Max     = {max_us:>12.3}, Total count    = {count:>12}]"

@@ -1,0 +1,35 @@
+//! Likely mistakes in the use of an engine.
+
+/// Something that is allowed, but is usually a mistake.
+///
+/// [`Counters::warnings`](crate::Counters::warnings) counts the messages affected. Each topic or
+/// subscription logs a warning at most once a minute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Warning {
+    /// An entry was redelivered at once, after it had returned ten times in quick succession.
+    RedeliveryLoop,
+    /// An Exclusive or Failover subscription delivered an entry before its delivery time.
+    DelayIgnored,
+    /// An entry was receipted and discarded, because its topic has no subscription or retention.
+    NoSubscription,
+}
+
+impl Warning {
+    /// Every kind.
+    pub const ALL: &[Warning] = &[
+        Warning::RedeliveryLoop,
+        Warning::DelayIgnored,
+        Warning::NoSubscription,
+    ];
+
+    /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Warning::RedeliveryLoop => "redelivery_loop",
+            Warning::DelayIgnored => "delay_ignored",
+            Warning::NoSubscription => "no_subscription",
+        }
+    }
+}

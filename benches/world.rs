@@ -66,6 +66,7 @@ impl World {
                 priority_level: 0,
                 durable: true,
                 key_shared: KeyShared::default(),
+                delays: Default::default(),
             })));
             assert!(matches!(reply, Reply::Consumer(_)), "{reply:?}");
         }

@@ -14,7 +14,7 @@
 //! | `rate_limit`, `unacked_limit` | limits shared by subscriptions and shards |
 //! | `topic` | producers, publishing, retention, backlog quota, expiry |
 //! | `subscription` | cursor, acks, redelivery, delayed delivery, dispatch, seeks |
-//! | `metadata`, `selector` | metadata transactions; the choice of the next consumer |
+//! | `metadata`, `selector`, `warning` | metadata transactions; the choice of the next consumer; likely mistakes |
 //! | `context` | the log, clock and output queues that the parts above work with |
 //! | `consumer`, `dead_letter`, `metrics` | permits; the dead-letter outbox; shard counters |
 //! | `scheduler`, `ids` | work lists and timers; typed indices |
@@ -39,6 +39,7 @@ mod selector;
 mod subscription;
 mod topic;
 mod unacked_limit;
+mod warning;
 mod watchdog;
 
 #[cfg(test)]

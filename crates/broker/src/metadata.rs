@@ -11,8 +11,8 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    CopyHead, Effect, Letter, MetaOp, OpenProducer, Options, Policy, Request, RequestId,
-    RestoreError, Subscribe, TOPIC_PREFIX, TopicId, TopicRecord,
+    CopyHead, Effect, InitialPosition, Letter, MetaOp, OpenProducer, Options, Policy, Request,
+    RequestId, RestoreError, Subscribe, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
 
@@ -32,6 +32,13 @@ pub(crate) enum Change {
     DeleteTopic(TopicId),
     /// Creates a subscription and attaches its first consumer.
     NewSubscription(SubKey, Box<Subscribe>),
+    /// Creates a durable subscription without a consumer.
+    CreateSubscription {
+        topic: TopicId,
+        name: String,
+        key: SubKey,
+        initial: InitialPosition,
+    },
     Unsubscribe(SubId),
     Policy(TopicId, Arc<Policy>),
     SubscriptionRate(SubId, Option<DispatchRate>),

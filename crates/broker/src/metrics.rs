@@ -1,6 +1,6 @@
 //! Shard-wide counters and histograms, buffered until the shard collects them.
 
-use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics};
+use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics, Warning};
 
 use crate::ids::SubId;
 
@@ -49,6 +49,10 @@ impl Metrics {
     #[cold]
     pub(crate) fn count(&mut self, counter: Counter) {
         self.counters.increment(counter);
+    }
+
+    pub(crate) fn count_warnings(&mut self, kind: Warning, messages: u64) {
+        self.counters.add_warnings(kind, messages);
     }
 
     #[inline(always)]

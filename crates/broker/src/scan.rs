@@ -343,6 +343,9 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         Request::Subscribe(it) if topic.find_sub(&it.subscription, subs).is_none() => {
             missing(topic.initial_ordinal(it.initial, log))
         }
+        Request::CreateSubscription { initial, .. } if *initial != InitialPosition::Earliest => {
+            missing(topic.initial_ordinal(*initial, log))
+        }
         Request::Seek { to, .. } => missing(match *to {
             SeekTo::Start(_) => Start::resolve(log, slot, to).ordinal(),
             SeekTo::Message { position, .. } | SeekTo::Part { position, .. } => {
@@ -374,6 +377,7 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
 fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
     match request {
         Request::Subscribe(request) => Some(&mut request.initial),
+        Request::CreateSubscription { initial, .. } => Some(initial),
         Request::Seek {
             to: SeekTo::Start(start),
             ..

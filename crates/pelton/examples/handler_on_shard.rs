@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 continue;
             }
             let Ok(bytes) = message.payload.try_into() else {
-                return Verdict::Nack;
+                return Verdict::Reject; // a retry would fail too
             };
             let key = message.key.unwrap_or_default().to_vec();
             *by_key.entry(key).or_default() += u64::from_le_bytes(bytes);

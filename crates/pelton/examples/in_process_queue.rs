@@ -21,6 +21,7 @@ fn main() -> Result<(), BoxError> {
         let subscribe = jobs
             .subscribe("workers")
             .kind(SubscriptionKind::Shared)
+            .redelivery_backoff(Duration::from_millis(10), Duration::from_secs(60))
             .name(name);
         workers.push(subscribe.open()?);
     }
@@ -46,7 +47,7 @@ fn main() -> Result<(), BoxError> {
                         let number = u32::from_le_bytes(job.payload().try_into().expect("4 bytes"));
                         if number % 1_000 == 7 && job.redelivery_count() == 0 {
                             failed += 1;
-                            job.nack(); // redelivered to either worker
+                            job.nack(); // redelivered to either worker after the backoff
                         } else {
                             done += 1;
                             job.ack();

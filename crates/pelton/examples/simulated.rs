@@ -23,6 +23,7 @@ async fn start_booking(
     let bookings = orders
         .subscribe("bookings")
         .kind(SubscriptionKind::Shared)
+        .redelivery_backoff(Duration::from_millis(10), Duration::from_secs(60))
         .initial(InitialPosition::Earliest);
     let handler = bookings.begin_handler(move |order| {
         let Ok(number) = order.payload().try_into().map(u32::from_le_bytes) else {

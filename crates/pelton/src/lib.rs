@@ -31,12 +31,13 @@
 //! | To | Use |
 //! |---|---|
 //! | open and configure an engine | [`Engine`], [`Builder`] |
-//! | create and configure topics | [`Topic`], [`PartitionedTopic`], [`Policy`] |
+//! | create and configure topics | [`Topic`], [`PartitionedTopic`], [`Topic::update_policy`] |
+//! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
 //! | publish | [`Producer`], [`Message`], [`Receipt`] |
 //! | consume | [`Consumer`], [`Delivery`], [`SubscriptionKind`] |
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
 //! | replay a topic | [`Reader`], [`Topic::seek`] |
-//! | monitor, or find out why a consumer is idle | [`Engine::stats`], [`Engine::explain`] |
+//! | monitor, or find out why a consumer is idle | [`Engine::metrics`], [`Engine::explain`] |
 //! | back up a running engine | [`Engine::backup`] |
 //! | run the engine in your own event loop | [`Driver`] |
 //! | test your code against crashes and disk faults | [`Simulation`] |
@@ -105,12 +106,26 @@
 //! while a consumer holds it. Both are counted in [`SubscriptionStats`] and cost neither permits nor
 //! reads. These times use the wall clock, so adjusting it changes which messages are due.
 //!
+//! Exclusive and Failover subscriptions ignore delivery times unless their consumers ask for
+//! [`SubscribeBuilder::delayed_delivery`].
+//!
 //! # Dead letters
 //!
 //! With [`Policy::dead_letter`], an entry that is [rejected](Delivery::reject) or redelivered too
 //! often is copied to a dead-letter topic, `<topic>-<subscription>-DLQ` by default. The copy's
 //! [`Entry::properties`] record its origin and the reason. The original is acknowledged once the copy
 //! is durable, so a crash can duplicate a dead letter but cannot lose it.
+//!
+//! # Warnings
+//!
+//! The engine counts likely mistakes in its [metrics](Engine::metrics), and logs each through
+//! `tracing` at most once a minute per topic or subscription.
+//!
+//! | Warning | Remedy |
+//! |---|---|
+//! | [`Warning::RedeliveryLoop`] | [`SubscribeBuilder::redelivery_backoff`] |
+//! | [`Warning::DelayIgnored`] | [`SubscribeBuilder::delayed_delivery`] |
+//! | [`Warning::NoSubscription`] | [`Topic::create_subscription`] |
 //!
 //! # Threads
 //!
@@ -129,18 +144,30 @@
 //! | Blocking | Async |
 //! |---|---|
 //! | `open`, `seek` and other requests | `begin`, `begin_seek` and so on, which return [`Pending`] |
-//! | [`Producer::send`] | [`Producer::ready`], then [`Producer::try_send`] |
+//! | [`Producer::send`] | [`Producer::send_async`] |
+//! | [`Producer::send_batch`] | [`Producer::send_batch_async`] |
+//! | [`Producer::flush`] | [`Producer::flush_async`] |
 //! | [`Receipt::wait`] | `receipt.await` |
 //! | [`Consumer::recv`] | [`Consumer::recv_async`] |
+//! | [`Engine::shutdown`] | [`Engine::begin_shutdown`] |
 //!
-//! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle.
+//! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle. A
+//! send that is dropped before it completes has sent nothing.
 //!
 //! A thread that runs a shard cannot wait for it. Inside a handler, and on the thread that owns a
 //! [`Driver`], a call that would block returns a `WouldBlock` error instead.
 //!
+//! ## Cooperative yielding
+//!
+//! A loop of async sends or receives does not starve other tasks, even if it never has to wait.
+//! After 128 operations on a thread, or sooner once 50 µs have passed, the next one wakes its task
+//! and returns `Pending`. So a single poll cannot tell whether an entry is available; use
+//! [`Consumer::try_recv`] for that.
+//!
 //! # Feature flags
 //!
 //! - `stream`: implements `futures_core::Stream` for [`Consumer`].
+//! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
 #![forbid(unsafe_code)]
 
 mod consumer;
@@ -160,11 +187,14 @@ pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, LastPosition, OnDrop, Reader,
     ReaderBuilder, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX,
 };
-pub use engine::{Balance, Builder, Driver, Engine, EngineStats, Simulation};
+pub use engine::{
+    Balance, Builder, Driver, Engine, EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE,
+    Simulation,
+};
 pub use error::{
-    AckError, BalanceError, DeleteError, ForwardError, GrantError, PauseError, PolicyError,
-    PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError, StatsError,
-    SubscribeError, TerminateError, TopicError, TrySendError,
+    AckError, BalanceError, DeleteError, ForwardError, GrantError, LookupError, PauseError,
+    PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError,
+    StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
 };
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
@@ -180,9 +210,9 @@ pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
     DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, MemoryPart,
     PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, StorageStats,
-    SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats, Waited, Why,
+    SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, Why,
 };
-pub use pelton_shard::metrics::{self, ShardMetrics};
+pub use pelton_shard::metrics::{self, ShardMetrics, Warning};
 pub use pelton_shard::port::memory::MemoryStats;
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
 pub use pelton_shard::{

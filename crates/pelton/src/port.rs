@@ -4,8 +4,8 @@ pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{EntryBuf, EntryMeta, Options as LogOptions};
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, EntryFormat, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
-    OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    AckSet, ConsumerId, Delays, EntryFormat, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered,
+    OpenProducer, OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,
@@ -13,7 +13,7 @@ pub(crate) use pelton_shard::port::{
     HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NoReply, Popped,
     Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
     RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route,
-    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, on_shard_thread, partition,
-    reply,
+    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread,
+    partition, reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -85,6 +85,32 @@ fn leased() -> Counted {
     ALLOCATOR.disarm()
 }
 
+/// Counts allocations of async sends that wait for room, and of receives that yield.
+fn asynchronous() -> Counted {
+    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    driver.run_until(async {
+        let topic = engine.topic("t").begin().await.unwrap();
+        let mut consumer = topic.subscribe("s").begin().await.unwrap();
+        let mut producer = topic.producer().queue(16).begin().await.unwrap();
+        let mut transfer = async || {
+            for _ in 0..100 {
+                for _ in 0..100 {
+                    producer.send_async(&BODY).await.unwrap();
+                    producer.send_batch_async([&BODY[..]; 2]).await.unwrap();
+                }
+                for _ in 0..200 {
+                    consumer.recv_async().await.unwrap().ack();
+                }
+            }
+        };
+        transfer().await;
+        ALLOCATOR.arm();
+        transfer().await;
+        ALLOCATOR.disarm()
+    })
+}
+
 fn send(producer: &mut Producer, batch: u64) {
     if batch == 1 {
         producer
@@ -117,6 +143,7 @@ fn a_million_messages_allocate_nothing() {
     assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
 
     assert_eq!(leased(), Counted::default());
+    assert_eq!(asynchronous(), Counted::default());
 
     // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
     let parked = threaded(5_000);

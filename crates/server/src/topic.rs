@@ -87,6 +87,7 @@ pub(crate) fn create_subscription(
         durable: true,
         consumer: String::new(),
         priority_level: 0,
+        delays: Default::default(),
         key_shared: KeyShared::default(),
         account,
         slot: 0,

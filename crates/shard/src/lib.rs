@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`repair`] | replaces the damaged files of a data directory |
 //! | [`inspect`], [`limits`] | read-only verification of a data directory; machine baselines |
+//! | [`exposition`] | the Prometheus series that the library and the server share |
 //! | `lifecycle` | opens an engine, runs its shards and shuts them down |
 //! | `backup` | copies the directory of a running engine |
 //! | `turn` | `Shard`, which composes the parts below |
@@ -22,6 +23,7 @@
 //! | [`port`], `error` | types shared with other threads |
 #![forbid(unsafe_code)]
 
+pub mod exposition;
 pub mod inspect;
 pub mod limits;
 pub mod port;
@@ -51,7 +53,7 @@ pub use event_loop::shutdown::ShardReport;
 pub use lifecycle::budget::MemoryOptions;
 pub use lifecycle::driver::Driver;
 pub use lifecycle::options::{EngineOptions, auto_shards};
-pub use lifecycle::runtime::{Runtime, ShutdownReport};
+pub use lifecycle::runtime::{DROP_DEADLINE, Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};

@@ -211,6 +211,7 @@ impl Driver {
                 durable: subscribe_options.durable,
                 consumer: subscribe_options.name,
                 priority_level: subscribe_options.priority,
+                delays: Default::default(),
                 key_shared: subscribe_options.keys,
                 account,
                 slot,
@@ -443,7 +444,9 @@ impl Driver {
                     meta.begin(self.shard, op);
                 }
                 Effect::LogState(LogState::Poisoned(_)) => out.push(Output::Poisoned),
-                Effect::LogState(LogState::Open | LogState::DiskFull) | Effect::Stages { .. } => {}
+                Effect::LogState(LogState::Open | LogState::DiskFull)
+                | Effect::Stages { .. }
+                | Effect::Warning(_) => {}
                 Effect::Reset {
                     consumer,
                     becomes,

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use pelton_flow::Granter;
-use pelton_metrics::StageTimes;
+use pelton_metrics::{StageTimes, Warning};
 use pelton_storage::{DiskDone, DiskOp, EntryBuf, EntryMeta, Position};
 
 use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Why};
@@ -345,6 +345,19 @@ pub enum Effect {
         /// The sample's weight, at least 1.
         samples: u32,
     },
+    /// Log a likely mistake. It is already counted.
+    Warning(Box<Warned>),
+}
+
+/// A likely mistake, and where it was made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warned {
+    /// The mistake.
+    pub kind: Warning,
+    /// The topic.
+    pub topic: String,
+    /// The subscription, unless it concerns the whole topic.
+    pub subscription: Option<String>,
 }
 
 /// Consecutive entries of one block for one consumer.

@@ -6,8 +6,9 @@ use pelton_flow::{Account, DispatchRate};
 use pelton_storage::{Durability, Position};
 
 use super::{
-    BacklogPolicy, BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyEnd, CopyHead, CopyId,
-    Explanation, Letter, Paged, Policy, ProducerId, StorageStats, TopicId, TopicStats,
+    BacklogPolicy, BacklogQuota, Backoff, BrokerStats, ConsumerId, ConsumerStats, CopyEnd,
+    CopyHead, CopyId, Explanation, Letter, Paged, Policy, ProducerId, StorageStats, TopicId,
+    TopicStats, TopicSummary,
 };
 use crate::keys::{AssignError, KeyRange};
 
@@ -82,6 +83,15 @@ pub enum Request {
         /// The id of the attachment.
         consumer: ConsumerId,
     },
+    /// Creates a durable subscription without a consumer, unless it exists.
+    CreateSubscription {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Subscription name, checked by [`crate::check_name`].
+        subscription: String,
+        /// Where it starts.
+        initial: InitialPosition,
+    },
     /// Deletes a subscription that has no consumers.
     Unsubscribe {
         /// From [`Reply::Topic`].
@@ -142,6 +152,21 @@ pub enum Request {
     SetPolicy {
         /// From [`Reply::Topic`].
         topic: TopicId,
+        /// The complete policy.
+        policy: Box<Policy>,
+    },
+    /// Returns a topic's policy.
+    Policy {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+    },
+    /// Like [`Request::SetPolicy`] if the policy is still `expected`. Otherwise changes nothing,
+    /// and replies with [`Reply::Policy`].
+    ReplacePolicy {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// The policy from which the new one was derived.
+        expected: Box<Policy>,
         /// The complete policy.
         policy: Box<Policy>,
     },
@@ -208,6 +233,11 @@ pub enum Request {
         /// From [`Paged::next`]; empty for the first page.
         after: String,
     },
+    /// Like [`Request::NamesPage`], with what is needed to open each topic.
+    SummariesPage {
+        /// From [`Paged::next`]; empty for the first page.
+        after: String,
+    },
     /// Explains the stalled subscriptions of one topic. `None` explains all at once, which is as
     /// unbounded as [`Request::Stats`].
     Explain {
@@ -238,6 +268,9 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
+            | Request::CreateSubscription { topic, .. }
+            | Request::Policy { topic }
+            | Request::ReplacePolicy { topic, .. }
             | Request::SetPolicy { topic, .. }
             | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
@@ -261,6 +294,7 @@ impl Request {
             | Request::StatsPage { .. }
             | Request::StorageStats
             | Request::NamesPage { .. }
+            | Request::SummariesPage { .. }
             | Request::ExplainPage { .. } => None,
         }
     }
@@ -280,6 +314,9 @@ impl Request {
             | Request::LastPosition { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
+            | Request::CreateSubscription { topic, .. }
+            | Request::Policy { topic }
+            | Request::ReplacePolicy { topic, .. }
             | Request::SetPolicy { topic, .. }
             | Request::SetAgeQuota { topic, .. }
             | Request::SetPaused { topic, .. }
@@ -404,10 +441,22 @@ pub struct Subscribe {
     pub priority_level: i32,
     /// The key assignment, for KeyShared only.
     pub key_shared: KeyShared,
+    /// How it delays entries.
+    pub delays: Delays,
     /// The shard's side of its permits.
     pub account: Account,
     /// The port slot assigned by the shard.
     pub slot: u32,
+}
+
+/// The delays that a consumer asks for. With either, later entries overtake earlier ones even on an
+/// Exclusive or Failover subscription, which then ignores cumulative acks.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Delays {
+    /// Whether delivery times apply, as they always do on Shared and KeyShared subscriptions.
+    pub delivery: bool,
+    /// Replaces the policy's backoff for this consumer's nacks, which then never rewind.
+    pub redelivery: Option<Backoff>,
 }
 
 /// The key assignment of a KeyShared subscription. The first consumer determines the mode.
@@ -483,6 +532,10 @@ pub enum Reply {
     StorageStats(Box<StorageStats>),
     /// The names of some topics.
     NamesPage(Paged<Vec<String>>),
+    /// The summaries of some topics.
+    SummariesPage(Paged<Vec<TopicSummary>>),
+    /// A topic's current policy.
+    Policy(Box<Policy>),
     /// Like [`Reply::Explain`], for some topics.
     ExplainPage(Paged<Vec<Explanation>>),
 }

@@ -2,7 +2,7 @@
 
 use pelton_flow::DispatchRate;
 use pelton_metrics::Throttled;
-use pelton_storage::{LogStats, Position};
+use pelton_storage::{Durability, LogStats, Position};
 use serde::Serializer;
 
 use super::{ConsumerId, SubscriptionKind, Waited};
@@ -81,6 +81,16 @@ pub struct Tokens {
     pub debt: u64,
     /// Unspent tokens leased from limits that span shards.
     pub leased: u64,
+}
+
+/// A topic in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicSummary {
+    /// The name.
+    pub name: String,
+    /// The durability, with which it must be opened.
+    pub durability: Durability,
 }
 
 /// Statistics of a topic.

@@ -22,7 +22,7 @@ use pelton_storage::{EntryBuf, ExportedTopic, Refused};
 use super::Broker;
 use crate::api::{
     CopyEnd, CopyHead, CopyId, CopyStep, Explanation, Now, Reason, ReleaseError, RequestError,
-    RequestId, Resource, Response, TopicId, TopicRecord, TopicResources,
+    RequestId, Resource, Response, TopicId, TopicRecord, TopicResources, TopicSummary,
 };
 use crate::consumer::Consumer;
 use crate::context::Serials;
@@ -64,6 +64,12 @@ impl DetachedTopic {
     #[must_use]
     pub fn id(&self) -> TopicId {
         self.topic.info().id
+    }
+
+    /// Returns the topic's entry in a listing.
+    #[must_use]
+    pub fn summary(&self) -> TopicSummary {
+        self.topic.info().summary()
     }
 
     /// Explains every subscription with `reason`.

@@ -6,7 +6,7 @@ use pelton_storage::SegmentId;
 use super::Broker;
 use crate::api::{
     BrokerStats, ConsumerId, Explanation, Now, Paged, Reason, Reply, RequestId, Response, TopicId,
-    TopicStats,
+    TopicStats, TopicSummary,
 };
 use crate::ids::Port;
 use crate::topic::{HotTopic, Topic, TopicLoad};
@@ -33,6 +33,12 @@ impl Broker {
             .iter()
             .map(|it| it.info().name.to_string())
             .collect();
+        Paged { content, next }
+    }
+
+    pub(super) fn summaries_page(&self, after: &str) -> Paged<Vec<TopicSummary>> {
+        let Paged { content, next } = self.page(after, |_| 1);
+        let content = content.iter().map(|it| it.info().summary()).collect();
         Paged { content, next }
     }
 

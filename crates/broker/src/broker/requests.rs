@@ -69,6 +69,15 @@ impl Broker {
             Request::DeleteTopic { name } => self.delete_topic(id, name),
             Request::Terminate { topic } => self.terminate(id, topic),
             Request::SetPolicy { topic, policy } => self.set_policy(id, topic, *policy),
+            Request::Policy { topic } => self.policy(topic),
+            Request::ReplacePolicy {
+                topic,
+                expected,
+                policy,
+            } => match *self.topics.find(topic)?.policy() == *expected {
+                true => self.set_policy(id, topic, *policy),
+                false => self.policy(topic),
+            },
             Request::SetAgeQuota { topic, quota } => {
                 self.topics.find_mut(topic)?.set_age_quota(quota, cx);
                 Ok(Some(Reply::Done))
@@ -101,6 +110,11 @@ impl Broker {
             }
             Request::Ack(acks) => self.apply_acks(id, &acks),
 
+            Request::CreateSubscription {
+                topic,
+                subscription,
+                initial,
+            } => self.ensure_subscription(id, topic, subscription, initial),
             Request::Unsubscribe {
                 topic,
                 subscription,
@@ -180,6 +194,9 @@ impl Broker {
                 Ok(Some(Reply::StorageStats(Box::new(stats))))
             }
             Request::NamesPage { after } => Ok(Some(Reply::NamesPage(self.names_page(&after)))),
+            Request::SummariesPage { after } => {
+                Ok(Some(Reply::SummariesPage(self.summaries_page(&after))))
+            }
             Request::ExplainPage { after } => {
                 let page = self.explain_page(&after, self.cx.now, |_| Vec::new());
                 Ok(Some(Reply::ExplainPage(page)))
@@ -291,6 +308,18 @@ impl Broker {
                 };
                 let sub = self.create_subscription(request.topic, &new);
                 return self.attach_consumer(sub, *request);
+            }
+            Change::CreateSubscription {
+                topic,
+                name,
+                key,
+                initial,
+            } => {
+                let new = NewSub {
+                    initial,
+                    ..NewSub::earliest(&name, key)
+                };
+                self.create_subscription(topic, &new);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
             Change::Policy(topic, policy) => {

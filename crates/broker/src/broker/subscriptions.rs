@@ -5,8 +5,8 @@ use pelton_storage::{Durability, SubKey};
 
 use super::Broker;
 use crate::api::{
-    Acks, ConsumerId, Reply, RequestError, RequestId, Resource, Response, SeekTo, Subscribe,
-    SubscriptionRecord, TopicId, check_name,
+    Acks, ConsumerId, InitialPosition, Reply, RequestError, RequestId, Resource, Response, SeekTo,
+    Subscribe, SubscriptionRecord, TopicId, check_name,
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
@@ -26,7 +26,7 @@ impl Broker {
 
     pub(super) fn subscribe(&mut self, id: RequestId, request: Box<Subscribe>) -> Response {
         check_name(Resource::Subscription, &request.subscription)?;
-        let (topic, log) = (self.topics.find(request.topic)?, &self.cx.log);
+        let topic = self.topics.find(request.topic)?;
         if let Some(sub) = topic.find_sub(&request.subscription, &self.subs) {
             self.subs[sub].check_subscribe(&request)?;
             return self.attach_consumer(sub, *request);
@@ -35,16 +35,53 @@ impl Broker {
         let mut selector = topic.info().new_selector(&request, topic.policy());
         selector.assign_keys(&request, &topic.info().name)?;
         let is_stored = topic.is_stored() && request.durable;
-        let start = topic.initial_ordinal(request.initial, log);
-        let key = SubKey(self.metadata.new_key());
-        let stored = SubscriptionRecord {
-            starts_after: Start::durable_predecessor(log, topic.info().slot, start),
-            ..SubscriptionRecord::new(&request.subscription, key)
-        };
+        let (topic, key) = (request.topic, SubKey(self.metadata.new_key()));
+        let stored = self.new_sub_record(topic, &request.subscription, key, request.initial);
         let change = Change::NewSubscription(key, request);
-        self.change(id, topic.info().id, is_stored, change, |record| {
+        self.change(id, topic, is_stored, change, |record| {
             record.subscriptions.push(stored)
         })
+    }
+
+    pub(super) fn ensure_subscription(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        name: String,
+        initial: InitialPosition,
+    ) -> Response {
+        check_name(Resource::Subscription, &name)?;
+        if let Some(sub) = self.topics.find(topic)?.find_sub(&name, &self.subs) {
+            self.subs[sub].check_durable(true)?;
+            return Ok(Some(Reply::Done));
+        }
+        let key = SubKey(self.metadata.new_key());
+        let stored = self.new_sub_record(topic, &name, key, initial);
+        let change = Change::CreateSubscription {
+            topic,
+            name,
+            key,
+            initial,
+        };
+        let is_stored = self.topics[topic].is_stored();
+        self.change(id, topic, is_stored, change, |record| {
+            record.subscriptions.push(stored)
+        })
+    }
+
+    fn new_sub_record(
+        &self,
+        topic: TopicId,
+        name: &str,
+        key: SubKey,
+        initial: InitialPosition,
+    ) -> SubscriptionRecord {
+        let (topic, log) = (&self.topics[topic], &self.cx.log);
+        let start = topic.initial_ordinal(initial, log);
+        SubscriptionRecord {
+            starts_after: Start::durable_predecessor(log, topic.info().slot, start),
+            ..SubscriptionRecord::new(name, key)
+        }
     }
 
     pub(super) fn create_subscription(&mut self, topic: TopicId, new: &NewSub<'_>) -> SubId {

@@ -73,6 +73,11 @@ impl Broker {
         Ok(None)
     }
 
+    pub(super) fn policy(&self, topic: TopicId) -> Response {
+        let policy = self.topics.find(topic)?.policy().clone();
+        Ok(Some(Reply::Policy(Box::new(policy))))
+    }
+
     pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
         let is_stored = self.topics.find(topic)?.is_stored();
         if let Err(why) = policy.check() {

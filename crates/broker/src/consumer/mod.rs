@@ -6,7 +6,7 @@ mod cap;
 use pelton_flow::{Account, Average, Entries, Granter, Messages};
 
 use self::activity::Activity;
-use crate::api::{ConsumerId, Effect, Subscribe};
+use crate::api::{Backoff, ConsumerId, Effect, Subscribe};
 use crate::ids::{IdMap, Port, SubId};
 
 pub(crate) use cap::Cap;
@@ -42,6 +42,8 @@ pub(crate) struct Consumer {
     name: String,
     sub: SubId,
     priority_level: i32,
+    /// Replaces the policy's redelivery backoff.
+    backoff: Option<Box<Backoff>>,
     account: Account,
     /// True while the selector considers this consumer.
     listed: bool,
@@ -72,6 +74,7 @@ impl Consumer {
             name: request.consumer,
             sub,
             priority_level: request.priority_level,
+            backoff: request.delays.redelivery.map(Box::new),
             account: request.account,
             listed: false,
             parked: false,
@@ -101,6 +104,10 @@ impl Consumer {
 
     pub(crate) fn priority_level(&self) -> i32 {
         self.priority_level
+    }
+
+    pub(crate) fn backoff(&self) -> Option<&Backoff> {
+        self.backoff.as_deref()
     }
 
     pub(crate) fn account(&self) -> &Account {

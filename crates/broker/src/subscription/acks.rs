@@ -154,7 +154,7 @@ impl Subscription {
 
     /// Acks everything through `last`, except for its messages in `unacked`.
     pub(super) fn ack_cumulative(&mut self, last: u64, unacked: &[u64], cx: &mut Ctx) {
-        if !self.dispatcher.kind.is_single() {
+        if self.dispatcher.reorders.delays || self.dispatcher.reorders.nacks {
             return cx.metrics.count(Counter::AcksCumulativeOnShared);
         }
         let whole = unacked.iter().all(|&word| word == 0);

@@ -60,7 +60,7 @@ impl DelayedIndex {
 
 impl Subscription {
     pub(super) fn honors_delays(&self) -> bool {
-        !self.dispatcher.kind.is_single() && self.policy.delayed_delivery_enabled
+        self.dispatcher.reorders.delays && self.policy.delayed_delivery_enabled
     }
 
     /// Parks a candidate until `at_ms`. Returns false if the index is full.

@@ -401,6 +401,9 @@ impl Subscription {
         };
         let consumer = consumer.id();
         cx.effects.push_back(Effect::HandOver { consumer, run });
+        if self.dispatcher.timed {
+            self.check_delays(ordinal..ordinal + entries, cx);
+        }
         OfferOutcome::Delivered(entries)
     }
 

@@ -1,7 +1,7 @@
 //! Attaches and detaches consumers, and applies Failover elections.
 
-use super::Subscription;
 use super::redelivery::Return;
+use super::{Reorders, Subscription};
 use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -38,12 +38,20 @@ impl Subscription {
                 subscription,
                 limit,
             })
-        } else if self.info.durable != request.durable {
+        } else if consumers > 0 && Reorders::of(request) != self.dispatcher.reorders {
             Err(self.not_possible(
-                "already exists with a different durability (durable or non-durable)",
+                "has consumers that differ in delayed_delivery or redelivery_backoff: use each on all of them or on none",
             ))
         } else {
-            Ok(())
+            self.check_durable(request.durable)
+        }
+    }
+
+    pub(crate) fn check_durable(&self, durable: bool) -> Result<(), RequestError> {
+        let why = "already exists with a different durability (durable or non-durable)";
+        match self.info.durable == durable {
+            true => Ok(()),
+            false => Err(self.not_possible(why)),
         }
     }
 
@@ -59,7 +67,8 @@ impl Subscription {
             self.retry_unreadable(&cx.log);
             self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
             self.dispatcher.kind = request.kind;
-            if self.dispatcher.kind.is_single() {
+            self.dispatcher.reorders = Reorders::of(&request);
+            if !self.dispatcher.reorders.nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
                 self.release_redeliveries(u64::MAX, &cx.log);
             }

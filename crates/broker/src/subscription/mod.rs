@@ -32,6 +32,7 @@ mod table;
 mod throttle;
 mod timing;
 mod waits;
+mod warnings;
 mod window;
 
 use std::sync::Arc;
@@ -49,7 +50,10 @@ use self::replay::Replay;
 use self::seek::Seeks;
 use self::stats::Stats;
 use self::throttle::RateState;
-use crate::api::{Policy, Subscribe, SubscriptionKind, SubscriptionRecord, TopicId, Wait};
+use self::warnings::Warnings;
+use crate::api::{
+    Policy, Subscribe, SubscriptionKind, SubscriptionRecord, TopicId, TopicSummary, Wait,
+};
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
 use crate::scheduler::{Deadline, Timer};
@@ -78,6 +82,13 @@ impl TopicInfo {
     pub(crate) fn partition(&self) -> Option<(&str, u32)> {
         let (parent, number) = self.name.rsplit_once("-partition-")?;
         Some((parent, number.parse().ok()?))
+    }
+
+    pub(crate) fn summary(&self) -> TopicSummary {
+        TopicSummary {
+            name: self.name.to_string(),
+            durability: self.durability,
+        }
     }
 
     pub(crate) fn new_selector(&self, first: &Subscribe, policy: &Policy) -> Selector {
@@ -113,12 +124,14 @@ pub(crate) struct Subscription {
     rate: RateState,
     wakeup: Wakeup,
     stats: Stats,
+    warnings: Warnings,
 }
 
 /// The attached consumers and how entries are routed to them.
 #[derive(Debug)]
 struct Dispatcher {
     kind: SubscriptionKind,
+    reorders: Reorders,
     /// Port slots in order of arrival.
     consumers: Vec<Port>,
     selector: Selector,
@@ -126,6 +139,32 @@ struct Dispatcher {
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
     /// checks.
     timed: bool,
+}
+
+/// The causes for which later entries overtake an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reorders {
+    /// Its delivery time.
+    delays: bool,
+    /// A nack. Otherwise that rewinds the subscription.
+    nacks: bool,
+}
+
+impl Reorders {
+    const SHARED: Reorders = Reorders {
+        delays: true,
+        nacks: true,
+    };
+
+    fn of(request: &Subscribe) -> Reorders {
+        match request.kind.is_single() {
+            true => Reorders {
+                delays: request.delays.delivery,
+                nacks: request.delays.redelivery.is_some(),
+            },
+            false => Reorders::SHARED,
+        }
+    }
 }
 
 /// The subscription's entries in the scheduler.
@@ -146,6 +185,7 @@ impl Subscription {
             cursor: Cursor::new(floor),
             dispatcher: Dispatcher {
                 kind: SubscriptionKind::Shared,
+                reorders: Reorders::SHARED,
                 consumers: Vec::new(),
                 selector: Selector::default(),
                 chunks: Chunks::default(),
@@ -161,6 +201,7 @@ impl Subscription {
             rate: RateState::default(),
             wakeup: Wakeup::default(),
             stats: Stats::new(floor, now_ns),
+            warnings: Warnings::default(),
         }
     }
 

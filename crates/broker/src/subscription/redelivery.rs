@@ -125,10 +125,10 @@ impl Redeliveries {
 }
 
 impl Subscription {
-    /// Exclusive and Failover subscriptions always report 0.
+    /// A subscription that rewinds always reports 0.
     #[inline]
     pub(super) fn redelivery_count(&self, ordinal: u64) -> u32 {
-        if self.redeliveries.is_empty() || self.dispatcher.kind.is_single() {
+        if self.redeliveries.is_empty() || !self.dispatcher.reorders.nacks {
             return 0;
         }
         self.redeliveries.count(ordinal)
@@ -139,7 +139,7 @@ impl Subscription {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
         }
-        if self.dispatcher.kind.is_single() && matches!(why, Return::Nacked { .. }) {
+        if !self.dispatcher.reorders.nacks && matches!(why, Return::Nacked { .. }) {
             return self.nack_all(port, cx);
         }
         self.take_back(port, ordinal, why, cx);
@@ -147,10 +147,10 @@ impl Subscription {
         self.schedule(cx);
     }
 
-    /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions preserve order
-    /// by rewinding to the first unacked entry.
+    /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions without a
+    /// backoff preserve order by rewinding to the first unacked entry.
     pub(super) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
-        if self.dispatcher.kind.is_single() {
+        if !self.dispatcher.reorders.nacks {
             self.stats.next_read_epoch();
             self.take_back_all(None, Return::Rewound, cx);
         } else {
@@ -180,7 +180,7 @@ impl Subscription {
         cx.consumers[port].count_returned(messages);
         let dead = match &self.policy.dead_letter {
             _ if why == Return::Rejected => Some(DeadReason::Rejected),
-            Some(policy) if !self.dispatcher.kind.is_single() => {
+            Some(policy) if self.dispatcher.reorders.nacks => {
                 self.redeliveries.check_limits(ordinal, why, policy)
             }
             _ => None,
@@ -195,7 +195,8 @@ impl Subscription {
             Return::Ended => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        let (backoff, now_ns) = (&self.policy.redelivery_backoff, cx.now.mono_ns);
+        let (own, now_ns) = (cx.consumers[port].backoff(), cx.now.mono_ns);
+        let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
         if let Return::Nacked { delay_ns } = why
             && self.redeliveries.nack(ordinal, delay_ns, backoff, now_ns)
         {
@@ -204,6 +205,7 @@ impl Subscription {
             self.arm_timer(cx);
         } else {
             self.queue_replay(&cx.log, ordinal);
+            self.watch_redelivery(ordinal, messages, cx);
         }
         if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);

@@ -39,6 +39,7 @@ fn subscribe(world: &World, name: &str, slot: u32) -> Request {
         durable: true,
         consumer: format!("c{slot}"),
         priority_level: 0,
+        delays: Default::default(),
         key_shared: crate::KeyShared::default(),
         account,
         slot,

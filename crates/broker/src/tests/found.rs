@@ -72,6 +72,7 @@ fn subscribe(broker: &mut Broker, topic: TopicId, slot: u32) {
         durable: true,
         consumer: format!("c{slot}"),
         priority_level: 0,
+        delays: Default::default(),
         key_shared: KeyShared::default(),
         account: Granter::pair().1,
         slot,

@@ -287,6 +287,7 @@ impl World {
             Effect::EndOfTopic { consumer } => self.ended.push(consumer),
             Effect::ForeignEntry { position, .. } => self.foreign = Some(position),
             Effect::Limit { to, message } => self.limit_messages.push((to, message)),
+            Effect::Warning(_) => {}
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
             Effect::Terminated { .. } | Effect::LogState(_) => {}
@@ -371,6 +372,7 @@ impl World {
             priority_level: self.config.priority_level,
             durable: true,
             key_shared: self.config.key_shared.clone(),
+            delays: Default::default(),
             account,
             slot,
         };

@@ -168,6 +168,7 @@ impl Topic {
     ) {
         let first = cx.log.first(self.info.slot);
         self.entries.messages = cx.log.backlog_messages(self.info.slot, first);
+        self.account_for_messages();
         self.gate.terminated = record.terminated;
         if let Some(policy) = &record.policy {
             (self.policy, self.has_own_policy) = (Arc::new(policy.clone()), true);
@@ -199,6 +200,9 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
+        if self.policy.retention.keeps() {
+            self.account_for_messages();
+        }
         (self.policy, self.has_own_policy) = (policy, true);
         self.update_gate();
         for &id in &self.subs {
@@ -283,6 +287,7 @@ impl Topic {
     pub(crate) fn delete_sub(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.subs.retain(|&other| other != id);
         subs.delete(id, cx);
+        self.account_for_messages();
         self.schedule_trim(cx);
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use pelton_metrics::Warning;
 use pelton_storage::{Durability, RecentSegments};
 
 use super::Topic;
@@ -14,6 +15,7 @@ use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::subscription::Subscriptions;
+use crate::warning::Warner;
 
 /// The trimming state of one topic.
 #[derive(Debug, Default)]
@@ -25,6 +27,10 @@ pub(super) struct Retained {
     reclaim: bool,
     /// Entries before this ordinal exist only as the acked tail.
     tail_end: u64,
+    /// The topic's messages up to this count had a subscription or retention, or were counted as
+    /// discarded.
+    accounted: u64,
+    no_subscription: Warner,
 }
 
 impl Retained {
@@ -72,6 +78,8 @@ impl Trimmer {
         }
         if let Some(retention) = self.retention_of(topic, subs) {
             lowest = self.first_retained(topic, lowest, &retention, cx);
+        } else if topic.subs.is_empty() {
+            topic.count_discarded(ready, cx);
         }
         if self.keeps_tails() {
             lowest = self.keep_tail(topic, lowest, cx);
@@ -212,6 +220,26 @@ impl Topic {
         cx.scheduler
             .to_trim
             .push(self.info.id, &mut self.retained.trim_queued);
+    }
+
+    /// Exempts the current messages from the warning about discarded ones.
+    pub(super) fn account_for_messages(&mut self) {
+        self.retained.accounted = self.messages();
+    }
+
+    /// Counts the new messages before `ready_end`, which nothing will keep.
+    #[cold]
+    fn count_discarded(&mut self, ready_end: u64, cx: &mut Ctx) {
+        if self.info.durability == Durability::NonPersistent {
+            return;
+        }
+        let slot = self.info.slot;
+        let unready = cx.log.messages_in(slot, ready_end..cx.log.end(slot));
+        let messages = (self.messages()).saturating_sub(self.retained.accounted + unready);
+        self.retained.accounted += messages;
+        let warner = &mut self.retained.no_subscription;
+        let names = (&*self.info.name, None);
+        warner.warn(Warning::NoSubscription, messages, names, cx);
     }
 
     pub(super) fn on_retention_timer(&mut self, cx: &mut Ctx) {

@@ -15,6 +15,8 @@ use crate::shards::Shards;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDrop {
     /// Redeliver the entry, like [`Delivery::nack`](crate::Delivery::nack). This is the default.
+    ///
+    /// Set a [backoff](crate::SubscribeBuilder::redelivery_backoff), or it returns at once.
     #[default]
     Nack,
     /// Redeliver the entry without increasing its redelivery count.

@@ -1,6 +1,7 @@
 //! Consumer and subscription configuration.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Consumer;
 use super::acks::{Acker, OnDrop};
@@ -11,11 +12,11 @@ use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
-    Account, ConsumerId, ConsumerSignal, Granter, KeyShared, Ports, Reply, Request, Subscribe,
-    UnattachedConsumer,
+    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, Ports, Reply, Request,
+    Subscribe, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
-use crate::{InitialPosition, KeyRange, SubscriptionKind, Verdict};
+use crate::{Backoff, InitialPosition, KeyRange, SubscriptionKind, Verdict};
 
 /// The maximum value of [`SubscribeBuilder::window`].
 pub const WINDOW_MESSAGES_MAX: u32 = 1 << 20;
@@ -39,6 +40,7 @@ pub struct SubscribeBuilder {
     on_drop: OnDrop,
     priority_level: i32,
     key_shared: KeyShared,
+    delays: Delays,
 }
 
 impl SubscribeBuilder {
@@ -55,6 +57,7 @@ impl SubscribeBuilder {
             on_drop: OnDrop::default(),
             priority_level: 0,
             key_shared: KeyShared::default(),
+            delays: Delays::default(),
         }
     }
 
@@ -107,6 +110,48 @@ impl SubscribeBuilder {
     /// Sets the action for deliveries that are dropped unsettled. The default is [`OnDrop::Nack`].
     pub fn on_drop(mut self, on_drop: OnDrop) -> SubscribeBuilder {
         self.on_drop = on_drop;
+        self
+    }
+
+    /// Delays the redelivery of an entry that this consumer nacks or drops. The delay starts at
+    /// `initial` and doubles with each nack, up to `max`. Both are rounded up to milliseconds.
+    ///
+    /// Without a backoff, an entry that always fails returns at once, over and over. This one
+    /// replaces the [policy's](crate::Policy::redelivery_backoff).
+    ///
+    /// An Exclusive or Failover subscription then handles a nack as a Shared one does, instead of
+    /// rewinding: later entries overtake the nacked one, and redelivery counts and
+    /// [dead-letter](crate#dead-letters) limits apply. Cumulative acks fail, and either all of its
+    /// consumers set a backoff or none.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use std::time::Duration;
+    ///
+    /// let consumer = topic
+    ///     .subscribe("billing")
+    ///     .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
+    ///     .open()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn redelivery_backoff(mut self, initial: Duration, max: Duration) -> SubscribeBuilder {
+        self.delays.redelivery = Some(Backoff {
+            initial_ms: nanos(initial).div_ceil(1_000_000),
+            multiplier: 2.0,
+            max_ms: nanos(max).div_ceil(1_000_000),
+        });
+        self
+    }
+
+    /// Makes an Exclusive or Failover subscription hold each entry until its
+    /// [delivery time](crate::Message::deliver_at_ms), as the other kinds always do.
+    ///
+    /// Later entries overtake one that is held. Cumulative acks therefore fail, and either all
+    /// consumers of the subscription set this or none.
+    pub fn delayed_delivery(mut self) -> SubscribeBuilder {
+        self.delays.delivery = true;
         self
     }
 
@@ -178,7 +223,7 @@ impl SubscribeBuilder {
                 coop: Coop::new(&builder.topic.engine.clock),
                 topic: builder.topic,
                 subscription: builder.subscription,
-                kind: builder.kind,
+                is_ordered: builder.kind.is_single() && builder.delays == Delays::default(),
                 name: builder.name,
             })
         })
@@ -277,6 +322,7 @@ impl SubscribeBuilder {
             slot: 0,
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
+            delays: self.delays,
         }));
         Arc::clone(&self.topic).request(request, ports, |result| match result {
             Ok(Reply::Consumer(id)) => Ok(attach(self, id)),

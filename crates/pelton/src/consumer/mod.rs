@@ -27,7 +27,7 @@ use crate::pending::Pending;
 use crate::port::{AckSet, ConsumerHandle, Data, InlineReceiver, Popped, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
-use crate::{Position, SeekTo, SubscriptionKind};
+use crate::{Position, SeekTo};
 
 pub use acks::OnDrop;
 pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
@@ -41,7 +41,8 @@ pub use reader::{Reader, ReaderBuilder};
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
 /// control](crate#flow-control). To process entries in parallel, open several
-/// [`Shared`](SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another thread.
+/// [`Shared`](crate::SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another
+/// thread.
 ///
 /// When a consumer is closed or dropped, its unacknowledged entries are redelivered.
 ///
@@ -76,7 +77,8 @@ pub struct Consumer {
     coop: Coop,
     topic: Arc<TopicContext>,
     subscription: String,
-    kind: SubscriptionKind,
+    /// Whether no entry overtakes another, which cumulative acks rely on.
+    is_ordered: bool,
     name: String,
 }
 
@@ -267,8 +269,9 @@ impl Consumer {
     /// The deliveries covered can then be dropped or acknowledged with no further effect.
     ///
     /// # Errors
-    /// Fails unless the subscription is Exclusive or Failover and `delivery` came from this
-    /// consumer.
+    /// Fails unless the subscription is Exclusive or Failover, has neither
+    /// [delayed delivery](SubscribeBuilder::delayed_delivery) nor a
+    /// [backoff](SubscribeBuilder::redelivery_backoff), and `delivery` came from this consumer.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
             self.acker.push_ack(Data::AckCumulative {
@@ -282,7 +285,7 @@ impl Consumer {
     /// Validates a cumulative ack. Returns `false` if a seek has invalidated the delivery.
     fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, AckError> {
         let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
-        if !self.kind.is_single() {
+        if !self.is_ordered {
             return Err(AckError::CumulativeOnShared {
                 topic,
                 subscription,

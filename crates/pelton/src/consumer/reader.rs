@@ -134,6 +134,14 @@ impl Reader {
         Ok(delivery.map(|delivery| self.mark_read(delivery)))
     }
 
+    /// Reads the next entry asynchronously. It is cancel safe, like [`Consumer::recv_async`].
+    ///
+    /// # Errors
+    /// Same as [`Consumer::try_recv`].
+    pub async fn read_async(&mut self) -> Result<Delivery, RecvError> {
+        std::future::poll_fn(|context| self.poll_read(context)).await
+    }
+
     /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
     /// # Errors

@@ -34,8 +34,7 @@ const DEADLOCK: &str = "the future waits for something that will never happen: t
 ///     let mut consumer = topic.subscribe("billing").begin().await?;
 ///     let mut producer = topic.producer().begin().await?;
 ///
-///     producer.ready().await?;
-///     producer.try_send("order 1")?.await?;
+///     producer.send_async("order 1").await?.await?;
 ///     consumer.recv_async().await?.ack();
 ///     Ok::<(), Box<dyn std::error::Error>>(())
 /// })?;

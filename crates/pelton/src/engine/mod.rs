@@ -4,12 +4,16 @@ mod backup;
 mod balance;
 mod builder;
 mod driver;
+mod listing;
 mod memory;
+mod metrics;
+mod shutdown;
 mod simulated;
 mod stats;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::Runtime;
@@ -29,6 +33,7 @@ use crate::{
 pub use balance::Balance;
 pub use builder::Builder;
 pub use driver::Driver;
+pub use metrics::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 pub use simulated::Simulation;
 pub use stats::EngineStats;
 
@@ -56,7 +61,7 @@ const ENGINE: &str = "the engine";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Engine {
-    runtime: Runtime,
+    runtime: Arc<Runtime>,
     context: EngineContext,
 }
 
@@ -90,6 +95,7 @@ impl Engine {
             dir: runtime.dir().unwrap_or(Path::new("")).into(),
             log: log.into(),
         };
+        let runtime = Arc::new(runtime);
         Engine { runtime, context }
     }
 
@@ -147,6 +153,9 @@ impl Engine {
     }
 
     /// Returns the statistics of all shards. Blocks until each has replied.
+    ///
+    /// This resets the counters and histograms that the next call returns. [`Engine::metrics`] does
+    /// not.
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.

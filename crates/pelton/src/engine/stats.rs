@@ -20,7 +20,7 @@ pub struct EngineStats {
     /// The statistics of each shard, by index.
     ///
     /// Topic and subscription figures are current values. `metrics` covers only the time since any
-    /// caller last requested statistics; accumulate totals with [`ShardMetrics::merge`].
+    /// caller last requested statistics. [`Engine::metrics`](crate::Engine::metrics) returns totals.
     pub shards: Vec<ShardStats>,
 }
 

@@ -316,10 +316,11 @@ pub enum RecvError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// Cumulative acks require an Exclusive or Failover subscription.
+    /// Cumulative acks require an Exclusive or Failover subscription that delivers in order.
     #[error(
         "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared \
-         or KeyShared; ack each delivery, or subscribe as Exclusive"
+         or KeyShared, or has delayed_delivery or a redelivery_backoff; ack each delivery, or \
+         subscribe as Exclusive without them"
     )]
     CumulativeOnShared {
         /// The topic.

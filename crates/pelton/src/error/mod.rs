@@ -3,6 +3,7 @@
 
 mod data;
 mod engine;
+mod lookup;
 mod request;
 mod subscription;
 mod topic;
@@ -11,6 +12,7 @@ pub use data::{
     AckError, ForwardError, GrantError, ReceiptError, RecvError, SendError, TrySendError,
 };
 pub use engine::{BalanceError, StatsError};
+pub use lookup::LookupError;
 pub(crate) use request::Failure;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Producer;
 use crate::ProducerAccess;
 use crate::context::TopicContext;
+use crate::coop::Coop;
 use crate::error::{Failure, ProducerError};
 use crate::pending::Pending;
 use crate::port::{OpenProducer, Reply, UnattachedProducer};
@@ -108,6 +109,7 @@ impl ProducerBuilder {
                 handle: unattached.attach(opened.id, topic.shards().clone()),
                 clock: topic.engine.clock.clone(),
                 waiter: Waiter::new(topic.shards().wait_policy()),
+                coop: Coop::new(&topic.engine.clock),
                 batch: Vec::new(),
                 opened,
                 topic,

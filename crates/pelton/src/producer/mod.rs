@@ -1,5 +1,6 @@
 //! Publishing.
 
+mod asynchronous;
 mod attributes;
 mod builder;
 mod claim;
@@ -7,7 +8,6 @@ mod forwarder;
 mod receipt;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -15,6 +15,7 @@ use self::attributes::EntryAttributes;
 use self::receipt::ReceiptTracker;
 use crate::Clock;
 use crate::context::{EntryLimit, TopicContext};
+use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes, key_hash};
 use crate::port::{
@@ -67,6 +68,7 @@ pub struct Producer {
     /// The batch being encoded. Swapped with a slot's buffer of the same size to avoid a copy.
     batch: Vec<u8>,
     waiter: Waiter,
+    coop: Coop,
 }
 
 impl Producer {
@@ -253,7 +255,7 @@ impl Producer {
     }
 
     /// Waits until the queue has room, so that the next [`try_send`](Producer::try_send) does not
-    /// return `Full`.
+    /// return `Full`. A loop of such waits [yields](crate#cooperative-yielding) to other tasks.
     ///
     /// # Errors
     /// Fails if the producer is closed or the topic does not accept entries.
@@ -261,14 +263,20 @@ impl Producer {
     /// # Cancel safety
     /// This method is cancel safe: it reserves nothing.
     pub async fn ready(&mut self) -> Result<(), SendError> {
-        poll_fn(|context| self.poll_ready(context)).await
+        self.cooperate(Producer::poll_ready).await
     }
 
     /// Polls for room in the queue. Only the waker of the most recent call is woken.
     ///
+    /// This never yields, so `Pending` means that the queue is full.
+    ///
     /// # Errors
     /// Same as [`Producer::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        // A registered waker is called when the shard next takes an entry, even without a wait.
+        if self.has_room()? && self.handle.poll_memory(None) {
+            return Poll::Ready(Ok(()));
+        }
         let waker = context.waker();
         self.handle.signal().wait_for_space(waker);
         match self.has_room()? && self.handle.poll_memory(Some(waker)) {
@@ -282,7 +290,7 @@ impl Producer {
     /// # Errors
     /// Returns the first failure since the previous flush. Other entries may still have been
     /// stored; check their receipts. On a thread that runs a shard, returns `WouldBlock` instead of
-    /// waiting; use [`Producer::poll_flush`] there.
+    /// waiting; use [`Producer::flush_async`] there.
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
         if let Some(flushed) = self.try_flush(None) {
             return flushed;

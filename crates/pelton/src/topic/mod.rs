@@ -2,6 +2,8 @@
 
 mod builder;
 mod partitioned;
+mod policy;
+mod subscriptions;
 
 use std::sync::Arc;
 
@@ -9,12 +11,12 @@ use crate::consumer::position::{Cursor, End};
 use crate::consumer::{LastPosition, ReaderBuilder, SubscribeBuilder};
 use crate::context::TopicContext;
 use crate::error::{
-    DeleteError, PauseError, PolicyError, PositionError, ProducerError, RateError, TerminateError,
+    DeleteError, PauseError, PositionError, ProducerError, RateError, TerminateError,
 };
 use crate::pending::Pending;
 use crate::port::Request;
 use crate::producer::{Forwarder, ProducerBuilder};
-use crate::{DispatchRate, Durability, InitialPosition, Policy, SeekTo};
+use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
 pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
@@ -24,8 +26,9 @@ pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic
 /// Opened with [`Engine::topic`](crate::Engine::topic). It is cheap to clone, can be shared between
 /// threads, and does not keep the engine running.
 ///
-/// Unless the [`Policy`] sets a retention, entries are kept only until every subscription has
-/// acknowledged them. Subscribe before you publish.
+/// Unless the [policy](Topic::policy) sets a retention, entries are kept only until every
+/// subscription has acknowledged them. Subscribe, or call [`Topic::create_subscription`], before you
+/// publish.
 #[derive(Clone, Debug)]
 pub struct Topic {
     inner: Arc<TopicContext>,
@@ -153,44 +156,8 @@ impl Topic {
             .command(request, |failure| TerminateError::new(topic, failure))
     }
 
-    /// Replaces the topic's policy. Blocks until the change is durable.
-    ///
-    /// # Errors
-    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
-    /// effect.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// use pelton::{DeadLetter, DispatchRate, Policy};
-    ///
-    /// topic.set_policy(&Policy {
-    ///     dispatch_rate: DispatchRate::messages_per_second(10_000),
-    ///     dead_letter: Some(DeadLetter::default()),
-    ///     ..Policy::default()
-    /// })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
-        let topic = self.inner.name.clone();
-        let pending = self.begin_set_policy(policy);
-        pending.wait_or(PolicyError::WouldBlock { topic })
-    }
-
-    /// The non-blocking form of [`Topic::set_policy`].
-    pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
-        let topic = self.inner.name.clone();
-        let request = Request::SetPolicy {
-            topic: self.inner.id,
-            policy: Box::new(policy.clone()),
-        };
-        self.inner
-            .command(request, |failure| PolicyError::new(topic, failure))
-    }
-
-    /// Overrides [`Policy::subscription_dispatch_rate`] for one subscription; `None` removes the
-    /// override.
+    /// Overrides the [policy's rate](crate::Policy::subscription_dispatch_rate) for one
+    /// subscription; `None` removes the override.
     ///
     /// Blocks until the change is durable. Existing token debt carries over, and raising the rate
     /// does not cause a burst.

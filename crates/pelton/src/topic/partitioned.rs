@@ -188,6 +188,14 @@ impl PartitionedConsumer {
         self.poll_partitions(None).transpose()
     }
 
+    /// Receives the next entry asynchronously. It is cancel safe, like [`Consumer::recv_async`].
+    ///
+    /// # Errors
+    /// Same as [`PartitionedConsumer::recv`].
+    pub async fn recv_async(&mut self) -> Result<(usize, Delivery), RecvError> {
+        std::future::poll_fn(|context| self.poll_recv(context)).await
+    }
+
     /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
     /// # Errors

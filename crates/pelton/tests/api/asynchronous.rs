@@ -2,21 +2,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 
 use pelton::SubscriptionKind;
 
-use crate::common::{LONG, block_on, eventually, memory, receive, small, subscribed};
-
-#[derive(Default)]
-struct Count(AtomicUsize);
-
-impl Wake for Count {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::SeqCst);
-    }
-}
+use crate::common::{LONG, Wakes, block_on, eventually, memory, receive, small, subscribed};
 
 #[test]
 fn everything_can_be_awaited() {
@@ -51,7 +41,7 @@ fn everything_can_be_awaited() {
 fn a_cancelled_receive_loses_nothing() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
-    let count = Arc::new(Count::default());
+    let count = Arc::new(Wakes::default());
     let waker = Waker::from(Arc::clone(&count));
     {
         let mut receive = pin!(consumer.recv_async());
@@ -68,7 +58,9 @@ fn a_cancelled_receive_loses_nothing() {
     }
     producer.flush().unwrap();
     let end_ns = engine.clock().now_ns() + LONG.as_nanos() as u64;
-    while count.0.load(Ordering::SeqCst) == 0 {
+    let mut wakes = 0;
+    while wakes == 0 {
+        wakes = count.take();
         assert!(
             engine.clock().now_ns() < end_ns,
             "the waker was never called"
@@ -79,7 +71,7 @@ fn a_cancelled_receive_loses_nothing() {
         drop(consumer.recv_async());
     }
     assert_eq!(receive(&mut consumer, 3), [[0u8], [1], [2]]);
-    assert_eq!(count.0.load(Ordering::SeqCst), 1, "a waker is called once");
+    assert_eq!(wakes + count.take(), 1, "a waker is called once");
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod fixture;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
 
+mod async_sends;
 mod asynchronous;
 mod backup;
 mod balance;
@@ -25,11 +26,13 @@ mod lone_messages;
 mod many_topics;
 mod memory;
 mod messages;
+mod monitoring;
 mod moves;
 mod moves_random;
 mod moves_staged;
 mod partitions;
 mod permits;
+mod policies;
 mod positions;
 mod producers;
 mod rates;
@@ -40,3 +43,5 @@ mod shutdown;
 mod simulated;
 mod slow;
 mod times;
+mod warnings;
+mod yielding;

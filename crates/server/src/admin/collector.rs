@@ -1,4 +1,4 @@
-//! Accumulates shard metrics, and keeps the samples that rates are computed from.
+//! Keeps the samples that rates and recent latencies are computed from.
 //!
 //! Samples are taken on request and not on a timer, so an unobserved server pays nothing. Each topic
 //! has its own, so that a request for one topic need not visit the others.
@@ -14,26 +14,22 @@ use super::measured::{Measured, Sample};
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
 
-/// The accumulated metrics of each shard, and the two newest samples of each topic.
+/// The two newest samples of each shard and topic.
 #[derive(Debug)]
 pub(super) struct Collector {
-    shards: Vec<Accumulated>,
+    shards: Vec<ShardHistory>,
     topics: BTreeMap<String, History>,
     /// When all topics were last recorded. A topic without a history was created since.
     scanned_ns: Option<u64>,
     pruned_ns: u64,
 }
 
-/// The metrics of one shard over three periods.
+/// Samples of a shard's totals.
 #[derive(Debug, Default)]
-struct Accumulated {
-    /// Since the start.
-    total: ShardMetrics,
-    /// Since the previous period began.
-    recent: ShardMetrics,
-    /// Since `began_ns`.
-    newest: ShardMetrics,
-    began_ns: Option<u64>,
+struct ShardHistory {
+    older: ShardMetrics,
+    newer: ShardMetrics,
+    newer_ns: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -47,22 +43,19 @@ struct History {
 impl Collector {
     pub(super) fn new(shards: usize) -> Collector {
         Collector {
-            shards: (0..shards).map(|_| Accumulated::default()).collect(),
+            shards: (0..shards).map(|_| ShardHistory::default()).collect(),
             topics: BTreeMap::new(),
             scanned_ns: None,
             pruned_ns: 0,
         }
     }
 
-    /// Adds the metrics that a shard gathered since the previous call.
+    /// Keeps a shard's totals as a sample if one is due.
     pub(super) fn record_shard(&mut self, now_ns: u64, stats: &ShardStats) {
         let shard = &mut self.shards[stats.shard as usize];
-        for set in [&mut shard.total, &mut shard.recent, &mut shard.newest] {
-            set.merge(&stats.metrics);
-        }
-        if shard.began_ns.is_none_or(|ns| now_ns >= ns + SAMPLE_NS) {
-            shard.recent = std::mem::take(&mut shard.newest);
-            shard.began_ns = Some(now_ns);
+        if shard.newer_ns.is_none_or(|ns| now_ns >= ns + SAMPLE_NS) {
+            shard.older = std::mem::replace(&mut shard.newer, (*stats.metrics).clone());
+            shard.newer_ns = Some(now_ns);
         }
     }
 
@@ -102,14 +95,11 @@ impl Collector {
         history.measure(now_ns, shard, stats)
     }
 
-    /// Returns each shard's metrics since startup.
-    pub(super) fn totals(&self) -> impl Iterator<Item = (u32, &ShardMetrics)> {
-        (0..).zip(self.shards.iter().map(|metrics| &metrics.total))
-    }
-
-    /// Returns a shard's metrics of the last 10 to 20 s, provided that it is polled often.
-    pub(super) fn recent(&self, shard: u32) -> &ShardMetrics {
-        &self.shards[shard as usize].recent
+    /// Returns the last 10 to 20 s of a shard's totals, provided that it is polled often.
+    pub(super) fn recent(&self, stats: &ShardStats) -> ShardMetrics {
+        stats
+            .metrics
+            .since(&self.shards[stats.shard as usize].older)
     }
 
     fn history(&mut self, topic: &str) -> &mut History {
@@ -161,20 +151,21 @@ mod tests {
     }
 
     #[test]
-    fn rates_span_two_samples_and_totals_span_all() {
+    fn rates_and_recent_latencies_span_two_samples() {
         let mut collector = Collector::new(1);
+        let (mut metrics, mut recent_turns) = (Box::new(ShardMetrics::new()), Vec::new());
         let mut rate = |at_s: u64, messages| {
-            let mut metrics = Box::new(ShardMetrics::new());
             metrics.turn.record(messages);
             let shard = ShardStats {
                 shard: 0,
                 broker: pelton_shard::broker::BrokerStats::default(),
-                metrics,
+                metrics: metrics.clone(),
                 long_turns: Vec::new(),
                 lanes: pelton_shard::LaneLevels::default(),
                 notes: Vec::new(),
             };
             collector.record_shard(at_s * SECOND, &shard);
+            recent_turns.push(collector.recent(&shard).turn.count());
             let topics = [(0, topic("t", messages))].into_iter();
             collector.record_all(at_s * SECOND, topics)[0].rate_in()
         };
@@ -183,9 +174,7 @@ mod tests {
         assert_eq!(rate(110, 3_000), 200.0, "since the sample at 100 s");
         assert_eq!(rate(120, 3_000), 0.0, "since the sample at 110 s");
         assert_eq!(rate(122, 1), 0.0, "it was recreated");
-        let turns: u64 = collector.totals().map(|(_, all)| all.turn.count()).sum();
-        assert_eq!(turns, 5);
-        assert_eq!(collector.recent(0).turn.count(), 2);
+        assert_eq!(recent_turns, [1, 2, 2, 1, 2]);
     }
 
     #[test]

@@ -7,11 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_metrics::ShardMetrics;
 use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId, TopicStats};
-use pelton_shard::{
-    Clock, Control, Ports, PushError, ReplyFrom, Router, ShardHandle, ShardStats, reply,
-};
+use pelton_shard::{Clock, Control, Ports, PushError, ReplyFrom, Router, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
 
@@ -182,12 +179,9 @@ impl Context {
     }
 
     async fn shard_stats(&self, shard: &ShardHandle) -> Result<ShardStats> {
-        let (to, from) = reply();
-        let spare = Box::new(ShardMetrics::new());
-        push(shard, Control::Stats { spare, reply: to }).await?;
-        let first = receive(from).await?;
-        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &first.content);
-        Ok(shard.complete_stats(first).await?)
+        let stats = shard.totals().await?;
+        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &stats);
+        Ok(stats)
     }
 
     /// Returns the names of all topics.

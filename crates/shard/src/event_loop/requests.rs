@@ -7,6 +7,7 @@ use slab::Slab;
 use crate::endpoint::consumers::Consumers;
 use crate::endpoint::producers::Producers;
 use crate::mesh::message::MovePeer;
+use crate::observe::Period;
 use crate::port::{CloseReason, ReplyTo, RequestResult, ShardStats};
 
 /// Pending requests by id. An id is reused after its reply.
@@ -24,6 +25,7 @@ pub(crate) enum Pending {
     },
     Stats {
         spare: Box<ShardMetrics>,
+        period: Period,
         reply: ReplyTo<Paged<ShardStats>>,
     },
     /// A dead letter from shard `origin`.

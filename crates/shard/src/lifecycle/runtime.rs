@@ -23,7 +23,7 @@ const EXIT_GRACE: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for queued log messages.
 const LOG_GRACE: Duration = Duration::from_millis(200);
 /// The shutdown deadline of a dropped engine.
-const DROP_DEADLINE: Duration = Duration::from_secs(5);
+pub const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The shards of an open engine. Dropping it calls [`Runtime::shutdown`] with a 5 s deadline.
 #[derive(Debug)]

@@ -2,13 +2,14 @@
 
 mod stalls;
 mod turn_stats;
+pub(crate) mod warnings;
 
 use std::mem;
 
 use pelton_balance::Round;
 use pelton_broker::storage::LogStats;
 use pelton_broker::{Broker, BrokerStats, Outcome, Receipts, Refusal, TopicLoad};
-use pelton_metrics::{Counter, Counters, ShardMetrics};
+use pelton_metrics::{Counter, Counters, Recorder, ShardMetrics};
 use pelton_rings::Lane;
 
 use crate::observe::stalls::StallDetector;
@@ -16,11 +17,22 @@ use crate::observe::turn_stats::TurnStats;
 use crate::placement::load::LoadWindow;
 use crate::port::{LaneLevels, LongTurn, MoveRecord, ShardLoad, ShardStats, TurnWork};
 
+/// The time that the metrics of a report cover.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Period {
+    /// Since the last report of this kind.
+    SinceLastReport,
+    SinceStart,
+}
+
 /// Metrics, turn timing, stall detection, the load window and operator notes of one shard.
 #[derive(Debug)]
 pub(crate) struct Observer {
-    /// Covers the time since the last [`Observer::take_stats`].
+    /// Covers [`Period::SinceLastReport`].
     metrics: Box<ShardMetrics>,
+    /// Covers the time before that, if there is any.
+    reported: Option<Box<ShardMetrics>>,
+    data_waits: Recorder,
     turns: TurnStats,
     stalls: StallDetector,
     load: LoadWindow,
@@ -34,6 +46,8 @@ impl Observer {
     pub(crate) fn new(now_ns: u64, notes: Vec<String>) -> Observer {
         Observer {
             metrics: Box::new(ShardMetrics::new()),
+            reported: None,
+            data_waits: Recorder::default(),
             turns: TurnStats::new(),
             stalls: StallDetector::default(),
             load: LoadWindow::new(now_ns),
@@ -130,7 +144,7 @@ impl Observer {
         waited_ns: u64,
     ) {
         self.entries_total += entries;
-        self.metrics.data_wait.record(waited_ns);
+        self.data_waits.record(waited_ns);
         let counters = self.counters();
         counters.add(Counter::EntriesIn, entries);
         counters.add(Counter::MessagesIn, messages);
@@ -217,20 +231,32 @@ impl Observer {
         }
     }
 
-    /// Returns a report with the current metrics, and continues with the empty set `spare`.
+    /// Returns a report with the metrics of `period`. `spare` is an empty set.
     pub(crate) fn take_stats(
         &mut self,
         shard: u32,
         broker: BrokerStats,
         mut lanes: LaneLevels,
-        spare: Box<ShardMetrics>,
+        (mut spare, period): (Box<ShardMetrics>, Period),
         now_ns: u64,
     ) -> ShardStats {
         lanes.stalled_ns = self.stalls.stalled_ns(now_ns);
+        self.turns.drain_into(&mut self.metrics);
+        self.data_waits.drain_into(&mut self.metrics.data_wait);
+        match period {
+            Period::SinceLastReport => {
+                self.reported.get_or_insert_default().merge(&self.metrics);
+                mem::swap(&mut self.metrics, &mut spare);
+            }
+            Period::SinceStart => {
+                self.reported.iter().for_each(|it| spare.merge(it));
+                spare.merge(&self.metrics);
+            }
+        }
         ShardStats {
             shard,
             broker,
-            metrics: mem::replace(&mut self.metrics, spare),
+            metrics: spare,
             long_turns: self.turns.long_turns(),
             lanes,
             notes: self.notes.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_metrics::{Counter, ShardMetrics};
+use pelton_metrics::{Counter, Recorder, ShardMetrics};
 
 use crate::port::{LONG_TURN_NS, LongTurn, TurnWork};
 
@@ -15,6 +15,7 @@ pub(super) struct TurnStats {
     /// True until its end time is known.
     is_open: bool,
     long_turns: VecDeque<LongTurn>,
+    durations: Recorder,
     /// Total time spent in turns that did work.
     busy_ns: u64,
 }
@@ -30,6 +31,7 @@ impl TurnStats {
             },
             is_open: false,
             long_turns: VecDeque::with_capacity(LONG_TURNS_KEPT),
+            durations: Recorder::default(),
             busy_ns: 0,
         }
     }
@@ -45,7 +47,7 @@ impl TurnStats {
         let counters = &mut metrics.counters;
         counters.increment(Counter::Turns);
         counters.add(Counter::BusyNs, took_ns);
-        metrics.turn.record(took_ns);
+        self.durations.record(took_ns);
         if took_ns > LONG_TURN_NS {
             self.keep_long_turn(took_ns, metrics);
         }
@@ -81,6 +83,11 @@ impl TurnStats {
         counters.add(Counter::ItemsData, u64::from(work.data));
         (self.last.started_ns, self.last.credit, self.last.work) = (started_ns, credit, work);
         self.is_open = true;
+    }
+
+    /// Moves the durations of the turns since the last call into `metrics`.
+    pub(super) fn drain_into(&mut self, metrics: &mut ShardMetrics) {
+        self.durations.drain_into(&mut metrics.turn);
     }
 
     pub(super) fn busy_ns(&self) -> u64 {

@@ -131,6 +131,14 @@ pub enum Control {
         /// The reply channel.
         reply: ReplyTo<Paged<ShardStats>>,
     },
+    /// Like [`Control::Stats`], but fills `spare` with the metrics since the shard started, and
+    /// resets nothing.
+    Totals {
+        /// Empty metrics.
+        spare: Box<ShardMetrics>,
+        /// The reply channel.
+        reply: ReplyTo<Paged<ShardStats>>,
+    },
 }
 
 impl Control {

@@ -3,12 +3,13 @@
 //! The caller asks for the next page and holds the result, so a turn does a bounded amount of work
 //! however many topics there are. Each topic is seen at most once, but not all at the same instant.
 
-use pelton_broker::{BrokerStats, Explanation, Paged, Reply, Request, StorageStats};
+use pelton_broker::{BrokerStats, Explanation, Paged, Reply, Request, StorageStats, TopicSummary};
 
-use super::{NoReply, Ports, ShardHandle, ShardStats};
+use super::memory::MemoryStats;
+use super::{Control, NoReply, Ports, PushError, ReplyTo, ShardHandle, ShardStats, reply};
 
 impl ShardHandle {
-    /// Adds the remaining topics to the reply to [`Control::Stats`](super::Control::Stats).
+    /// Adds the remaining topics to the reply to [`Control::Stats`].
     ///
     /// # Errors
     /// Fails if the shard stops.
@@ -23,6 +24,32 @@ impl ShardHandle {
         }
         stats.notes.extend(damage_notes(&stats.broker));
         Ok(stats)
+    }
+
+    /// Returns the statistics of every topic, and the metrics since the shard started. The first
+    /// request is sent immediately.
+    pub fn totals(&self) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
+        let (shard, spare) = (self.clone(), Box::default());
+        let first = self.call(|reply| Control::Totals { spare, reply });
+        async move { shard.complete_stats(first.await?).await }
+    }
+
+    /// Lists every topic. One that is leaving the shard may be listed more than once. The first
+    /// request is sent immediately.
+    pub fn topics(&self) -> impl Future<Output = Result<Vec<TopicSummary>, NoReply>> + use<> {
+        let (shard, after) = (self.clone(), String::new());
+        let mut reply = self.ask(Request::SummariesPage { after });
+        async move {
+            let mut all = Vec::new();
+            while let Reply::SummariesPage(page) = reply.await? {
+                all.extend(page.content);
+                let Some(after) = page.next else {
+                    return Ok(all);
+                };
+                reply = shard.ask(Request::SummariesPage { after });
+            }
+            Err(NoReply)
+        }
     }
 
     /// Explains every stalled subscription. The first request is sent immediately.
@@ -67,6 +94,23 @@ impl ShardHandle {
                 _ => Err(NoReply),
             }
         }
+    }
+
+    /// Returns the shard's memory by use. The request is sent immediately.
+    pub fn memory_stats(&self) -> impl Future<Output = Result<MemoryStats, NoReply>> + use<> {
+        self.call(Control::Memory)
+    }
+
+    /// Sends a control item, through the overflow queue if the lane is full.
+    fn call<T, F: FnOnce(ReplyTo<T>) -> Control>(
+        &self,
+        control: F,
+    ) -> impl Future<Output = Result<T, NoReply>> + use<T, F> {
+        let (to, from) = reply();
+        if let Err(PushError::Full(control)) = self.control(control(to)) {
+            let _stopped = self.keep_control(control);
+        }
+        std::future::poll_fn(move |task| from.poll(task.waker()))
     }
 
     /// Sends a request that the broker never refuses.

@@ -351,6 +351,7 @@ pub(super) fn subscribe(
         priority_level: 0,
         durable: true,
         key_shared: KeyShared::default(),
+        delays: Default::default(),
     }))
 }
 

@@ -1,14 +1,15 @@
 //! Handles control requests and completes them with the broker's replies.
 
 use pelton_broker::{
-    BrokerStats, Explanation, Now, Paged, Reason, Reply, Request, RequestError, RequestId,
-    Resource, TopicId, Why,
+    BrokerStats, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request, RequestError,
+    RequestId, Resource, TopicId, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
 use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
+use crate::observe::Period;
 use crate::port::memory::MemoryStats;
 use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
 use crate::turn::Shard;
@@ -87,16 +88,31 @@ impl Shard {
                 migrations.on_barrier(&mut cx, barrier);
             }
             Control::Stats { spare, reply } => {
-                self.requests.submit(
-                    &mut self.broker,
-                    Request::StatsPage {
-                        after: String::new(),
-                    },
-                    Pending::Stats { spare, reply },
-                    now,
-                );
+                self.request_stats(spare, Period::SinceLastReport, reply, now);
+            }
+            Control::Totals { spare, reply } => {
+                self.request_stats(spare, Period::SinceStart, reply, now);
             }
         }
+    }
+
+    fn request_stats(
+        &mut self,
+        spare: Box<ShardMetrics>,
+        period: Period,
+        reply: ReplyTo<Paged<ShardStats>>,
+        now: Now,
+    ) {
+        let request = Request::StatsPage {
+            after: String::new(),
+        };
+        let pending = Pending::Stats {
+            spare,
+            period,
+            reply,
+        };
+        self.requests
+            .submit(&mut self.broker, request, pending, now);
     }
 
     /// Returns the owner of the topic that `control` names, if that is another shard.
@@ -190,6 +206,10 @@ impl Shard {
         match &mut result {
             Ok(Reply::Topic(topic)) => *topic = locations.global_id(*topic),
             Ok(Reply::Found(found)) => found.id = locations.global_id(found.id),
+            Ok(Reply::SummariesPage(page)) => {
+                let detached = self.migrations.outgoing().detached();
+                page.content.extend(detached.map(DetachedTopic::summary));
+            }
             _ => {}
         }
         match self.requests.remove(id) {
@@ -197,10 +217,14 @@ impl Shard {
                 change.apply(&result, self.inbox.producers_mut(), &mut self.consumers);
                 reply.send(result);
             }
-            Some(Pending::Stats { spare, reply }) => {
+            Some(Pending::Stats {
+                spare,
+                period,
+                reply,
+            }) => {
                 if let Ok(Reply::StatsPage(page)) = result {
                     let Paged { content, next } = *page;
-                    let content = self.take_stats(spare, content, now);
+                    let content = self.take_stats((spare, period), content, now);
                     reply.send(Paged { content, next });
                 }
             }
@@ -216,10 +240,10 @@ impl Shard {
         }
     }
 
-    /// Collects the counters of every part and swaps the metrics for the empty set `spare`.
+    /// Collects the counters of every part and returns a report.
     fn take_stats(
         &mut self,
-        spare: Box<ShardMetrics>,
+        spare: (Box<ShardMetrics>, Period),
         broker: BrokerStats,
         now: Now,
     ) -> ShardStats {

@@ -11,6 +11,7 @@ use crate::endpoint::consumers::Pressure;
 use crate::endpoint::handler::HandlerPanicked;
 use crate::event_loop::requests::Pending;
 use crate::mesh::message::PeerMessage;
+use crate::observe::warnings;
 use crate::port::{CloseReason, FailureKind, ProducerState, TurnWork};
 use crate::turn::Shard;
 
@@ -189,6 +190,7 @@ impl Shard {
                     .stages
                     .record(&spent_ns, samples.into());
             }
+            Effect::Warning(warned) => warnings::log(self.shared.index, &warned),
             Effect::LogState(state) => self.set_log_state(state),
         }
     }

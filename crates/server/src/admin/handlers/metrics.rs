@@ -2,14 +2,12 @@
 //!
 //! Topic metrics have Pulsar's names, so that its dashboards work.
 
-mod storage;
 mod topics;
 
 use std::sync::atomic::Ordering;
 
 use pelton_metrics::{Kind, Page, shard_page};
-use pelton_shard::broker::Tokens;
-use pelton_shard::{LaneLevels, ShardStats};
+use pelton_shard::{ShardStats, exposition};
 
 use self::topics::Topics;
 use super::stats::sum;
@@ -19,7 +17,6 @@ use crate::admin::measured::Measured;
 use crate::admin::response::Result;
 use crate::admin::stream;
 
-const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const CLUSTER: (&str, &str) = ("cluster", super::cluster::CLUSTER);
 
 pub(in crate::admin) async fn page(cx: &Context) -> Result {
@@ -30,7 +27,8 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         false => None,
     };
     let mut page = Page::new();
-    super::health::metrics(&mut page, cx);
+    let health = cx.shared().handles.iter().map(|shard| shard.health());
+    exposition::health(&mut page, &Vec::from_iter(health));
     connections(&mut page, cx);
     let (mut head, mut topics) = (String::new(), Topics::default());
     if let Some(ServerStats {
@@ -38,19 +36,26 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         topics: measured,
     }) = stats
     {
-        head = shard_page(&Vec::from_iter(cx.collector().totals()));
-        lanes(&mut page, &all);
+        head = shard_page(&Vec::from_iter(
+            all.iter().map(|it| (it.shard, &*it.metrics)),
+        ));
+        exposition::lanes(&mut page, &all);
         shard_gauges(&mut page, &all, &measured);
-        tokens(&mut page, &all);
-        storage::write(&mut page, cx).await;
-        super::memory::metrics(&mut page, cx).await?;
+        exposition::tokens(&mut page, &all);
+        let (mut storage, mut memory) = (Vec::new(), Vec::new());
+        for shard in &cx.shared().handles {
+            storage.push(shard.storage_stats().await?);
+            memory.push(shard.memory_stats().await?);
+        }
+        exposition::storage(&mut page, &storage);
+        exposition::memory(&mut page, &memory);
         topics = Topics::new(measured);
         topics.count(&mut page);
     } else {
         detail = MetricsDetail::Server;
     }
     head += &page.finish();
-    let (response, mut body) = stream::response(CONTENT_TYPE, cx.request());
+    let (response, mut body) = stream::response(exposition::CONTENT_TYPE, cx.request());
     tokio::task::spawn_local(async move {
         body.write(head).await?;
         topics.write(detail, &mut body).await?;
@@ -94,69 +99,6 @@ fn connections(page: &mut Page, cx: &Context) {
     page.number(&[CLUSTER], counters.queued_bytes.load(Ordering::Relaxed));
 }
 
-/// Writes the gauges of each shard's lanes.
-fn lanes(page: &mut Page, all: &[ShardStats]) {
-    type Get = fn(&LaneLevels) -> u64;
-    const BY_LANE: [(&str, &str, [Get; 2]); 2] = [
-        (
-            "pelton_lane_depth",
-            "Items queued in a lane, including entries in producer rings.",
-            [|l| l.control as u64, |l| l.data as u64 + l.entries],
-        ),
-        (
-            "pelton_lane_capacity",
-            "Capacity of a lane, excluding producer rings.",
-            [|l| l.capacity.0 as u64, |l| l.capacity.1 as u64],
-        ),
-    ];
-    let shards = all.iter().map(|of| (of.shard.to_string(), &of.lanes));
-    let shards: Vec<(String, &LaneLevels)> = shards.collect();
-    for (name, help, lanes) in BY_LANE {
-        page.family(name, Kind::Gauge, help);
-        for (shard, levels) in &shards {
-            for (lane, get) in ["control", "data"].into_iter().zip(lanes) {
-                page.number(&[("shard", shard), ("lane", lane)], get(levels));
-            }
-        }
-    }
-    const FAMILIES: [(&str, &str, Get); 2] = [
-        (
-            "pelton_lane_credit",
-            "Control items that may run before the next data item.",
-            |l| l.credit.into(),
-        ),
-        (
-            "pelton_lane_fenced_waiting",
-            "Requests waiting for earlier data from the same source.",
-            |l| l.fenced as u64,
-        ),
-    ];
-    for (name, help, get) in FAMILIES {
-        page.family(name, Kind::Gauge, help);
-        for (shard, levels) in &shards {
-            page.number(&[("shard", shard)], get(levels));
-        }
-    }
-    const AGES: [(&str, &str, Get); 2] = [
-        (
-            "pelton_lane_oldest_age_seconds",
-            "Age of the oldest entry in a producer ring.",
-            |l| l.oldest_entry_ns,
-        ),
-        (
-            "pelton_lane_claimed_unpublished_seconds",
-            "Time a lane has been blocked by a preempted sender.",
-            |l| l.stalled_ns,
-        ),
-    ];
-    for (name, help, get) in AGES {
-        page.family(name, Kind::Gauge, help);
-        for (shard, levels) in &shards {
-            page.seconds(&[("shard", shard)], get(levels).into());
-        }
-    }
-}
-
 /// Writes the gauges for read buffers and damaged entries.
 fn shard_gauges(page: &mut Page, all: &[ShardStats], topics: &[Measured]) {
     let brokers = || all.iter().map(|shard| &shard.broker);
@@ -177,35 +119,5 @@ fn shard_gauges(page: &mut Page, all: &[ShardStats], topics: &[Measured]) {
         let topics = topics.iter().filter(|topic| topic.shard() == shard.shard);
         let damaged = topics.map(|topic| sum(topic.stats(), |sub| sub.damaged_entries));
         page.number(&[("shard", &shard.shard.to_string())], damaged.sum());
-    }
-}
-
-fn tokens(page: &mut Page, all: &[ShardStats]) {
-    type Get = fn(&Tokens) -> u64;
-    const FAMILIES: [(&str, &str, Get); 2] = [
-        (
-            "pelton_limiter_debt_tokens",
-            "Tokens spent ahead of the rate, because entries are not split.",
-            |tokens| tokens.debt,
-        ),
-        (
-            "pelton_limiter_leased_tokens",
-            "Tokens that shards have leased from shared limits.",
-            |tokens| tokens.leased,
-        ),
-    ];
-    for (name, help, get) in FAMILIES {
-        page.family(name, Kind::Gauge, help);
-        for (row, scope) in ["broker", "topic", "subscription"].into_iter().enumerate() {
-            for (column, unit) in ["msg", "bytes"].into_iter().enumerate() {
-                let each = all
-                    .iter()
-                    .map(|shard| get(&shard.broker.tokens[row][column]));
-                page.number(
-                    &[("scope", scope), ("unit", unit)],
-                    each.fold(0, u64::saturating_add),
-                );
-            }
-        }
     }
 }

@@ -5,7 +5,6 @@ pub(super) mod cluster;
 pub(super) mod delete;
 pub(super) mod explain;
 pub(super) mod health;
-mod memory;
 pub(super) mod metrics;
 pub(super) mod namespaces;
 pub(super) mod overview;

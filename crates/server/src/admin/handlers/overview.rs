@@ -25,7 +25,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
         .iter()
         .map(|shard| {
             let topics = topics.iter().filter(|it| it.shard() == shard.shard).count();
-            shard_json(shard, topics, cx.collector().recent(shard.shard))
+            shard_json(shard, topics, &cx.collector().recent(shard))
         })
         .collect();
     let topics_total = topics.len();

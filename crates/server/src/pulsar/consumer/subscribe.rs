@@ -98,6 +98,7 @@ impl Opening {
             durable: self.is_durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,
+            delays: Default::default(),
             key_shared: std::mem::take(&mut self.key_shared),
             account,
             slot: 0,

@@ -7,10 +7,11 @@ use std::io;
 
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
+use pelton_shard::exposition::{SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
 
 use super::CLUSTER;
 use crate::admin::detail::MetricsDetail;
-use crate::admin::handlers::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, sum};
+use crate::admin::handlers::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES};
 use crate::admin::measured::Measured;
 use crate::admin::stream::BodyWriter;
 use crate::topic::TopicPath;
@@ -22,58 +23,6 @@ type Get<T, V = u64> = fn(&T) -> V;
 type Labels<'a> = &'a [(&'a str, &'a str)];
 /// A family's name, type and help text.
 type Family<'a> = (&'static str, Kind, &'a str);
-
-const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
-    (
-        "pulsar_in_bytes_total",
-        Kind::Counter,
-        "Bytes published.",
-        |topic| topic.published_bytes,
-    ),
-    (
-        "pulsar_out_bytes_total",
-        Kind::Counter,
-        "Bytes delivered.",
-        |topic| sum(topic, |sub| sub.delivered_bytes),
-    ),
-    (
-        "pulsar_in_messages_total",
-        Kind::Counter,
-        "Messages published.",
-        |topic| topic.messages,
-    ),
-    (
-        "pulsar_out_messages_total",
-        Kind::Counter,
-        "Messages delivered.",
-        |topic| sum(topic, |sub| sub.delivered_messages),
-    ),
-    (
-        "pulsar_msg_backlog",
-        Kind::Gauge,
-        "Backlog in messages, summed over subscriptions.",
-        |topic| sum(topic, |sub| sub.backlog_messages),
-    ),
-    (
-        "pulsar_storage_size",
-        Kind::Gauge,
-        "Bytes of retained entries.",
-        |topic| topic.bytes,
-    ),
-    (
-        "pulsar_storage_backlog_size",
-        Kind::Gauge,
-        "Bytes from the oldest unacked entry onward.",
-        |topic| {
-            topic
-                .subscriptions
-                .iter()
-                .map(|sub| sub.backlog_bytes)
-                .max()
-                .unwrap_or(0)
-        },
-    ),
-];
 
 const TOPIC_RATES: [(&str, &str, Get<Measured, f64>); 5] = [
     (
@@ -100,64 +49,6 @@ const TOPIC_RATES: [(&str, &str, Get<Measured, f64>); 5] = [
         "pulsar_throughput_out",
         "Bytes delivered per second.",
         Measured::bytes_out,
-    ),
-];
-
-const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
-    (
-        "pulsar_subscription_back_log",
-        "Backlog in messages.",
-        |sub| sub.backlog_messages,
-    ),
-    (
-        "pulsar_subscription_delayed",
-        "Delayed messages that are not yet due.",
-        |sub| sub.delayed_messages,
-    ),
-    (
-        "pulsar_subscription_back_log_no_delayed",
-        "Backlog in messages, excluding delayed ones.",
-        |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
-    ),
-    (
-        "pulsar_subscription_last_acked_timestamp",
-        "Time of the last ack, Unix milliseconds.",
-        |sub| sub.last.acked_unix_ms,
-    ),
-    (
-        "pulsar_subscription_last_consumed_timestamp",
-        "Time of the last delivery, Unix milliseconds.",
-        |sub| sub.last.sent_unix_ms,
-    ),
-    (
-        "pulsar_subscription_last_consumed_flow_timestamp",
-        "Time of the last permit grant, Unix milliseconds.",
-        |sub| sub.last.flow_unix_ms,
-    ),
-    (
-        "pulsar_subscription_last_mark_delete_advanced_timestamp",
-        "Time the mark-delete position last advanced, Unix milliseconds.",
-        |sub| sub.mark_delete_unix_ms,
-    ),
-    (
-        "pulsar_subscription_in_replay",
-        "Entries awaiting redelivery.",
-        |sub| sub.replay_entries,
-    ),
-    (
-        "pulsar_subscription_unacked_messages",
-        "Messages delivered and not acked.",
-        |sub| sub.unacked_messages,
-    ),
-    (
-        "pulsar_subscription_blocked_on_unacked_messages",
-        "1 if the unacked limit is reached.",
-        |sub| u64::from(sub.blocked),
-    ),
-    (
-        "pulsar_subscription_consumers_count",
-        "Consumers attached.",
-        |sub| sub.consumers.len() as u64,
     ),
 ];
 

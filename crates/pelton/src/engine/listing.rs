@@ -1,0 +1,53 @@
+//! Lists the topics of all shards.
+
+use std::collections::BTreeMap;
+
+use pelton_shard::Router;
+
+use super::Engine;
+use super::stats::join_all;
+use crate::TopicSummary;
+use crate::error::StatsError;
+use crate::pending::Pending;
+use crate::port::ShardHandle;
+
+impl Engine {
+    /// Lists the topics by name. Each partition is a topic. Blocks until every shard has replied.
+    ///
+    /// # Errors
+    /// Fails if the engine is closed or this thread runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # engine.topic("orders").open()?;
+    /// for listed in engine.topics()? {
+    ///     let topic = engine.topic(listed.name).durability(listed.durability).open()?;
+    ///     for subscription in topic.subscriptions()? {
+    ///         println!("{}: {}", subscription.name, subscription.backlog_messages);
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn topics(&self) -> Result<Vec<TopicSummary>, StatsError> {
+        self.begin_topics().wait_or(StatsError::WouldBlock)
+    }
+
+    /// The non-blocking form of [`Engine::topics`].
+    pub fn begin_topics(&self) -> Pending<Result<Vec<TopicSummary>, StatsError>> {
+        let (handles, router) = (self.runtime.handles().to_vec(), self.runtime.router());
+        Pending::of_future(self.wait_policy(), async move {
+            // A walk can miss a topic that moves, so the results of several are combined.
+            let mut all = BTreeMap::new();
+            for _ in 0..=Router::EXPLAIN_RETRIES {
+                let moves = router.moves();
+                let shards = join_all(handles.iter().map(ShardHandle::topics).collect()).await?;
+                all.extend(shards.into_iter().flatten().map(|it| (it.name.clone(), it)));
+                if router.is_stable_since(moves) {
+                    break;
+                }
+            }
+            Ok(all.into_values().collect())
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! Metrics that reading does not reset, and their Prometheus text.
+
+use std::collections::BTreeMap;
+
+use pelton_shard::exposition::{self, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
+
+use super::Engine;
+use super::stats::join_all;
+use crate::error::StatsError;
+use crate::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
+use crate::pending::Pending;
+use crate::port::ShardHandle;
+use crate::{
+    MemoryStats, ShardHealth, ShardMetrics, ShardStats, StorageStats, SubscriptionStats, TopicStats,
+};
+
+/// The HTTP content type of [`EngineMetrics::to_prometheus`].
+pub const PROMETHEUS_CONTENT_TYPE: &str = exposition::CONTENT_TYPE;
+
+/// An engine's metrics since it was opened, returned by [`Engine::metrics`].
+#[derive(Debug)]
+pub struct EngineMetrics {
+    /// By index, without their topics.
+    shards: Vec<ShardStats>,
+    topics: BTreeMap<String, TopicStats>,
+    health: Vec<ShardHealth>,
+    storage: Vec<StorageStats>,
+    memory: Vec<MemoryStats>,
+}
+
+impl Engine {
+    /// Returns the metrics since the engine was opened. Blocks until every shard has replied.
+    ///
+    /// Counters and histograms only grow. This call resets nothing and [`Engine::stats`] does not
+    /// affect it, so there can be any number of readers. For the figures of an interval, use
+    /// [`ShardMetrics::since`].
+    ///
+    /// # Errors
+    /// Fails if the engine is closed or this thread runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// let metrics = engine.metrics()?;
+    /// let latency = metrics.merged().stages.end_to_end().clone();
+    /// println!("p99: {} ns", latency.as_hdr().value_at_quantile(0.99));
+    /// print!("{}", metrics.to_prometheus());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn metrics(&self) -> Result<EngineMetrics, StatsError> {
+        self.begin_metrics().wait_or(StatsError::WouldBlock)
+    }
+
+    /// The non-blocking form of [`Engine::metrics`].
+    pub fn begin_metrics(&self) -> Pending<Result<EngineMetrics, StatsError>> {
+        let shards = self.runtime.handles().iter().map(ShardHandle::totals);
+        let (shards, health) = (join_all(shards.collect()), self.health());
+        let (storage, memory) = (self.begin_storage_stats(), self.begin_memory());
+        Pending::of_future(self.wait_policy(), async move {
+            let mut shards = shards.await?;
+            // Two shards may report a topic that moves, and Prometheus rejects duplicate series.
+            let topics = shards.iter_mut().flat_map(|it| it.broker.topics.drain(..));
+            let topics = topics.map(|topic| (topic.name.clone(), topic)).collect();
+            Ok(EngineMetrics {
+                shards,
+                topics,
+                health,
+                storage: storage.await?,
+                memory: memory.await?,
+            })
+        })
+    }
+}
+
+impl EngineMetrics {
+    /// Returns the metrics of each shard, by index.
+    pub fn shards(&self) -> impl Iterator<Item = &ShardMetrics> {
+        self.shards.iter().map(|shard| &*shard.metrics)
+    }
+
+    /// Returns the combined metrics of all shards.
+    #[must_use]
+    pub fn merged(&self) -> ShardMetrics {
+        let mut all = ShardMetrics::new();
+        self.shards().for_each(|shard| all.merge(shard));
+        all
+    }
+
+    /// Returns the statistics of each topic, by name. One that was moving may be missing.
+    pub fn topics(&self) -> impl Iterator<Item = &TopicStats> {
+        self.topics.values()
+    }
+
+    /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].
+    ///
+    /// The series have the names of the server's `/metrics`. They cover shards, topics and
+    /// subscriptions, and leave rates for Prometheus to compute.
+    #[must_use]
+    pub fn to_prometheus(&self) -> String {
+        let mut page = Page::new();
+        exposition::health(&mut page, &self.health);
+        exposition::lanes(&mut page, &self.shards);
+        exposition::tokens(&mut page, &self.shards);
+        exposition::storage(&mut page, &self.storage);
+        exposition::memory(&mut page, &self.memory);
+        for (name, kind, help, get) in TOPIC_FAMILIES {
+            page.family(name, kind, help);
+            for topic in self.topics() {
+                page.number(&[("topic", &topic.name)], get(topic));
+            }
+        }
+        for (name, help, get) in SUBSCRIPTION_FAMILIES {
+            page.family(name, Kind::Gauge, help);
+            self.subscriptions()
+                .for_each(|(labels, sub)| page.number(&labels, get(sub)));
+        }
+        for &(name, help, series) in THROTTLED_FAMILIES {
+            page.family(name, Kind::Counter, help);
+            self.subscriptions()
+                .for_each(|(labels, sub)| series(&mut page, &labels, &sub.throttled));
+        }
+        shard_page(&Vec::from_iter((0..).zip(self.shards()))) + &page.finish()
+    }
+
+    /// Returns every subscription with its labels.
+    fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &SubscriptionStats)> {
+        self.topics().flat_map(|topic| {
+            let subs = topic.subscriptions.iter();
+            subs.map(|sub| ([("topic", &*topic.name), ("subscription", &*sub.name)], sub))
+        })
+    }
+}

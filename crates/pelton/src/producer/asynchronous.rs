@@ -1,0 +1,107 @@
+//! Sends that wait for room without blocking the thread.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use super::{Producer, Receipt};
+use crate::error::{ReceiptError, SendError, TrySendError};
+use crate::message::Message;
+
+impl Producer {
+    /// Like [`Producer::send`], but waits asynchronously while the queue is full.
+    ///
+    /// It completes once the message is queued. Await the [`Receipt`] to learn that it is stored.
+    /// A loop of sends [yields](crate#cooperative-yielding) to other tasks.
+    ///
+    /// # Errors
+    /// Same as [`Producer::send`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the message is queued only by the poll that returns its receipt.
+    /// Pass a reference if you need the payload after a cancellation.
+    ///
+    /// # Examples
+    /// ```
+    /// # let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
+    /// # driver.run_until(async {
+    /// # let topic = engine.topic("orders").begin().await?;
+    /// # let mut consumer = topic.subscribe("billing").begin().await?;
+    /// let mut producer = topic.producer().begin().await?;
+    ///
+    /// // Wait for one entry...
+    /// let position = producer.send_async("order 1").await?.await?;
+    ///
+    /// // ...or send many and wait once.
+    /// for number in 2..100 {
+    ///     producer.send_async(format!("order {number}")).await?;
+    /// }
+    /// producer.flush_async().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub async fn send_async(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
+        let message = Message::new(payload.as_ref());
+        self.send_message_async(message).await
+    }
+
+    /// Like [`Producer::send_async`], for a [`Message`] with a key or delivery options.
+    ///
+    /// # Errors
+    /// Same as [`Producer::send_message`].
+    ///
+    /// # Cancel safety
+    /// Same as [`Producer::send_async`].
+    pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
+        self.cooperate(|producer, context| {
+            loop {
+                match producer.try_send_message(message) {
+                    Ok(receipt) => return Poll::Ready(Ok(receipt)),
+                    Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
+                    Err(TrySendError::Full(_)) => ready!(producer.poll_ready(context))?,
+                }
+            }
+        })
+        .await
+    }
+
+    /// Like [`Producer::send_batch`], but waits asynchronously while the queue is full.
+    ///
+    /// # Errors
+    /// Same as [`Producer::send_batch`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the poll that returns the receipt takes all of `messages` and
+    /// queues them, and earlier polls take none.
+    pub async fn send_batch_async<'m, M: Into<Message<'m>>>(
+        &mut self,
+        messages: impl IntoIterator<Item = M>,
+    ) -> Result<Receipt, SendError> {
+        self.ready().await?;
+        self.send_batch(messages)
+    }
+
+    /// Like [`Producer::flush`], but waits asynchronously.
+    ///
+    /// # Errors
+    /// Returns the first failure since the previous flush.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the next flush reports what a cancelled one would have.
+    pub async fn flush_async(&mut self) -> Result<(), ReceiptError> {
+        self.cooperate(Producer::poll_flush).await
+    }
+
+    /// Calls `poll` until it is ready, and yields if that is due.
+    pub(super) async fn cooperate<T>(
+        &mut self,
+        mut poll: impl FnMut(&mut Producer, &mut Context<'_>) -> Poll<T>,
+    ) -> T {
+        poll_fn(|context| {
+            ready!(self.coop.poll_proceed(context));
+            let polled = poll(self, context);
+            self.coop.record(context, polled)
+        })
+        .await
+    }
+}

@@ -1,0 +1,128 @@
+//! Reading and changing a topic's policy.
+
+use super::{PartitionedTopic, Topic};
+use crate::Policy;
+use crate::error::{Failure, LookupError, PolicyError};
+use crate::pending::Pending;
+use crate::port::{Ports, Reply, Request, block_on};
+
+impl Topic {
+    /// Returns the topic's policy. Blocks for the shard's reply.
+    ///
+    /// # Errors
+    /// Fails if the topic was deleted.
+    pub fn policy(&self) -> Result<Policy, LookupError> {
+        let topic = self.inner.name.clone();
+        self.begin_policy()
+            .wait_or(LookupError::WouldBlock { topic })
+    }
+
+    /// The non-blocking form of [`Topic::policy`].
+    pub fn begin_policy(&self) -> Pending<Result<Policy, LookupError>> {
+        let (name, topic) = (self.inner.name.clone(), self.inner.id);
+        let finish = |result| match result {
+            Ok(Reply::Policy(policy)) => Ok(*policy),
+            other => Err(LookupError::new(name, Failure::from_result(other))),
+        };
+        self.inner
+            .request(Request::Policy { topic }, Ports::None, finish)
+    }
+
+    /// Changes part of the topic's policy, and returns the result. Blocks until it is durable.
+    ///
+    /// The update is atomic. If the policy changes while `update` runs, `update` is called again
+    /// with the new one, so it should have no other effects.
+    ///
+    /// # Errors
+    /// Same as [`Topic::set_policy`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use pelton::DispatchRate;
+    ///
+    /// let rate = DispatchRate::messages_per_second(10_000);
+    /// topic.update_policy(|policy| policy.message_ttl_seconds = 60)?;
+    /// topic.update_policy(|policy| policy.dispatch_rate = rate)?;
+    /// assert_eq!(topic.policy()?.message_ttl_seconds, 60);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<Policy, PolicyError> {
+        if !self.inner.shards().wait_policy().may_block() {
+            let topic = self.inner.name.clone();
+            return Err(PolicyError::WouldBlock { topic });
+        }
+        block_on(self.update_policy_async(update))
+    }
+
+    /// The async form of [`Topic::update_policy`].
+    ///
+    /// # Errors
+    /// Same as [`Topic::set_policy`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the update takes effect either completely or not at all.
+    pub async fn update_policy_async(
+        &self,
+        mut update: impl FnMut(&mut Policy),
+    ) -> Result<Policy, PolicyError> {
+        let topic = self.inner.id;
+        let (mut request, mut updated) = (Request::Policy { topic }, Policy::default());
+        loop {
+            let reply = self.inner.request(request, Ports::None, |result| result);
+            let expected = match reply.await {
+                Ok(Reply::Policy(current)) => current,
+                Ok(Reply::Done) => return Ok(updated),
+                other => {
+                    let name = self.inner.name.clone();
+                    return Err(PolicyError::new(name, Failure::from_result(other)));
+                }
+            };
+            updated.clone_from(&expected);
+            update(&mut updated);
+            request = Request::ReplacePolicy {
+                topic,
+                expected,
+                policy: Box::new(updated.clone()),
+            };
+        }
+    }
+
+    /// Replaces the topic's whole policy. Blocks until the change is durable.
+    ///
+    /// Fields taken from [`Policy::default`] reset their settings, including retention. To change
+    /// only some, use [`Topic::update_policy`].
+    ///
+    /// # Errors
+    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
+    /// effect.
+    pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
+        let topic = self.inner.name.clone();
+        let pending = self.begin_set_policy(policy);
+        pending.wait_or(PolicyError::WouldBlock { topic })
+    }
+
+    /// The non-blocking form of [`Topic::set_policy`].
+    pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
+        let topic = self.inner.name.clone();
+        let request = Request::SetPolicy {
+            topic: self.inner.id,
+            policy: Box::new(policy.clone()),
+        };
+        self.inner
+            .command(request, |failure| PolicyError::new(topic, failure))
+    }
+}
+
+impl PartitionedTopic {
+    /// Calls [`Topic::update_policy`] on every partition. Each update is atomic, but not all of
+    /// them together.
+    ///
+    /// # Errors
+    /// Stops at the first partition that fails. Earlier partitions keep the new policy.
+    pub fn update_policy(&self, mut update: impl FnMut(&mut Policy)) -> Result<(), PolicyError> {
+        let update = |topic: &Topic| topic.update_policy(&mut update).map(drop);
+        self.partitions().iter().try_for_each(update)
+    }
+}

@@ -1,0 +1,96 @@
+//! Creating and listing subscriptions.
+
+use super::{PartitionedTopic, Topic};
+use crate::error::{Failure, LookupError, SubscribeError};
+use crate::pending::Pending;
+use crate::port::{Ports, Reply, Request};
+use crate::{InitialPosition, SubscriptionStats};
+
+impl Topic {
+    /// Creates a durable subscription at `initial` without attaching a consumer, so that the topic
+    /// keeps what is sent from now on. Blocks until the subscription is durable.
+    ///
+    /// An existing subscription is left as it is.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or belongs to a non-durable subscription, or the subscription
+    /// cannot be stored.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// topic.producer().open()?.send("order 1")?.wait()?;
+    ///
+    /// let mut consumer = topic.subscribe("billing").open()?;
+    /// assert_eq!(consumer.recv()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn create_subscription(
+        &self,
+        subscription: &str,
+        initial: InitialPosition,
+    ) -> Result<(), SubscribeError> {
+        let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
+        self.begin_create_subscription(subscription, initial)
+            .wait_or(SubscribeError::new(topic, name, Failure::WouldBlock))
+    }
+
+    /// The non-blocking form of [`Topic::create_subscription`].
+    pub fn begin_create_subscription(
+        &self,
+        subscription: &str,
+        initial: InitialPosition,
+    ) -> Pending<Result<(), SubscribeError>> {
+        let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
+        let request = Request::CreateSubscription {
+            topic: self.inner.id,
+            subscription: name.clone(),
+            initial,
+        };
+        self.inner
+            .command(request, |failure| SubscribeError::new(topic, name, failure))
+    }
+
+    /// Lists the topic's subscriptions by name, including non-durable ones. Blocks for the shard's
+    /// reply.
+    ///
+    /// # Errors
+    /// Fails if the topic was deleted.
+    pub fn subscriptions(&self) -> Result<Vec<SubscriptionStats>, LookupError> {
+        let topic = self.inner.name.clone();
+        self.begin_subscriptions()
+            .wait_or(LookupError::WouldBlock { topic })
+    }
+
+    /// The non-blocking form of [`Topic::subscriptions`].
+    pub fn begin_subscriptions(&self) -> Pending<Result<Vec<SubscriptionStats>, LookupError>> {
+        let (name, topic) = (self.inner.name.clone(), self.inner.id);
+        let finish = |result| match result {
+            Ok(Reply::TopicStats { stats, .. }) => {
+                let mut all = stats.subscriptions;
+                all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+                Ok(all)
+            }
+            other => Err(LookupError::new(name, Failure::from_result(other))),
+        };
+        self.inner
+            .request(Request::TopicStats { topic }, Ports::None, finish)
+    }
+}
+
+impl PartitionedTopic {
+    /// Calls [`Topic::create_subscription`] on every partition.
+    ///
+    /// # Errors
+    /// Stops at the first partition that fails. Earlier partitions keep the subscription.
+    pub fn create_subscription(
+        &self,
+        subscription: &str,
+        initial: InitialPosition,
+    ) -> Result<(), SubscribeError> {
+        let create = |topic: &Topic| topic.create_subscription(subscription, initial);
+        self.partitions().iter().try_for_each(create)
+    }
+}

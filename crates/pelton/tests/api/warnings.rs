@@ -1,0 +1,323 @@
+//! Likely mistakes are counted and logged, and each has an option that avoids it.
+
+use std::io::{self, Write};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::{
+    AckError, Consumer, DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy,
+    Retention, SubscribeBuilder, SubscribeError, Verdict, Warning, Why,
+};
+
+use crate::common::LONG;
+use crate::fixture::{Fixture, letters};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn with_backoff(subscribe: SubscribeBuilder) -> SubscribeBuilder {
+    let subscribe = subscribe.redelivery_backoff(SECOND, 4 * SECOND);
+    subscribe.on_drop(OnDrop::Nack)
+}
+
+impl Fixture {
+    fn warnings(&mut self, kind: Warning) -> u64 {
+        self.settle();
+        let metrics = self.driver.run_until(self.engine.begin_metrics());
+        metrics.unwrap().merged().counters.warnings(kind)
+    }
+
+    fn drop_deliveries(&mut self, consumer: &mut Consumer, count: usize) {
+        (0..count).for_each(|_| drop(self.driver.run_until(consumer.recv_async()).unwrap()));
+    }
+
+    fn send_delayed(&mut self, letters: &[&str], delay: Duration) {
+        let messages = letters
+            .iter()
+            .map(|&it| Message::from(it).deliver_after(delay));
+        let receipt = self.producer.send_batch(messages).unwrap();
+        self.driver.run_until(receipt).unwrap();
+    }
+
+    fn create_subscription(&mut self, name: &str) -> Result<(), SubscribeError> {
+        let create = (self.topic).begin_create_subscription(name, InitialPosition::Latest);
+        self.driver.run_until(create)
+    }
+}
+
+#[test]
+fn an_entry_that_keeps_returning_is_counted_on_every_kind() {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        for on_drop in [OnDrop::Nack, OnDrop::Release] {
+            let mut fixture = Fixture::new(Durability::Memory);
+            let mut consumer = fixture.join(kind, |it| it.on_drop(on_drop));
+            fixture.send("p");
+            fixture.drop_deliveries(&mut consumer, 9);
+            assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
+            fixture.drop_deliveries(&mut consumer, 91);
+            assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 91, "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn slow_retries_and_single_retries_are_no_loop() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    let mut consumer = fixture.join(Shared, |it| it.on_drop(OnDrop::Nack));
+    fixture.send(&"x".repeat(50));
+    fixture.drop_deliveries(&mut consumer, 50);
+    for _ in 0..20 {
+        fixture.driver.run_for(SECOND);
+        fixture.drop_deliveries(&mut consumer, 50);
+    }
+    assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
+}
+
+#[test]
+fn a_backoff_spaces_out_a_poison_message_and_lets_others_pass() {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let mut fixture = Fixture::new(Durability::Synced);
+        let mut consumer = fixture.join(kind, with_backoff);
+        fixture.send("p");
+        let clock = fixture.engine.clock();
+        let mut poison = fixture.driver.run_until(consumer.recv_async()).unwrap();
+        for (count, delay_s) in (1..).zip([1, 2, 4, 4]) {
+            let dropped_ns = clock.now_ns();
+            drop(poison);
+            fixture.send("a");
+            let other = fixture.driver.run_until(consumer.recv_async()).unwrap();
+            assert_eq!(other.payload(), b"a");
+            other.ack();
+            assert!(matches!(fixture.why(), Why::RedeliveryDelay { .. }));
+            poison = fixture.driver.run_until(consumer.recv_async()).unwrap();
+            let waited_s = (clock.now_ns() - dropped_ns) / 1_000_000_000;
+            let seen = (poison.payload(), poison.redelivery_count(), waited_s);
+            assert_eq!(seen, (&b"p"[..], count, delay_s), "{kind:?}");
+        }
+        assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
+    }
+}
+
+#[test]
+fn a_backoff_applies_to_a_handler_and_ends_in_a_dead_letter() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    fixture.set_policy(&Policy {
+        dead_letter: Some(DeadLetter {
+            max_redeliver_count: 2,
+            ..DeadLetter::default()
+        }),
+        ..Policy::default()
+    });
+    let handler = with_backoff(fixture.topic.subscribe("s")).begin_handler(|_| Verdict::Nack);
+    let _guard = fixture.driver.run_until(handler).unwrap();
+    fixture.send("p");
+    fixture.driver.run_for(2 * SECOND);
+    assert_eq!(fixture.stats().delivered_messages, 2);
+    fixture.driver.run_for(2 * SECOND);
+    let stats = fixture.stats();
+    assert_eq!(
+        (stats.delivered_messages, stats.dead_lettered_messages),
+        (3, 1)
+    );
+}
+
+#[test]
+fn the_longest_backoff_overflows_nothing() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    let longest = |it: SubscribeBuilder| it.redelivery_backoff(Duration::MAX, Duration::MAX);
+    let mut consumer = fixture.join(Exclusive, longest);
+    fixture.send("p");
+    fixture.take(&mut consumer).remove(0).nack();
+    assert_eq!(fixture.read(&mut consumer), "");
+    assert!(matches!(fixture.why(), Why::RedeliveryDelay { .. }));
+}
+
+#[test]
+fn ignored_delays_are_counted_even_if_they_were_sent_before_the_consumer_came() {
+    for kind in [Exclusive, Failover] {
+        let mut fixture = Fixture::new(Durability::Synced);
+        fixture.create_subscription("s").unwrap();
+        fixture.send_delayed(&["a"], SECOND);
+        fixture.send_delayed(&["b", "c"], LONG);
+        fixture.send("d");
+        fixture.driver.run_for(2 * SECOND);
+        let mut consumer = fixture.join(kind, |it| it);
+        assert_eq!(fixture.read(&mut consumer), "abcd");
+        assert_eq!(fixture.warnings(Warning::DelayIgnored), 2, "a was due");
+
+        fixture.set_policy(&Policy {
+            delayed_delivery_enabled: false,
+            ..Policy::default()
+        });
+        fixture.send_delayed(&["e"], LONG);
+        assert_eq!(fixture.read(&mut consumer), "e");
+        assert_eq!(fixture.warnings(Warning::DelayIgnored), 2);
+    }
+}
+
+#[test]
+fn delayed_delivery_holds_an_entry_on_every_kind_and_across_a_restart() {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let mut fixture = Fixture::new(Durability::Synced);
+        let mut consumer = fixture.join(kind, SubscribeBuilder::delayed_delivery);
+        fixture.send_delayed(&["a"], LONG);
+        fixture.send("b");
+        assert_eq!(fixture.read(&mut consumer), "b");
+
+        let mut fixture = fixture.after_power_cut();
+        let mut consumer = fixture.join(kind, SubscribeBuilder::delayed_delivery);
+        assert_eq!(fixture.read(&mut consumer), "b");
+        fixture.driver.run_for(LONG);
+        assert_eq!(fixture.read(&mut consumer), "a");
+        assert_eq!(fixture.warnings(Warning::DelayIgnored), 0);
+    }
+}
+
+#[test]
+fn no_cumulative_ack_covers_an_entry_that_was_overtaken() {
+    for option in [SubscribeBuilder::delayed_delivery, with_backoff] {
+        let mut fixture = Fixture::new(Durability::Memory);
+        let mut consumer = fixture.join(Failover, option);
+        fixture.send("a");
+        let deliveries = fixture.take(&mut consumer);
+        let error = consumer.ack_cumulative(&deliveries[0]).unwrap_err();
+        assert!(matches!(error, AckError::CumulativeOnShared { .. }));
+        let error = fixture.try_join(Failover, |it| it).unwrap_err();
+        assert!(
+            error.to_string().contains("all of them or on none"),
+            "{error}"
+        );
+        drop(fixture.join(Failover, option));
+    }
+}
+
+#[test]
+fn a_later_consumer_without_the_options_gets_what_was_held_in_order() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    let mut consumer = fixture.join(Exclusive, |it| with_backoff(it).delayed_delivery());
+    fixture.send_delayed(&["a"], LONG);
+    fixture.send("b");
+    assert_eq!(fixture.read(&mut consumer), "b");
+    drop(consumer);
+    fixture.send("c");
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    let deliveries = fixture.take(&mut consumer);
+    assert_eq!(letters(&deliveries), "abc");
+    consumer.ack_cumulative(&deliveries[2]).unwrap();
+    assert_eq!(fixture.stats().backlog_messages, 0);
+}
+
+#[test]
+fn messages_that_nothing_keeps_are_counted_until_there_is_a_subscription() {
+    for durability in [Durability::Memory, Durability::Written, Durability::Synced] {
+        let mut fixture = Fixture::new(durability);
+        fixture.send("ab");
+        fixture.send_batch("cde");
+        assert_eq!(fixture.warnings(Warning::NoSubscription), 5);
+        fixture.create_subscription("s").unwrap();
+        fixture.send("fg");
+        fixture.create_subscription("s").unwrap();
+        let mut consumer = fixture.join(Exclusive, |it| it);
+        assert_eq!(fixture.read(&mut consumer), "fg");
+
+        drop(consumer);
+        let unsubscribe = fixture.topic.begin_unsubscribe("s");
+        fixture.driver.run_until(unsubscribe).unwrap();
+        assert_eq!(fixture.warnings(Warning::NoSubscription), 5);
+        fixture.send("h");
+        assert_eq!(fixture.warnings(Warning::NoSubscription), 6);
+    }
+}
+
+#[test]
+fn retention_and_non_persistent_topics_cause_no_warning() {
+    let mut fixture = Fixture::new(Durability::NonPersistent);
+    fixture.send("a");
+    assert_eq!(fixture.warnings(Warning::NoSubscription), 0);
+
+    let mut fixture = Fixture::new(Durability::Synced);
+    fixture.set_policy(&Policy {
+        retention: Retention {
+            retention_time_in_minutes: -1,
+            retention_size_in_mb: -1,
+        },
+        ..Policy::default()
+    });
+    fixture.send("a");
+    let mut fixture = fixture.after_power_cut();
+    fixture.send("b");
+    fixture.set_policy(&Policy::default());
+    assert_eq!(fixture.warnings(Warning::NoSubscription), 0);
+}
+
+#[test]
+fn a_created_subscription_is_durable_and_disturbs_no_consumer() {
+    let mut fixture = Fixture::new(Durability::Synced);
+    let mut other = fixture.join(Exclusive, |it| it);
+    fixture.send("a");
+    fixture.create_subscription("s").unwrap();
+    fixture.create_subscription("later").unwrap();
+    fixture.send("b");
+    assert_eq!(fixture.read(&mut other), "ab");
+
+    let mut fixture = fixture.after_power_cut();
+    let later = fixture.topic.subscribe("later").begin();
+    let mut later = fixture.driver.run_until(later).unwrap();
+    assert_eq!(fixture.read(&mut later), "b");
+
+    let error = fixture.create_subscription(" ").unwrap_err();
+    assert!(
+        matches!(error, SubscribeError::InvalidName { .. }),
+        "{error}"
+    );
+    let brief = fixture.topic.subscribe("brief").non_durable().begin();
+    let _brief = fixture.driver.run_until(brief).unwrap();
+    let error = fixture.create_subscription("brief").unwrap_err();
+    assert!(error.to_string().contains("non-durable"), "{error}");
+}
+
+/// Blocks in every write until the test receives the line.
+#[derive(Clone)]
+struct Lines(mpsc::SyncSender<String>);
+
+impl Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let _ = self.0.send(String::from_utf8_lossy(line).into());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
+    let (sender, lines) = mpsc::sync_channel(0);
+    let subscriber = tracing_subscriber::fmt().with_writer(move || Lines(sender.clone()));
+    let subscriber = subscriber.with_max_level(tracing::Level::WARN).finish();
+    let _default = tracing::subscriber::set_default(subscriber);
+
+    let mut fixture = Fixture::new(Durability::Memory);
+    fixture.send("abc");
+    fixture.driver.run_for(60 * SECOND);
+    fixture.send("def");
+    let mut consumer = fixture.join(Exclusive, |it| it.on_drop(OnDrop::Nack));
+    fixture.send_delayed(&["p"], LONG);
+    fixture.drop_deliveries(&mut consumer, 1_000);
+    fixture.driver.run_for(60 * SECOND);
+    fixture.send_delayed(&["q"], LONG);
+    fixture.settle();
+
+    let subscription = r#"subscription "s" of topic "t""#;
+    for expected in [
+        ["no_subscription", r#"topic "t""#, "create_subscription"],
+        ["no_subscription", r#"topic "t""#, "create_subscription"],
+        ["delay_ignored", subscription, "delayed_delivery"],
+        ["redelivery_loop", subscription, "redelivery_backoff"],
+        ["delay_ignored", subscription, "delayed_delivery"],
+    ] {
+        let line = lines.recv_timeout(LONG).unwrap();
+        assert!(expected.iter().all(|part| line.contains(part)), "{line}");
+    }
+}

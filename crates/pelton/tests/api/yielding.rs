@@ -1,0 +1,206 @@
+//! Async calls return to their executor even if they never have to wait.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::task::{Context, Poll, Waker};
+
+use pelton::{Clock, Consumer, Driver, Engine, InitialPosition, ManualClock, Producer, Topic};
+
+use crate::common::Wakes;
+
+const BACKLOG: usize = 1_000;
+/// The operations between two yields while the clock stands still.
+const SLICE: usize = 128;
+
+struct Driven {
+    topic: Topic,
+    producer: Producer,
+    driver: Driver,
+    clock: ManualClock,
+    _engine: Engine,
+}
+
+impl Driven {
+    fn new() -> Driven {
+        let (engine_clock, clock) = Clock::manual();
+        let builder = Engine::in_memory().clock(engine_clock);
+        let (engine, mut driver) = builder.open_driven().unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        Driven {
+            producer: driver.run_until(topic.producer().begin()).unwrap(),
+            topic,
+            driver,
+            clock,
+            _engine: engine,
+        }
+    }
+
+    /// Returns consumers whose whole backlog is ready to be received.
+    fn backlogged<const N: usize>(&mut self) -> [Consumer; N] {
+        let consumers = std::array::from_fn(|index| {
+            let subscribe = self.topic.subscribe(index.to_string());
+            self.driver.run_until(subscribe.begin()).unwrap()
+        });
+        self.fill();
+        consumers
+    }
+
+    fn fill(&mut self) {
+        (0..BACKLOG).for_each(|_| drop(self.producer.send("x").unwrap()));
+        while self.driver.run_once().items > 0 {}
+    }
+}
+
+/// Runs `operation` [`BACKLOG`] times in one task, and returns the most that one poll completed.
+fn longest_poll(mut operation: impl AsyncFnMut()) -> usize {
+    let done = AtomicUsize::new(0);
+    let mut task = pin!(async {
+        for _ in 0..BACKLOG {
+            operation().await;
+            done.fetch_add(1, SeqCst);
+        }
+    });
+    let (wakes, mut longest) = (Arc::new(Wakes::default()), 0);
+    let waker = Waker::from(Arc::clone(&wakes));
+    loop {
+        let polled = task.as_mut().poll(&mut Context::from_waker(&waker));
+        longest = longest.max(done.swap(0, SeqCst));
+        if polled.is_ready() {
+            return longest;
+        }
+        assert!(wakes.take() > 0, "a task that yields must be woken");
+    }
+}
+
+#[test]
+fn a_receive_loop_yields_and_loses_nothing() {
+    let mut driven = Driven::new();
+    let [mut consumer] = driven.backlogged();
+    let mut last = None;
+    let longest = longest_poll(async || {
+        let delivery = consumer.recv_async().await.unwrap();
+        assert!(last.replace(delivery.position()) < Some(delivery.position()));
+        delivery.ack();
+    });
+    assert_eq!(longest, SLICE);
+    assert!(consumer.try_recv().unwrap().is_none());
+}
+
+#[test]
+fn slow_work_yields_sooner() {
+    let mut driven = Driven::new();
+    let [mut consumer] = driven.backlogged();
+    let mut now_ns = 0;
+    let longest = longest_poll(async || {
+        consumer.recv_async().await.unwrap().ack();
+        now_ns += 20_000;
+        driven.clock.set_ns(now_ns);
+    });
+    assert_eq!(longest, 4);
+}
+
+#[test]
+fn a_reader_yields() {
+    let mut driven = Driven::new();
+    let reader = driven.topic.reader(InitialPosition::Latest).begin();
+    let mut reader = driven.driver.run_until(reader).unwrap();
+    let [_keeps_the_entries] = driven.backlogged();
+    let longest = longest_poll(async || drop(reader.read_async().await.unwrap()));
+    assert_eq!(longest, SLICE);
+}
+
+#[cfg(feature = "stream")]
+#[test]
+fn a_stream_yields() {
+    use futures_core::Stream;
+
+    let mut driven = Driven::new();
+    let [mut consumer] = driven.backlogged();
+    let longest = longest_poll(async || {
+        let next = poll_fn(|context| std::pin::Pin::new(&mut consumer).poll_next(context));
+        next.await.unwrap().ack();
+    });
+    assert_eq!(longest, SLICE);
+}
+
+#[test]
+fn a_partitioned_consumer_yields() {
+    let engine = crate::common::memory();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut producer = topic.producer(|it| it).unwrap();
+    (0..BACKLOG).for_each(|_| drop(producer.send_message("x".into()).unwrap()));
+    for partition in topic.partitions() {
+        let is_sent = |it: &pelton::SubscriptionStats| it.delivered_messages == BACKLOG as u64 / 2;
+        crate::common::eventually(&engine, (partition.name(), "s"), is_sent);
+    }
+    crate::common::some_turns(&engine);
+    let longest = longest_poll(async || consumer.recv_async().await.unwrap().1.ack());
+    assert!(longest <= SLICE, "{longest}");
+}
+
+#[test]
+fn send_loops_yield() {
+    let loops: [fn(&mut Producer) -> usize; 4] = [
+        |it| longest_poll(async || drop(it.send_async("x").await.unwrap())),
+        |it| longest_poll(async || drop(it.send_batch_async(["x"]).await.unwrap())),
+        |it| longest_poll(async || it.ready().await.unwrap()),
+        |it| longest_poll(async || it.flush_async().await.unwrap()),
+    ];
+    for send_loop in loops {
+        assert_eq!(send_loop(&mut Driven::new().producer), SLICE);
+    }
+}
+
+#[test]
+fn a_task_that_selects_over_several_consumers_yields_and_keeps_their_priority() {
+    let mut driven = Driven::new();
+    let idle = driven.topic.subscribe("idle").manual_permits().begin();
+    let idle = driven.driver.run_until(idle).unwrap();
+    let [first, second, third] = driven.backlogged();
+    let mut consumers = [idle, first, second, third];
+    let longest = longest_poll(async || {
+        let select = poll_fn(|context| {
+            let mut polls = consumers.iter_mut().map(|it| it.poll_recv(context));
+            match polls.position(|polled| polled.map_ok(|it| it.ack()).is_ready()) {
+                Some(index) => Poll::Ready(index),
+                None => Poll::Pending,
+            }
+        });
+        assert_eq!(select.await, 1);
+    });
+    assert_eq!(longest, SLICE);
+}
+
+#[test]
+fn backlogged_tasks_take_turns_on_tokio() {
+    let mut driven = Driven::new();
+    let consumers: [Consumer; 3] = driven.backlogged();
+    let (sender, order) = std::sync::mpsc::channel();
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(async {
+        let tasks = consumers.map(|mut consumer| {
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                for _ in 0..BACKLOG {
+                    consumer.recv_async().await.unwrap().ack();
+                    sender.send(consumer.subscription().to_owned()).unwrap();
+                }
+            })
+        });
+        for task in tasks {
+            task.await.unwrap();
+        }
+    });
+    let order = Vec::from_iter(order.try_iter());
+    assert_eq!(order.len(), 3 * BACKLOG);
+    let mut received = [0; 3];
+    for task in order {
+        received[task.parse::<usize>().unwrap()] += 1;
+        let lead = received.iter().max().unwrap() - received.iter().min().unwrap();
+        // The first task gets two slices, because the others start by yielding.
+        assert!(lead <= 2 * SLICE, "{received:?}");
+    }
+}

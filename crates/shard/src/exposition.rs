@@ -1,0 +1,299 @@
+//! The Prometheus series that the pages of the library and the server share.
+//!
+//! Each function takes the figures of every shard, by index. Topic and subscription series have
+//! Pulsar's names.
+
+use pelton_broker::{StorageStats, SubscriptionStats, Tokens, TopicStats};
+use pelton_metrics::{Kind, Page};
+use pelton_sys::{Kv, logging};
+
+use crate::port::memory::MemoryStats;
+use crate::port::{FailureKind, LaneLevels, ShardHealth, ShardStats};
+
+/// The HTTP content type of Prometheus text.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Reads the value of a series.
+pub type Get<T> = fn(&T) -> u64;
+
+/// The name, type, help text and value of each family that has a series per topic.
+pub const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
+    (
+        "pulsar_in_bytes_total",
+        Kind::Counter,
+        "Bytes published.",
+        |topic| topic.published_bytes,
+    ),
+    (
+        "pulsar_out_bytes_total",
+        Kind::Counter,
+        "Bytes delivered.",
+        |topic| sum(topic, |sub| sub.delivered_bytes),
+    ),
+    (
+        "pulsar_in_messages_total",
+        Kind::Counter,
+        "Messages published.",
+        |topic| topic.messages,
+    ),
+    (
+        "pulsar_out_messages_total",
+        Kind::Counter,
+        "Messages delivered.",
+        |topic| sum(topic, |sub| sub.delivered_messages),
+    ),
+    (
+        "pulsar_msg_backlog",
+        Kind::Gauge,
+        "Backlog in messages, summed over subscriptions.",
+        |topic| sum(topic, |sub| sub.backlog_messages),
+    ),
+    (
+        "pulsar_storage_size",
+        Kind::Gauge,
+        "Bytes of retained entries.",
+        |topic| topic.bytes,
+    ),
+    (
+        "pulsar_storage_backlog_size",
+        Kind::Gauge,
+        "Bytes from the oldest unacked entry onward.",
+        |topic| {
+            topic
+                .subscriptions
+                .iter()
+                .map(|sub| sub.backlog_bytes)
+                .max()
+                .unwrap_or(0)
+        },
+    ),
+];
+
+/// The name, help text and value of each gauge that has a series per subscription.
+pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
+    (
+        "pulsar_subscription_back_log",
+        "Backlog in messages.",
+        |sub| sub.backlog_messages,
+    ),
+    (
+        "pulsar_subscription_delayed",
+        "Delayed messages that are not yet due.",
+        |sub| sub.delayed_messages,
+    ),
+    (
+        "pulsar_subscription_back_log_no_delayed",
+        "Backlog in messages, excluding delayed ones.",
+        |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
+    ),
+    (
+        "pulsar_subscription_last_acked_timestamp",
+        "Time of the last ack, Unix milliseconds.",
+        |sub| sub.last.acked_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_consumed_timestamp",
+        "Time of the last delivery, Unix milliseconds.",
+        |sub| sub.last.sent_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_consumed_flow_timestamp",
+        "Time of the last permit grant, Unix milliseconds.",
+        |sub| sub.last.flow_unix_ms,
+    ),
+    (
+        "pulsar_subscription_last_mark_delete_advanced_timestamp",
+        "Time the mark-delete position last advanced, Unix milliseconds.",
+        |sub| sub.mark_delete_unix_ms,
+    ),
+    (
+        "pulsar_subscription_in_replay",
+        "Entries awaiting redelivery.",
+        |sub| sub.replay_entries,
+    ),
+    (
+        "pulsar_subscription_unacked_messages",
+        "Messages delivered and not acked.",
+        |sub| sub.unacked_messages,
+    ),
+    (
+        "pulsar_subscription_blocked_on_unacked_messages",
+        "1 if the unacked limit is reached.",
+        |sub| u64::from(sub.blocked),
+    ),
+    (
+        "pulsar_subscription_consumers_count",
+        "Consumers attached.",
+        |sub| sub.consumers.len() as u64,
+    ),
+];
+
+#[rustfmt::skip]
+const STORAGE_FAMILIES: [(&str, Kind, &str, Get<StorageStats>); 9] = [
+    ("pelton_storage_disk_bytes", Kind::Gauge, "Bytes of the segments and packs.", |it| it.disk_bytes),
+    ("pelton_storage_live_bytes", Kind::Gauge, "Stored bytes of the entries that are still needed.", |it| it.live_bytes),
+    ("pelton_storage_packs", Kind::Gauge, "Pack files.", |it| it.packs),
+    ("pelton_storage_pack_bytes", Kind::Gauge, "Bytes of the packs.", |it| it.pack_bytes),
+    ("pelton_storage_index_bytes", Kind::Gauge, "Bytes of the index that are in memory.", |it| it.index_bytes),
+    ("pelton_storage_packs_written_total", Kind::Counter, "Packs written.", |it| it.packs_written),
+    ("pelton_storage_collected_bytes_total", Kind::Counter, "Bytes copied into packs.", |it| it.collected_bytes),
+    ("pelton_storage_collections_failed_total", Kind::Counter, "Collections that failed.", |it| it.collections_failed),
+    ("pelton_storage_index_pages_read_total", Kind::Counter, "Index pages read from disk.", |it| it.index_pages_read),
+];
+
+fn sum(topic: &TopicStats, get: Get<SubscriptionStats>) -> u64 {
+    topic.subscriptions.iter().map(get).sum()
+}
+
+/// Pairs each shard's figures with the value of its label.
+fn labelled<T>(shards: &[T]) -> Vec<(String, &T)> {
+    (0..).map(|it: u32| it.to_string()).zip(shards).collect()
+}
+
+/// Writes the health and the failure counts.
+pub fn health(page: &mut Page, shards: &[ShardHealth]) {
+    let shards = labelled(shards);
+    let help = "1 if the shard can store and serve messages.";
+    page.family("pelton_shard_healthy", Kind::Gauge, help);
+    for (shard, health) in &shards {
+        page.number(&[("shard", shard)], health.problem().is_none().into());
+    }
+    let help = "Failures, by the event name of their log lines.";
+    page.family("pelton_failures_total", Kind::Counter, help);
+    for (shard, health) in &shards {
+        for &kind in FailureKind::ALL {
+            page.number(
+                &[("shard", shard), ("kind", kind.name())],
+                health.failures(kind),
+            );
+        }
+    }
+    let help = "Failed writes to meta.redb and server.redb.";
+    page.family("pelton_metadata_write_failures_total", Kind::Counter, help);
+    page.number(&[], Kv::write_failures());
+    let help = "Log lines dropped by the rate limit.";
+    page.family("pelton_log_lines_suppressed_total", Kind::Counter, help);
+    page.number(&[], logging::suppressed());
+}
+
+/// Writes disk use and collection work.
+pub fn storage(page: &mut Page, shards: &[StorageStats]) {
+    let shards = labelled(shards);
+    for (name, kind, help, get) in STORAGE_FAMILIES {
+        page.family(name, kind, help);
+        for (shard, stats) in &shards {
+            page.number(&[("shard", shard)], get(stats));
+        }
+    }
+}
+
+/// Writes the memory budget and its use.
+pub fn memory(page: &mut Page, shards: &[MemoryStats]) {
+    let shards = labelled(shards);
+    let help = "The shard's share of the memory limit.";
+    page.family("pelton_memory_limit_bytes", Kind::Gauge, help);
+    for (shard, memory) in &shards {
+        page.number(&[("shard", shard)], memory.limit);
+    }
+    let help = "Memory of the shard, by use.";
+    page.family("pelton_memory_bytes", Kind::Gauge, help);
+    for (shard, memory) in &shards {
+        for (name, bytes) in memory.uses() {
+            page.number(&[("shard", shard), ("use", name)], bytes);
+        }
+    }
+}
+
+/// Writes the gauges of each shard's lanes.
+pub fn lanes(page: &mut Page, all: &[ShardStats]) {
+    type Get = fn(&LaneLevels) -> u64;
+    const BY_LANE: [(&str, &str, [Get; 2]); 2] = [
+        (
+            "pelton_lane_depth",
+            "Items queued in a lane, including entries in producer rings.",
+            [|l| l.control as u64, |l| l.data as u64 + l.entries],
+        ),
+        (
+            "pelton_lane_capacity",
+            "Capacity of a lane, excluding producer rings.",
+            [|l| l.capacity.0 as u64, |l| l.capacity.1 as u64],
+        ),
+    ];
+    let shards = all.iter().map(|of| (of.shard.to_string(), &of.lanes));
+    let shards: Vec<(String, &LaneLevels)> = shards.collect();
+    for (name, help, lanes) in BY_LANE {
+        page.family(name, Kind::Gauge, help);
+        for (shard, levels) in &shards {
+            for (lane, get) in ["control", "data"].into_iter().zip(lanes) {
+                page.number(&[("shard", shard), ("lane", lane)], get(levels));
+            }
+        }
+    }
+    const FAMILIES: [(&str, &str, Get); 2] = [
+        (
+            "pelton_lane_credit",
+            "Control items that may run before the next data item.",
+            |l| l.credit.into(),
+        ),
+        (
+            "pelton_lane_fenced_waiting",
+            "Requests waiting for earlier data from the same source.",
+            |l| l.fenced as u64,
+        ),
+    ];
+    for (name, help, get) in FAMILIES {
+        page.family(name, Kind::Gauge, help);
+        for (shard, levels) in &shards {
+            page.number(&[("shard", shard)], get(levels));
+        }
+    }
+    const AGES: [(&str, &str, Get); 2] = [
+        (
+            "pelton_lane_oldest_age_seconds",
+            "Age of the oldest entry in a producer ring.",
+            |l| l.oldest_entry_ns,
+        ),
+        (
+            "pelton_lane_claimed_unpublished_seconds",
+            "Time a lane has been blocked by a preempted sender.",
+            |l| l.stalled_ns,
+        ),
+    ];
+    for (name, help, get) in AGES {
+        page.family(name, Kind::Gauge, help);
+        for (shard, levels) in &shards {
+            page.seconds(&[("shard", shard)], get(levels).into());
+        }
+    }
+}
+
+/// Writes the token totals of all shards.
+pub fn tokens(page: &mut Page, all: &[ShardStats]) {
+    type Get = fn(&Tokens) -> u64;
+    const FAMILIES: [(&str, &str, Get); 2] = [
+        (
+            "pelton_limiter_debt_tokens",
+            "Tokens spent ahead of the rate, because entries are not split.",
+            |tokens| tokens.debt,
+        ),
+        (
+            "pelton_limiter_leased_tokens",
+            "Tokens that shards have leased from shared limits.",
+            |tokens| tokens.leased,
+        ),
+    ];
+    for (name, help, get) in FAMILIES {
+        page.family(name, Kind::Gauge, help);
+        for (row, scope) in ["broker", "topic", "subscription"].into_iter().enumerate() {
+            for (column, unit) in ["msg", "bytes"].into_iter().enumerate() {
+                let each = all
+                    .iter()
+                    .map(|shard| get(&shard.broker.tokens[row][column]));
+                page.number(
+                    &[("scope", scope), ("unit", unit)],
+                    each.fold(0, u64::saturating_add),
+                );
+            }
+        }
+    }
+}

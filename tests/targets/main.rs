@@ -20,6 +20,7 @@ mod workloads;
 
 mod binary;
 mod engine;
+mod fairness;
 mod memory;
 mod storage;
 mod syscalls;
@@ -35,6 +36,8 @@ const TARGETS: &[(&str, f64, Measure)] = &[
     ("idle_awake_percent", 1.0, engine::idle),
     ("shutdown_under_load_ms", 5_000.0, engine::shutdown),
     ("reopen_after_kill_ms", 2_000.0, engine::reopen),
+    ("timer_delay_by_backlog_ms", 30.0, fairness::pelton),
+    ("timer_delay_by_tokio_mpsc_ms", 30.0, fairness::tokio_mpsc),
     ("syscalls_per_burst_of_64", 32.0, syscalls::burst),
     ("syscalls_per_1000_in_memory", 40.0, syscalls::in_memory),
     ("syscalls_per_1000_durable", 60.0, syscalls::durable),

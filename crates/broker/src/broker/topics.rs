@@ -82,6 +82,11 @@ impl Broker {
         Ok(None)
     }
 
+    pub(super) fn policy(&self, topic: TopicId) -> Response {
+        let policy = self.topics.find(topic)?.policy().clone();
+        Ok(Some(Reply::Policy(Box::new(policy))))
+    }
+
     /// Replaces the policy, and pins the fields that change.
     pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
         self.check_policy(topic, &policy)?;

@@ -13,7 +13,7 @@ mod window;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use self::acks::Acker;
@@ -21,12 +21,13 @@ use self::delivery::Storage;
 use self::position::Cursor;
 use self::window::Window;
 use crate::context::TopicContext;
+use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
 use crate::port::{AckSet, ConsumerHandle, Data, InlineReceiver, Popped, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
-use crate::{Position, SeekTo, SubscriptionKind};
+use crate::{Position, SeekTo};
 
 pub use acks::OnDrop;
 pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
@@ -40,7 +41,8 @@ pub use reader::{Reader, ReaderBuilder};
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
 /// control](crate#flow-control). To process entries in parallel, open several
-/// [`Shared`](SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another thread.
+/// [`Shared`](crate::SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another
+/// thread.
 ///
 /// When a consumer is closed or dropped, its unacknowledged entries are redelivered.
 ///
@@ -72,9 +74,11 @@ pub struct Consumer {
     taken: u32,
     inline: InlineReceiver,
     waiter: Waiter,
+    coop: Coop,
     topic: Arc<TopicContext>,
     subscription: String,
-    kind: SubscriptionKind,
+    /// Whether no entry overtakes another, which cumulative acks rely on.
+    is_ordered: bool,
     name: String,
 }
 
@@ -164,6 +168,8 @@ impl Consumer {
 
     /// Receives the next entry asynchronously, on any executor.
     ///
+    /// A loop over a backlog [yields](crate#cooperative-yielding) to other tasks.
+    ///
     /// # Cancel safety
     /// This method is cancel safe: an entry is removed only by the poll that returns it.
     pub fn recv_async(&mut self) -> Recv<'_> {
@@ -172,15 +178,18 @@ impl Consumer {
 
     /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
+    /// To [yield](crate#cooperative-yielding), this may wake the task and return `Pending` although
+    /// an entry is available. [`Consumer::try_recv`] never does.
+    ///
     /// # Errors
     /// Same as [`Consumer::try_recv`].
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
-        match self.take_or_end(None) {
-            Some(result) => Poll::Ready(result),
-            None => self
-                .take_or_end(Some(context.waker()))
-                .map_or(Poll::Pending, Poll::Ready),
-        }
+        ready!(self.coop.poll_proceed(context));
+        let found = self
+            .take_or_end(None)
+            .or_else(|| self.take_or_end(Some(context.waker())));
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
+        self.coop.record(context, polled)
     }
 
     /// Grants permits for `n` messages, in addition to any automatic grants. Never blocks.
@@ -260,8 +269,9 @@ impl Consumer {
     /// The deliveries covered can then be dropped or acknowledged with no further effect.
     ///
     /// # Errors
-    /// Fails unless the subscription is Exclusive or Failover and `delivery` came from this
-    /// consumer.
+    /// Fails unless the subscription is Exclusive or Failover, has neither
+    /// [delayed delivery](SubscribeBuilder::delayed_delivery) nor a
+    /// [backoff](SubscribeBuilder::redelivery_backoff), and `delivery` came from this consumer.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
             self.acker.push_ack(Data::AckCumulative {
@@ -275,7 +285,7 @@ impl Consumer {
     /// Validates a cumulative ack. Returns `false` if a seek has invalidated the delivery.
     fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, AckError> {
         let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
-        if !self.kind.is_single() {
+        if !self.is_ordered {
             return Err(AckError::CumulativeOnShared {
                 topic,
                 subscription,

@@ -4,12 +4,16 @@ mod backup;
 mod balance;
 mod builder;
 mod driver;
+mod listing;
 mod memory;
+mod metrics;
+mod shutdown;
 mod simulated;
 mod stats;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::Runtime;
@@ -30,6 +34,7 @@ use crate::{
 pub use balance::Balance;
 pub use builder::Builder;
 pub use driver::Driver;
+pub use metrics::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 pub use simulated::Simulation;
 pub use stats::EngineStats;
 
@@ -57,7 +62,7 @@ const ENGINE: &str = "the engine";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Engine {
-    runtime: Runtime,
+    runtime: Arc<Runtime>,
     context: EngineContext,
 }
 
@@ -92,6 +97,7 @@ impl Engine {
             log: log.into(),
             link: Link::default(),
         };
+        let runtime = Arc::new(runtime);
         Engine { runtime, context }
     }
 
@@ -154,6 +160,9 @@ impl Engine {
     }
 
     /// Returns the statistics of all shards. Blocks until each has replied.
+    ///
+    /// This resets the counters and histograms that the next call returns. [`Engine::metrics`] does
+    /// not.
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.

@@ -225,6 +225,7 @@ fn a_failed_start_names_its_cause_and_can_be_repeated() {
     let taken = taken.local_addr().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
+    let absent = dir.path().join("absent.pem");
     std::fs::write(&secret, [7; 32]).unwrap();
     for (builder, cause) in [
         (Server::builder(), "no port"),
@@ -233,10 +234,7 @@ fn a_failed_start_names_its_cause_and_can_be_repeated() {
         (both_ports().admin(taken), &taken.to_string()),
         (both_ports().pulsar_tls(ANY_PORT), "pulsar_tls needs"),
         (both_ports().advertised_host("a:1"), "without a port"),
-        (
-            both_ports().tls(dir.path().join("absent.pem"), &secret),
-            "absent.pem",
-        ),
+        (both_ports().tls(&absent, &absent), "absent.pem"),
         (both_ports().token_secret(&secret), "set superuser_roles"),
     ] {
         let error = builder.start(&engine).unwrap_err().to_string();

@@ -300,6 +300,14 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
         });
         shared.library(|engine| {
             let topic = engine.topic("t").open().unwrap();
+            let policy = topic.policy().unwrap();
+            assert_eq!(
+                (policy.message_ttl_seconds, policy.max_delivery_lag_millis),
+                (30, 40)
+            );
+            topic
+                .update_policy(|it| it.dispatcher_max_read_batch_size = 9)
+                .unwrap();
             let subscribe = || {
                 topic
                     .subscribe("s")
@@ -311,6 +319,10 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
         });
         shared.server(|ports| {
             assert_eq!(ports.get(&format!("{TOPICS}/t/messageTTL")), Value::Null);
+            assert_eq!(
+                ports.get(&format!("{TOPICS}/t/dispatcherMaxReadBatchSize")),
+                9
+            );
             let applied = ports.get(&format!("{TOPICS}/t/policies?applied=true"));
             assert_eq!(
                 (&applied["messageTTL"], &applied["retention"]),

@@ -7,7 +7,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 14] = [
+const ALLOWED: [(&str, &[&str]); 15] = [
     (
         "pelton-server",
         &[
@@ -17,10 +17,12 @@ const ALLOWED: [(&str, &[&str]); 14] = [
             "pelton-balance",
             "pelton-metrics",
             "pelton-wire",
+            "pelton-codec",
         ],
     ),
     ("pelton-load", &["pelton", "pelton-metrics", "pelton-wire"]),
-    ("pelton", &["pelton-shard"]),
+    ("pelton", &["pelton-shard", "pelton-codec"]),
+    ("pelton-codec", &["pelton-broker", "pelton-wire"]),
     (
         "pelton-shard",
         &[
@@ -71,7 +73,9 @@ const NOT_IN_CORE: [&str; 10] = [
 ];
 
 /// The sans-I/O crates.
-pub(crate) const CORE: [&str; 6] = ["broker", "storage", "flow", "wire", "balance", "metrics"];
+pub(crate) const CORE: [&str; 7] = [
+    "broker", "storage", "flow", "wire", "codec", "balance", "metrics",
+];
 
 fn metadata() -> Metadata {
     // Only the manifests are needed, so skip dependency resolution.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Encoding, Log, TopicSlot};
+use pelton_storage::{Log, TopicSlot};
 
 use crate::api::{Effect, Now, Reason, RequestError, RequestId, Response, Why};
 use crate::consumer::Consumers;
@@ -17,8 +17,6 @@ use crate::scheduler::Scheduler;
 #[derive(Debug)]
 pub(crate) struct Ctx {
     pub(crate) log: Log,
-    /// The encoding of the bodies that producers publish.
-    pub(crate) encoding: Encoding,
     pub(crate) now: Now,
     pub(crate) effects: VecDeque<Effect>,
     pub(crate) consumers: Consumers,
@@ -31,10 +29,9 @@ pub(crate) struct Ctx {
 }
 
 impl Ctx {
-    pub(crate) fn new(log: Log, encoding: Encoding) -> Self {
+    pub(crate) fn new(log: Log) -> Self {
         Self {
             log,
-            encoding,
             now: Now::default(),
             effects: VecDeque::new(),
             consumers: Consumers::default(),

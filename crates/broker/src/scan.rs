@@ -45,8 +45,6 @@ struct Scan {
 enum Goal {
     /// Finds the first entry published at or after this Unix millisecond.
     PublishedSince(u64),
-    /// Checks that a new consumer can decode its first entry.
-    CheckFormat,
     /// Loads the index pages that the request refers to.
     LoadPages,
 }
@@ -128,22 +126,11 @@ impl Scans {
         subs: &Subscriptions,
         log: &Log,
     ) -> Option<(Goal, u64)> {
-        let format = self.format;
         let topic = topics.find(request.topic()?).ok()?;
-        match (start_mut(request).copied(), &*request) {
-            (Some(InitialPosition::Since(ms)), _) if format.publish_time.is_some() => {
-                return Some((Goal::PublishedSince(ms), 0));
-            }
-            (Some(initial), Request::Subscribe(request)) if format.check_on_subscribe => {
-                let first = match topic.find_sub(&request.subscription, subs) {
-                    Some(id) => subs[id].floor(),
-                    None => topic.initial_ordinal(initial, log),
-                };
-                if topic.may_be_foreign(first) {
-                    return Some((Goal::CheckFormat, first));
-                }
-            }
-            _ => {}
+        if let Some(&mut InitialPosition::Since(ms)) = start_mut(request)
+            && self.format.publish_time.is_some()
+        {
+            return Some((Goal::PublishedSince(ms), 0));
         }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
     }
@@ -223,7 +210,6 @@ impl Scan {
         let slot = topic.info().slot;
         let since_ms = match self.goal {
             Goal::PublishedSince(since_ms) => since_ms,
-            Goal::CheckFormat => return self.check_first_entry(format, topic, log),
             Goal::LoadPages => {
                 return match missing_page(&self.request, topic, subs, log) {
                     None => Ok(Progress::Done),
@@ -279,7 +265,7 @@ impl Scan {
             }
             Place::Backoff => return Err(read_failed(topic, ordinal, log)),
         };
-        // Damaged and foreign entries have only the time at which they were stored.
+        // Damaged entries and those of the library have only the time at which they were stored.
         let stored_ms = || log.publish_ms(slot, ordinal).unwrap_or(0);
         let publish_ms = produced_ms.unwrap_or_else(stored_ms);
         index.record(ordinal, publish_ms);
@@ -288,27 +274,6 @@ impl Scan {
         }
         self.next += 1;
         Ok(Progress::Runnable)
-    }
-
-    /// An entry that cannot be read now does not hold up the consumer, since dispatch checks it
-    /// too.
-    fn check_first_entry(
-        &self,
-        format: EntryFormat,
-        topic: &Topic,
-        log: &mut Log,
-    ) -> Result<Progress, RequestError> {
-        if let Place::Memory(block, at) = log.locate(topic.info().slot, self.next)
-            && !(format.accepts)(block.body(at))
-        {
-            let position = block.meta(at).position;
-            let topic = topic.info().name.to_string();
-            return Err(RequestError::ForeignEntry { topic, position });
-        }
-        Ok(match log.fetch(topic.info().slot, self.next, 1, 0) {
-            Fetch::Started | Fetch::AlreadyReading => Progress::Blocked,
-            Fetch::NoBuffer | Fetch::NotNeeded => Progress::Done,
-        })
     }
 }
 

@@ -157,8 +157,8 @@ mod topic;
 mod wait;
 
 pub use consumer::{
-    Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, LastPosition, OnDrop, Reader,
-    ReaderBuilder, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX,
+    Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, IntoMessages, LastPosition, OnDrop,
+    Reader, ReaderBuilder, ReceivedMessage, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX,
 };
 pub use engine::{Balance, Builder, Driver, Engine, EngineStats, Simulation};
 pub use error::{
@@ -171,6 +171,7 @@ pub use pending::Pending;
 pub use producer::{Claim, Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
 pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
+pub use pelton_codec::{DECODED_BYTES_MAX, DecodeError, MessageProperties};
 /// Load-balancing strategies and their parameters.
 pub use pelton_shard::balance as strategy;
 pub use pelton_shard::broker::flow::{DispatchRate, ScopeKind as LimitScope, Unit as LimitUnit};

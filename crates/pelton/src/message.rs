@@ -2,33 +2,19 @@
 
 use std::time::Duration;
 
-use crate::Clock;
-use crate::port::EntryFormat;
+use pelton_codec::native::{self, Frame};
+pub(crate) use pelton_codec::native::{frame_in_place, framed_bytes};
+
+use crate::{Clock, MessageProperties};
 
 /// The size of the header that precedes each encoded message.
-pub const MESSAGE_HEADER_BYTES: usize = 6;
+pub const MESSAGE_HEADER_BYTES: usize = native::HEADER_BYTES;
 
 /// The maximum length of a message key, in bytes.
-pub const KEY_BYTES_MAX: usize = NO_KEY as usize - 1;
+pub const KEY_BYTES_MAX: usize = native::KEY_BYTES_MAX;
 
-const NO_KEY: u16 = u16::MAX;
-
-/// Rejects the server's entries. They start with Pulsar's checksum marker, but so does a message of
-/// 270 bytes, so the framing decides.
-pub(crate) const FORMAT: EntryFormat = EntryFormat {
-    encoding: pelton_shard::broker::storage::Encoding::Native,
-    accepts: |body| {
-        let mut messages = Messages::of(body);
-        if body.starts_with(&[0x0e, 0x01]) {
-            messages.by_ref().for_each(drop);
-        }
-        messages.intact()
-    },
-    check_on_subscribe: false,
-    publish_time: None,
-};
-
-/// A borrowed message: a payload, an optional key and delivery options.
+/// A borrowed message: a payload, optionally with a key, properties, an event time and delivery
+/// options.
 ///
 /// Strings and byte slices convert into a message without a key.
 ///
@@ -42,6 +28,7 @@ pub(crate) const FORMAT: EntryFormat = EntryFormat {
 ///
 /// let reminder = pelton::Message::from("payment due")
 ///     .key(b"customer-7")
+///     .properties(&[("language", "en")])
 ///     .deliver_after(Duration::from_secs(60));
 /// producer.send_message(reminder)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -52,6 +39,10 @@ pub struct Message<'a> {
     pub key: Option<&'a [u8]>,
     /// The application's data.
     pub payload: &'a [u8],
+    /// The application's names and values.
+    pub properties: MessageProperties<'a>,
+    /// When the event happened, in Unix milliseconds, or 0 if that is not set.
+    pub event_time_ms: u64,
     pub(crate) intended_ns: u64,
     pub(crate) deliver: Timestamp,
     pub(crate) deadline: Timestamp,
@@ -98,10 +89,25 @@ impl<'a> Message<'a> {
     /// Sets the key, which selects the partition and the consumer of a KeyShared subscription.
     ///
     /// A key has at most [`KEY_BYTES_MAX`] bytes. A batch is dispatched by the key of its first
-    /// message.
+    /// message, so send mixed keys with [`send_batch_by_key`](crate::Producer::send_batch_by_key).
     #[must_use]
     pub fn key(mut self, key: &'a [u8]) -> Message<'a> {
         self.key = Some(key);
+        self
+    }
+
+    /// Sets the properties, replacing any earlier ones. They count towards the message's size.
+    #[must_use]
+    pub fn properties(mut self, properties: &'a [(&'a str, &'a str)]) -> Message<'a> {
+        self.properties = properties.into();
+        self
+    }
+
+    /// Sets the time at which the event happened, in Unix milliseconds; 0 means none. The engine
+    /// does not interpret it.
+    #[must_use]
+    pub fn event_time_ms(mut self, unix_ms: u64) -> Message<'a> {
+        self.event_time_ms = unix_ms;
         self
     }
 
@@ -182,9 +188,31 @@ impl<'a> Message<'a> {
 
     /// Returns the encoded size of the message, including its header.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn framed_bytes(&self) -> usize {
-        framed_bytes(self.key, self.payload.len())
+        framed_bytes(self.key, self.frame().content_bytes())
+    }
+
+    /// Returns the fields that are stored with the message.
+    #[inline(always)]
+    pub(crate) fn frame(&self) -> Frame<'a> {
+        Frame {
+            key: self.key,
+            payload: self.payload,
+            properties: self.properties,
+            event_time_ms: self.event_time_ms,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn from_frame(frame: Frame<'a>) -> Message<'a> {
+        Message {
+            key: frame.key,
+            payload: frame.payload,
+            properties: frame.properties,
+            event_time_ms: frame.event_time_ms,
+            ..Message::default()
+        }
     }
 }
 
@@ -212,42 +240,10 @@ impl<'a> From<&'a str> for Message<'a> {
     }
 }
 
-/// Returns the encoded size of a message, saturating.
-#[inline(always)]
-pub(crate) fn framed_bytes(key: Option<&[u8]>, payload_bytes: usize) -> usize {
-    payload_bytes.saturating_add(MESSAGE_HEADER_BYTES + key.map_or(0, <[u8]>::len))
-}
-
-/// Appends a message whose lengths the caller has checked: key at most [`KEY_BYTES_MAX`], payload
-/// within `u32`.
+/// Appends a message whose size the caller has checked.
 #[inline(always)]
 pub(crate) fn frame(body: &mut Vec<u8>, message: &Message<'_>) {
-    body.extend_from_slice(&header(message.key, message.payload.len()));
-    if let Some(key) = message.key {
-        body.extend_from_slice(key);
-    }
-    body.extend_from_slice(message.payload);
-}
-
-/// Like [`frame`], for a message that fills `body`. Returns the place for its payload.
-#[inline(always)]
-pub(crate) fn frame_in_place<'a>(body: &'a mut [u8], key: Option<&[u8]>) -> &'a mut [u8] {
-    let (start, rest) = body.split_at_mut(MESSAGE_HEADER_BYTES);
-    let (key_bytes, payload) = rest.split_at_mut(key.map_or(0, <[u8]>::len));
-    start.copy_from_slice(&header(key, payload.len()));
-    if let Some(key) = key {
-        key_bytes.copy_from_slice(key);
-    }
-    payload
-}
-
-#[inline(always)]
-fn header(key: Option<&[u8]>, payload_bytes: usize) -> [u8; MESSAGE_HEADER_BYTES] {
-    debug_assert!(key.is_none_or(|key| key.len() <= KEY_BYTES_MAX));
-    debug_assert!(u32::try_from(payload_bytes).is_ok());
-    let [p0, p1, p2, p3] = (payload_bytes as u32).to_le_bytes();
-    let [k0, k1] = key.map_or(NO_KEY, |key| key.len() as u16).to_le_bytes();
-    [p0, p1, p2, p3, k0, k1]
+    message.frame().encode(body);
 }
 
 /// An iterator over the messages of an entry, returned by
@@ -261,6 +257,13 @@ fn header(key: Option<&[u8]>, payload_bytes: usize) -> [u8; MESSAGE_HEADER_BYTES
 ///
 /// ```text
 /// u32 payload length | u16 key length | key | payload
+/// ```
+///
+/// If a message has properties or an event time, the top bit of its payload length is set, and these
+/// fields precede the payload. Each name and each value of a property follows its `u32` length.
+///
+/// ```text
+/// u64 event time | u32 length of the properties | properties
 /// ```
 #[derive(Clone, Debug)]
 pub struct Messages<'a> {
@@ -299,29 +302,6 @@ impl<'a> Messages<'a> {
     pub fn intact(&self) -> bool {
         self.intact
     }
-
-    #[inline]
-    fn split(&self) -> Option<(Message<'a>, &'a [u8])> {
-        let (payload_length, rest) = self.rest.split_first_chunk::<4>()?;
-        let (key_length, rest) = rest.split_first_chunk::<2>()?;
-        let payload_length = usize::try_from(u32::from_le_bytes(*payload_length)).ok()?;
-        let (key, rest) = match u16::from_le_bytes(*key_length) {
-            NO_KEY => (None, rest),
-            length => {
-                let (key, rest) = rest.split_at_checked(usize::from(length))?;
-                (Some(key), rest)
-            }
-        };
-        let (payload, rest) = rest.split_at_checked(payload_length)?;
-        Some((
-            Message {
-                key,
-                payload,
-                ..Message::default()
-            },
-            rest,
-        ))
-    }
 }
 
 impl<'a> Iterator for Messages<'a> {
@@ -330,7 +310,7 @@ impl<'a> Iterator for Messages<'a> {
     #[inline]
     fn next(&mut self) -> Option<Message<'a>> {
         while !self.rest.is_empty() {
-            let Some((message, rest)) = self.split() else {
+            let Some((frame, rest)) = Frame::split(self.rest) else {
                 self.rest = &[];
                 self.intact = false;
                 break;
@@ -341,7 +321,7 @@ impl<'a> Iterator for Messages<'a> {
             let selected =
                 |unacked: &[u64]| unacked.get(word as usize).copied().unwrap_or(0) >> bit & 1;
             if self.unacked.is_none_or(|unacked| selected(unacked) == 1) {
-                return Some(message);
+                return Some(Message::from_frame(frame));
             }
         }
         None
@@ -379,6 +359,8 @@ mod tests {
             Message::new(b""),
             Message::new(b"payload").key(b""),
             Message::new(b"").key(b"key"),
+            Message::new(b"").event_time_ms(u64::MAX),
+            Message::new(b"payload").properties(&[("", ""), ("é", "1"), ("é", "2")]),
             Message::new(&long).key(&key),
         ];
         let body = body(&messages);
@@ -398,11 +380,17 @@ mod tests {
             b"\x03\0\0\0\x01\0kabc"
         );
         assert_eq!(body(&[Message::new(b"abc")]), b"\x03\0\0\0\xff\xffabc");
+        let full = Message::new(b"abc").key(b"k").event_time_ms(7);
+        assert_eq!(
+            body(&[full.properties(&[("n", "vw")])]),
+            b"\x03\0\0\x80\x01\0k\x07\0\0\0\0\0\0\0\x0b\0\0\0\x01\0\0\0n\x02\0\0\0vwabc"
+        );
     }
 
     #[test]
     fn a_truncated_body_is_detected() {
-        let messages = [Message::new(b"first").key(b"a"), Message::new(b"second")];
+        let second = Message::new(b"second").properties(&[("name", "value")]);
+        let messages = [Message::new(b"first").key(b"a"), second];
         let whole = body(&messages);
         let first = messages[0].framed_bytes();
         for cut in 1..whole.len() {

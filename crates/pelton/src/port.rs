@@ -2,16 +2,18 @@
 
 pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
-pub(crate) use pelton_shard::broker::storage::{EntryBuf, EntryMeta, Options as LogOptions};
+pub(crate) use pelton_shard::broker::storage::{
+    Encoding, EntryBuf, EntryMeta, Options as LogOptions,
+};
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, EntryFormat, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
-    OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    AckSet, ConsumerId, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer, OpenedProducer,
+    Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,
     Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
-    HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NoReply, Popped,
-    Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
+    HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NackChunks, NoReply,
+    Popped, Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
     RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route,
     ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, on_shard_thread, partition,
     reply,

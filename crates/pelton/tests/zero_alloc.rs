@@ -116,6 +116,15 @@ fn a_million_messages_allocate_nothing() {
     });
     assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
 
+    // The engine tracks the acks of up to 64 messages without a buffer.
+    for batch in [1, 50] {
+        let by_message = driven(batch, |consumer| {
+            (0..batch).for_each(|_| consumer.recv_message().unwrap().ack());
+            1
+        });
+        assert_eq!(by_message, Counted::default(), "batches of {batch}");
+    }
+
     assert_eq!(leased(), Counted::default());
 
     // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.

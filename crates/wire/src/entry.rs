@@ -146,6 +146,23 @@ pub fn encode_entry_before(metadata: &MessageMetadata<'_>, payload: &[u8], out: 
     out[start..start + CHECKSUM_BYTES].copy_from_slice(&prefix(checksum));
 }
 
+/// Appends a whole entry, whose payload is what `payload` appends.
+///
+/// # Panics
+/// If the metadata have 4 GiB or more.
+pub fn encode_entry(
+    metadata: &MessageMetadata<'_>,
+    out: &mut Vec<u8>,
+    payload: impl FnOnce(&mut Vec<u8>),
+) {
+    let start = out.len();
+    out.extend([0; CHECKSUM_BYTES]);
+    put_sized(out, |out| metadata.encode(out));
+    payload(out);
+    let (checksum, covered) = out[start..].split_at_mut(CHECKSUM_BYTES);
+    checksum.copy_from_slice(&checksum_of(covered));
+}
+
 /// Appends broker entry metadata, which precedes the stored bytes. Clients that did not announce
 /// support close the connection on receiving it.
 pub fn encode_server_part(metadata: &BrokerEntryMetadata, out: &mut Vec<u8>) {

@@ -22,7 +22,7 @@ mod values;
 
 pub use batch::{Batch, Single, push_single};
 pub use commands::Command;
-pub use entry::{Entry, checksum_of, encode_entry_before, encode_server_part};
+pub use entry::{Entry, checksum_of, encode_entry, encode_entry_before, encode_server_part};
 pub use error::{Malformed, ProtocolError};
 pub use frame::{
     Frame, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, Split, encode, encode_before,

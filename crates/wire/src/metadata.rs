@@ -159,6 +159,22 @@ impl<'a> MessageMetadata<'a> {
         self.sequence_id.max(self.highest_sequence_id())
     }
 
+    /// Returns the fields that a message has of its own when it is in a batch.
+    #[must_use]
+    pub fn as_single(&self) -> SingleMessageMetadata<'a> {
+        SingleMessageMetadata {
+            properties: self.properties,
+            partition_key: self.partition_key,
+            event_time: self.event_time,
+            partition_key_b64_encoded: self.partition_key_b64_encoded,
+            ordering_key: self.ordering_key,
+            sequence_id: Some(self.sequence_id),
+            null_value: self.null_value,
+            null_partition_key: self.null_partition_key,
+            ..SingleMessageMetadata::default()
+        }
+    }
+
     /// Returns the chunk position, if the entry is part of a chunked message.
     #[must_use]
     pub fn chunk(&self) -> Option<Chunk<'a>> {

@@ -51,6 +51,16 @@ impl AckSet {
         self.keep(|word| !mask(acked, word as u32))
     }
 
+    /// Acks message `index`. Returns `false` if it is already acked or out of range.
+    pub fn ack(&mut self, index: u32) -> bool {
+        let is_unacked = self.contains(index);
+        if is_unacked {
+            self.words_mut()[(index / WORD_BITS) as usize] &= !(1 << (index % WORD_BITS));
+            self.left -= 1;
+        }
+        is_unacked
+    }
+
     /// Returns the number of unacked messages.
     #[must_use]
     pub fn left(&self) -> u32 {
@@ -73,13 +83,16 @@ impl AckSet {
         }
     }
 
-    fn keep(&mut self, kept: impl Fn(usize) -> u64) -> u32 {
-        let words: &mut [u64] = match &mut self.words {
+    fn words_mut(&mut self) -> &mut [u64] {
+        match &mut self.words {
             Words::One(word) => word,
             Words::Many(words) => words,
-        };
+        }
+    }
+
+    fn keep(&mut self, kept: impl Fn(usize) -> u64) -> u32 {
         let mut left = 0;
-        for (at, word) in words.iter_mut().enumerate() {
+        for (at, word) in self.words_mut().iter_mut().enumerate() {
             *word &= kept(at);
             left += word.count_ones();
         }
@@ -142,6 +155,13 @@ mod tests {
         assert_eq!((set.ack_through(4), set.left()), (1, 5));
         assert_eq!(set.ack_through(2), 0, "an older one changes nothing");
         assert_eq!((set.ack_through(9), set.left()), (5, 0));
+    }
+
+    #[test]
+    fn a_message_is_acked_once() {
+        let mut set = AckSet::full(66);
+        assert_eq!([65, 65, 66].map(|it| set.ack(it)), [true, false, false]);
+        assert_eq!((set.left(), set.words()), (65, &[ALL, 1][..]));
     }
 
     #[test]

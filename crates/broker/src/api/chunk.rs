@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use super::{Chunk, Properties, push_property};
 
-/// The value is `message:id:count`, with `message` in hexadecimal.
-const PROPERTY: &str = "PELTON_CHUNK";
+/// The property that marks a chunk. Its value is `message:id:count`, with `message` in hexadecimal.
+pub const CHUNK_PROPERTY: &str = "PELTON_CHUNK";
 
 impl Chunk {
     /// Returns the encoded properties to store with the entry.
@@ -14,7 +14,7 @@ impl Chunk {
         let mut properties = Vec::new();
         push_property(
             &mut properties,
-            PROPERTY,
+            CHUNK_PROPERTY,
             &format!("{message:x}:{id}:{count}"),
         );
         properties
@@ -22,7 +22,7 @@ impl Chunk {
 
     #[cold]
     pub(crate) fn read(properties: &[u8]) -> Option<Chunk> {
-        let mut parts = Properties::of(properties).get(PROPERTY)?.split(':');
+        let mut parts = Properties::of(properties).get(CHUNK_PROPERTY)?.split(':');
         Some(Chunk {
             message: u64::from_str_radix(parts.next()?, 16).ok()?,
             id: parts.next()?.parse().ok()?,

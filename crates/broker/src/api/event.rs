@@ -99,6 +99,15 @@ pub enum Event<'a> {
         /// A bit set of the messages that remain unacked. Missing words are 0.
         still: &'a [u64],
     },
+    /// Acks one message of a batch.
+    AckMessage {
+        /// The sender.
+        consumer: ConsumerId,
+        /// The entry.
+        position: Position,
+        /// The message's index in the batch.
+        index: u32,
+    },
     /// Acks everything up to and including an entry, except for its messages in `still`. Exclusive
     /// and Failover only.
     AckCumulative {
@@ -109,6 +118,15 @@ pub enum Event<'a> {
         /// As in [`Event::AckBatch`]. Empty to ack the whole entry.
         still: &'a [u64],
     },
+    /// Like [`Event::AckCumulative`], for the entries strictly between two others.
+    AckBetween {
+        /// The sender.
+        consumer: ConsumerId,
+        /// The entry before the first.
+        after: Position,
+        /// The entry after the last.
+        before: Position,
+    },
     /// Redelivers an entry and raises its redelivery count. An Exclusive or Failover subscription
     /// is rewound to its first unacked entry instead.
     Nack {
@@ -116,6 +134,16 @@ pub enum Event<'a> {
         consumer: ConsumerId,
         /// The entry.
         position: Position,
+        /// The redelivery delay, or `None` for the policy's backoff.
+        delay_ns: Option<u64>,
+    },
+    /// Like [`Event::Nack`], for the chunks of a message. Separate nacks could each rewind the
+    /// subscription.
+    NackChunks {
+        /// The consumer that holds the entries.
+        consumer: ConsumerId,
+        /// The entries.
+        chunks: &'a [Position],
         /// The redelivery delay, or `None` for the policy's backoff.
         delay_ns: Option<u64>,
     },
@@ -281,14 +309,6 @@ pub enum Effect {
     EndOfTopic {
         /// The recipient.
         consumer: ConsumerId,
-    },
-    /// Dispatch has stopped at an entry that [`crate::EntryFormat::accepts`] rejects. This holds
-    /// until the next delivery or seek, and may be repeated.
-    ForeignEntry {
-        /// The recipient's port slot.
-        slot: u32,
-        /// The entry.
-        position: Position,
     },
     /// The topic of this producer was terminated: its publishes are refused.
     Terminated {

@@ -17,6 +17,7 @@ mod stats;
 mod waits;
 
 pub use ack_set::*;
+pub use chunk::CHUNK_PROPERTY;
 pub use chunk_progress::*;
 pub use event::*;
 pub use migration::*;

@@ -1,7 +1,6 @@
 //! Configuration of the core.
 
 use pelton_flow::DispatchRate;
-use pelton_storage::Encoding;
 
 use super::Retention;
 
@@ -22,7 +21,7 @@ pub struct Options {
     /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
     /// the log's two newest segments.
     pub acked_tail_entries: u64,
-    /// How entry bodies are encoded.
+    /// What the core reads from entry bodies.
     pub format: EntryFormat,
     /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
     /// (`maxUnackedMessagesPerBroker`); 0 means unlimited.
@@ -48,28 +47,9 @@ impl Default for Options {
 /// Reads the producer's publish time from a body, in Unix milliseconds.
 pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
 
-/// How the clients of an engine encode entry bodies.
-#[derive(Clone, Copy, Debug)]
+/// What the core reads from entry bodies. By default they are opaque.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct EntryFormat {
-    /// The tag that is stored with each entry.
-    pub encoding: Encoding,
-    /// Whether consumers can decode a body. Must hold for everything that producers publish.
-    pub accepts: fn(&[u8]) -> bool,
-    /// Whether to refuse a consumer whose first entry is foreign, at the cost of reading that
-    /// entry.
-    pub check_on_subscribe: bool,
     /// The time used for seeks. Defaults to the time at which an entry was stored.
     pub publish_time: Option<PublishTimeFn>,
-}
-
-impl Default for EntryFormat {
-    /// Opaque bodies.
-    fn default() -> Self {
-        Self {
-            encoding: Encoding::Unknown,
-            accepts: |_| true,
-            check_on_subscribe: false,
-            publish_time: None,
-        }
-    }
 }

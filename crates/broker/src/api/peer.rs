@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pelton_flow::{DispatchRate, Lease, LeaseRequest, Limits, ScopeKind, Unit};
-use pelton_storage::Durability;
+use pelton_storage::{Durability, Encoding};
 
 /// A copy of an entry for a dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub struct Letter {
     pub properties: Vec<u8>,
     /// The original body.
     pub body: Vec<u8>,
+    /// The format of `body`.
+    pub encoding: Encoding,
 }
 
 /// A message between shards about a limit, delivered in order. Without a [`LimitKey`] it refers to

@@ -197,8 +197,7 @@ pub enum Why {
         /// The time until the next attempt.
         retry_in_ms: u64,
     },
-    /// The next entry was written by the server and is read by the library, or the reverse. Ends
-    /// with a skip or a seek.
+    /// No longer reported: the library and the server read each other's entries.
     ForeignEntry {
         /// The entry.
         #[serde(serialize_with = "as_text")]
@@ -500,7 +499,10 @@ impl fmt::Display for Why {
                 write!(f, "{entries} entries cannot be read and were skipped")
             }
             Why::RedeliveryDelay { entries, .. } => {
-                write!(f, "{entries} nacked entries wait for their redelivery delay")
+                write!(
+                    f,
+                    "{entries} nacked entries wait for their redelivery delay"
+                )
             }
             Why::Delayed { entries, .. } => {
                 write!(f, "{entries} entries are scheduled for delayed delivery")
@@ -527,9 +529,7 @@ impl fmt::Display for Why {
                     "a read failed and will be retried in {retry_in_ms} ms: {error}"
                 )
             }
-            Why::ForeignEntry { .. } => f.write_str(
-                "the next entry is in another format: the library and the server cannot read each other's messages",
-            ),
+            Why::ForeignEntry { .. } => f.write_str("the next entry is in another format"),
             Why::DeadLetterBlocked {
                 topic,
                 error,
@@ -553,7 +553,9 @@ impl fmt::Display for Why {
                     "its acks have {ranges} holes; dispatch resumes below {limit}"
                 )
             }
-            Why::Moving { to, phase, .. } => write!(f, "the topic is moving to shard {to} ({phase})"),
+            Why::Moving { to, phase, .. } => {
+                write!(f, "the topic is moving to shard {to} ({phase})")
+            }
             Why::ShardBehind {
                 turn_us,
                 lane_depth,
@@ -575,9 +577,13 @@ impl fmt::Display for Why {
                 held_by_subscription,
             } => {
                 f.write_str(match part {
-                    MemoryPart::Backlog => "sends wait for memory: the backlog of memory topics takes",
+                    MemoryPart::Backlog => {
+                        "sends wait for memory: the backlog of memory topics takes"
+                    }
                     MemoryPart::Queues => "sends wait for memory: the queues of producers take",
-                    MemoryPart::Deliveries => "large entries wait for memory: unread deliveries take",
+                    MemoryPart::Deliveries => {
+                        "large entries wait for memory: unread deliveries take"
+                    }
                 })?;
                 write!(f, " {used_bytes} of {limit} bytes")?;
                 if let Some(topic) = held_by_topic {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pelton_flow::{Account, DispatchRate};
-use pelton_storage::{Durability, Position};
+use pelton_storage::{Durability, Encoding, Position};
 
 use super::{
     BacklogPolicy, BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyEnd, CopyHead, CopyId,
@@ -319,6 +319,8 @@ pub struct OpenProducer {
     pub topic_epoch: Option<u64>,
     /// The refusals that stop it.
     pub stop_on: StopOn,
+    /// The format of the bodies that it publishes, which is stored with each entry.
+    pub encoding: Encoding,
     /// The port slot assigned by the shard.
     pub slot: u32,
 }
@@ -345,6 +347,7 @@ impl OpenProducer {
             access: ProducerAccess::Shared,
             topic_epoch: None,
             stop_on: StopOn::Never,
+            encoding: Encoding::Native,
             slot: 0,
         }
     }
@@ -634,18 +637,6 @@ pub enum RequestError {
         name: String,
         /// The cause, and any alternative.
         why: &'static str,
-    },
-    /// The subscription's next entry is in a format that its consumers cannot decode.
-    #[error(
-        "entry {}:{} of topic {topic:?} is in another format (the library and the server cannot read each other's messages): consume it with the one that wrote it, or skip it",
-        position.ledger,
-        position.entry
-    )]
-    ForeignEntry {
-        /// The topic.
-        topic: String,
-        /// The entry.
-        position: Position,
     },
     /// An entry that the request depends on could not be read.
     #[error("reading topic {topic:?} failed: {error}")]

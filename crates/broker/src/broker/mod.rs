@@ -53,7 +53,7 @@ impl Broker {
     pub fn new(log: Log, options: Options) -> Self {
         let mut broker = Self {
             options,
-            cx: Ctx::new(log, options.format.encoding),
+            cx: Ctx::new(log),
             topics: Topics::new(&options),
             subs: Subscriptions::default(),
             producers: Producers::default(),
@@ -94,7 +94,6 @@ impl Broker {
                         .topics
                         .create(&record.name, key, durability, &mut cx.log);
                     topic.restore(&record, &by_key, subs, cx);
-                    topic.check_formats(self.options.format, subs, &cx.log);
                     self.rate_limits.configure(topic, subs, cx);
                     self.describe(&record.name);
                 }
@@ -127,16 +126,35 @@ impl Broker {
                 position,
                 still,
             } => subs.ack_batch(consumer, position, still, cx),
+            Event::AckMessage {
+                consumer,
+                position,
+                index,
+            } => subs.ack_message(consumer, position, index, cx),
             Event::AckCumulative {
                 consumer,
                 position,
                 still,
             } => subs.ack_cumulative(consumer, position, still, cx),
+            Event::AckBetween {
+                consumer,
+                after,
+                before,
+            } => subs.ack_between(consumer, after, before, cx),
             Event::Nack {
                 consumer,
                 position,
                 delay_ns,
             } => subs.nack(consumer, position, Return::Nacked { delay_ns }, cx),
+            Event::NackChunks {
+                consumer,
+                chunks,
+                delay_ns,
+            } => {
+                for &position in chunks {
+                    subs.nack(consumer, position, Return::Nacked { delay_ns }, cx);
+                }
+            }
             Event::Release { consumer, position } => {
                 subs.nack(consumer, position, Return::Released, cx)
             }

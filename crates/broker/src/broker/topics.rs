@@ -206,7 +206,7 @@ impl Broker {
         letter: &Letter,
     ) -> Response {
         let (topic, cx) = (&mut self.topics[topic], &mut self.cx);
-        let ticket = topic.append_letter(letter, self.options.format, &mut self.subs, cx)?;
+        let ticket = topic.append_letter(letter, &mut self.subs, cx)?;
         self.commits.flush(id, ticket, topic.info().durability, cx)
     }
 }

@@ -122,8 +122,7 @@ impl Subscription {
 
     /// Acks the messages of a batch that are not in `unacked`. Earlier acks are never undone.
     pub(super) fn ack_batch(&mut self, ordinal: u64, unacked: &[u64], cx: &mut Ctx) {
-        let state = self.cursor.state(ordinal);
-        if state == State::Acked {
+        if self.cursor.state(ordinal) == State::Acked {
             return;
         }
         let messages = cx.log.messages(self.slot(), ordinal);
@@ -135,15 +134,42 @@ impl Subscription {
         let full = || AckSet::full(messages.unwrap_or(0));
         let mut set = self.cursor.partial(ordinal).cloned().unwrap_or_else(full);
         let acked = set.merge(unacked);
-        let left = set.left();
-        if left == 0 {
+        if set.left() == 0 {
             return self.ack(ordinal..ordinal + 1, cx);
         }
         if acked == 0 || !self.policy.acknowledgment_at_batch_index_level_enabled {
             return;
         }
+        self.ack_part(ordinal, set, acked, cx);
+    }
+
+    /// Acks one message of a batch. Unlike [`Self::ack_batch`], it takes constant time.
+    pub(super) fn ack_message(&mut self, ordinal: u64, index: u32, cx: &mut Ctx) {
+        if self.cursor.state(ordinal) == State::Acked {
+            return;
+        }
+        let Some(left) = self.unacked_in(&cx.log, ordinal) else {
+            return cx.metrics.count(Counter::AcksOfNoEntry);
+        };
+        let partial = self.cursor.partial(ordinal);
+        if !partial.map_or(index < left, |set| set.contains(index)) {
+            return;
+        }
+        if left == 1 {
+            self.ack(ordinal..ordinal + 1, cx);
+        } else if self.policy.acknowledgment_at_batch_index_level_enabled {
+            let set = self.cursor.take_partial(ordinal);
+            let mut set = set.unwrap_or_else(|| AckSet::full(left));
+            set.ack(index);
+            self.ack_part(ordinal, set, 1, cx);
+        }
+    }
+
+    /// Records that `acked` more messages of a batch are acked, and that those in `set` are not.
+    fn ack_part(&mut self, ordinal: u64, set: AckSet, acked: u32, cx: &mut Ctx) {
+        let left = set.left();
         self.cursor.ack_partially(ordinal, set);
-        match state {
+        match self.cursor.state(ordinal) {
             State::DeliveryDelay => self.delayed.set_messages(ordinal, left),
             State::Held(port) => self.release_held(port, ordinal, acked.into(), cx),
             _ => {}
@@ -162,22 +188,26 @@ impl Subscription {
         if cx.dead_letters.is_empty() {
             self.ack(self.floor()..end, cx);
         } else {
-            // A dead letter is acked only when its copy is durable. It may pin the floor for a long
-            // time, so each entry is visited once.
-            let mut rest = self.cursor.advance_cumulative(end);
-            while !rest.is_empty() {
-                let is_letter = |state| state == State::DeadLettering;
-                let letter = self
-                    .cursor
-                    .window()
-                    .find(rest.clone(), is_letter)
-                    .unwrap_or(end);
-                self.ack(rest.start..letter, cx);
-                rest.start = letter + 1;
-            }
+            // A dead letter may pin the floor for a long time, so each entry is visited once.
+            let rest = self.cursor.advance_cumulative(end);
+            self.ack_except_letters(rest, cx);
         }
         if !whole {
             self.ack_batch(last, unacked, cx);
+        }
+    }
+
+    /// A dead letter is acked only when its copy is durable.
+    pub(super) fn ack_except_letters(&mut self, mut rest: Range<u64>, cx: &mut Ctx) {
+        while !rest.is_empty() {
+            let is_letter = |state| state == State::DeadLettering;
+            let letter = self
+                .cursor
+                .window()
+                .find(rest.clone(), is_letter)
+                .unwrap_or(rest.end);
+            self.ack(rest.start..letter, cx);
+            rest.start = letter + 1;
         }
     }
 

@@ -209,6 +209,11 @@ impl Cursor {
         self.journal.partial.push(ordinal);
     }
 
+    /// Removes the set of a partially acked batch, which must then be put back or acked.
+    pub(super) fn take_partial(&mut self, ordinal: u64) -> Option<AckSet> {
+        self.partial.remove(&ordinal)
+    }
+
     /// Returns the ordinals before `end` that no earlier call has returned.
     pub(super) fn advance_cumulative(&mut self, end: u64) -> Range<u64> {
         let first = self.window.floor().max(self.cumulative_end);
@@ -339,6 +344,7 @@ impl Cursor {
         if !journal.ranges.is_empty() {
             journal.ticket = Some(log.ack_record(slot, key, AckDelta::Ranges(&journal.ranges)));
         }
+        journal.partial.dedup();
         // Batches that have since been fully acked are in the ranges.
         let sets = journal.partial.iter().filter_map(|&ordinal| {
             let set = self.partial.get(&ordinal)?;

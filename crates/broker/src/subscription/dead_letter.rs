@@ -136,6 +136,7 @@ impl Subscription {
             key_hash: meta.key_hash,
             properties,
             body: block.body(at).to_vec(),
+            encoding: meta.encoding,
         }
     }
 

@@ -50,7 +50,7 @@ pub(super) enum OfferOutcome {
     Delivered(u64),
     /// The entry is damaged and was skipped.
     Damaged,
-    /// The entry is being read, waits for memory or is foreign. The read, a timer, a skip or a seek
+    /// The entry is being read or waits for memory. The read, a timer, a skip or a seek
     /// schedules the next pass.
     Pending,
     /// The entry has to be fetched.
@@ -158,7 +158,6 @@ impl Subscription {
             || self.replay.first().is_some()
             || self.cursor.window().end() != ordinal
             || self.cursor.has_partial()
-            || self.reads.format().covers(ordinal)
         {
             return false;
         }
@@ -344,15 +343,9 @@ impl Subscription {
             wanted = self.due_run(ordinal, wanted.min(permits.max(1).cast_unsigned()), cx);
         }
         let most = u32::try_from(wanted).unwrap_or(u32::MAX);
-        let Some((block, first_slot, mut found)) = cx.log.run(self.slot(), ordinal, most) else {
+        let Some((block, first_slot, found)) = cx.log.run(self.slot(), ordinal, most) else {
             return self.on_cache_miss(candidate, &mut cx.log, cx.now.mono_ns);
         };
-        if self.reads.format().covers(ordinal) {
-            found = self.decodable(ordinal, &block, first_slot, found, &mut cx.effects);
-            if found == 0 {
-                return OfferOutcome::Pending;
-            }
-        }
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }

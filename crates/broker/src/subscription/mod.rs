@@ -57,7 +57,6 @@ use crate::selector::Selector;
 
 pub(crate) use dispatch::Pass;
 pub(crate) use expiry::SWEEP_ENTRIES_MAX;
-pub(crate) use reads::FormatCheck;
 pub(crate) use redelivery::Return;
 pub(crate) use seek::Start;
 pub(crate) use stats::Removal;

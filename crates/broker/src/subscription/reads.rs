@@ -3,53 +3,23 @@
 //! - An *unreadable* entry waits for the retry of a failed read. On Shared and Key_Shared
 //!   subscriptions, entries with other keys overtake it.
 //! - A *damaged* entry failed verification. It is skipped, and reported until it is acked.
-//! - A *foreign* entry was written by the server and is read by the library, or the reverse.
-//!   Dispatch stops in front of it, so it is never delivered, acked or dead-lettered.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use pelton_storage::{EntryBuf, Log, Place, Position};
+use pelton_storage::{Log, Place, Position};
 
 use super::Subscription;
 use super::dispatch::{Candidate, OfferOutcome};
 use super::memory::Withheld;
 use super::stats::Removal;
 use super::window::State;
-use crate::api::{Effect, EntryFormat, Reason, Why};
+use crate::api::{Reason, Why};
 use crate::context::Ctx;
-use crate::ids::Port;
 use crate::keys::KeyOrder;
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
 /// waits.
 const UNREADABLE_MAX: usize = 128;
-
-/// The entries of a topic that may be foreign. Those published in this run are not checked.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FormatCheck {
-    end: u64,
-    accepts: fn(&[u8]) -> bool,
-}
-
-impl Default for FormatCheck {
-    fn default() -> Self {
-        Self::new(0, EntryFormat::default())
-    }
-}
-
-impl FormatCheck {
-    pub(crate) fn new(end: u64, format: EntryFormat) -> Self {
-        Self {
-            end,
-            accepts: format.accepts,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn covers(&self, ordinal: u64) -> bool {
-        ordinal < self.end
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -63,9 +33,6 @@ pub(super) struct Reads {
     /// Entries in [`State::Damaged`].
     damaged: BTreeSet<u64>,
     damaged_ns: u64,
-    format: FormatCheck,
-    /// The last foreign entry that dispatch stopped at.
-    foreign: Option<u64>,
 }
 
 impl Reads {
@@ -75,10 +42,6 @@ impl Reads {
 
     pub(super) fn damaged(&self) -> &BTreeSet<u64> {
         &self.damaged
-    }
-
-    pub(super) fn format(&self) -> &FormatCheck {
-        &self.format
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -117,33 +80,6 @@ impl Reads {
 }
 
 impl Subscription {
-    pub(crate) fn set_format_check(&mut self, format: FormatCheck) {
-        self.reads.format = format;
-    }
-
-    /// Counts the entries of a run that precede the first foreign one. Notifies the consumers if
-    /// there are none.
-    #[cold]
-    #[inline(never)]
-    pub(super) fn decodable(
-        &mut self,
-        ordinal: u64,
-        block: &EntryBuf,
-        first_slot: u32,
-        count: u32,
-        effects: &mut VecDeque<Effect>,
-    ) -> u32 {
-        let is_foreign = |at: &u32| !(self.reads.format.accepts)(block.body(first_slot + at));
-        let decodable = (0..count).find(is_foreign).unwrap_or(count);
-        if decodable == 0 {
-            self.reads.foreign = Some(ordinal);
-            let position = block.meta(first_slot).position;
-            let slots = self.dispatcher.consumers.iter();
-            effects.extend(slots.map(|&Port(slot)| Effect::ForeignEntry { slot, position }));
-        }
-        decodable
-    }
-
     /// Handles a candidate that is not in memory.
     #[cold]
     pub(super) fn on_cache_miss(
@@ -217,15 +153,8 @@ impl Subscription {
         (entries > 0).then(|| cx.now.reason(self.reads.damaged_ns, why))
     }
 
-    /// Describes an entry that is foreign, or that is not in memory and has a wake-up pending.
+    /// Describes an entry that is not in memory and has a wake-up pending.
     pub(super) fn read_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
-        if self.reads.foreign == Some(ordinal) {
-            let position = cx.log.position(self.slot(), ordinal);
-            return Some(
-                cx.now
-                    .reason(self.stats.sent_ns(), Why::ForeignEntry { position }),
-            );
-        }
         if let Some(withheld) = self.memory_reason(ordinal, cx) {
             return Some(withheld);
         }

@@ -153,6 +153,33 @@ impl Subscriptions {
         }
     }
 
+    pub(crate) fn ack_message(
+        &mut self,
+        id: ConsumerId,
+        position: Position,
+        index: u32,
+        cx: &mut Ctx,
+    ) {
+        if let Some((sub, ordinal)) = self.resolve(id, position, true, cx) {
+            sub.ack_message(ordinal, index, cx);
+        }
+    }
+
+    pub(crate) fn ack_between(
+        &mut self,
+        id: ConsumerId,
+        after: Position,
+        before: Position,
+        cx: &mut Ctx,
+    ) {
+        if let Some((sub, end)) = self.resolve(id, before, true, cx)
+            && sub.dispatcher.kind.is_single()
+        {
+            let start = cx.log.ordinal_after(sub.slot(), after).max(sub.floor());
+            sub.ack_except_letters(start..end, cx);
+        }
+    }
+
     pub(crate) fn ack_cumulative(
         &mut self,
         id: ConsumerId,

@@ -65,7 +65,7 @@ impl Subscription {
         let has_replay = self.replay_entries() > 0;
         match self.next_entry_reason(cx).map(|reason| reason.why) {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
-            Some(Why::ReadFailed { .. } | Why::ForeignEntry { .. }) => Wait::ReadFailed,
+            Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
             Some(Why::DelayedIndexFull { .. }) => Wait::DelayedIndexFull,
             _ if !self.reads.unreadable().is_empty() => Wait::ReadFailed,

@@ -1,4 +1,4 @@
-//! Seeks by the producer's time and foreign entries: the two cases in which the core reads bodies.
+//! Seeks by the producer's time, for which the core reads bodies.
 
 use pelton_storage::Durability;
 
@@ -7,18 +7,13 @@ use super::reads::Rng;
 use super::world::World;
 use crate::{
     EntryFormat, Event, InitialPosition, Options, Publish, ReleaseError, Request, RequestError,
-    Resource, SubscriptionKind, Why,
+    Resource,
 };
-
-const FOREIGN: u64 = u64::MAX;
 
 /// Opens a topic whose bodies are publish times.
 fn open(disk: FakeDisk) -> World {
     let format = EntryFormat {
-        accepts: |body| body != FOREIGN.to_le_bytes(),
-        check_on_subscribe: true,
         publish_time: Some(|body| body.try_into().ok().map(u64::from_le_bytes)),
-        ..EntryFormat::default()
     };
     let options = Options {
         format,
@@ -143,40 +138,6 @@ fn a_failed_read_or_a_shutdown_fails_the_seek_and_leaves_the_cursor() {
         Some(RequestError::ShuttingDown)
     );
     assert_eq!(world.stats().backlog_messages, 3);
-}
-
-#[test]
-fn dispatch_stops_at_a_foreign_entry() {
-    use SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-    for kind in [Exclusive, Failover, Shared, KeyShared] {
-        let mut world = restarted(&[1, 2, FOREIGN, 3]);
-        let consumer = world.try_attach(0, kind).unwrap();
-        assert_eq!(world.flow(consumer, 10), 2, "{kind:?}");
-        world.ack_all();
-        assert_eq!(world.foreign.map(|position| position.entry), Some(2));
-        let reasons = &world.broker.explain(None, world.now, |_| Vec::new())[0].reasons;
-        assert!(
-            matches!(reasons[0].why, Why::ForeignEntry { .. }),
-            "{reasons:?}"
-        );
-        let stats = world.stats();
-        assert_eq!((stats.backlog_messages, stats.unacked_messages), (2, 0));
-        world.close(consumer);
-        let refused = world.try_attach(0, kind);
-        assert!(matches!(refused, Err(RequestError::ForeignEntry { .. })));
-    }
-}
-
-#[test]
-fn a_foreign_entry_is_not_delivered_as_a_dead_letter() {
-    let mut world = restarted(&[FOREIGN]);
-    world.policy_of(
-        r#"{"maxDeliveryLagMillis":5,"deadlineAction":"deadLetter","deadLetter":{"topic":"d"}}"#,
-    );
-    world.pass_until_ms(3_000);
-    world.topic = world.broker.topics().named("d").unwrap().info().id;
-    let refused = world.subscribe("dlq", 0, |_| {});
-    assert!(matches!(refused, Err(RequestError::ForeignEntry { .. })));
 }
 
 #[test]

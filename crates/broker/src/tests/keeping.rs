@@ -406,6 +406,7 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
             key_hash: 0,
             properties: Vec::new(),
             body: vec![1; 10],
+            encoding: Default::default(),
         };
         let stored = world.ask(Request::DeadLetter(Box::new(letter)));
         assert!(matches!(stored, Ok(Reply::Done)), "{stored:?}");

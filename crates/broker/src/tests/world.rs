@@ -82,8 +82,6 @@ pub(super) struct World {
     pub(super) resets: Vec<(ConsumerId, ConsumerId)>,
     /// Consumers notified of the end of the topic.
     pub(super) ended: Vec<ConsumerId>,
-    /// The last foreign entry that a consumer was told of.
-    pub(super) foreign: Option<Position>,
     /// Producers notified that they were fenced.
     pub(super) fenced: Vec<ProducerId>,
     /// Rate limit messages queued for other shards.
@@ -162,7 +160,6 @@ impl World {
             replies: Vec::new(),
             resets: Vec::new(),
             ended: Vec::new(),
-            foreign: None,
             fenced: Vec::new(),
             limit_messages: Vec::new(),
             stages: Vec::new(),
@@ -285,7 +282,6 @@ impl World {
                 self.resets.push((consumer, becomes));
             }
             Effect::EndOfTopic { consumer } => self.ended.push(consumer),
-            Effect::ForeignEntry { position, .. } => self.foreign = Some(position),
             Effect::Limit { to, message } => self.limit_messages.push((to, message)),
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::Log;
+use pelton_storage::{Encoding, Log};
 
 use super::Topic;
 use super::publish::Producers;
@@ -21,6 +21,7 @@ pub(crate) struct Producer {
     topic: TopicId,
     /// The hash of its name, stored with each entry.
     name_hash: u64,
+    encoding: Encoding,
     fenced: bool,
     stop_on: StopOn,
     /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
@@ -39,6 +40,10 @@ impl Producer {
 
     pub(super) fn name_hash(&self) -> u64 {
         self.name_hash
+    }
+
+    pub(super) fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     pub(super) fn stop_on(&self) -> StopOn {
@@ -242,6 +247,7 @@ impl Topic {
             id,
             topic: self.info.id,
             name_hash,
+            encoding: request.encoding,
             fenced: false,
             stop_on: request.stop_on,
             stopped: false,

@@ -30,12 +30,12 @@ use self::refusals::RefusedSequences;
 use self::retention::Retained;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, EntryFormat, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionStats,
-    TopicRecord, TopicStats,
+    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionStats, TopicRecord,
+    TopicStats,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
-use crate::subscription::{FormatCheck, Start, SubInfo, Subscription, Subscriptions, TopicInfo};
+use crate::subscription::{Start, SubInfo, Subscription, Subscriptions, TopicInfo};
 
 pub(crate) use access::{Admit, Producer};
 pub use load::{HotTopic, TopicLoad};
@@ -68,7 +68,6 @@ struct Appends {
     messages: u64,
     /// True if a publish in this turn has queued a wake-up.
     wake_queued: bool,
-    format: FormatCheck,
     /// Created by the first seek by publish time.
     time_index: Option<Box<TimeIndex>>,
 }
@@ -126,10 +125,6 @@ impl Topic {
 
     pub(crate) fn is_terminated(&self) -> bool {
         self.gate.terminated
-    }
-
-    pub(crate) fn may_be_foreign(&self, ordinal: u64) -> bool {
-        self.entries.format.covers(ordinal)
     }
 
     pub(crate) fn time_index(&mut self) -> &mut TimeIndex {
@@ -214,19 +209,6 @@ impl Topic {
         self.recheck_quota(cx);
     }
 
-    /// Has the format of every current entry checked before delivery.
-    pub(crate) fn check_formats(
-        &mut self,
-        format: EntryFormat,
-        subs: &mut Subscriptions,
-        log: &Log,
-    ) {
-        self.entries.format = FormatCheck::new(log.end(self.info.slot), format);
-        for &id in &self.subs {
-            subs[id].set_format_check(self.entries.format);
-        }
-    }
-
     fn insert_sub<'a>(
         &mut self,
         name: &str,
@@ -244,8 +226,7 @@ impl Topic {
             topic: self.info.clone(),
         };
         self.subs.push(info.id);
-        let mut sub = Subscription::new(info, Arc::clone(&self.policy), floor, now.mono_ns);
-        sub.set_format_check(self.entries.format);
+        let sub = Subscription::new(info, Arc::clone(&self.policy), floor, now.mono_ns);
         subs.insert(sub)
     }
 

@@ -8,9 +8,9 @@ use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
 use super::table::Topics;
 use crate::api::{
-    BacklogPolicy, Chunk, ChunkAction, Effect, EntryFormat, Handled, Letter,
-    MESSAGES_PER_ENTRY_MAX, Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks,
-    Refusal, RequestError, Resource, StopOn, TopicId,
+    BacklogPolicy, Chunk, ChunkAction, Effect, Handled, Letter, MESSAGES_PER_ENTRY_MAX, Numbered,
+    Outcome, ProducerId, Publish, Receipts, RecentChunks, Refusal, RequestError, Resource, StopOn,
+    TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -106,7 +106,7 @@ impl Producers {
         if !has_valid_count(entry) || topic.gate.slow_path || is_timed || entry.chunk.is_some() {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
-        let new = new_entry(entry, producer.name_hash(), cx);
+        let new = new_entry(entry, producer, cx);
         match self.append(id, entry.sequence, &new, topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
@@ -142,7 +142,7 @@ impl Producers {
             properties: &properties,
             deliver_at_ms: entry.deliver_at_ms,
             deadline_ms: entry.deadline_ms,
-            ..new_entry(entry, name_hash, cx)
+            ..new_entry(entry, producer, cx)
         };
         // The chunks of a message share one sequence, which is stored with the last.
         let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
@@ -395,7 +395,6 @@ impl Topic {
     pub(crate) fn append_letter(
         &mut self,
         letter: &Letter,
-        format: EntryFormat,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<Ticket, RequestError> {
@@ -410,14 +409,9 @@ impl Topic {
         if self.check_quota(subs, cx).is_some() {
             return refuse("is at its backlog quota: the append will be retried");
         }
-        let is_foreign = !(format.accepts)(&letter.body);
         let entry = NewEntry {
             body: &letter.body,
-            encoding: if is_foreign {
-                Default::default()
-            } else {
-                format.encoding
-            },
+            encoding: letter.encoding,
             messages: letter.messages,
             key_hash: letter.key_hash,
             publish_ms: cx.now.wall_ms,
@@ -438,9 +432,6 @@ impl Topic {
                 return refuse("has no room now: the append will be retried");
             }
         };
-        if is_foreign {
-            self.check_formats(format, subs, &cx.log);
-        }
         self.on_appended(appended.ordinal, &entry, subs, cx);
         if self.policy.backlog_quota.is_limited() {
             self.add_backlog(entry.payload_bytes(), cx);
@@ -455,13 +446,13 @@ fn has_valid_count(entry: &Publish<'_>) -> bool {
 }
 
 #[inline(always)]
-fn new_entry<'a>(entry: &Publish<'a>, producer: u64, cx: &Ctx) -> NewEntry<'a> {
+fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, cx: &Ctx) -> NewEntry<'a> {
     NewEntry {
         body: entry.body,
-        encoding: cx.encoding,
+        encoding: producer.encoding(),
         messages: entry.messages,
         key_hash: entry.key_hash,
-        producer,
+        producer: producer.name_hash(),
         sequence: entry.sequence,
         publish_ms: cx.now.wall_ms,
         arrived_ns: entry.arrived_ns,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::Position;
 use crate::port::{
     AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Data, EntryMeta,
+    NackChunks,
 };
 use crate::shards::Shards;
 
@@ -127,15 +128,58 @@ impl Acker {
         })));
     }
 
+    /// Acknowledges one message of a batch.
+    #[inline]
+    pub(super) fn ack_message(&self, position: Position, index: u32) {
+        self.push_ack(Data::AckMessage {
+            consumer: self.id,
+            position,
+            index,
+        });
+    }
+
+    /// Nacks an entry, or the chunks of a message.
+    pub(super) fn nack(&self, entries: &[Position], delay_ms: Option<u32>) {
+        let consumer = self.id;
+        self.push(match (entries, delay_ms) {
+            (&[position], None) => Data::Nack { consumer, position },
+            (&[position], Some(delay_ms)) => Data::NackLater {
+                consumer,
+                position,
+                delay_ms,
+            },
+            _ => Data::NackChunks(Box::new(NackChunks {
+                consumer,
+                chunks: entries.into(),
+                delay_ms,
+            })),
+        });
+    }
+
+    /// Releases an entry, or the chunks of a message.
+    pub(super) fn release(&self, entries: &[Position]) {
+        let consumer = self.id;
+        for &position in entries {
+            self.push(Data::Release { consumer, position });
+        }
+    }
+
+    /// Rejects an entry, or the chunks of a message.
+    pub(super) fn reject(&self, entries: &[Position]) {
+        let consumer = self.id;
+        for &position in entries {
+            self.push(Data::Reject { consumer, position });
+        }
+    }
+
     /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
-    pub(super) fn dropped(&self, position: Position) {
+    pub(super) fn dropped(&self, entries: &[Position]) {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
-        let consumer = self.id;
         match self.on_drop {
-            OnDrop::Nack => self.push(Data::Nack { consumer, position }),
-            OnDrop::Release => self.push(Data::Release { consumer, position }),
+            OnDrop::Nack => self.nack(entries, None),
+            OnDrop::Release => self.release(entries),
             OnDrop::Keep => {}
         }
     }

@@ -174,6 +174,9 @@ impl SubscribeBuilder {
                 current: None,
                 taken: 0,
                 inline,
+                converter: Default::default(),
+                batch: Default::default(),
+                key_check: super::KeyCheck::new(builder.kind),
                 waiter: Waiter::new(shards.wait_policy()),
                 coop: Coop::new(&builder.topic.engine.clock),
                 topic: builder.topic,
@@ -238,13 +241,14 @@ impl SubscribeBuilder {
         let signal = Arc::new(ConsumerSignal::migratable());
         let (mut granter, account) = Granter::pair();
         let _no_shard_to_notify = granter.grant(self.window);
+        let (handler, error) = wrap(handler, &self.topic, &self.subscription);
         let ports = Ports::Handler {
-            handler: wrap(handler),
+            handler,
             granter,
             signal: Arc::clone(&signal),
         };
         self.subscribe(account, ports, |builder, id| {
-            HandlerGuard::new(builder.topic, builder.subscription, id, signal)
+            HandlerGuard::new(builder.topic, builder.subscription, id, signal, error)
         })
     }
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acks::Acker;
+use super::convert::Converted;
 use super::entry::Entry;
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, Data, EntryBuf, EntryMeta, InlineEntry};
+use crate::port::{AckSet, EntryBuf, EntryMeta, InlineEntry};
 
-/// An entry received by a consumer.
+/// An entry received by a consumer: one message, or a whole batch.
 ///
 /// Settle it, from any thread, with [`ack`](Delivery::ack), [`nack`](Delivery::nack),
 /// [`release`](Delivery::release) or [`reject`](Delivery::reject). Dropping it unsettled nacks it
@@ -29,6 +30,7 @@ pub struct Delivery {
 }
 
 /// Where a delivery's entry is.
+#[derive(Clone)]
 pub(super) enum Storage {
     Shared {
         block: Arc<EntryBuf>,
@@ -36,6 +38,7 @@ pub(super) enum Storage {
         ordinal: u64,
     },
     Inline(InlineEntry),
+    Converted(Arc<Converted>),
 }
 
 impl Delivery {
@@ -55,7 +58,8 @@ impl Delivery {
         }
     }
 
-    /// Acknowledges the entry, so that this subscription does not deliver it again.
+    /// Acknowledges the entry with **all of its messages**, so that this subscription does not
+    /// deliver it again.
     ///
     /// The ack becomes durable with a later commit;
     /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
@@ -66,6 +70,8 @@ impl Delivery {
         let ordinal = match &self.storage {
             Storage::Shared { ordinal, .. } => *ordinal,
             Storage::Inline(entry) => entry.ordinal(),
+            Storage::Converted(it) if it.entry.chunks.is_empty() => it.ordinal,
+            Storage::Converted(it) => return ack_chunks(it, &self.acker),
         };
         self.acker
             .ack_received(ordinal, std::slice::from_ref(self.meta()));
@@ -79,10 +85,7 @@ impl Delivery {
     /// dispatched arrive twice. A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
-        self.acker.push(Data::Nack {
-            consumer: self.acker.id(),
-            position: self.position(),
-        });
+        self.acker.nack(self.positions(), None);
     }
 
     /// Acknowledges the message at [batch index](Messages::index) `index`.
@@ -94,14 +97,14 @@ impl Delivery {
         let part = self
             .part
             .get_or_insert_with(|| AckSet::full(batch_messages));
-        if !part.contains(index) {
+        if !part.ack(index) {
             return;
         }
-        let mut unacked: Box<[u64]> = part.words().into();
-        unacked[index as usize / 64] &= !(1 << (index % 64));
-        part.merge(&unacked);
-        self.settled = part.left() == 0;
-        self.acker.ack_part(self.position(), unacked, false);
+        if part.left() > 0 {
+            return self.acker.ack_message(self.position(), index);
+        }
+        self.settled = true;
+        self.positions().iter().for_each(|&it| self.acker.ack(it));
     }
 
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
@@ -111,20 +114,13 @@ impl Delivery {
     /// subscriptions ignore it.
     pub fn nack_after(mut self, delay: Duration) {
         self.settled = true;
-        self.acker.push(Data::NackLater {
-            consumer: self.acker.id(),
-            position: self.position(),
-            delay_ms: u32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
-        });
+        self.acker.nack(self.positions(), Some(delay_ms(delay)));
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     pub fn release(mut self) {
         self.settled = true;
-        self.acker.push(Data::Release {
-            consumer: self.acker.id(),
-            position: self.position(),
-        });
+        self.acker.release(self.positions());
     }
 
     /// Sends the entry to the [dead-letter topic](crate#dead-letters).
@@ -133,10 +129,7 @@ impl Delivery {
     /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
     pub fn reject(mut self) {
         self.settled = true;
-        self.acker.push(Data::Reject {
-            consumer: self.acker.id(),
-            position: self.position(),
-        });
+        self.acker.reject(self.positions());
     }
 
     /// Frees the delivery but leaves the entry unacknowledged, regardless of
@@ -150,10 +143,12 @@ impl Delivery {
 
     /// Borrows the entry.
     #[must_use]
+    #[inline]
     pub fn entry(&self) -> Entry<'_> {
         let (properties, body) = match &self.storage {
             Storage::Shared { block, slot, .. } => (block.properties(*slot), block.body(*slot)),
             Storage::Inline(entry) => (&[][..], entry.body()),
+            Storage::Converted(it) => (&*it.entry.annotations, &*it.entry.body),
         };
         let unacked = self.part.as_ref().map(AckSet::words);
         Entry::new(properties, body, self.meta(), self.redeliveries, unacked)
@@ -236,19 +231,61 @@ impl Delivery {
         match &self.storage {
             Storage::Shared { block, slot, .. } => block.meta(*slot),
             Storage::Inline(entry) => entry.meta(),
+            Storage::Converted(it) => &it.entry.meta,
         }
     }
 
     pub(super) fn acker(&self) -> &Arc<Acker> {
         &self.acker
     }
+
+    /// Returns the entries of the log that it stands for: several for a chunked message.
+    fn positions(&self) -> &[Position] {
+        match &self.storage {
+            Storage::Converted(it) if !it.entry.chunks.is_empty() => &it.entry.chunks,
+            _ => std::slice::from_ref(&self.meta().position),
+        }
+    }
+
+    /// Returns its set of unacknowledged messages, and makes it do nothing when it is dropped.
+    pub(super) fn take_part(&mut self) -> Option<AckSet> {
+        self.settled = true;
+        self.part.take()
+    }
+
+    /// Returns another handle to the entry, which does nothing when it is dropped.
+    #[inline]
+    pub(super) fn share(&self) -> Delivery {
+        Delivery {
+            storage: self.storage.clone(),
+            acker: Arc::clone(&self.acker),
+            redeliveries: self.redeliveries,
+            settled: true,
+            part: None,
+        }
+    }
+
+    /// Applies the [`OnDrop`](crate::OnDrop) action, even if dropping it would do nothing.
+    pub(super) fn drop_unsettled(mut self) {
+        self.settled = false;
+    }
+}
+
+#[cold]
+fn ack_chunks(converted: &Converted, acker: &Acker) {
+    (converted.entry.chunks.iter()).for_each(|&chunk| acker.ack(chunk));
+}
+
+/// Rounds a redelivery delay up to milliseconds, saturating.
+pub(super) fn delay_ms(delay: Duration) -> u32 {
+    u32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
 impl Drop for Delivery {
     #[inline]
     fn drop(&mut self) {
         if !self.settled {
-            self.acker.dropped(self.position());
+            self.acker.dropped(self.positions());
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Receiving entries by reference.
 
+use pelton_codec::Stored;
+
 use super::acks::Acker;
 use super::window::Window;
-use super::{Consumer, Entry, Next, count_received};
+use super::{Consumer, Delivery, Entry, Next, count_received};
 use crate::Verdict;
 use crate::error::RecvError;
 use crate::port::{ConsumerHandle, Data, EntryMeta};
@@ -71,6 +73,8 @@ impl Consumer {
             count += match next {
                 Next::Run => self.drain_run(max - count, &mut handle),
                 Next::Inline => self.drain_inline(&mut handle),
+                Next::Converted => self.drain_converted(&mut handle),
+                Next::Failure => break,
             };
         }
         count
@@ -92,11 +96,14 @@ impl Consumer {
             handling: None,
         };
         for index in first..end {
-            let slot = run.first_slot + index;
+            let stored = Stored::at(block, run.first_slot + index);
+            if !stored.is_native() {
+                break;
+            }
             let entry = Entry::new(
-                block.properties(slot),
-                block.body(slot),
-                block.meta(slot),
+                stored.annotations,
+                stored.body,
+                stored.meta,
                 run.redeliveries,
                 run.still.as_deref(),
             );
@@ -129,6 +136,26 @@ impl Consumer {
             handling: None,
         };
         verdicts.call(Entry::new(&[], entry.body(), entry.meta(), 0, None), handle);
+        1
+    }
+
+    #[inline]
+    fn drain_converted(&mut self, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
+        /// Applies the verdict even if `handle` panics.
+        struct Settle(Option<Delivery>, Verdict);
+        impl Drop for Settle {
+            fn drop(&mut self) {
+                match (self.0.take(), self.1) {
+                    (Some(delivery), Verdict::Ack) => delivery.ack(),
+                    (Some(delivery), Verdict::Nack) => delivery.nack(),
+                    (Some(delivery), Verdict::Reject) => delivery.reject(),
+                    (None, _) => {}
+                }
+            }
+        }
+        let mut settle = Settle(self.take_converted(), Verdict::Nack);
+        let Some(delivery) = &settle.0 else { return 0 };
+        settle.1 = handle(delivery.entry());
         1
     }
 }

@@ -35,6 +35,8 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the entry's position. Positions increase within a topic, but may have gaps.
+    ///
+    /// A chunked message has the position of its last chunk.
     #[must_use]
     #[inline]
     pub fn position(&self) -> Position {
@@ -65,6 +67,9 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the payload of the first of [`Entry::messages`], or an empty slice if there is none.
+    ///
+    /// An entry can be a batch, and Pulsar clients batch by default. To see every message, use
+    /// [`Entry::messages`] or [`Consumer::recv_message`](crate::Consumer::recv_message).
     #[must_use]
     #[inline]
     pub fn payload(&self) -> &'a [u8] {
@@ -131,18 +136,21 @@ impl<'a> Entry<'a> {
         self.redeliveries
     }
 
-    /// Returns the entry's properties, in which a dead letter records its origin and reason.
+    /// Returns the entry's properties, in which a dead letter records its origin and reason. Those
+    /// that a producer sets are in [`Message::properties`](struct@Message#structfield.properties).
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
         Properties::of(self.properties)
     }
 
-    /// Returns the encoded messages as stored. See [`Messages`] for the format.
+    /// Returns the encoded messages. See [`Messages`] for the format, to which the entries of Pulsar
+    /// clients are converted.
     #[must_use]
     pub fn body(&self) -> &'a [u8] {
         self.body
     }
 
+    #[inline]
     fn first(&self) -> Message<'a> {
         self.messages().next().unwrap_or_default()
     }

@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use pelton_codec::{Decoded, Decoder, Stored};
+use pelton_shard::log;
 
 use super::entry::Entry;
-use crate::Verdict;
 use crate::context::TopicContext;
 use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
@@ -15,6 +17,7 @@ use crate::port::{
     ShardHandle,
 };
 use crate::producer::{ForwardFn, Forwarder};
+use crate::{Clock, Verdict};
 
 /// An entry passed to a [handler](crate::SubscribeBuilder::handler). Dereferences to [`Entry`].
 pub struct HandlerDelivery<'a> {
@@ -25,7 +28,7 @@ pub struct HandlerDelivery<'a> {
 impl HandlerDelivery<'_> {
     /// Publishes a message to another topic, provided that the handler returns [`Verdict::Ack`].
     ///
-    /// Only the key and payload are forwarded; delivery options are ignored.
+    /// The key, payload, properties and event time are forwarded; delivery options are ignored.
     ///
     /// Forwarding is at least once: the current entry is acknowledged after everything forwarded is
     /// stored, and redelivered if any of it is refused.
@@ -65,20 +68,46 @@ impl fmt::Debug for HandlerDelivery<'_> {
     }
 }
 
+/// The first entry that a handler could not decode.
+type FirstError = Arc<OnceLock<RecvError>>;
+
 /// Adapts the user's closure to the shard's interface.
 pub(super) fn wrap(
     mut handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
-) -> Handler {
-    Handler::new(move |delivery: &ShardDelivery<'_>| {
+    topic: &TopicContext,
+    subscription: &str,
+) -> (Handler, FirstError) {
+    let error = FirstError::default();
+    let mut converter = Converter {
+        decoder: Decoder::default(),
+        clock: topic.engine.clock.clone(),
+        topic: topic.name.clone(),
+        subscription: subscription.to_owned(),
+        error: Arc::clone(&error),
+    };
+    let handler = Handler::new(move |delivery: &ShardDelivery<'_>| {
         let forward = |to: &ForwardTo, body: &[u8], messages: u32, hash: u32| {
             delivery.forward(to, body, messages, hash)
         };
-        let redeliveries = delivery.redelivery_count();
-        let unacked = delivery.still();
+        let mut stored = Stored {
+            meta: delivery.meta(),
+            annotations: delivery.properties(),
+            body: delivery.body(),
+        };
+        let decoded;
+        if !stored.is_native() {
+            let Some(entry) = converter.decode(stored, delivery) else {
+                return Verdict::Ack;
+            };
+            decoded = entry;
+            (stored.meta, stored.annotations, stored.body) =
+                (&decoded.meta, &decoded.annotations, &decoded.body);
+        }
+        let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
         let entry = Entry::new(
-            delivery.properties(),
-            delivery.body(),
-            delivery.meta(),
+            stored.annotations,
+            stored.body,
+            stored.meta,
             redeliveries,
             unacked,
         );
@@ -86,7 +115,36 @@ pub(super) fn wrap(
             entry,
             forward: &forward,
         })
-    })
+    });
+    (handler, error)
+}
+
+/// Decodes the entries of Pulsar clients for a handler.
+struct Converter {
+    decoder: Decoder,
+    clock: Clock,
+    topic: String,
+    subscription: String,
+    error: FirstError,
+}
+
+impl Converter {
+    /// Also tells the shard which entries the verdict is for: none if the result is `None`.
+    #[inline(never)]
+    fn decode(&mut self, stored: Stored<'_>, delivery: &ShardDelivery<'_>) -> Option<Decoded> {
+        let mut decoded = self.decoder.decode(stored, self.clock.now_ns());
+        while let Some((position, cause)) = self.decoder.next_failure() {
+            let error = RecvError::undecodable(&self.topic, &self.subscription, position, cause);
+            log!(ERROR, "undecodable_entry", "{error}");
+            let _ = self.error.set(error);
+        }
+        match &mut decoded {
+            Some(entry) if entry.chunks.is_empty() => {}
+            Some(entry) => delivery.settle_instead(std::mem::take(&mut entry.chunks)),
+            None => delivery.settle_instead(Box::default()),
+        }
+        decoded
+    }
 }
 
 /// Keeps a [handler](crate::SubscribeBuilder::handler) attached.
@@ -98,6 +156,7 @@ pub struct HandlerGuard {
     subscription: String,
     id: ConsumerId,
     signal: Arc<ConsumerSignal>,
+    error: FirstError,
 }
 
 impl HandlerGuard {
@@ -106,12 +165,14 @@ impl HandlerGuard {
         subscription: String,
         id: ConsumerId,
         signal: Arc<ConsumerSignal>,
+        error: FirstError,
     ) -> HandlerGuard {
         HandlerGuard {
             topic,
             subscription,
             id,
             signal,
+            error,
         }
     }
 
@@ -126,17 +187,13 @@ impl HandlerGuard {
         self.signal.closed()
     }
 
-    /// Returns [`RecvError::ForeignEntry`] while the handler is stalled at an entry that `pelton
-    /// serve` wrote.
+    /// Returns [`RecvError::Undecodable`] for the first entry that could not be decoded.
     ///
-    /// The handler stays attached, and continues after a seek past that entry.
+    /// The handler is not called for such entries, and continues with the next. They are logged, and
+    /// stay unacknowledged until it is detached and another consumer settles them.
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
-        Some(RecvError::ForeignEntry {
-            position: self.signal.foreign_entry()?,
-            topic: self.topic.name.clone(),
-            subscription: self.subscription.clone(),
-        })
+        self.error.get().cloned()
     }
 
     /// Returns `true` if the topic is terminated and the subscription has acknowledged every entry.
@@ -169,6 +226,7 @@ impl fmt::Debug for HandlerGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HandlerGuard")
             .field("topic", &self.topic.name)
+            .field("subscription", &self.subscription)
             .field("detached", &self.detached())
             .finish_non_exhaustive()
     }

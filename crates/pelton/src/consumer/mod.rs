@@ -2,12 +2,16 @@
 
 mod acks;
 mod builder;
+mod by_message;
+mod convert;
 mod delivery;
 mod each;
 mod entry;
 mod handler;
+mod key_check;
 pub(crate) mod position;
 mod reader;
+mod received;
 mod window;
 
 use std::fmt;
@@ -17,14 +21,17 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use self::acks::Acker;
+use self::by_message::OpenBatch;
+use self::convert::Converter;
 use self::delivery::Storage;
+use self::key_check::KeyCheck;
 use self::position::Cursor;
 use self::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, Data, InlineReceiver, Popped, Request, Run};
+use crate::port::{AckSet, ConsumerHandle, Data, Encoding, InlineReceiver, Popped, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo, SubscriptionKind};
@@ -36,6 +43,7 @@ pub use entry::Entry;
 pub use handler::{HandlerDelivery, HandlerGuard};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
+pub use received::{IntoMessages, ReceivedMessage};
 
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///
@@ -72,6 +80,9 @@ pub struct Consumer {
     /// The number of entries taken from `current`.
     taken: u32,
     inline: InlineReceiver,
+    converter: Converter,
+    batch: OpenBatch,
+    key_check: KeyCheck,
     waiter: Waiter,
     coop: Coop,
     topic: Arc<TopicContext>,
@@ -85,6 +96,9 @@ pub struct Consumer {
 enum Next {
     Run,
     Inline,
+    Converted,
+    /// There is an entry that cannot be decoded.
+    Failure,
 }
 
 impl Consumer {
@@ -106,12 +120,14 @@ impl Consumer {
         &self.subscription
     }
 
-    /// Receives the next entry, blocking until one is available.
+    /// Receives the next entry, blocking until one is available. It may be a whole batch; see
+    /// [`Consumer::recv_message`].
     ///
     /// # Errors
     /// - [`RecvError::Closed`] if the engine has shut down and no queued entries remain.
     /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
-    /// - [`RecvError::ForeignEntry`] if `pelton serve` wrote the next entry.
+    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. Later ones can still be
+    ///   received.
     /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         Ok(self
@@ -271,10 +287,7 @@ impl Consumer {
     /// consumer.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
-            self.acker.push_ack(Data::AckCumulative {
-                consumer: self.acker.id(),
-                position: delivery.position(),
-            });
+            self.send_cumulative(delivery, &[]);
         }
         Ok(())
     }
@@ -309,8 +322,7 @@ impl Consumer {
             return self.ack_cumulative(delivery);
         }
         if self.check_cumulative(delivery)? {
-            self.acker
-                .ack_part(delivery.position(), set.words().into(), true);
+            self.send_cumulative(delivery, set.words());
         }
         Ok(())
     }
@@ -332,7 +344,8 @@ impl Consumer {
     ///
     /// Unknown and already acknowledged positions are ignored.
     pub fn ack_position(&mut self, position: Position) {
-        self.acker.ack(position);
+        let entries = self.converter.entries_of(&position);
+        entries.iter().for_each(|&entry| self.acker.ack(entry));
     }
 
     /// Blocks until all acks that happened before this call have reached the topic's durability.
@@ -396,7 +409,7 @@ impl Consumer {
     /// Blocks until an entry is available. Returns `false` on timeout.
     fn wait_for_entry(&mut self, timeout: Option<Duration>) -> Result<bool, RecvError> {
         if self.has_entry() {
-            return Ok(true);
+            return self.take_failure().map(|()| true);
         }
         if !self.waiter.may_block() {
             return Err(self.end().unwrap_or_else(|| self.would_block()));
@@ -414,6 +427,7 @@ impl Consumer {
             end.map(Err)
         });
         self.waiter = waiter;
+        self.take_failure()?;
         arrived.unwrap_or(Ok(false))
     }
 
@@ -432,14 +446,14 @@ impl Consumer {
         let end = self.end();
         match (self.take(), end) {
             (Some(delivery), _) => Some(Ok(delivery)),
-            (None, Some(end)) => Some(Err(end)),
-            (None, None) => None,
+            (None, end) => self.take_failure().err().or(end).map(Err),
         }
     }
 
     /// Fails if no entry is queued and none will follow.
     #[inline]
     fn check_end(&mut self) -> Result<(), RecvError> {
+        self.take_failure()?;
         // Check for the end first, so that entries pushed before it are not missed.
         match self.end() {
             Some(end) if !self.has_entry() => Err(end),
@@ -453,9 +467,6 @@ impl Consumer {
         if self.handle.is_closed() {
             return Some(self.closed());
         }
-        if let Some(position) = self.handle.signal().foreign_entry() {
-            return Some(self.foreign_entry(position));
-        }
         self.handle.signal().at_end().then(|| self.end_of_topic())
     }
 
@@ -465,8 +476,10 @@ impl Consumer {
 
     #[inline(always)]
     fn take(&mut self) -> Option<Delivery> {
-        if self.next()? == Next::Run {
-            return self.take_from_run();
+        match self.next()? {
+            Next::Inline => {}
+            Next::Run => return self.take_from_run(),
+            Next::Converted | Next::Failure => return self.take_converted(),
         }
         let entry = self.inline.front(self.handle.arrivals())?;
         count_received(&mut self.handle, &mut self.window, entry.meta().messages);
@@ -508,7 +521,7 @@ impl Consumer {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Next> {
-        if !self.handle.is_reset_pending() {
+        if !self.handle.is_reset_pending() && self.converter.is_idle() {
             if self.current.is_none() {
                 if self.inline.front(self.handle.arrivals()).is_some() {
                     return Some(Next::Inline);
@@ -517,11 +530,10 @@ impl Consumer {
                     self.handle.resume_dispatch();
                     return None;
                 }
-            } else if self
-                .current
-                .as_ref()
-                .is_some_and(|it| self.taken < it.count)
-            {
+            } else if self.current.as_ref().is_some_and(|it| {
+                self.taken < it.count
+                    && it.block.meta(it.first_slot + self.taken).encoding == Encoding::Native
+            }) {
                 return Some(Next::Run);
             }
         }
@@ -531,8 +543,13 @@ impl Consumer {
     /// Pops from the ring of runs until an entry is next.
     #[inline(never)]
     fn pop_next(&mut self) -> Option<Next> {
-        self.current = None;
         loop {
+            if !self.handle.is_reset_pending()
+                && let Some(next) = self.next_in_run()
+            {
+                return Some(next);
+            }
+            self.current = None;
             let is_empty = self.handle.is_empty();
             if !self.handle.is_reset_pending()
                 && self.inline.front(self.handle.arrivals()).is_some()
@@ -542,10 +559,7 @@ impl Consumer {
             let popped = if is_empty { None } else { self.handle.pop() };
             self.handle.resume_dispatch();
             match popped? {
-                Popped::Run(run) => {
-                    (self.current, self.taken) = (Some(run), 0);
-                    return Some(Next::Run);
-                }
+                Popped::Run(run) => (self.current, self.taken) = (Some(run), 0),
                 Popped::Reset => self.restart(),
             }
         }
@@ -566,6 +580,7 @@ impl Consumer {
     #[cold]
     fn restart(&mut self) {
         self.acker = self.acker.after_reset(&self.handle);
+        self.converter = Converter::default();
         let permits = self.window.reset(self.handle.resets());
         self.handle.grant(permits);
     }
@@ -575,15 +590,6 @@ impl Consumer {
         RecvError::Closed {
             topic: self.topic().to_owned(),
             subscription: self.subscription().to_owned(),
-        }
-    }
-
-    #[cold]
-    fn foreign_entry(&self, position: Position) -> RecvError {
-        RecvError::ForeignEntry {
-            topic: self.topic().to_owned(),
-            subscription: self.subscription().to_owned(),
-            position,
         }
     }
 
@@ -654,6 +660,7 @@ impl futures_core::Stream for Consumer {
     type Item = Delivery;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        self.poll_recv(context).map(Result::ok)
+        let polled = self.poll_recv(context);
+        polled.map(|result| result.map_err(|error| self.converter.put_back(error)).ok())
     }
 }

@@ -112,8 +112,8 @@ impl Reader {
     /// # Errors
     /// Same as [`Consumer::recv`].
     pub fn read(&mut self) -> Result<Delivery, RecvError> {
-        let delivery = self.consumer.recv()?;
-        Ok(self.mark_read(delivery))
+        let result = self.consumer.recv();
+        self.mark_read(result)
     }
 
     /// Returns the next entry if one is available, without blocking.
@@ -121,8 +121,8 @@ impl Reader {
     /// # Errors
     /// Same as [`Consumer::try_recv`].
     pub fn try_read(&mut self) -> Result<Option<Delivery>, RecvError> {
-        let delivery = self.consumer.try_recv()?;
-        Ok(delivery.map(|delivery| self.mark_read(delivery)))
+        let result = self.consumer.try_recv().transpose();
+        result.map(|it| self.mark_read(it)).transpose()
     }
 
     /// Like [`Reader::read`], but returns `Ok(None)` after `timeout`.
@@ -130,8 +130,8 @@ impl Reader {
     /// # Errors
     /// Same as [`Consumer::recv`].
     pub fn read_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
-        let delivery = self.consumer.recv_timeout(timeout)?;
-        Ok(delivery.map(|delivery| self.mark_read(delivery)))
+        let result = self.consumer.recv_timeout(timeout).transpose();
+        result.map(|it| self.mark_read(it)).transpose()
     }
 
     /// Polls for the next entry. Only the waker of the most recent call is woken.
@@ -140,7 +140,7 @@ impl Reader {
     /// Same as [`Consumer::recv`].
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
         let read = self.consumer.poll_recv(context);
-        read.map_ok(|delivery| self.mark_read(delivery))
+        read.map(|result| self.mark_read(result))
     }
 
     /// Returns `true` if the topic has an entry after the last one read.
@@ -180,11 +180,19 @@ impl Reader {
         self.consumer.reached_end()
     }
 
-    fn mark_read(&mut self, delivery: Delivery) -> Delivery {
-        let position = delivery.position();
+    /// An entry that cannot be decoded counts as read too.
+    fn mark_read(&mut self, result: Result<Delivery, RecvError>) -> Result<Delivery, RecvError> {
+        let position = match &result {
+            Ok(delivery) => delivery.position(),
+            Err(RecvError::Undecodable { position, .. }) => *position,
+            Err(_) => return result,
+        };
         self.consumer.ack_position(position);
-        (self.read, self.resets) = (Some(position), self.consumer.resets());
-        delivery
+        let resets = self.consumer.resets();
+        // An abandoned chunk is reported after later entries.
+        let earlier = self.read.filter(|_| self.resets == resets);
+        (self.read, self.resets) = (earlier.max(Some(position)), resets);
+        result
     }
 }
 

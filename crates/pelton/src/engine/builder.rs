@@ -25,7 +25,6 @@ impl Builder {
         Builder {
             options: EngineOptions {
                 dir,
-                format: crate::message::FORMAT,
                 ..EngineOptions::default()
             },
             has_auto_shards: false,

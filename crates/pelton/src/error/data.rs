@@ -295,10 +295,33 @@ pub enum RecvError {
         /// The subscription.
         subscription: String,
     },
-    /// The next entry was written by `pelton serve`, whose format the library cannot decode. It stays
-    /// in the backlog, and nothing after it is delivered until the subscription is moved past it.
+    /// An entry from a Pulsar client cannot be decoded. **The consumer remains usable:** the next
+    /// call continues with the following entry.
+    ///
+    /// The entry stays unacknowledged, and is redelivered once the consumer closes. To remove it,
+    /// call [`ack_position`](crate::Consumer::ack_position) or
+    /// [`reject_position`](crate::Consumer::reject_position). A cumulative ack of a later entry
+    /// covers it too. Each chunk of a chunked message is reported separately.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in the server's format; consume it through `pelton serve`, or seek past it",
+        "receiving entry {}:{} from subscription {subscription:?} of {topic:?} failed: {cause}; it \
+         stays unacknowledged, so consume it with a Pulsar client, or ack or reject its position",
+        position.ledger,
+        position.entry
+    )]
+    #[non_exhaustive]
+    Undecodable {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// The entry.
+        position: crate::Position,
+        /// The reason.
+        cause: crate::DecodeError,
+    },
+    /// No longer returned: the library reads the entries of Pulsar clients.
+    #[error(
+        "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in another format",
         position.ledger,
         position.entry
     )]
@@ -310,6 +333,23 @@ pub enum RecvError {
         /// The entry.
         position: crate::Position,
     },
+}
+
+impl RecvError {
+    #[cold]
+    pub(crate) fn undecodable(
+        topic: &str,
+        subscription: &str,
+        position: crate::Position,
+        cause: crate::DecodeError,
+    ) -> RecvError {
+        RecvError::Undecodable {
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
+            position,
+            cause,
+        }
+    }
 }
 
 /// An error sending or flushing acknowledgments.

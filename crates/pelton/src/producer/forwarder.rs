@@ -56,13 +56,11 @@ impl Forwarder {
         forward: &ForwardFn<'_>,
         message: &Message<'_>,
     ) -> Result<(), ForwardError> {
-        let (bytes, max) = (message.framed_bytes(), self.topic.entry_limit.bytes);
-        if bytes > max || message.key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
-            return Err(ForwardError::TooLarge {
-                topic: self.topic.name.clone(),
-                bytes,
-                max,
-            });
+        let bytes = message.framed_bytes();
+        if bytes > self.topic.entry_limit.bytes
+            || message.key.is_some_and(|key| key.len() > KEY_BYTES_MAX)
+        {
+            return Err(self.too_large(bytes));
         }
         self.body.clear();
         frame(&mut self.body, message);
@@ -76,7 +74,20 @@ impl Forwarder {
         messages: u32,
         key_hash: u32,
     ) -> Result<(), ForwardError> {
+        // A decompressed or reassembled entry can exceed the limit.
+        if body.len() > self.topic.entry_limit.bytes {
+            return Err(self.too_large(body.len()));
+        }
         forward(&self.to, body, messages, key_hash).map_err(|error| self.refused(error))
+    }
+
+    #[cold]
+    fn too_large(&self, bytes: usize) -> ForwardError {
+        ForwardError::TooLarge {
+            topic: self.topic.name.clone(),
+            bytes,
+            max: self.topic.entry_limit.bytes,
+        }
     }
 
     fn refused(&self, error: ShardForwardError) -> ForwardError {

@@ -2,6 +2,7 @@
 
 mod attributes;
 mod builder;
+mod by_key;
 mod claim;
 mod forwarder;
 mod receipt;
@@ -117,7 +118,7 @@ impl Producer {
     /// Fails like [`Producer::send`], and if the key is too long.
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        self.check(message.key, message.payload.len())?;
+        self.check_message(&message)?;
         self.wait_for_room(message.framed_bytes())?;
         self.push_one(&message);
         self.handle.notify();
@@ -149,7 +150,7 @@ impl Producer {
         message: Message<'m>,
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
         let checked = self
-            .check(message.key, message.payload.len())
+            .check_message(&message)
             .and_then(|()| self.reserve(message.framed_bytes(), None));
         match checked {
             Ok(true) => {
@@ -192,7 +193,7 @@ impl Producer {
         let mut pushed = NotifyOnDrop(self, 0);
         while room && let Some(message) = messages.next() {
             let message = message.into();
-            pushed.0.check(message.key, message.payload.len())?;
+            pushed.0.check_message(&message)?;
             pushed.0.handle.reserve_admitted(message.framed_bytes());
             pushed.0.push_one(&message);
             pushed.1 += 1;
@@ -209,7 +210,8 @@ impl Producer {
 
     /// Sends several messages as one entry. Blocks while the queue is full.
     ///
-    /// The batch is stored atomically, and dispatched by the key of its first message.
+    /// The batch is stored atomically, and dispatched by the key of its first message. If the keys
+    /// differ and a subscription is KeyShared, use [`Producer::send_batch_by_key`].
     ///
     /// # Errors
     /// Fails like [`Producer::send_message`], and if the batch is empty or has more than
@@ -320,6 +322,11 @@ impl Producer {
     }
 
     #[inline(always)]
+    fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
+        self.check(message.key, message.frame().content_bytes())
+    }
+
+    #[inline(always)]
     fn check(&self, key: Option<&[u8]>, payload_bytes: usize) -> Result<(), SendError> {
         let (bytes, key_bytes) = (framed_bytes(key, payload_bytes), key.map_or(0, <[u8]>::len));
         if bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX {
@@ -355,7 +362,7 @@ impl Producer {
         let topic = || self.topic.name.clone();
         let mut attributes = EntryAttributes::default();
         for message in messages {
-            self.check(message.key, message.payload.len())?;
+            self.check_message(&message)?;
             attributes.messages += 1;
             attributes.add(&message, &self.clock);
             if attributes.messages > MESSAGES_PER_ENTRY_MAX {
@@ -477,8 +484,10 @@ impl Producer {
             &attributes,
             #[inline(always)]
             |_, body| match body.inline(message.framed_bytes()) {
-                Some(body) => frame_in_place(body, message.key).copy_from_slice(message.payload),
-                None => {
+                Some(body) if !message.frame().has_attributes() => {
+                    frame_in_place(body, message.key).copy_from_slice(message.payload)
+                }
+                _ => {
                     is_inline = false;
                     let buffer = body.empty_buffer();
                     buffer.reserve(message.framed_bytes());

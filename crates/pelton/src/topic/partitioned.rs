@@ -222,17 +222,16 @@ impl PartitionedConsumer {
         &mut self,
         waker: Option<&Waker>,
     ) -> Option<Result<(usize, Delivery), RecvError>> {
-        let (mut end, mut foreign, mut all_ended) = (None, None, true);
+        let (mut end, mut all_ended) = (None, true);
         for _ in 0..self.consumers.len() {
             self.last = (self.last + 1) % self.consumers.len();
             match self.consumers[self.last].take_or_end(waker) {
                 Some(Ok(delivery)) => return Some(Ok((self.last, delivery))),
-                Some(Err(error @ RecvError::ForeignEntry { .. })) => foreign = Some(Err(error)),
+                Some(Err(error @ RecvError::Undecodable { .. })) => return Some(Err(error)),
                 Some(Err(error)) => end = Some(Err(error)),
                 None => all_ended = false,
             }
         }
-        // Reported as soon as the others are idle, or this partition would stall unnoticed.
-        foreign.or(end.filter(|_| all_ended))
+        end.filter(|_| all_ended)
     }
 }

@@ -12,6 +12,7 @@ mod skip;
 mod asynchronous;
 mod backup;
 mod balance;
+mod batches;
 mod claims;
 mod cpus;
 mod dead_letters;

@@ -13,6 +13,7 @@ mod cases;
 mod chunks;
 mod client;
 mod compat;
+mod conversion;
 mod cpus;
 mod descriptors;
 mod driven;

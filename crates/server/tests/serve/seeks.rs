@@ -1,8 +1,7 @@
-//! Seeks by time, the acked tail, the last message id, and directories shared with the library.
+//! Seeks by time, the acked tail and the last message id.
 
 use std::path::Path;
 
-use pelton::{Engine, InitialPosition, RecvError, Verdict};
 use pelton_wire::commands::{Command, GetLastMessageId, Seek, SubType, Subscribe};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, encode_entry_before};
 
@@ -219,81 +218,4 @@ fn wait_until(mut holds: impl FnMut() -> bool) {
         assert!(started.elapsed() < TIMEOUT);
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
-}
-
-/// Its length makes a library entry start like a Pulsar entry.
-const LOOKALIKE: [u8; 0x010e] = [0; 0x010e];
-
-fn open_library(dir: &Path) -> (Engine, pelton::Topic) {
-    let engine = Engine::builder(dir).shards(1).open().unwrap();
-    let topic = engine
-        .topic("persistent://public/default/t")
-        .open()
-        .unwrap();
-    (engine, topic)
-}
-
-/// Subscription "s" has a backlog of: server, library, library, server.
-fn mixed_directory() -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    start(dir.path(), &[]).backlog(SubType::Exclusive, 1);
-    {
-        let (_engine, topic) = open_library(dir.path());
-        let mut producer = topic.producer().open().unwrap();
-        for payload in [&LOOKALIKE[..], b"library"] {
-            producer.send(payload).unwrap().wait().unwrap();
-        }
-    }
-    start(dir.path(), &[]).backlog(SubType::Exclusive, 1);
-    dir
-}
-
-#[test]
-fn the_library_reports_entries_of_the_server() {
-    let dir = mixed_directory();
-    let (engine, topic) = open_library(dir.path());
-    let mut consumer = topic.subscribe("s").open().unwrap();
-    let error = consumer.recv().unwrap_err();
-    let RecvError::ForeignEntry { mut position, .. } = error else {
-        panic!("{error}")
-    };
-    assert_eq!(consumer.try_recv().unwrap_err(), error);
-    assert_eq!(consumer.for_each(9, |_| Verdict::Ack), Err(error.clone()));
-    consumer.close().unwrap();
-    let handler = topic.subscribe("s").handler(|_| Verdict::Ack).unwrap();
-    wait_until(|| handler.error().is_some());
-    assert_eq!(handler.error(), Some(error));
-
-    let mut reader = topic.reader(InitialPosition::Earliest).open().unwrap();
-    assert!(matches!(reader.read(), Err(RecvError::ForeignEntry { .. })));
-    position.entry += 1;
-    reader.seek(InitialPosition::At(position)).unwrap();
-    assert_eq!(reader.read().unwrap().payload(), LOOKALIKE);
-    assert_eq!(reader.read().unwrap().payload(), b"library");
-    assert!(matches!(reader.read(), Err(RecvError::ForeignEntry { .. })));
-    drop((reader, handler, topic, engine));
-    assert_eq!(start(dir.path(), &[]).stat("msgBacklog"), 4);
-}
-
-#[test]
-fn the_server_reports_entries_of_the_library() {
-    let dir = mixed_directory();
-    let server = start(dir.path(), &[]);
-    let mut client = server.backlog(SubType::Exclusive, 0);
-    consume(&mut client, 1);
-    client.flow(CONSUMER, 10);
-    for backlog in [3, 2] {
-        let error = client.expect("an error", |command| match command {
-            Command::Message(_) => panic!("an entry of the library was delivered"),
-            Command::Error(error) => Some(error.message.to_owned()),
-            _ => None,
-        });
-        assert!(error.contains("another format"), "{error}");
-        server.expect_log(&["foreign_entry", "another format"]);
-        let refused = client.subscribe("t", "s", SubType::Shared, 7);
-        assert_eq!(refused, Err(format!("NotAllowed: {error}")));
-        assert_eq!(server.stat("msgBacklog"), backlog);
-        server.post(&format!("{TOPIC}/subscription/s/skip/1"), "");
-    }
-    assert_eq!(client.receive(), [0]);
 }

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use pelton_broker::flow::Granter;
-use pelton_broker::storage::{LARGE_BYTES, Position};
+use pelton_broker::storage::LARGE_BYTES;
 use pelton_broker::{Appended, ConsumerId, Event, Run};
 use pelton_rings::{Full, Sender};
 use pelton_sys::Clock;
@@ -61,8 +61,6 @@ pub(crate) struct ConsumerPort {
     resume_runs: u8,
     /// It was given a large block since memory was last short.
     has_large: bool,
-    /// Whether `signal` may report a foreign entry. Saves a shared-memory access per run.
-    at_foreign_entry: bool,
 }
 
 #[derive(Debug)]
@@ -130,7 +128,6 @@ impl Consumers {
             paused: false,
             resume_runs: 0,
             has_large: false,
-            at_foreign_entry: false,
         };
         self.ports.insert(slot, port);
         Some(slot)
@@ -232,15 +229,6 @@ impl Consumers {
         }
     }
 
-    /// Tells a consumer that dispatch has stopped at an entry it cannot decode.
-    #[cold]
-    pub(crate) fn set_foreign_entry(&mut self, slot: u32, position: Position) {
-        if let Some(port) = self.ports.get_mut(slot) {
-            port.at_foreign_entry = true;
-            port.signal.set_foreign_entry(position);
-        }
-    }
-
     #[inline(always)]
     pub(crate) fn id_of(&self, slot: u32) -> Option<ConsumerId> {
         self.ports.get(slot)?.id
@@ -258,10 +246,6 @@ impl Consumers {
         let Some(port) = find(&mut self.ports, consumer) else {
             return;
         };
-        if port.at_foreign_entry {
-            port.at_foreign_entry = false;
-            port.signal.clear_foreign_entry();
-        }
         match &mut port.sink {
             Sink::Ring { ring, spilled, .. } => {
                 port.has_large |= run.block.capacity() > LARGE_BYTES;
@@ -294,7 +278,7 @@ impl Consumers {
     ) -> bool {
         let consumer = entry.consumer;
         let port = self.ports.get_mut(consumer.slot);
-        let Some(port) = port.filter(|it| it.id == Some(consumer) && !it.at_foreign_entry) else {
+        let Some(port) = port.filter(|it| it.id == Some(consumer)) else {
             return false;
         };
         match &mut port.sink {

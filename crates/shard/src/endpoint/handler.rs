@@ -76,17 +76,17 @@ impl Verdicts {
         &mut self,
         verdict: Verdict,
         consumer: ConsumerId,
-        position: Position,
+        entries: &[Position],
         forwards: &mut Forwards,
     ) {
         let list = match verdict {
-            Verdict::Ack if forwards.commit(consumer, position) => return,
-            Verdict::Ack => return self.acked.push(position),
+            Verdict::Ack if forwards.commit(consumer, entries) => return,
+            Verdict::Ack => return self.acked.extend_from_slice(entries),
             Verdict::Nack => &mut self.nacked,
             Verdict::Reject => &mut self.rejected,
         };
         forwards.rollback();
-        list.push(position);
+        list.extend_from_slice(entries);
     }
 
     /// Passes the verdicts to the broker and clears them.
@@ -169,12 +169,16 @@ impl HandlerPort {
                 Entries::Inline(entry) => HandlerDelivery::inline(entry, forwards),
             };
             let (position, verdict) = (delivery.position(), self.handler.call(&delivery));
+            let instead = delivery.into_settled();
             let Some(verdict) = verdict else {
                 forwards.rollback();
                 verdicts.panicked = true;
                 return;
             };
-            verdicts.record(verdict, consumer, position, forwards);
+            match instead {
+                None => verdicts.record(verdict, consumer, &[position], forwards),
+                Some(entries) => verdicts.record(verdict, consumer, &entries, forwards),
+            }
         }
         self.granter.received(messages);
         verdicts.granted |= self.granter.grant(messages) == Grant::Ring;

@@ -73,6 +73,8 @@ pub(crate) struct Forwards {
 struct PendingAck {
     consumer: ConsumerId,
     position: Position,
+    /// The other chunks of a chunked message.
+    earlier: Vec<Position>,
     replies_left: usize,
     refused: bool,
 }
@@ -125,18 +127,23 @@ impl Forwards {
         Ok(())
     }
 
-    /// Commits the forwards of a call that acked its entry. Returns false if there are none, in
-    /// which case the entry can be acked immediately.
+    /// Commits the forwards of a call that acked `entries`. Returns false if there are none, in
+    /// which case the entries can be acked immediately.
     #[inline]
-    pub(crate) fn commit(&mut self, consumer: ConsumerId, position: Position) -> bool {
+    pub(crate) fn commit(&mut self, consumer: ConsumerId, entries: &[Position]) -> bool {
         let replies_left = self.staged.len() - self.committed;
         if replies_left == 0 {
             return false;
         }
+        let Some((&position, earlier)) = entries.split_last() else {
+            self.rollback();
+            return false;
+        };
         // Takes the vacant key that the staged forwards carry as their token.
         self.pending_acks.insert(PendingAck {
             consumer,
             position,
+            earlier: earlier.to_vec(),
             replies_left,
             refused: false,
         });
@@ -166,24 +173,31 @@ impl Forwards {
         }
     }
 
-    /// Handles a reply from shard `from`. The last one for a source entry returns its ack or nack.
-    pub(crate) fn on_reply(&mut self, from: u32, reply: ForwardReply) -> Option<Data> {
+    /// Handles a reply from shard `from`. The last one for a source message returns the acks or nacks
+    /// of its entries.
+    pub(crate) fn on_reply(
+        &mut self,
+        from: u32,
+        reply: ForwardReply,
+    ) -> impl Iterator<Item = Data> + use<> {
+        self.count_reply(from, reply).into_iter().flat_map(|done| {
+            let (consumer, refused) = (done.consumer, done.refused);
+            let entries = done.earlier.into_iter().chain([done.position]);
+            entries.map(move |position| match refused {
+                true => Data::Nack { consumer, position },
+                false => Data::Ack { consumer, position },
+            })
+        })
+    }
+
+    fn count_reply(&mut self, from: u32, reply: ForwardReply) -> Option<PendingAck> {
         self.recycle(reply.body);
         self.in_flight[from as usize] -= 1;
         let key = reply.token.0 as usize;
         let pending = self.pending_acks.get_mut(key)?;
         pending.replies_left -= 1;
         pending.refused |= !reply.stored;
-        if pending.replies_left > 0 {
-            return None;
-        }
-        let done = self.pending_acks.remove(key);
-        let (consumer, position) = (done.consumer, done.position);
-        Some(if done.refused {
-            Data::Nack { consumer, position }
-        } else {
-            Data::Ack { consumer, position }
-        })
+        (pending.replies_left == 0).then(|| self.pending_acks.remove(key))
     }
 
     /// Returns the slots of handlers that may have forwards in flight to a shard other than this
@@ -222,19 +236,19 @@ mod tests {
         let mut forwards = Forwards::new(0, 2);
         forwards.forward(&to, b"a", 1, 0).unwrap();
         forwards.forward(&to, b"b", 1, 0).unwrap();
-        assert!(forwards.commit(consumer, position));
+        assert!(forwards.commit(consumer, &[position]));
         forwards.forward(&to, b"c", 1, 0).unwrap();
         forwards.rollback();
-        assert!(!forwards.commit(consumer, position));
+        assert!(!forwards.commit(consumer, &[position]));
 
         let mut replies = Vec::new();
         forwards.drain_committed(|_, entry| replies.push(entry.into_reply()));
         let [a, mut b] = replies.try_into().unwrap();
         assert_eq!([&a.body, &b.body], [b"a", b"b"]);
         b.stored = true;
-        assert_eq!(forwards.on_reply(1, a), None);
+        assert_eq!(forwards.on_reply(1, a).next(), None);
         assert_eq!(
-            forwards.on_reply(1, b),
+            forwards.on_reply(1, b).next(),
             Some(Data::Nack { consumer, position })
         );
         assert_eq!(forwards.in_flight, [0, 0]);

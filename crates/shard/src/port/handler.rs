@@ -1,6 +1,6 @@
 //! Consumers that run on the shard's thread.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::fmt;
 
 use pelton_broker::storage::{EntryMeta, Position};
@@ -87,6 +87,7 @@ pub struct HandlerDelivery<'a> {
     redeliveries: u32,
     still: Option<&'a [u64]>,
     forwards: RefCell<&'a mut Forwards>,
+    settles: OnceCell<Box<[Position]>>,
 }
 
 impl<'a> HandlerDelivery<'a> {
@@ -98,6 +99,7 @@ impl<'a> HandlerDelivery<'a> {
             redeliveries: run.redeliveries,
             still: run.still.as_deref(),
             forwards: RefCell::new(forwards),
+            settles: OnceCell::new(),
         }
     }
 
@@ -110,6 +112,7 @@ impl<'a> HandlerDelivery<'a> {
             redeliveries: 0,
             still: None,
             forwards: RefCell::new(forwards),
+            settles: OnceCell::new(),
         }
     }
 
@@ -147,6 +150,18 @@ impl<'a> HandlerDelivery<'a> {
     #[must_use]
     pub fn still(&self) -> Option<&[u64]> {
         self.still
+    }
+
+    /// Makes the verdict apply to `entries` instead of this entry. With none, the handler keeps this
+    /// entry unacknowledged. Only the first call has an effect.
+    pub fn settle_instead(&self, entries: Box<[Position]>) {
+        let _ = self.settles.set(entries);
+    }
+
+    /// Returns the argument of [`HandlerDelivery::settle_instead`], if that was called.
+    #[inline(always)]
+    pub(crate) fn into_settled(self) -> Option<Box<[Position]>> {
+        self.settles.into_inner()
     }
 
     /// Forwards encoded messages to another topic as one entry.

@@ -4,7 +4,7 @@
 //! Each one records how many arrivals precede it in the other ring, which keeps the two in order.
 
 use pelton_broker::Appended;
-use pelton_broker::storage::EntryMeta;
+use pelton_broker::storage::{Encoding, EntryMeta};
 use pelton_rings::{SlotReceiver, SlotSender, slots};
 
 /// A consumer that is further behind gets runs.
@@ -73,10 +73,10 @@ pub struct InlineSender(SlotSender<InlineEntry>);
 
 impl InlineSender {
     /// Pushes an entry that follows the first `arrivals` of the other ring. Returns false if it is
-    /// too large or the ring is full.
+    /// too large, needs conversion, or the ring is full.
     #[inline(always)]
     pub(crate) fn push(&mut self, entry: Appended<'_>, arrivals: usize) -> bool {
-        if entry.body.len() > BODY_BYTES {
+        if entry.body.len() > BODY_BYTES || entry.meta.encoding != Encoding::Native {
             return false;
         }
         let pushed = self.0.push_with(
@@ -130,6 +130,7 @@ mod tests {
             ordinal: 0,
             meta: Box::leak(Box::new(EntryMeta {
                 bytes: body.len() as u32,
+                encoding: Encoding::Native,
                 ..EntryMeta::default()
             })),
             body,
@@ -137,8 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_entry_and_a_full_ring_are_declined() {
+    fn a_large_or_pulsar_entry_and_a_full_ring_are_declined() {
         let (mut sender, mut receiver) = inline_ring();
+        let meta = &EntryMeta {
+            encoding: Encoding::Pulsar,
+            ..EntryMeta::default()
+        };
+        assert!(!sender.push(Appended { meta, ..entry(&[]) }, 0));
         assert!(!sender.push(entry(&[7; BODY_BYTES + 1]), 0));
         assert!((0..SLOTS).all(|_| sender.push(entry(&[7; BODY_BYTES]), 0)));
         assert!(!sender.push(entry(&[]), 0));

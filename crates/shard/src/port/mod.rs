@@ -280,6 +280,24 @@ pub enum Data {
         /// The entry.
         position: Position,
     },
+    /// Acknowledges the entries strictly between two others (Exclusive and Failover only).
+    AckBetween {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The earlier entry and the later one.
+        bounds: Box<[Position; 2]>,
+    },
+    /// Acknowledges one message of a batch.
+    AckMessage {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The entry.
+        position: Position,
+        /// The message's index in the batch.
+        index: u32,
+    },
+    /// Redelivers the chunks of a message together.
+    NackChunks(Box<NackChunks>),
     /// Redelivers all of the consumer's unacknowledged entries.
     NackAll {
         /// The consumer.
@@ -295,12 +313,15 @@ impl Data {
             Data::Ack { consumer, .. }
             | Data::AckRun { consumer, .. }
             | Data::AckCumulative { consumer, .. }
+            | Data::AckBetween { consumer, .. }
+            | Data::AckMessage { consumer, .. }
             | Data::Nack { consumer, .. }
             | Data::NackLater { consumer, .. }
             | Data::Release { consumer, .. }
             | Data::Reject { consumer, .. }
             | Data::NackAll { consumer } => *consumer,
             Data::AckPart(part) => part.consumer,
+            Data::NackChunks(nack) => nack.consumer,
         }
     }
 }
@@ -316,6 +337,17 @@ pub struct AckPart {
     pub still: Box<[u64]>,
     /// Whether all earlier entries are acknowledged too (Exclusive and Failover only).
     pub cumulative: bool,
+}
+
+/// See [`Data::NackChunks`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NackChunks {
+    /// The consumer.
+    pub consumer: ConsumerId,
+    /// The entries.
+    pub chunks: Box<[Position]>,
+    /// As in [`Data::NackLater`], or `None` for the usual backoff.
+    pub delay_ms: Option<u32>,
 }
 
 /// The statistics of one shard.

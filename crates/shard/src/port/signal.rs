@@ -4,8 +4,6 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fe
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-use pelton_broker::storage::Position;
-
 use super::memory::Line;
 use super::user_code::UserWaker;
 
@@ -199,9 +197,6 @@ pub struct ConsumerSignal {
     active: AtomicU32,
     /// Whether the end of a terminated topic was reached. Cleared by a seek.
     at_end: AtomicBool,
-    /// The foreign entry that dispatch has stopped at. Ledgers start at 1, so 0 means none.
-    foreign_ledger: AtomicU64,
-    foreign_entry: AtomicU64,
     /// The number of seeks. Each also pushes an `Arrival::Reset`.
     resets: AtomicU32,
     /// Whether dispatch is waiting for the ring to drain.
@@ -317,29 +312,6 @@ impl ConsumerSignal {
         fence(Ordering::SeqCst);
     }
 
-    /// The entry in another format that dispatch has stopped at. It follows what the ring holds.
-    #[inline]
-    #[must_use]
-    pub fn foreign_entry(&self) -> Option<Position> {
-        let ledger = self.foreign_ledger.load(Ordering::Acquire);
-        (ledger != 0).then(|| Position {
-            ledger,
-            entry: self.foreign_entry.load(Ordering::Relaxed),
-        })
-    }
-
-    pub(crate) fn set_foreign_entry(&self, position: Position) {
-        self.foreign_entry.store(position.entry, Ordering::Relaxed);
-        self.foreign_ledger
-            .store(position.ledger, Ordering::Release);
-        fence(Ordering::SeqCst);
-        self.delivered.ring();
-    }
-
-    pub(crate) fn clear_foreign_entry(&self) {
-        self.foreign_ledger.store(0, Ordering::Release);
-    }
-
     pub(crate) fn set_at_end(&self) {
         self.at_end.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -349,7 +321,6 @@ impl ConsumerSignal {
     /// Counts a seek. Must precede the push of its `Arrival::Reset`.
     pub(crate) fn reset(&self) {
         self.at_end.store(false, Ordering::Release);
-        self.clear_foreign_entry();
         self.resets.fetch_add(1, Ordering::AcqRel);
     }
 

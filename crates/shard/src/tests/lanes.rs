@@ -310,10 +310,10 @@ impl Fixture {
         let consumer = ConsumerId { slot: 0, serial: 1 };
         assert!(forwards.commit(
             consumer,
-            Position {
+            &[Position {
                 ledger: 1,
                 entry: number
-            }
+            }]
         ));
         self.peer.send_forwards();
     }

@@ -157,9 +157,6 @@ impl Shard {
                 }
             }
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
-            Effect::ForeignEntry { slot, position } => {
-                self.consumers.set_foreign_entry(slot, position)
-            }
             Effect::Terminated { producer } => self
                 .inbox
                 .producers_mut()

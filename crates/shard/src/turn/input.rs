@@ -204,11 +204,11 @@ impl Shard {
                 }
             }
             PeerMessage::ForwardReply(reply) => {
-                match self.outbox.forwards().on_reply(from, reply) {
+                for data in self.outbox.forwards().on_reply(from, reply) {
                     // A redelivery would be refused again, and the shutdown would never finish.
-                    Some(Data::Nack { .. }) if self.shutdown.is_some() => {}
-                    Some(data) => self.on_redirected(Redirected::Data(data), now),
-                    None => {}
+                    if self.shutdown.is_none() || !matches!(data, Data::Nack { .. }) {
+                        self.on_redirected(Redirected::Data(data), now);
+                    }
                 }
             }
             PeerMessage::Move(id, message) => {
@@ -280,6 +280,23 @@ fn to_event(data: &Data) -> Event<'_> {
             position,
             still: &[],
         },
+        Data::AckBetween {
+            consumer,
+            ref bounds,
+        } => Event::AckBetween {
+            consumer,
+            after: bounds[0],
+            before: bounds[1],
+        },
+        Data::AckMessage {
+            consumer,
+            position,
+            index,
+        } => Event::AckMessage {
+            consumer,
+            position,
+            index,
+        },
         Data::AckPart(ref part) => {
             let (consumer, position, still) = (part.consumer, part.position, &*part.still);
             match part.cumulative {
@@ -299,6 +316,11 @@ fn to_event(data: &Data) -> Event<'_> {
             consumer,
             position,
             delay_ns: None,
+        },
+        Data::NackChunks(ref nack) => Event::NackChunks {
+            consumer: nack.consumer,
+            chunks: &nack.chunks,
+            delay_ns: nack.delay_ms.map(|ms| u64::from(ms) * 1_000_000),
         },
         Data::NackLater {
             consumer,

@@ -3,11 +3,12 @@
 use std::sync::atomic::{Ordering, fence};
 use std::task::Waker;
 
-use pelton_shard::broker::storage::Position;
+use pelton_codec::DecodeError;
+use pelton_shard::broker::storage::{EntryMeta, Position};
 use pelton_shard::broker::{
     ConsumerId, ConsumerStats, InitialPosition, Reply, Request, Run, SubscriptionKind,
 };
-use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped};
+use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, log};
 use pelton_wire::Values;
 use pelton_wire::commands::{
     Ack, AckType, ConsumerStatsResponse, Message, RedeliverUnacknowledgedMessages,
@@ -196,7 +197,15 @@ impl Consumer {
                 consumer_epoch,
             };
             bytes += run.block.body(slot).len() as u64;
-            out.push_entry(self.key, message, &run.block, slot);
+            if let Err(error) = out.push_entry(self.key, message, &run.block, slot) {
+                withhold(
+                    run,
+                    run.block.meta(slot),
+                    &error,
+                    &self.subscription,
+                    &mut self.handle,
+                );
+            }
         }
         self.delivered += messages;
         self.meter.record(messages, bytes, is_redelivery);
@@ -359,4 +368,25 @@ impl Consumer {
         };
         session.detach(detach, self.handle.close_request())
     }
+}
+
+/// Reports an entry that stays unacked because it cannot be converted. The client will not renew the
+/// permits that it took, so this does.
+#[cold]
+fn withhold(
+    run: &Run,
+    meta: &EntryMeta,
+    error: &DecodeError,
+    subscription: &Subscription,
+    handle: &mut ConsumerHandle,
+) {
+    let (Position { ledger, entry }, topic) = (meta.position, subscription.topic.name());
+    log!(
+        ERROR,
+        "undecodable_entry",
+        "subscription {:?} of {topic:?}: entry {ledger}:{entry} is not delivered: {error}",
+        subscription.name
+    );
+    // A partly acked batch is a run of its own, and took fewer permits than it has messages.
+    handle.grant(meta.messages.min(run.messages));
 }

@@ -1,10 +1,8 @@
 //! Notifies a client of changes in its consumer's state.
 
-use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{RequestError, SubscriptionKind};
-use pelton_shard::{ConsumerHandle, log};
-use pelton_wire::commands::{ActiveConsumerChange, Error, ReachedEndOfTopic};
-use pelton_wire::{NO_ID, ServerError};
+use pelton_shard::ConsumerHandle;
+use pelton_shard::broker::SubscriptionKind;
+use pelton_wire::commands::{ActiveConsumerChange, ReachedEndOfTopic};
 
 use super::subscribe::Subscription;
 use crate::pulsar::session::Session;
@@ -16,13 +14,12 @@ pub(super) struct Notices {
     is_active: Option<bool>,
     elections: u32,
     is_at_end: bool,
-    foreign_entry: Option<Position>,
 }
 
 impl Notices {
     /// Forgets what was reported, because the client has subscribed again after a seek.
     pub(super) fn reset(&mut self) {
-        (self.is_active, self.is_at_end, self.foreign_entry) = (None, false, None);
+        (self.is_active, self.is_at_end) = (None, false);
     }
 
     /// Reports that the consumer is active. Must precede its messages.
@@ -37,7 +34,7 @@ impl Notices {
         }
     }
 
-    /// Reports elections and foreign entries. Returns the number of changes.
+    /// Reports elections. Returns the number of changes.
     pub(super) fn poll(
         &mut self,
         key: ConsumerKey,
@@ -54,12 +51,6 @@ impl Notices {
                 count += 1;
                 self.send_active(is_active, key, subscription.kind, session);
             }
-        }
-        if let Some(position) = handle.signal().foreign_entry()
-            && self.foreign_entry.replace(position) != Some(position)
-        {
-            count += 1;
-            report_foreign_entry(key, position, subscription, session);
         }
         count
     }
@@ -99,24 +90,4 @@ impl Notices {
             session.out().push_notice(key, notice);
         }
     }
-}
-
-/// Sends an error but keeps the consumer attached: after a close, its client would reconnect forever.
-#[cold]
-fn report_foreign_entry(
-    key: ConsumerKey,
-    position: Position,
-    subscription: &Subscription,
-    session: &mut Session,
-) {
-    let topic = subscription.topic.name().to_owned();
-    let message = RequestError::ForeignEntry { topic, position }.to_string();
-    let name = &subscription.name;
-    log!(ERROR, "foreign_entry", "subscription {name:?}: {message}");
-    let notice = Error {
-        request_id: NO_ID,
-        error: ServerError::NotAllowed,
-        message: &message,
-    };
-    session.out().push_notice(key, notice);
 }

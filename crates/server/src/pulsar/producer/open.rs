@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pelton_shard::ProducerState;
+use pelton_shard::broker::storage::Encoding;
 use pelton_shard::broker::{OpenProducer, ProducerAccess, Request, TopicId};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, AccessMode, ProducerSuccess};
@@ -66,6 +67,7 @@ impl Opening {
             access: self.access,
             topic_epoch: self.topic_epoch,
             stop_on: self.client.stop_on(),
+            encoding: Encoding::Pulsar,
             ..OpenProducer::shared(topic, self.claim.name().to_owned())
         })
     }

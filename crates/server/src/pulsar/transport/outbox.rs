@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::mem;
 use std::sync::Arc;
 
-use pelton_shard::broker::Properties;
+use pelton_codec::{Content, DecodeError, Stored, to_pulsar};
 use pelton_shard::broker::storage::EntryBuf;
-use pelton_wire::{Command, Entry, KeyValue, MessageMetadata, Values, encode_entry_before};
+use pelton_wire::Command;
 
 use super::batch::{BATCH_BYTES_MAX, Batch, Body};
 use crate::registry::ConsumerKey;
@@ -54,6 +55,8 @@ pub(crate) struct Outbox {
     spare: Option<Batch>,
     /// The command of the frame being added, whose size decides which batch takes it.
     head: Vec<u8>,
+    /// Its content, if that had to be converted.
+    converted: Vec<u8>,
 }
 
 impl Outbox {
@@ -86,27 +89,29 @@ impl Outbox {
         self.append(key, 0, &[], None);
     }
 
-    /// Adds a command with an entry's body as its content.
+    /// Adds a command with an entry as its content, unless that cannot be converted.
     pub(crate) fn push_entry<'a>(
         &mut self,
         key: ConsumerKey,
         command: impl Into<Command<'a>>,
         block: &Arc<EntryBuf>,
         slot: u32,
-    ) {
-        let body = block.body(slot);
-        let rewritten = match block.meta(slot).properties_bytes {
-            0 => None,
-            _ => dead_letter(body, block.properties(slot)),
-        };
-        let content = rewritten.as_deref().unwrap_or(body);
+    ) -> Result<(), DecodeError> {
+        let stored = Stored::at(block, slot);
+        let (body, content) = (stored.body, to_pulsar(stored, &mut self.converted)?);
+        let converted = (content == Content::Converted).then(|| mem::take(&mut self.converted));
+        let content = converted.as_deref().unwrap_or(body);
         self.head.clear();
         pelton_wire::encode_before(command, content.len(), &mut self.head);
-        if rewritten.is_none() && body.len() >= ZERO_COPY_BYTES_MIN {
+        if converted.is_none() && body.len() >= ZERO_COPY_BYTES_MIN {
             self.append(key, body.len(), &[], Some((Arc::clone(block), slot)));
         } else {
             self.append(key, content.len(), content, None);
         }
+        if let Some(spare) = converted.filter(|it| it.capacity() <= SPARE_BYTES_MAX) {
+            self.converted = spare;
+        }
+        Ok(())
     }
 
     /// Drops a consumer's frames, except in a batch that is begun and so precedes every reply.
@@ -231,28 +236,6 @@ impl<'a> Slices<'a> {
         }
         self.skip = self.skip.saturating_sub(bytes.len());
     }
-}
-
-/// Re-encodes a dead letter with the engine's annotations as properties, replacing any of the same
-/// name. Returns `None` for other entries, or if the result would be too large.
-#[cold]
-fn dead_letter(body: &[u8], annotations: &[u8]) -> Option<Vec<u8>> {
-    Properties::of(annotations).get("PELTON_REASON")?;
-    let entry = Entry::decode_trusted(body).ok()?;
-    let mut properties: Vec<KeyValue<'_>> = entry.metadata.properties.into_iter().collect();
-    for (key, value) in Properties::of(annotations) {
-        let (key, value) = (key.as_bytes(), value.as_bytes());
-        properties.retain(|earlier| earlier.key != key);
-        properties.push(KeyValue { key, value });
-    }
-    let metadata = MessageMetadata {
-        properties: Values::new(&properties),
-        ..entry.metadata
-    };
-    let mut content = Vec::new();
-    encode_entry_before(&metadata, entry.payload, &mut content);
-    content.extend_from_slice(entry.payload);
-    (content.len() <= pelton_wire::MESSAGE_BYTES_MAX as usize).then_some(content)
 }
 
 #[cfg(test)]

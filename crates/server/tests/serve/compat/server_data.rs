@@ -71,7 +71,9 @@ fn unacked_payloads(command: Command<'_>, content: &[u8]) -> Option<Vec<String>>
     };
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let entry = Entry::decode(content).unwrap();
-    assert_eq!(entry.metadata.producer_name, "raw");
+    let is_converted = entry.payload == b"library";
+    let producer = if is_converted { "pelton" } else { "raw" };
+    assert_eq!(entry.metadata.producer_name, producer);
     if !entry.metadata.is_batch() {
         return Some(vec![text(entry.payload)]);
     }
@@ -179,11 +181,14 @@ fn library_and_server_each_read_their_topics_in_a_shared_directory() {
         let server = serve(data.path());
         assert_eq!(backlog(&server, "by-server", "s"), ["s0", "s1"]);
         assert_eq!(backlog_size(&server, "by-both", "s"), 2);
+        assert_eq!(backlog(&server, "by-both", "s"), ["server", "library"]);
         stop(server);
         let engine = library(data.path()).open().unwrap();
         let of = |topic| library_data::backlog(&engine, topic, "s");
         assert_eq!(of("by-library"), ["l0", "l1"]);
         assert_eq!(of("persistent://public/default/by-library"), ["l2"]);
+        let both = of("persistent://public/default/by-both");
+        assert_eq!(both, ["server", "library"]);
         engine.shutdown(TIMEOUT);
     }
 }

@@ -1,0 +1,24 @@
+//! The two formats of entry bodies, and the conversion between them.
+//!
+//! An entry is stored as its producer wrote it, in the library's [`native`] format or in Pulsar's,
+//! and tagged with that. A consumer of the other kind converts it on receipt: the library with a
+//! [`Decoder`], the server with [`to_pulsar`]. Conversion keeps the number and order of an entry's
+//! messages, so permits and batch indexes mean the same on both sides.
+#![forbid(unsafe_code)]
+
+mod chunks;
+mod compression;
+mod decode;
+mod encode;
+mod error;
+pub mod native;
+mod properties;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+pub use decode::{Decoded, Decoder};
+pub use encode::{Content, to_pulsar};
+pub use error::{DECODED_BYTES_MAX, DecodeError};
+pub use properties::MessageProperties;
+pub use stored::{Stored, pulsar_publish_time};

@@ -1,0 +1,59 @@
+//! A stored entry, and which format it is in.
+
+use pelton_broker::storage::{Encoding, EntryBuf, EntryMeta};
+use pelton_wire::Entry;
+
+use crate::native::count_frames;
+
+/// An entry as the log holds it.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored<'a> {
+    /// The entry's metadata.
+    pub meta: &'a EntryMeta,
+    /// What the engine has recorded, such as the origin of a dead letter, in the format of
+    /// [`pelton_broker::Properties`].
+    pub annotations: &'a [u8],
+    /// The messages, as their producer encoded them.
+    pub body: &'a [u8],
+}
+
+impl<'a> Stored<'a> {
+    /// Borrows the entry in `slot`.
+    ///
+    /// # Panics
+    /// If `block` has no such slot.
+    #[must_use]
+    #[inline(always)]
+    pub fn at(block: &'a EntryBuf, slot: u32) -> Stored<'a> {
+        Stored {
+            meta: block.meta(slot),
+            annotations: block.properties(slot),
+            body: block.body(slot),
+        }
+    }
+
+    /// Returns `true` if the body is in the library's format, and `false` if it is in Pulsar's.
+    #[must_use]
+    #[inline(always)]
+    pub fn is_native(&self) -> bool {
+        match self.meta.encoding {
+            Encoding::Native => true,
+            Encoding::Pulsar => false,
+            Encoding::Unknown => !looks_like_pulsar(self.body),
+        }
+    }
+}
+
+/// Recognizes an entry without a tag. Every stored Pulsar entry starts with the checksum marker. So
+/// does a library message of 270 bytes, so the checksum decides if the body also parses as frames.
+#[inline(never)]
+fn looks_like_pulsar(body: &[u8]) -> bool {
+    body.starts_with(&[0x0e, 0x01]) && (count_frames(body).is_none() || Entry::decode(body).is_ok())
+}
+
+/// Returns the producer's publish time in Unix milliseconds, if `body` is in Pulsar's format.
+#[must_use]
+pub fn pulsar_publish_time(body: &[u8]) -> Option<u64> {
+    let entry = looks_like_pulsar(body).then(|| Entry::decode_trusted(body))?;
+    Some(entry.ok()?.metadata.publish_time)
+}

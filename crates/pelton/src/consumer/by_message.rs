@@ -1,0 +1,123 @@
+//! Receiving message by message.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use super::received::Tally;
+use super::{Consumer, Delivery, IntoMessages, ReceivedMessage};
+use crate::error::RecvError;
+
+/// The batch that a consumer is in the middle of.
+#[derive(Debug, Default)]
+pub(super) struct OpenBatch {
+    rest: Option<IntoMessages>,
+    /// Kept for the next batch, to save an allocation.
+    tally: Option<Arc<Tally>>,
+}
+
+impl Consumer {
+    /// Receives the next message, blocking until one is available.
+    ///
+    /// Unlike [`Consumer::recv`], this returns the messages of a batch one by one, and an ack
+    /// covers only one of them. The rest of a batch waits for the next call of this family of
+    /// methods, so do not mix them with those that receive whole entries.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::recv`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b"])?;
+    ///
+    /// for expected in [b"a", b"b"] {
+    ///     let message = consumer.recv_message()?;
+    ///     assert_eq!(message.payload(), expected);
+    ///     message.ack();
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
+        let message = self.next_message(|consumer| consumer.recv().map(Some))?;
+        Ok(message.expect("a wait without a timeout returns a value"))
+    }
+
+    /// Like [`Consumer::recv_message`], but returns `Ok(None)` after `timeout`.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::recv`].
+    pub fn recv_message_timeout(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<ReceivedMessage>, RecvError> {
+        self.next_message(|consumer| consumer.recv_timeout(timeout))
+    }
+
+    /// Returns the next message if one is available, without blocking.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::try_recv`].
+    pub fn try_recv_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
+        self.next_message(Consumer::try_recv)
+    }
+
+    /// Receives the next message asynchronously, on any executor.
+    ///
+    /// A loop over a backlog yields to other tasks, also within a batch.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::try_recv`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: a message is removed only by the poll that returns it.
+    pub async fn recv_message_async(&mut self) -> Result<ReceivedMessage, RecvError> {
+        poll_fn(|context| self.poll_recv_message(context)).await
+    }
+
+    /// Polls for the next message, like [`Consumer::poll_recv`].
+    ///
+    /// # Errors
+    /// Same as [`Consumer::try_recv`].
+    pub fn poll_recv_message(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<ReceivedMessage, RecvError>> {
+        ready!(self.coop.poll_proceed(context));
+        let found = self.next_message(|consumer| {
+            let found = consumer.take_or_end(None);
+            let found = found.or_else(|| consumer.take_or_end(Some(context.waker())));
+            found.transpose()
+        });
+        let polled = found.transpose().map_or(Poll::Pending, Poll::Ready);
+        self.coop.record(context, polled)
+    }
+
+    #[inline]
+    fn next_message(
+        &mut self,
+        mut receive: impl FnMut(&mut Consumer) -> Result<Option<Delivery>, RecvError>,
+    ) -> Result<Option<ReceivedMessage>, RecvError> {
+        loop {
+            if let Some(rest) = &mut self.batch.rest {
+                // A seek revokes the rest.
+                let is_valid = |delivery: &Delivery| Arc::ptr_eq(delivery.acker(), &self.acker);
+                if !self.handle.is_reset_pending()
+                    && rest.delivery().is_some_and(is_valid)
+                    && let Some(message) = rest.next()
+                {
+                    return Ok(Some(message));
+                }
+                self.batch.rest = None;
+            }
+            let Some(delivery) = receive(self)? else {
+                return Ok(None);
+            };
+            self.batch.rest = Some(IntoMessages::new(delivery, &mut self.batch.tally));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Receiving the entries of Pulsar clients, which are converted on the consumer's thread.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use pelton_codec::{DecodeError, Decoded, Decoder, Stored};
+
+use super::delivery::Storage;
+use super::{Consumer, Delivery, Next, count_received};
+use crate::Position;
+use crate::error::RecvError;
+use crate::port::{AckSet, Data};
+
+/// The number of chunked messages whose entries are remembered.
+const CHUNKED_MAX: usize = 10_000;
+
+/// A consumer's state for converted entries.
+#[derive(Debug, Default)]
+pub(super) struct Converter {
+    decoder: Decoder,
+    /// What comes before the rest of the current run.
+    ready: VecDeque<Ready>,
+    /// The entries of the latest chunked messages, by the position that the application knows.
+    chunked: BTreeMap<Position, Box<[Position]>>,
+}
+
+#[derive(Debug)]
+enum Ready {
+    Entry(Arc<Converted>, u32, Option<AckSet>),
+    Failure(Position, DecodeError),
+}
+
+/// What a delivery holds in place of a block of the log.
+#[derive(Debug)]
+pub(super) struct Converted {
+    pub(super) entry: Decoded,
+    /// The ordinal of an entry that is not chunked.
+    pub(super) ordinal: u64,
+}
+
+impl Converter {
+    #[inline(always)]
+    pub(super) fn is_idle(&self) -> bool {
+        self.ready.is_empty()
+    }
+
+    /// Returns the entries of the message at `position`.
+    pub(super) fn entries_of<'a>(&'a self, position: &'a Position) -> &'a [Position] {
+        let chunks = self.chunked.get(position);
+        chunks.map_or(std::slice::from_ref(position), |chunks| chunks)
+    }
+
+    /// Returns the chunks before `position` whose messages end after it, in order.
+    fn chunks_before(&self, position: Position) -> Vec<Position> {
+        let later = (Bound::Excluded(position), Bound::Unbounded);
+        let complete = self.chunked.range(later).flat_map(|(_, it)| it).copied();
+        let all = complete.chain(self.decoder.waiting());
+        let mut chunks: Vec<_> = all.filter(|&chunk| chunk < position).collect();
+        chunks.sort_unstable();
+        chunks
+    }
+
+    /// Returns `true` if `chunk` is part of a message that was reassembled.
+    fn was_reassembled(&self, chunk: Position) -> bool {
+        (self.chunked.range(chunk..)).any(|(_, chunks)| chunks.contains(&chunk))
+    }
+
+    /// Puts back the error that [`Consumer::take_failure`] has returned.
+    #[cfg(feature = "stream")]
+    pub(super) fn put_back(&mut self, error: RecvError) {
+        if let RecvError::Undecodable {
+            position, cause, ..
+        } = error
+        {
+            self.ready.push_front(Ready::Failure(position, cause));
+        }
+    }
+}
+
+impl Consumer {
+    /// Sends an entry to the [dead-letter topic](crate#dead-letters) by position, typically after
+    /// [`RecvError::Undecodable`]. See [`Delivery::reject`].
+    ///
+    /// A position that this consumer does not hold is ignored.
+    pub fn reject_position(&mut self, position: Position) {
+        self.acker.reject(self.converter.entries_of(&position));
+    }
+
+    /// Converts entries of the current run until something is next, or the run ends.
+    #[inline(always)]
+    pub(super) fn next_in_run(&mut self) -> Option<Next> {
+        loop {
+            match self.converter.ready.front() {
+                Some(Ready::Entry(..)) => return Some(Next::Converted),
+                Some(Ready::Failure(..)) => return Some(Next::Failure),
+                None => {}
+            }
+            let run = self.current.as_ref().filter(|it| self.taken < it.count)?;
+            let stored = Stored::at(&run.block, run.first_slot + self.taken);
+            if stored.is_native() {
+                self.key_check.check(stored.meta, stored.body, &self.topic);
+                return Some(Next::Run);
+            }
+            self.convert();
+        }
+    }
+
+    /// Moves the next entry of the current run to the converter.
+    #[inline(never)]
+    fn convert(&mut self) {
+        let (Some(run), converter) = (&self.current, &mut self.converter) else {
+            return;
+        };
+        let stored = Stored::at(&run.block, run.first_slot + self.taken);
+        let ordinal = run.first_ordinal + u64::from(self.taken);
+        let part = (run.still.as_deref()).map(|still| AckSet::of(stored.meta.messages, still));
+        let now_ns = self.topic.engine.clock.now_ns();
+        let decoded = converter.decoder.decode(stored, now_ns);
+        while let Some((position, cause)) = converter.decoder.next_failure() {
+            // An ack that crosses a rewind leaves some chunks of its message redelivered.
+            let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
+            if !(is_incomplete && converter.was_reassembled(position)) {
+                converter.ready.push_back(Ready::Failure(position, cause));
+            }
+        }
+        if let Some(entry) = decoded {
+            self.key_check.check(&entry.meta, &entry.body, &self.topic);
+            if !entry.chunks.is_empty() {
+                if converter.chunked.len() == CHUNKED_MAX {
+                    converter.chunked.pop_first();
+                }
+                let chunks = entry.chunks.clone();
+                converter.chunked.insert(entry.meta.position, chunks);
+            }
+            let converted = Arc::new(Converted { entry, ordinal });
+            let ready = Ready::Entry(converted, run.redeliveries, part);
+            converter.ready.push_back(ready);
+        } else {
+            // The application's permits are for messages that it receives.
+            let messages = part.as_ref().map_or(stored.meta.messages, AckSet::left);
+            self.handle.received(messages);
+            self.handle.grant(messages);
+        }
+        self.taken += 1;
+        self.current.take_if(|run| self.taken == run.count);
+    }
+
+    /// Removes what [`Next::Converted`] refers to.
+    #[inline(never)]
+    pub(super) fn take_converted(&mut self) -> Option<Delivery> {
+        let is_entry = |ready: &mut Ready| matches!(ready, Ready::Entry(..));
+        let Ready::Entry(converted, redeliveries, part) =
+            self.converter.ready.pop_front_if(is_entry)?
+        else {
+            return None;
+        };
+        let (storage, acker) = (Storage::Converted(converted), Arc::clone(&self.acker));
+        let delivery = Delivery::new(storage, redeliveries, part, acker);
+        count_received(&mut self.handle, &mut self.window, delivery.message_count());
+        Some(delivery)
+    }
+
+    /// Removes and returns what [`Next::Failure`] refers to, if that is next.
+    #[inline(always)]
+    pub(super) fn take_failure(&mut self) -> Result<(), RecvError> {
+        match self.converter.is_idle() {
+            true => Ok(()),
+            false => self.pop_failure().map_or(Ok(()), Err),
+        }
+    }
+
+    #[inline(never)]
+    fn pop_failure(&mut self) -> Option<RecvError> {
+        let is_failure = |ready: &mut Ready| matches!(ready, Ready::Failure(..));
+        let Ready::Failure(position, cause) = self.converter.ready.pop_front_if(is_failure)? else {
+            return None;
+        };
+        Some(RecvError::undecodable(
+            self.topic(),
+            self.subscription(),
+            position,
+            cause,
+        ))
+    }
+
+    /// Acknowledges everything through `delivery`, except for its messages in `unacked`.
+    ///
+    /// The entries of several producers interleave. If `delivery` lies within a chunked message, the
+    /// ack leaves out its chunks, or a crash would lose that message.
+    pub(super) fn send_cumulative(&self, delivery: &Delivery, unacked: &[u64]) {
+        let (acker, position) = (&self.acker, delivery.position());
+        let (consumer, mut bounds) = (acker.id(), self.converter.chunks_before(position));
+        let Some(&first) = bounds.first() else {
+            return match unacked {
+                [] => acker.push_ack(Data::AckCumulative { consumer, position }),
+                _ => acker.ack_part(position, unacked.into(), true),
+            };
+        };
+        acker.ack_part(first, [1].into(), true);
+        bounds.push(position);
+        for &bounds in bounds.array_windows() {
+            let bounds = Box::new(bounds);
+            acker.push_ack(Data::AckBetween { consumer, bounds });
+        }
+        acker.ack_part(position, unacked.into(), false);
+    }
+}

@@ -1,0 +1,322 @@
+//! A message that is settled on its own, although it may share its entry with others.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use pelton_codec::native::Frame;
+
+use super::delivery::delay_ms;
+use super::{Delivery, Entry};
+use crate::Position;
+use crate::message::Message;
+use crate::port::AckSet;
+
+/// One received message. Returned by [`Consumer::recv_message`](crate::Consumer::recv_message).
+///
+/// Settle it, from any thread, with [`ack`](ReceivedMessage::ack), [`nack`](ReceivedMessage::nack)
+/// or [`reject`](ReceivedMessage::reject). Dropping it unsettled nacks it by default; see
+/// [`OnDrop`](crate::OnDrop).
+///
+/// # Batches
+/// An ack covers only this message, and takes effect at once. The other outcomes take effect when
+/// every message of the batch is settled, and apply to all of its unacknowledged messages together.
+/// If they differ, a nack takes precedence over a drop, and a drop over a reject, so no message is
+/// discarded because another was rejected.
+#[must_use = "a message that is dropped without an ack is redelivered by default"]
+pub struct ReceivedMessage {
+    /// `None` once it is settled.
+    delivery: Option<Delivery>,
+    /// Present if the entry has other messages. `delivery` then does nothing when it is dropped.
+    tally: Option<Arc<Tally>>,
+    index: u32,
+    /// Where its frame starts in the body.
+    offset: usize,
+}
+
+/// How a message was settled, in rising precedence. A nack with a delay is `NACK_AFTER` plus
+/// milliseconds.
+type Outcome = u64;
+const ACK: Outcome = 0;
+const REJECT: Outcome = 1;
+const DROP: Outcome = 2;
+const NACK: Outcome = 3;
+const NACK_AFTER: Outcome = 4;
+
+/// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
+/// being processed, and raise the redelivery count several times.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    unsettled: AtomicU32,
+    outcome: AtomicU64,
+}
+
+impl Tally {
+    /// Returns the outcome of the batch if these were its last `messages`.
+    fn record(&self, outcome: Outcome, messages: u32) -> Option<Outcome> {
+        if outcome != ACK {
+            self.outcome.fetch_max(outcome, Ordering::Relaxed);
+        }
+        let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
+        is_last.then(|| self.outcome.load(Ordering::Relaxed))
+    }
+}
+
+fn apply(outcome: Outcome, delivery: Delivery) {
+    match outcome {
+        ACK => delivery.ack(),
+        REJECT => delivery.reject(),
+        DROP => delivery.drop_unsettled(),
+        NACK => delivery.nack(),
+        _ => delivery.nack_after(Duration::from_millis(outcome - NACK_AFTER)),
+    }
+}
+
+impl ReceivedMessage {
+    /// Returns the message: its payload, key, properties and event time.
+    #[must_use]
+    #[inline]
+    pub fn message(&self) -> Message<'_> {
+        let frame = Frame::split(&self.entry().body()[self.offset..]);
+        frame.map_or_else(Message::default, |(frame, _)| Message::from_frame(frame))
+    }
+
+    /// Returns the application's data.
+    #[must_use]
+    #[inline]
+    pub fn payload(&self) -> &[u8] {
+        self.message().payload
+    }
+
+    /// Returns the key.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.message().key
+    }
+
+    /// Returns a property of the [entry](Entry::properties), such as the origin of a dead letter, or
+    /// else of the message.
+    #[must_use]
+    pub fn property(&self, name: &str) -> Option<&str> {
+        let of_entry = self.entry().properties().get(name);
+        of_entry.or_else(|| self.message().properties.get(name))
+    }
+
+    /// See [`Entry::position`]. With the [index](ReceivedMessage::index), it is the id that Pulsar
+    /// clients see.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.entry().position()
+    }
+
+    /// Returns the message's zero-based index in its entry.
+    #[must_use]
+    pub fn index(&self) -> u32 {
+        self.index
+    }
+
+    /// See [`Entry::redelivery_count`].
+    #[must_use]
+    pub fn redelivery_count(&self) -> u32 {
+        self.entry().redelivery_count()
+    }
+
+    /// Borrows the entry that contains the message, for its times and sequence number.
+    #[must_use]
+    #[inline]
+    pub fn entry(&self) -> Entry<'_> {
+        let delivery = self.delivery.as_ref();
+        delivery.expect("settling consumes the message").entry()
+    }
+
+    /// Acknowledges this message. See [`Delivery::ack`].
+    #[inline]
+    pub fn ack(mut self) {
+        self.settle(ACK);
+    }
+
+    /// Has this message redelivered. See [`Delivery::nack`].
+    pub fn nack(mut self) {
+        self.settle(NACK);
+    }
+
+    /// Has this message redelivered after `delay`. See [`Delivery::nack_after`]. A batch uses its
+    /// longest delay.
+    pub fn nack_after(mut self, delay: Duration) {
+        self.settle(NACK_AFTER + u64::from(delay_ms(delay)));
+    }
+
+    /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
+    pub fn reject(mut self) {
+        self.settle(REJECT);
+    }
+
+    #[inline]
+    fn settle(&mut self, outcome: Outcome) {
+        let Some(delivery) = self.delivery.take() else {
+            return;
+        };
+        let Some(tally) = &self.tally else {
+            return apply(outcome, delivery);
+        };
+        if outcome == ACK {
+            // Before it is counted, so that it precedes a nack by another thread.
+            delivery
+                .acker()
+                .ack_message(delivery.position(), self.index);
+        }
+        // Acking the whole entry is not redundant: a policy can turn off the acks above.
+        if let Some(outcome) = tally.record(outcome, 1) {
+            apply(outcome, delivery);
+        }
+    }
+}
+
+impl Drop for ReceivedMessage {
+    #[inline]
+    fn drop(&mut self) {
+        if self.delivery.is_some() {
+            self.settle(DROP);
+        }
+    }
+}
+
+impl fmt::Debug for ReceivedMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReceivedMessage")
+            .field("position", &self.position())
+            .field("index", &self.index)
+            .field("bytes", &self.payload().len())
+            .finish()
+    }
+}
+
+/// An iterator over the unacknowledged messages of a delivery. Returned by
+/// [`Delivery::into_messages`].
+///
+/// Messages that it has not yielded when it is dropped count as dropped.
+#[derive(Debug)]
+#[must_use = "messages that are dropped without an ack are redelivered by default"]
+pub struct IntoMessages {
+    /// `None` once `left` is 0.
+    delivery: Option<Delivery>,
+    tally: Option<Arc<Tally>>,
+    /// The messages to yield; `None` yields all.
+    wanted: Option<AckSet>,
+    left: u32,
+    /// The index and offset of the next frame.
+    index: u32,
+    offset: usize,
+}
+
+impl IntoMessages {
+    /// Uses `spare` for a batch if nothing else refers to it, and otherwise replaces it.
+    #[inline]
+    pub(super) fn new(mut delivery: Delivery, spare: &mut Option<Arc<Tally>>) -> IntoMessages {
+        let (mut wanted, mut tally, mut left) = (None, None, delivery.message_count());
+        if delivery.batch_messages() > 1 {
+            wanted = unprocessed(delivery.take_part(), delivery.entry());
+            left = (wanted.as_ref()).map_or(delivery.batch_messages(), AckSet::left);
+            let fresh = Tally {
+                unsettled: left.into(),
+                outcome: ACK.into(),
+            };
+            match spare.as_mut().and_then(Arc::get_mut) {
+                Some(unused) => *unused = fresh,
+                None => *spare = Some(Arc::new(fresh)),
+            }
+            tally.clone_from(spare);
+        }
+        IntoMessages {
+            delivery: (left > 0).then_some(delivery),
+            tally,
+            wanted,
+            left,
+            index: 0,
+            offset: 0,
+        }
+    }
+
+    /// Returns the delivery, unless all of its messages have been yielded.
+    pub(super) fn delivery(&self) -> Option<&Delivery> {
+        self.delivery.as_ref()
+    }
+}
+
+/// Returns the messages of a batch that are left to process, unless that is all of them.
+///
+/// A dead letter is a copy of the whole batch, and records which messages were not acknowledged. If
+/// only others remain, which acks by index can cause, those are returned, so that it can be settled.
+fn unprocessed(unacked: Option<AckSet>, entry: Entry<'_>) -> Option<AckSet> {
+    let Some(dead) = entry.properties().get("PELTON_ACK_SET") else {
+        return unacked;
+    };
+    let words = dead.split(',').map(|word| u64::from_str_radix(word, 16));
+    let words: Vec<_> = words.map(|word| word.unwrap_or(u64::MAX)).collect();
+    let mut dead = AckSet::of(entry.batch_messages(), &words);
+    if let Some(unacked) = &unacked {
+        dead.merge(unacked.words());
+    }
+    (dead.left() > 0).then_some(dead).or(unacked)
+}
+
+impl Iterator for IntoMessages {
+    type Item = ReceivedMessage;
+
+    #[inline]
+    fn next(&mut self) -> Option<ReceivedMessage> {
+        let delivery = self.delivery.as_ref()?;
+        let (mut index, mut offset) = (0, 0);
+        if self.tally.is_some() {
+            let body = delivery.entry().body();
+            loop {
+                (index, offset) = (self.index, self.offset);
+                let (_, rest) = Frame::split(&body[offset..])?;
+                (self.index, self.offset) = (index + 1, body.len() - rest.len());
+                if self.wanted.as_ref().is_none_or(|it| it.contains(index)) {
+                    break;
+                }
+            }
+        }
+        self.left -= 1;
+        let (delivery, tally) = match self.left {
+            0 => (self.delivery.take(), self.tally.take()),
+            _ => (Some(delivery.share()), self.tally.clone()),
+        };
+        Some(ReceivedMessage {
+            delivery,
+            tally,
+            index,
+            offset,
+        })
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (0, Some(self.left as usize))
+    }
+}
+
+impl std::iter::FusedIterator for IntoMessages {}
+
+impl Drop for IntoMessages {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(tally) = &self.tally
+            && let Some(delivery) = self.delivery.take()
+            && let Some(outcome) = tally.record(DROP, self.left)
+        {
+            apply(outcome, delivery);
+        }
+    }
+}
+
+impl Delivery {
+    /// Splits the delivery into its unacknowledged messages, each of which is settled on its own.
+    ///
+    /// [`Consumer::recv_message`](crate::Consumer::recv_message) does this for you. Use it with a
+    /// [`Reader`](crate::Reader) or a [`PartitionedConsumer`](crate::PartitionedConsumer).
+    pub fn into_messages(self) -> IntoMessages {
+        IntoMessages::new(self, &mut None)
+    }
+}

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The Python client against `pelton serve`: installs it, runs the scenarios with 1 and with 2 shards, and starts
-# the server once more on what it left. PYTHON names a python that has the client.
+# the server once more on what it left. PYTHON names a python that has the client, and PELTON_PEER the example
+# `library_peer` if it is already built.
 set -euo pipefail
 cd "$(dirname "$0")"
 source common.sh
@@ -88,3 +89,7 @@ ended
 start 2 "$work/secured" "${tls[@]}" --tls-client-ca "$keys/authority.pem" --superuser-roles client
 timeout 300 "$PYTHON" security.py "$url" "$tls_url" "$admin" "$keys" certificates
 ended
+
+echo "--- between the library and clients"
+[[ -n ${PELTON_PEER:-} ]] || cargo build -q --workspace --locked --example library_peer
+timeout 600 "$PYTHON" both_sides.py "$bin" "${PELTON_PEER:-$(dirname "$bin")/examples/library_peer}"

@@ -6,8 +6,8 @@ pub(crate) use pelton_shard::broker::storage::{
     Encoding, EntryBuf, EntryMeta, Options as LogOptions,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer, OpenedProducer,
-    Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    AckSet, ConsumerId, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
+    OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,
@@ -15,7 +15,7 @@ pub(crate) use pelton_shard::port::{
     HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NackChunks, NoReply,
     Popped, Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
     RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route,
-    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, on_shard_thread, partition,
-    reply,
+    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread,
+    partition, reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 15] = [
+const ALLOWED: [(&str, &[&str]); 16] = [
     (
         "pelton-cli",
         &[
@@ -24,11 +24,17 @@ const ALLOWED: [(&str, &[&str]); 15] = [
         "pelton-load",
         &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"],
     ),
-    ("pelton", &["pelton-server", "pelton-shard"]),
+    ("pelton", &["pelton-server", "pelton-shard", "pelton-codec"]),
     (
         "pelton-server",
-        &["pelton-shard", "pelton-metrics", "pelton-wire"],
+        &[
+            "pelton-shard",
+            "pelton-codec",
+            "pelton-metrics",
+            "pelton-wire",
+        ],
     ),
+    ("pelton-codec", &["pelton-broker", "pelton-wire"]),
     (
         "pelton-shard",
         &[
@@ -85,7 +91,9 @@ const NOT_IN_CORE: [&str; 10] = [
 ];
 
 /// The sans-I/O crates.
-pub(crate) const CORE: [&str; 6] = ["broker", "storage", "flow", "wire", "balance", "metrics"];
+pub(crate) const CORE: [&str; 7] = [
+    "broker", "storage", "flow", "wire", "codec", "balance", "metrics",
+];
 
 fn metadata() -> Metadata {
     // Only the manifests are needed, so skip dependency resolution.

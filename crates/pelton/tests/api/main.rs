@@ -13,6 +13,7 @@ mod async_sends;
 mod asynchronous;
 mod backup;
 mod balance;
+mod batches;
 mod claims;
 mod cpus;
 mod dead_letters;

@@ -28,7 +28,7 @@ const FRAME_BYTES_MAX: u32 = 2_000;
 
 /// One recorded frame per command, as a basis for mutation.
 static RECORDED: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let lines = include_str!("../../crates/wire/tests/data/every_field.tsv").lines();
+    let lines = include_str!("every_field.tsv").lines();
     lines
         .filter(|line| !line.starts_with('#'))
         .map(recorded)

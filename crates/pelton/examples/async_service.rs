@@ -66,7 +66,7 @@ async fn work(jobs: Topic) -> Result<u32, BoxError> {
         .await?;
     let mut done = 0;
     loop {
-        let job = match consumer.recv_async().await {
+        let job = match consumer.recv_message_async().await {
             Err(RecvError::EndOfTopic { .. }) => return Ok(done),
             job => job?,
         };

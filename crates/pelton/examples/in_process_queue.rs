@@ -43,7 +43,7 @@ fn main() -> Result<(), BoxError> {
             .map(|mut worker| {
                 scope.spawn(move || -> Result<(u32, u32), BoxError> {
                     let (mut done, mut failed) = (0u32, 0u32);
-                    while let Some(job) = worker.recv_timeout(Duration::from_millis(500))? {
+                    while let Some(job) = worker.recv_message_timeout(Duration::from_millis(500))? {
                         let number = u32::from_le_bytes(job.payload().try_into().expect("4 bytes"));
                         if number % 1_000 == 7 && job.redelivery_count() == 0 {
                             failed += 1;

@@ -53,7 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Acknowledge only the first half before shutting down.
     let half = lines.len() / 2;
     for line in &lines[..half] {
-        let event = reader.recv()?;
+        let event = reader.recv_message()?;
         assert_eq!(event.payload(), line.as_bytes(), "in the order of the file");
         event.ack();
     }
@@ -65,7 +65,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let events = engine.topic("events").open()?;
     let mut reader = events.subscribe("reader").open()?;
     for line in &lines[half..] {
-        let event = reader.recv()?;
+        let event = reader.recv_message()?;
         assert_eq!(
             event.payload(),
             line.as_bytes(),

@@ -20,9 +20,9 @@
 //! let receipt = producer.send("order 1")?;
 //! println!("stored at {:?}", receipt.wait()?);
 //!
-//! let delivery = consumer.recv()?;
-//! assert_eq!(delivery.payload(), b"order 1");
-//! delivery.ack();
+//! let message = consumer.recv_message()?;
+//! assert_eq!(message.payload(), b"order 1");
+//! message.ack();
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -34,7 +34,7 @@
 //! | create and configure topics | [`Topic`], [`PartitionedTopic`], [`Topic::update_policy`] |
 //! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
 //! | publish | [`Producer`], [`Message`], [`Receipt`] |
-//! | consume | [`Consumer`], [`Delivery`], [`SubscriptionKind`] |
+//! | consume | [`Consumer`], [`ReceivedMessage`], [`Delivery`], [`SubscriptionKind`] |
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
 //! | replay a topic | [`Reader`], [`Topic::seek`] |
 //! | monitor, or find out why a consumer is idle | [`Engine::metrics`], [`Engine::explain`] |
@@ -48,6 +48,9 @@
 //! batch of up to 100,000 ([`Producer::send_batch`]). Positions, receipts and deliveries refer to
 //! entries; permits, windows and rates count **messages**. All costs except copying the bytes are per
 //! entry, so batching raises throughput. [`Messages`] describes the encoding.
+//!
+//! [`Consumer::recv_message`] returns and acknowledges one message at a time, and [`Consumer::recv`]
+//! a whole entry. Both also return what Pulsar clients have sent, decompressed and reassembled.
 //!
 //! # Durability
 //!
@@ -148,7 +151,7 @@
 //! | [`Producer::send_batch`] | [`Producer::send_batch_async`] |
 //! | [`Producer::flush`] | [`Producer::flush_async`] |
 //! | [`Receipt::wait`] | `receipt.await` |
-//! | [`Consumer::recv`] | [`Consumer::recv_async`] |
+//! | [`Consumer::recv`], [`Consumer::recv_message`] | [`Consumer::recv_async`], [`Consumer::recv_message_async`] |
 //! | [`Engine::shutdown`] | [`Engine::begin_shutdown`] |
 //!
 //! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle. A

@@ -125,8 +125,8 @@ impl<'a> Message<'a> {
     /// Delays delivery until the given Unix time in milliseconds; 0 means no delay.
     ///
     /// Only Shared and KeyShared subscriptions delay messages. The others deliver immediately, in
-    /// order. A batch uses its latest time. The topic's [`Policy`](crate::Policy) can disable or
-    /// limit delays.
+    /// order, unless they set [`delayed_delivery`](crate::SubscribeBuilder::delayed_delivery). A
+    /// batch uses its latest time. The topic's [`Policy`](crate::Policy) can disable or limit delays.
     #[must_use]
     pub fn deliver_at_ms(mut self, unix_ms: u64) -> Message<'a> {
         self.deliver = Timestamp::At(unix_ms);

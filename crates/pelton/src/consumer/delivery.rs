@@ -82,7 +82,8 @@ impl Delivery {
     /// A Shared or KeyShared subscription redelivers this entry, possibly to another consumer, and
     /// increments its [`Entry::redelivery_count`]. An Exclusive or Failover subscription preserves
     /// order by rewinding to its first unacknowledged entry, so entries that were already
-    /// dispatched arrive twice. A nack returns no permits.
+    /// dispatched arrive twice, unless it has a
+    /// [backoff](crate::SubscribeBuilder::redelivery_backoff). A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
         self.acker.nack(self.positions(), None);
@@ -110,8 +111,8 @@ impl Delivery {
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
     /// policy.
     ///
-    /// The delay is rounded up to milliseconds and capped at about 49 days. Exclusive and Failover
-    /// subscriptions ignore it.
+    /// The delay is rounded up to milliseconds and capped at about 49 days. A subscription that
+    /// rewinds ignores it.
     pub fn nack_after(mut self, delay: Duration) {
         self.settled = true;
         self.acker.nack(self.positions(), Some(delay_ms(delay)));

@@ -129,8 +129,8 @@ impl<'a> Entry<'a> {
         self.meta.sequence
     }
 
-    /// Returns how often the entry was nacked since the engine started. Always 0 on Exclusive and
-    /// Failover subscriptions.
+    /// Returns how often the entry was nacked since the engine started. Always 0 on a subscription
+    /// that [rewinds](crate::Delivery::nack).
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
         self.redeliveries

@@ -1,27 +1,39 @@
 //! Checks the dependency graph of the workspace.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 15] = [
+const ALLOWED: [(&str, &[&str]); 16] = [
     (
-        "pelton-server",
+        "pelton-cli",
         &[
             "pelton",
+            "pelton-server",
             "pelton-shard",
             "pelton-load",
             "pelton-balance",
-            "pelton-metrics",
             "pelton-wire",
-            "pelton-codec",
         ],
     ),
-    ("pelton-load", &["pelton", "pelton-metrics", "pelton-wire"]),
-    ("pelton", &["pelton-shard", "pelton-codec"]),
+    (
+        "pelton-load",
+        &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"],
+    ),
+    ("pelton", &["pelton-server", "pelton-shard", "pelton-codec"]),
+    (
+        "pelton-server",
+        &[
+            "pelton-shard",
+            "pelton-codec",
+            "pelton-metrics",
+            "pelton-wire",
+        ],
+    ),
     ("pelton-codec", &["pelton-broker", "pelton-wire"]),
     (
         "pelton-shard",
@@ -32,6 +44,7 @@ const ALLOWED: [(&str, &[&str]); 15] = [
             "pelton-rings",
             "pelton-balance",
             "pelton-metrics",
+            "pelton-wire",
         ],
     ),
     ("pelton-sim", &["pelton-broker", "pelton-fakes"]),
@@ -56,7 +69,12 @@ const ALLOWED_IN_TESTS: [(&str, &str); 1] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 3] = ["pelton-tests", "pelton-benches", "pelton-fuzz"];
+const OUTSIDE: [&str; 4] = [
+    "pelton-example-service",
+    "pelton-tests",
+    "pelton-benches",
+    "pelton-fuzz",
+];
 
 /// Crates that would bring I/O, threads, clocks or randomness into the core.
 const NOT_IN_CORE: [&str; 10] = [
@@ -147,4 +165,40 @@ fn every_package_takes_its_lints_from_the_workspace() {
         }
     }
     expect_none(&findings, "every package must inherit the workspace lints:");
+}
+
+#[test]
+fn only_the_server_feature_compiles_tokio_hyper_or_rustls() {
+    let compiled = |features: &str| {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["tree", "--offline", "--package=pelton", "--edges=no-dev"]);
+        cargo.args(["--prefix=none", "--features", features]);
+        let output = cargo.current_dir(root()).output().expect("cargo runs");
+        assert!(output.status.success(), "{output:?}");
+        let tree = String::from_utf8(output.stdout).expect("text");
+        ["tokio ", "hyper ", "rustls "].map(|name| tree.lines().any(|it| it.starts_with(name)))
+    };
+    assert_eq!(compiled("stream"), [false; 3]);
+    assert_eq!(compiled("server"), [true; 3]);
+}
+
+#[test]
+fn packages_say_whether_they_are_internal() {
+    let mut findings = Vec::new();
+    for package in &metadata().packages {
+        let name = package.name.as_str();
+        let description = package.description.as_deref().unwrap_or_default();
+        let is_marked = match name {
+            _ if OUTSIDE.contains(&name) => package.publish == Some(Vec::new()),
+            "pelton" | "pelton-cli" => !description.is_empty(),
+            _ => description.starts_with("Internal to Pelton"),
+        };
+        if !is_marked {
+            findings.push(name.to_owned());
+        }
+    }
+    expect_none(
+        &findings,
+        "add a `description` like those of the other crates, or `publish = false`:",
+    );
 }

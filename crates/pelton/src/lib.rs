@@ -178,6 +178,7 @@ mod context;
 mod coop;
 mod engine;
 mod error;
+mod link;
 mod message;
 mod pending;
 mod port;
@@ -185,6 +186,9 @@ mod producer;
 mod shards;
 mod topic;
 mod wait;
+
+#[cfg(feature = "server")]
+pub mod server;
 
 pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, IntoMessages, LastPosition, OnDrop,

@@ -20,12 +20,13 @@
 //! | `mesh` | rings and messages between shards |
 //! | `endpoint` | the shard's side of producers and consumers |
 //! | `backend` | disk and metadata I/O, real or simulated; recovery |
-//! | [`port`], `error` | types shared with other threads |
+//! | [`port`], [`names`], `error` | types shared with other threads; the spellings of topic names |
 #![forbid(unsafe_code)]
 
 pub mod exposition;
 pub mod inspect;
 pub mod limits;
+pub mod names;
 pub mod port;
 pub mod repair;
 
@@ -68,7 +69,7 @@ pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,
     Verdict as FactVerdict, disable_huge_pages, format_cpu_list, host_report, log, logging, nanos,
-    parse_cpu_list, raise_open_files, spawn_named,
+    parse_cpu_list, raise_open_files, spawn_named, text,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

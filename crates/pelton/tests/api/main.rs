@@ -31,6 +31,7 @@ mod monitoring;
 mod moves;
 mod moves_random;
 mod moves_staged;
+mod names;
 mod partitions;
 mod permits;
 mod policies;

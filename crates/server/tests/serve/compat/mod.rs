@@ -5,6 +5,7 @@ mod generate;
 mod interface;
 mod library_data;
 mod server_data;
+mod shared_data;
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +28,7 @@ fn unpack(name: &str) -> TempDir {
 
 fn unpack_from(folder: &str, name: &str) -> TempDir {
     let frozen = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/serve/compat")
+        .join("../server/tests/serve/compat")
         .join(folder);
     let copy = tempfile::tempdir().unwrap();
     let archive = frozen.join(format!("{name}.tar.gz"));

@@ -1,0 +1,315 @@
+//! The flags of `pelton serve`, which are also the keys of its configuration file.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use clap::{ArgAction, builder::NonEmptyStringValueParser};
+use pelton_server::{MetricsDetail, url_host as host};
+use serde::Serialize;
+
+use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
+use crate::logging::{LogFormat, LogLevel};
+
+/// Each shard listens on its own port. Clients need only the --listen address and find the others by
+/// lookup.
+///
+/// Every client has full access unless authentication is enabled with --token-secret,
+/// --token-public-key, --password-file or --tls-client-ca. A role then has the rights granted to it
+/// per namespace, and --superuser-roles have all rights. SIGHUP reloads these files.
+///
+/// Every flag except --config and --print-config is also a key of the configuration file, with _ in
+/// place of -. Flags override the file.
+#[derive(Clone, Debug, clap::Args, Serialize)]
+#[command(args_override_self = true)]
+pub(crate) struct Serve {
+    /// TOML file with values for these flags, e.g. shards = 2
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip)]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Prints the effective configuration as TOML and exits
+    #[arg(long)]
+    #[serde(skip)]
+    pub(crate) print_config: bool,
+
+    /// Data directory, created if missing
+    #[arg(long, value_name = "DIR", default_value = "pelton.data")]
+    pub(crate) data: PathBuf,
+
+    /// Listen address of shard 0
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6650")]
+    pub(crate) listen: SocketAddr,
+
+    /// Shard N listens on this port plus N; 0 selects free ports
+    #[arg(long, value_name = "PORT", default_value_t = 6_700)]
+    pub(crate) shard_port_base: u16,
+
+    /// TLS listen address of shard 0, if there is a certificate; shard N uses --shard-port-base plus
+    /// 100 plus N
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6651")]
+    pub(crate) listen_tls: SocketAddr,
+
+    /// Host returned to clients by lookups, if it differs from that of --listen
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    pub(crate) advertised_host: Option<String>,
+
+    /// Listen address of the HTTP admin API, status page and metrics
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
+    pub(crate) admin: SocketAddr,
+
+    /// Comma-separated names of the admin interface or its proxies, besides localhost, IP addresses and
+    /// --advertised-host; * allows any. If unset, only an unauthenticated loopback port refuses other names
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = allowed_host)]
+    pub(crate) allowed_hosts: Vec<String>,
+
+    /// Limits /metrics, /pelton/*, the page and lists to the namespaces in which the caller's role has a right
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) restrict_metrics: bool,
+
+    /// Smallest object with its own series in /metrics, unless a scrape sets ?detail=
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
+    pub(crate) metrics_detail: MetricsDetail,
+
+    /// Least severe level that is logged to standard error
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = LogLevel::Info)]
+    pub(crate) log_level: LogLevel,
+
+    /// Format of log lines
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
+    pub(crate) log_format: LogFormat,
+
+    /// Number of shards, one thread each; auto is one per usable CPU, but no fewer than --data has
+    #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
+    pub(crate) shards: Shards,
+
+    /// Pins each shard to a CPU of its own, if there are enough
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) pin: bool,
+
+    /// Pins the shards to these CPUs in order, e.g. 0,2-3; overrides --pin
+    #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
+    pub(crate) cpus: Option<Cpus>,
+
+    /// How a shard waits for work
+    #[arg(long, value_enum, default_value_t = Idle::Adaptive)]
+    pub(crate) idle: Idle,
+
+    /// Moves topics from busy shards to less loaded ones
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) balance: bool,
+
+    /// Durability of new topics
+    #[arg(long, value_enum, default_value_t = Durability::Synced)]
+    pub(crate) durability: Durability,
+
+    /// Partition count of automatically created topics; 0 leaves them unpartitioned
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = partitions, allow_negative_numbers = true)]
+    pub(crate) default_partitions: u32,
+
+    /// Disk driver
+    #[arg(long, value_enum, default_value_t = Disk::Auto)]
+    pub(crate) disk: Disk,
+
+    /// Memory limit for all shards together, bytes or e.g. 512MiB; if unset, 400 MiB a shard and at most
+    /// three quarters of the cgroup's limit
+    #[arg(long, value_name = "BYTES", value_parser = memory_bytes, allow_negative_numbers = true)]
+    pub(crate) memory_limit: Option<u64>,
+
+    /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; at its default
+    /// it follows --memory-limit
+    #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
+    pub(crate) memory_backlog_bytes: u64,
+
+    /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half
+    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
+    pub(crate) segment_bytes: u32,
+
+    /// Size of a shard's log beyond which its oldest live entries move to packs, bytes or e.g. 128MiB; at
+    /// least one segment is used
+    #[arg(long, value_name = "BYTES", default_value_t = 128 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
+    pub(crate) log_bytes: u64,
+
+    /// Acked entries that a durable topic without retention keeps for seeks, within its shard's two newest
+    /// segments; 0 keeps none
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1_000,
+        allow_negative_numbers = true
+    )]
+    pub(crate) acked_tail_entries: u32,
+
+    /// Maximum message size, bytes or e.g. 5MiB
+    #[arg(long, value_name = "BYTES", default_value_t = pelton_wire::MESSAGE_BYTES_MAX, value_parser = message_bytes, allow_negative_numbers = true)]
+    pub(crate) max_message_bytes: u32,
+
+    /// Maximum connections per shard; further ones are closed immediately
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = at_least_1, allow_negative_numbers = true)]
+    pub(crate) max_connections: u64,
+
+    /// Maximum connections per shard from one IP address; 0 is unlimited
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) max_connections_per_address: u64,
+
+    /// Time for a connection to complete its handshake, seconds
+    #[arg(long, value_name = "S", default_value_t = 30, value_parser = short_seconds, allow_negative_numbers = true)]
+    pub(crate) handshake_timeout_s: u64,
+
+    /// Idle time before a connection is pinged, seconds; it is closed after twice that
+    #[arg(long, value_name = "S", default_value_t = 30, value_parser = short_seconds, allow_negative_numbers = true)]
+    pub(crate) keep_alive_s: u64,
+
+    /// TLS certificate chain, PEM
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_cert: Option<PathBuf>,
+
+    /// TLS private key, PEM
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_key: Option<PathBuf>,
+
+    /// CA certificates, PEM; TLS then requires a client certificate, whose common name is the role
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_client_ca: Option<PathBuf>,
+
+    /// Secret that verifies HS256, HS384 and HS512 tokens; create one with `pelton token secret`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_secret: Option<PathBuf>,
+
+    /// Public key that verifies RS256 or ES256 tokens, PEM or DER
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_public_key: Option<PathBuf>,
+
+    /// Accepts only tokens whose audience (aud) contains this value
+    #[arg(long, value_name = "AUDIENCE", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) token_audience: Option<String>,
+
+    /// Accepts only tokens with this issuer (iss)
+    #[arg(long, value_name = "ISSUER", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) token_issuer: Option<String>,
+
+    /// File of `user:hash` lines, as written by `htpasswd -B`; the user name is the role
+    #[arg(long, value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+
+    /// Comma-separated roles that have every right; * matches any role
+    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) superuser_roles: Vec<String>,
+}
+
+fn allowed_host(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let with_port = || {
+        let (name, port) = text.rsplit_once(':')?;
+        Some(format!(
+            "{}:{}",
+            host(name).ok()?,
+            port.parse::<u16>().ok()?
+        ))
+    };
+    match text {
+        "*" => Ok(text.to_owned()),
+        _ => host(text)
+            .ok()
+            .or_else(with_port)
+            .ok_or_else(|| "expected HOST, HOST:PORT or *, without a scheme or path".into()),
+    }
+}
+
+fn partitions(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(partitions) if partitions <= pelton_server::PARTITIONS_MAX => Ok(partitions),
+        _ => Err(format!(
+            "expected an integer from 0 to {}",
+            pelton_server::PARTITIONS_MAX
+        )),
+    }
+}
+
+fn short_seconds(text: &str) -> Result<u64, String> {
+    match text.parse() {
+        Ok(seconds) if (1..=86_400).contains(&seconds) => Ok(seconds),
+        _ => Err("expected an integer from 1 to 86400 (a day)".into()),
+    }
+}
+
+/// Parses a size. Units are powers of 1024, as for containers.
+fn memory_bytes(text: &str) -> Result<u64, String> {
+    let digits = text.find(|it: char| !it.is_ascii_digit());
+    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
+    let shift = match &*unit.trim_start().to_ascii_lowercase() {
+        "" | "b" => Some(0),
+        "k" | "ki" | "kb" | "kib" => Some(10),
+        "m" | "mi" | "mb" | "mib" => Some(20),
+        "g" | "gi" | "gb" | "gib" => Some(30),
+        "t" | "ti" | "tb" | "tib" => Some(40),
+        _ => None,
+    };
+    // The configuration file has no larger integers.
+    let bytes = number.parse::<i64>().ok().zip(shift);
+    let bytes = bytes.and_then(|(number, shift)| number.checked_mul(1 << shift));
+    bytes
+        .map(i64::cast_unsigned)
+        .ok_or_else(|| "expected a whole number of bytes, KiB, MiB, GiB or TiB, e.g. 512MiB".into())
+}
+
+/// Parses any integer that fits, or a size with a unit.
+fn size<T: TryFrom<u64>>(text: &str) -> Option<T> {
+    let bytes = text.parse().or_else(|_| memory_bytes(text));
+    bytes.ok()?.try_into().ok()
+}
+
+fn positive_bytes(text: &str) -> Result<u64, String> {
+    size(text).filter(|&bytes| bytes > 0).ok_or_else(|| {
+        "expected an integer of at least 1, in bytes or with KiB, MiB, GiB or TiB".into()
+    })
+}
+
+fn segment_bytes(text: &str) -> Result<u32, String> {
+    match size::<u32>(text) {
+        Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
+        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB), e.g. 64MiB".into()),
+    }
+}
+
+/// The upper bound fits both a default segment and a protocol frame.
+fn message_bytes(text: &str) -> Result<u32, String> {
+    match size(text) {
+        Some(bytes) if (1_024..=48 << 20).contains(&bytes) => Ok(bytes),
+        _ => Err("expected an integer from 1024 to 50331648 (48 MiB)".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowed_hosts_are_hosts_with_an_optional_port() {
+        for text in ["*", "a.test", "a.test:1", "[::1]:1"] {
+            assert_eq!(allowed_host(text).as_deref(), Ok(text));
+        }
+        for text in ["", "*.test", "http://a.test", "a.test/", "a.test:x"] {
+            assert!(allowed_host(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_memory_size_has_an_optional_unit() {
+        for text in ["536870912", "524288k", "512MiB", "512 MB", "512Mi"] {
+            assert_eq!(memory_bytes(text), Ok(512 << 20), "{text}");
+        }
+        for text in ["", "MiB", "-1", "1.5GiB", "1x", "99999999TiB"] {
+            assert!(memory_bytes(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_a_name_or_an_address_and_nothing_more() {
+        for text in ["a-1.example", "10.0.0.1", "[::1]"] {
+            assert_eq!(host(text).as_deref(), Ok(text));
+        }
+        assert_eq!(host("::1").as_deref(), Ok("[::1]"));
+        for text in ["", "a:1", "[::1]:1", "pulsar://a", "a b"] {
+            assert!(host(text).is_err(), "{text}");
+        }
+    }
+}

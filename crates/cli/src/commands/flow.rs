@@ -1,0 +1,25 @@
+//! `pelton bench flow`: demonstrates exact flow control.
+
+use pelton_load::FlowOptions;
+
+use super::bench::with_progress;
+use crate::{
+    args::Flow,
+    outcome::{CliError, print},
+};
+
+pub(crate) fn run(flow: &Flow) -> Result<(), CliError> {
+    let options = FlowOptions {
+        scene: flow.scene,
+        dir: flow.dir.clone(),
+    };
+    let report = with_progress(|watch| pelton_load::flow(&options, watch))?;
+    match flow.json {
+        true => print(&report.json())?,
+        false => print(&report.table())?,
+    }
+    match report.holds() {
+        true => Ok(()),
+        false => Err(CliError::Reported),
+    }
+}

@@ -1,0 +1,232 @@
+//! The configuration file of `pelton serve`.
+//!
+//! Each key is converted to its flag and parsed as one, so names, limits and defaults are defined
+//! only in `args/serve.rs`.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
+use pelton_load::text;
+use toml::{Spanned, Table, Value};
+
+use crate::args::Serve;
+use crate::outcome::CliError;
+
+/// Flags that have no configuration key.
+const NOT_KEYS: [&str; 2] = ["config", "print_config"];
+
+/// The least similarity for a suggestion. clap uses the same threshold.
+const SIMILARITY_MIN: f64 = 0.7;
+
+/// Returns the effective configuration. Flags override the file, which overrides the defaults.
+pub(crate) fn load(serve: &Serve) -> Result<Serve, CliError> {
+    let Some(file) = &serve.config else {
+        return Ok(serve.clone());
+    };
+    let text = text::read(file).map_err(|error| {
+        let file = file.display();
+        CliError::Usage(format!("reading the configuration {file} failed: {error}"))
+    })?;
+    let mut line = std::env::args_os().skip_while(|arg| arg != "serve");
+    line.next();
+    merge(&text, line.collect()).map_err(|reason| {
+        let file = file.display();
+        CliError::Usage(format!("the configuration {file} cannot be used: {reason}"))
+    })
+}
+
+/// Renders a configuration as TOML, with each key's help as a comment.
+pub(crate) fn to_toml(serve: &Serve) -> Result<String, CliError> {
+    let values = Table::try_from(serve).map_err(CliError::failed)?;
+    let mut text = String::new();
+    for argument in command().get_arguments() {
+        let key = argument.get_id().as_str();
+        if !is_key(key) {
+            continue;
+        }
+        let help = argument.get_help().map(ToString::to_string);
+        text += &format!("# {}\n", help.unwrap_or_default());
+        text += &match values.get(key) {
+            Some(value) => format!("{key} = {value}\n\n"),
+            None => format!("# {key} is not set\n\n"),
+        };
+    }
+    text.pop();
+    Ok(text)
+}
+
+fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
+        .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
+    let mut args = Vec::new();
+    for (key, value) in &table {
+        let line = text::line_number(text, key.span().start);
+        let at_line = |error: String| format!("line {line}: {error}");
+        let key = key.get_ref();
+        if !is_key(key) {
+            return Err(at_line(unknown_key(key)));
+        }
+        if value.as_array().is_some_and(Vec::is_empty) {
+            continue;
+        }
+        let arg = format!(
+            "--{}={}",
+            key.replace('_', "-"),
+            to_argument(key, value).map_err(at_line)?
+        );
+        parse(vec![arg.clone().into()]).map_err(|error| at_line(format!("key {key}: {error}")))?;
+        args.push(arg.into());
+    }
+    // The last occurrence of a flag wins.
+    args.extend(flags);
+    let matches = parse(args)?;
+    Serve::from_arg_matches(&matches).map_err(|error| first_line(&error))
+}
+
+fn parse(args: Vec<OsString>) -> Result<ArgMatches, String> {
+    let matches = command().try_get_matches_from(args);
+    matches.map_err(|error| first_line(&error))
+}
+
+fn command() -> Command {
+    Serve::augment_args(Command::new("serve").no_binary_name(true))
+}
+
+fn first_line(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let line = text.lines().next().unwrap_or_default();
+    line.trim_start_matches("error: ").to_owned()
+}
+
+fn is_key(name: &str) -> bool {
+    !NOT_KEYS.contains(&name)
+        && command()
+            .get_arguments()
+            .any(|known| known.get_id() == name)
+}
+
+fn unknown_key(key: &str) -> String {
+    let command = command();
+    let keys = command.get_arguments().map(|known| known.get_id().as_str());
+    let nearest = keys
+        .filter(|known| !NOT_KEYS.contains(known))
+        .map(|known| (strsim::jaro_winkler(known, key), known))
+        .max_by(|a, b| a.0.total_cmp(&b.0));
+    match nearest {
+        Some((similarity, name)) if similarity >= SIMILARITY_MIN => {
+            format!("unknown key {key:?}; did you mean {name}?")
+        }
+        _ => format!("unknown key {key:?}; pelton serve --print-config lists them"),
+    }
+}
+
+/// Formats a value as a flag's argument. Lists are comma-separated.
+fn to_argument(key: &str, value: &Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(_) | Value::Boolean(_) => Ok(value.to_string()),
+        Value::Array(items) if items.iter().all(|it| it.is_str() || it.is_integer()) => {
+            let items = items.iter().map(|item| to_argument(key, item));
+            Ok(items.collect::<Result<Vec<_>, _>>()?.join(","))
+        }
+        other => Err(format!(
+            "key {key}: a value of type {} is not supported; expected a string, an integer, a boolean or a list of strings or integers",
+            other.type_str()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{Cpus, Idle, Shards};
+
+    fn flags(args: &[&str]) -> Vec<OsString> {
+        args.iter().map(Into::into).collect()
+    }
+
+    #[test]
+    fn flags_override_the_file_and_the_file_overrides_defaults() {
+        let file = "shards = 2\npin = true\nlisten = \"127.0.0.1:7000\"";
+        let serve = merge(file, flags(&["--shards", "3"])).unwrap();
+        assert_eq!((serve.shards, serve.pin), (Shards::Exactly(3), true));
+        assert_eq!(serve.listen, "127.0.0.1:7000".parse().unwrap());
+        assert_eq!(serve.shard_port_base, 6_700);
+    }
+
+    #[test]
+    fn cpus_are_a_string_or_a_list_and_round_trip() {
+        for cpus in ["\"4,1-2\"", "[4, 1, 2]", "[4, \"1-2\"]"] {
+            let file = format!("shards = \"auto\"\nidle = \"busy\"\ncpus = {cpus}");
+            let printed = to_toml(&merge(&file, Vec::new()).unwrap()).unwrap();
+            let serve = merge(&printed, Vec::new()).unwrap();
+            assert_eq!((serve.shards, serve.idle), (Shards::Auto, Idle::Busy));
+            assert_eq!(serve.cpus, Some(Cpus(vec![4, 1, 2])));
+            let serve = merge(&file, flags(&["--cpus", "3"])).unwrap();
+            assert_eq!(serve.cpus, Some(Cpus(vec![3])));
+        }
+    }
+
+    #[test]
+    fn every_flag_is_a_documented_key() {
+        // JSON keeps unset options as null, whereas TOML omits them.
+        let values = serde_json::json!(merge("", Vec::new()).unwrap());
+        for argument in command().get_arguments() {
+            let key = argument.get_id().as_str();
+            assert_eq!(argument.get_long(), Some(&*key.replace('_', "-")));
+            assert!(argument.get_help().is_some(), "{key} has no help");
+            assert_eq!(values.get(key).is_some(), is_key(key), "{key}");
+        }
+        for flag in NOT_KEYS {
+            let error = merge(&format!("{flag} = true"), Vec::new()).unwrap_err();
+            assert!(error.contains("unknown key"), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_key_is_refused_with_the_nearest_name() {
+        let error = merge("shard = 2", Vec::new()).unwrap_err();
+        assert_eq!(error, "line 1: unknown key \"shard\"; did you mean shards?");
+        let error = merge("zzz = 2", Vec::new()).unwrap_err();
+        assert!(error.ends_with("--print-config lists them"), "{error}");
+    }
+
+    #[test]
+    fn values_are_validated_like_flags() {
+        for (bad, expected) in [
+            (
+                "shards = 0",
+                "key shards: invalid value '0' for '--shards <N>': expected an integer",
+            ),
+            (
+                "durability = \"often\"",
+                "key durability: invalid value 'often'",
+            ),
+            (
+                "shards = 1.5",
+                "key shards: a value of type float is not supported",
+            ),
+            ("pin = \"perhaps\"", "key pin: invalid value"),
+            ("cpus = \"2-1\"", "key cpus: invalid value '2-1'"),
+            ("cpus = [0, 0]", "CPU 0 is listed twice"),
+            ("idle = \"spin\"", "key idle: invalid value 'spin'"),
+            ("shards = ", "TOML parse error"),
+        ] {
+            let error = merge(bad, Vec::new()).unwrap_err();
+            assert!(
+                error.contains(expected) && !error.contains('\n'),
+                "{bad}: {error}"
+            );
+        }
+    }
+
+    #[test]
+    fn printed_configuration_round_trips() {
+        let serve = merge("shards = 4\nadvertised_host = \"here\"", Vec::new()).unwrap();
+        let text = to_toml(&serve).unwrap();
+        let again = merge(&text, Vec::new()).unwrap();
+        assert_eq!(format!("{again:?}"), format!("{serve:?}"));
+        assert_eq!(to_toml(&again).unwrap(), text);
+    }
+}

@@ -1,0 +1,51 @@
+//! The `pelton` command line.
+#![forbid(unsafe_code)]
+
+mod args;
+mod client;
+mod commands;
+mod config;
+mod files;
+mod logging;
+mod outcome;
+mod signals;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use crate::{
+    args::{Args, Command, LogCommand},
+    outcome::CliError,
+};
+
+/// The engine frees many small blocks on a thread other than the one that allocated them.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Exits with 0 on success, 1 on a failure or failed check, and 2 on a usage error.
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let result = match &args.command {
+        Command::Backup(backup) => commands::backup::run(backup),
+        Command::Bench(bench) => commands::bench::run(bench),
+        Command::Check(check) => commands::check::run(check),
+        Command::Serve(serve) => commands::serve::run(serve),
+        Command::Explain(explain) => commands::explain::run(explain),
+        Command::Simulate(simulate) => commands::simulate::run(simulate),
+        Command::Token(token) => commands::token::run(&token.command),
+        Command::Log(log) => match &log.command {
+            LogCommand::Verify { dir } => commands::log::verify(dir),
+            LogCommand::Dump { dir, limit } => commands::log::dump(dir, *limit),
+            LogCommand::Repair { dir, dry_run, json } => {
+                commands::repair::run(dir, *dry_run, *json)
+            }
+        },
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(CliError::Reported) => ExitCode::from(1),
+        Err(CliError::Failed(line)) => outcome::fail(&line, 1),
+        Err(CliError::Usage(line)) => outcome::fail(&line, 2),
+    }
+}

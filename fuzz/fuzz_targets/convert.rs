@@ -123,7 +123,8 @@ fn compressed(data: &[u8]) {
         return;
     };
     let codec = Compression::from_number((codec % 5).into()).expect("there are five");
-    let plain = data.repeat(3);
+    // Few distinct bytes make the compressors use their entropy coders.
+    let plain = Vec::from_iter(data.iter().map(|byte| byte >> (messages >> 5))).repeat(3);
     let mut payload = match codec {
         Compression::None => plain.clone(),
         Compression::Lz4 => lz4_flex::block::compress(&plain),

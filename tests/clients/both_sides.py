@@ -2,8 +2,9 @@
 
     both_sides.py PELTON LIBRARY_PEER [SCENARIO...]
 
-The library and the server take turns to open one directory, so every hand-over crosses a restart. A scenario is a
-generator that yields the side it needs next, and gets a `Library` or a `pulsar.Client`.
+A scenario is a generator that yields the side it needs next, and gets a `Library` or a `pulsar.Client`. Each runs
+twice: with the library and `pelton serve` taking turns on one directory, so that every hand-over crosses a restart, and
+with one program that serves its own engine.
 """
 import contextlib
 import itertools
@@ -41,7 +42,7 @@ class Library:
         self.process = process
 
     def ask(self, op, topic, **arguments):
-        print(json.dumps({"op": op, "topic": full(topic), **arguments}), file=self.process.stdin, flush=True)
+        print(json.dumps({"op": op, "topic": topic, **arguments}), file=self.process.stdin, flush=True)
         reply = json.loads(self.process.stdout.readline())
         assert not (isinstance(reply, dict) and "failed" in reply), reply
         return reply
@@ -51,8 +52,7 @@ class Library:
 
     def create(self, topic):
         """Creates the subscription, so that the topic keeps what is sent."""
-        self.subscribe(topic)
-        self.ask("close", topic, subscription="s")
+        self.ask("create", topic, subscription="s")
 
     def send(self, topic, *messages, by_key=False):
         return self.ask("send", topic, messages=messages, by_key=by_key)
@@ -67,10 +67,10 @@ class Library:
 
 
 @contextlib.contextmanager
-def library_on(directory):
+def peer_on(directory, *arguments):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "encoding": "utf-8"}
-    with subprocess.Popen([sys.argv[2], directory], **pipes) as process:
-        yield Library(process)
+    with subprocess.Popen([sys.argv[2], directory, *arguments], **pipes) as process:
+        yield process
     assert process.returncode == 0
 
 
@@ -80,15 +80,29 @@ def server_on(directory):
     command = [sys.argv[1], "serve", "--data", directory, "--max-message-bytes", str(MESSAGE_BYTES_MAX), *flags.split()]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            url = process.stdout.readline().split()[1]
-            logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
-            client = pulsar.Client(url, operation_timeout_seconds=60, logger=logger)
-            yield client
-            client.close()
+            yield process.stdout.readline().split()[1]
         finally:
             process.terminate()
             process.communicate()
     assert process.returncode == 0
+
+
+@contextlib.contextmanager
+def library_of(peer):
+    """`peer` is a context that gives the process."""
+    with peer as process:
+        library = Library(process)
+        yield library
+        library.ask("close", None)
+
+
+@contextlib.contextmanager
+def client_of(server):
+    """`server` is a context that gives the URL."""
+    with server as url:
+        client = pulsar.Client(url, operation_timeout_seconds=60, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
+        yield client
+        client.close()
 
 
 def fields(message):
@@ -152,7 +166,7 @@ def fields_batches_and_ids_reach_the_client(topic):
     library = yield LIBRARY
     library.create(topic)
     before = now_ms()
-    binary, large = {**BARE, "key": "\xff\0"}, {**BARE, "data": noise(4 * MESSAGE_BYTES_MAX)}
+    binary, large = {**BARE, "key": "\xff\0"}, {**BARE, "data": noise(MESSAGE_BYTES_MAX + 15_000)}
     entries = [library.send(topic, *it)[0] for it in ([FULL], [BARE], [binary], [large], BATCH)]
     after = now_ms()
 
@@ -276,7 +290,9 @@ def the_client_receives_dead_letters_of_the_library(topic):
 
     client = yield SERVER
     there = receive(client.subscribe(f"{topic}-s-DLQ", "dlq"), 5)
-    origin = {"REAL_TOPIC": full(topic), "REAL_SUBSCRIPTION": "s", "PELTON_REASON": "rejected"}
+    assert all(it["properties"]["REAL_TOPIC"] in (topic, full(topic)) for it in here)
+    assert all(it.properties()["REAL_TOPIC"] == full(topic) for it in there)
+    origin = {"REAL_SUBSCRIPTION": "s", "PELTON_REASON": "rejected"}
     for got in here, there:
         assert [{**fields(it), "properties": FULL["properties"]} for it in got] == [FULL, large, FULL, FULL, FULL]
         assert all(fields(it)["properties"].items() >= {**origin, **FULL["properties"]}.items() for it in got)
@@ -365,14 +381,14 @@ SCENARIOS = [
 ]
 
 
-def run(scenarios, directory):
+def run(scenarios, open_library, open_client):
     """Runs the steps of all scenarios, one side at a time. Returns the number that failed."""
     steps = [scenario(scenario.__name__) for scenario in scenarios]
     needs, failed = {step: next(step) for step in steps}, 0
-    for side, open_side in itertools.cycle([(LIBRARY, library_on), (SERVER, server_on)]):
+    for side, open_side in itertools.cycle([(LIBRARY, open_library), (SERVER, open_client)]):
         if not needs:
             break
-        with open_side(directory) as opened:
+        with open_side() as opened:
             for step in [step for step, needed in needs.items() if needed == side]:
                 try:
                     needs[step] = step.send(opened)
@@ -386,8 +402,18 @@ def run(scenarios, directory):
     return failed
 
 
+def main():
+    scenarios = [it for it in SCENARIOS if it.__name__ in sys.argv[3:] or not sys.argv[3:]]
+    print("across restarts:", flush=True)
+    with tempfile.TemporaryDirectory() as directory:
+        failed = run(scenarios, lambda: library_of(peer_on(directory)), lambda: client_of(server_on(directory)))
+    print("in one process:", flush=True)
+    with tempfile.TemporaryDirectory() as directory, peer_on(directory, str(MESSAGE_BYTES_MAX)) as process:
+        peer, server = contextlib.nullcontext(process), contextlib.nullcontext(process.stdout.readline().strip())
+        return failed + run(scenarios, lambda: library_of(peer), lambda: client_of(server))
+
+
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as data_directory:
-        failures = run([it for it in SCENARIOS if it.__name__ in sys.argv[3:] or not sys.argv[3:]], data_directory)
+    failures = main()
     # The client's wheel may abort at the end of the interpreter.
     os._exit(1 if failures else 0)

@@ -1,5 +1,6 @@
 //! The library's side of `both_sides.py`: `library_peer DIR` opens the directory, answers each line
 //! of JSON on its input with one on its output, and shuts down when the input ends.
+//! `library_peer DIR MESSAGE_BYTES` also serves clients with that size limit, and first prints its URL.
 //!
 //! Payloads and keys are text with one character for each byte.
 
@@ -7,6 +8,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
+use pelton::server::Server;
 use pelton::{
     Consumer, Engine, InitialPosition, Message, Position, ReceivedMessage, RecvError,
     SubscriptionKind,
@@ -24,25 +26,39 @@ struct Peer {
 }
 
 fn main() -> Result<()> {
-    let dir = std::env::args().nth(1).ok_or("usage: library_peer DIR")?;
+    let mut args = std::env::args().skip(1);
+    let mut builder = Engine::builder(args.next().ok_or("no directory")?).shards(2);
+    let message_bytes = args.next().map(|it| it.parse::<u32>()).transpose()?;
+    if let Some(bytes) = message_bytes {
+        // The server leaves this much of an entry for metadata.
+        builder = builder.entry_bytes_max(bytes + (16 << 10));
+    }
     let mut peer = Peer {
-        engine: Engine::builder(dir).shards(2).open()?,
+        engine: builder.open()?,
         consumers: BTreeMap::new(),
     };
+    let serve = |_| Server::builder().pulsar("127.0.0.1:0").start(&peer.engine);
+    let server = message_bytes.map(serve).transpose()?;
+    if let Some(server) = &server {
+        println!("{}", server.pulsar_url().unwrap_or_default());
+    }
     for line in std::io::stdin().lines() {
         let reply = peer.answer(&serde_json::from_str(&line?)?);
         let reply = reply.unwrap_or_else(|error| json!({ "failed": error.to_string() }));
         println!("{reply}");
     }
-    for consumer in peer.consumers.into_values() {
-        consumer.close()?;
-    }
+    drop(server);
     peer.engine.shutdown(TIMEOUT);
     Ok(())
 }
 
 impl Peer {
     fn answer(&mut self, request: &Value) -> Result<Value> {
+        if request["op"] == "close" {
+            let mut consumers = std::mem::take(&mut self.consumers).into_values();
+            consumers.try_for_each(Consumer::close)?;
+            return Ok(Value::Null);
+        }
         let name = text(&request["topic"]);
         let topic = self.engine.topic(name).open()?;
         let key = (name.to_owned(), text(&request["subscription"]).to_owned());
@@ -53,7 +69,12 @@ impl Peer {
                 let consumer = subscribe.initial(InitialPosition::Earliest).open()?;
                 self.consumers.insert(key, consumer);
             }
-            "close" => self.consumers.remove(&key).ok_or("not open")?.close()?,
+            "create" => drop(
+                topic
+                    .subscribe(&key.1)
+                    .kind(SubscriptionKind::Shared)
+                    .open()?,
+            ),
             "send" => return send(&mut topic.producer().open()?, request),
             "receive" => {
                 let consumer = self.consumers.get_mut(&key).ok_or("not open")?;

@@ -1,4 +1,4 @@
-//! Messages between the library and the server, which take turns to open one directory.
+//! Messages between the library and clients. Most tests open one directory with each in turn.
 
 use std::io::Write as _;
 use std::sync::mpsc;
@@ -15,6 +15,7 @@ use pelton_wire::{
 };
 
 use crate::client::{Client, send_frame_with};
+use crate::embedded::{Ports, both_ports};
 use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "persistent://public/default/t";
@@ -456,4 +457,62 @@ fn polling_reports_an_undecodable_entry_and_a_seek_forgets_chunks() {
     producer.send("next").unwrap();
     let next = driver.run_until(consumer.recv_message_async()).unwrap();
     assert_eq!(next.payload(), b"next");
+}
+
+/// A lone message of a memory topic is lent to its consumer instead of being shared.
+#[test]
+fn lone_messages_of_both_sides_reach_every_consumer_of_one_engine() {
+    let engine = Engine::in_memory().open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let (mut client, topic) = (
+        Ports::of(&server).client(),
+        engine.topic("t").open().unwrap(),
+    );
+    let mut consumer = topic.subscribe("consumer").open().unwrap();
+    let (sender, handled) = mpsc::channel();
+    let subscribe = topic.subscribe("handler");
+    let _guard = subscribe.handler(move |it| (sender.send(text(**it)).unwrap(), Verdict::Ack).1);
+    let mut producer = topic.producer().open().unwrap();
+    client.produce("t", 1, "p").unwrap();
+    let subscribed = client.subscribe("t", "client", SubType::Exclusive, CONSUMER);
+    subscribed.unwrap();
+    client.flow(CONSUMER, 100);
+    for number in 0..20 {
+        let sent = number.to_string();
+        match number % 2 {
+            0 => client.publish(1, number, sent.as_bytes()),
+            _ => drop(producer.send(&sent).unwrap()),
+        }
+        assert_eq!(recv_and_ack(&mut consumer), sent);
+        assert_eq!(handled.recv_timeout(TIMEOUT).unwrap(), sent);
+        assert_eq!(client.receive(), sent.as_bytes());
+    }
+}
+
+#[test]
+fn a_stream_and_a_partitioned_consumer_do_not_swallow_an_undecodable_entry() {
+    let engine = Engine::in_memory().open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    let mut partitioned = topic.subscribe("all", |it| it).unwrap();
+    let mut stream = topic.partitions()[1].subscribe("one").open().unwrap();
+    let mut client = Ports::of(&server).client();
+    client.produce("t-partition-1", 1, "p").unwrap();
+    for (metadata, payload) in [encrypted(), plain("next")] {
+        client.write(&send_frame_with(1, metadata, &payload));
+    }
+    encrypted_at(partitioned.recv_timeout(TIMEOUT).unwrap_err());
+    assert_eq!(partitioned.recv().unwrap().1.payload(), b"next");
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let next = |stream: &mut Consumer| {
+        runtime.block_on(std::future::poll_fn(|context| {
+            futures_core::Stream::poll_next(std::pin::Pin::new(&mut *stream), context)
+        }))
+    };
+    assert!(next(&mut stream).is_none());
+    encrypted_at(stream.try_recv().unwrap_err());
+    assert_eq!(next(&mut stream).unwrap().payload(), b"next");
 }

@@ -206,7 +206,7 @@ mod tests {
                 recover(RecoverError::Missing {
                     segments: vec![segment, SegmentId(31)],
                 }),
-                "recover /d/shard-0: segments with live entries are missing: \
+                "recover /d/shard-0: files with live entries are missing: \
                  seg-0000000000000003.log, seg-000000000000001f.log; restore them, or discard their \
                  entries with `pelton log repair` or Builder::accept_loss",
             ),

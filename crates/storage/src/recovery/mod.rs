@@ -83,9 +83,9 @@ pub enum RecoverError {
         /// A description of the damage.
         why: String,
     },
-    /// Segments with live entries are missing.
+    /// Segments or packs with live entries are missing.
     #[error(
-        "segments with live entries are missing: {}; restore them, or discard their \
+        "files with live entries are missing: {}; restore them, or discard their \
          entries with `pelton log repair` or Builder::accept_loss",
         names(segments)
     )]

@@ -23,7 +23,14 @@ pub struct Permits {
     /// Set while the dispatcher waits for permits. The grant that clears it wakes the shard.
     parked: AtomicBool,
     acks: AckCounter,
+    asked: Asked,
 }
+
+/// One more than the messages received when the consumer last found no message. It has its own
+/// cache line, because the consumer writes it often and the shard rarely reads it.
+#[derive(Debug)]
+#[repr(align(64))]
+struct Asked(AtomicU64);
 
 /// The outcome of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +69,7 @@ impl Granter {
             granted: AtomicU64::new(0),
             parked: AtomicBool::new(false),
             acks: AckCounter::new(),
+            asked: Asked(AtomicU64::new(0)),
         });
         let account = Account {
             permits: Arc::clone(&permits),
@@ -95,6 +103,18 @@ impl Granter {
     /// Records received messages for [`Granter::outstanding`].
     pub fn received(&mut self, messages: u32) {
         self.received += u64::from(messages);
+    }
+
+    /// Records that the application wants a message and has none queued.
+    #[inline(always)]
+    pub fn ask(&self) {
+        let asked = self.received.wrapping_add(1);
+        self.permits.asked.0.store(asked, Ordering::Relaxed);
+    }
+
+    /// Records that the application takes every message at once.
+    pub fn ask_always(&self) {
+        self.permits.asked.0.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Returns the number of messages granted and not yet received; negative while an entry
@@ -180,6 +200,13 @@ impl Account {
     #[must_use]
     pub fn delivered(&self) -> u64 {
         self.delivered
+    }
+
+    /// Returns whether the application has received every delivery and [asked](Granter::ask) for
+    /// another.
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.permits.asked.0.load(Ordering::Relaxed) > self.delivered
     }
 
     /// Parks the dispatcher, so that the next grant returns [`Grant::Ring`]. Returns `false`

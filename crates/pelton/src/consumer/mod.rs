@@ -507,6 +507,7 @@ impl Consumer {
                     return Some(Next::Inline);
                 }
                 if self.handle.is_empty() {
+                    self.handle.ask();
                     self.handle.resume_dispatch();
                     return None;
                 }
@@ -534,12 +535,16 @@ impl Consumer {
             }
             let popped = if is_empty { None } else { self.handle.pop() };
             self.handle.resume_dispatch();
-            match popped? {
-                Popped::Run(run) => {
+            match popped {
+                Some(Popped::Run(run)) => {
                     (self.current, self.taken) = (Some(run), 0);
                     return Some(Next::Run);
                 }
-                Popped::Reset => self.restart(),
+                Some(Popped::Reset) => self.restart(),
+                None => {
+                    self.handle.ask();
+                    return None;
+                }
             }
         }
     }

@@ -4,7 +4,7 @@ use std::task::{Context, Waker};
 
 use pelton::{
     Builder, Clock, Consumer, Driver, Durability, Engine, Idle, MemoryPart, MemoryStats, Producer,
-    Topic, TrySendError, Why,
+    Topic, TrySendError, Verdict, Why,
 };
 
 use crate::common::{LONG, receive, subscribed};
@@ -259,10 +259,34 @@ fn stalled_consumers_hold_a_bounded_amount_and_stop_no_working_one() {
     assert!(memory(&engine).deliveries > 0);
     assert_passes(&busy, &mut working, &[1_000_000, 10, 1_000_000]);
     let (mut new, quiet) = open("new".to_owned());
-    assert_passes(&quiet, &mut new, &[10, 60_000]);
+    assert_passes(&quiet, &mut new, &[1_000_000, 10, 60_000]);
+    let topic = engine.topic("handled").open().unwrap();
+    let (sizes, handled) = std::sync::mpsc::channel();
+    let _guard = topic.subscribe("s").handler(move |entry| {
+        sizes.send(entry.payload().len()).unwrap();
+        Verdict::Ack
+    });
+    let mut producer = topic.producer().open().unwrap();
+    producer.send(vec![1; 1_000_000]).unwrap();
+    assert_eq!(handled.recv_timeout(LONG), Ok(1_000_000));
     std::thread::scope(|scope| {
         for (i, (consumer, _)) in stalled.iter_mut().enumerate() {
             scope.spawn(move || assert!(receive(consumer, 3).iter().all(|it| it[0] == i as u8)));
         }
     });
+}
+
+#[test]
+fn a_consumer_may_hold_more_than_the_limit_before_it_acks() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = limited(Engine::builder(directory.path()).segment_bytes(16 << 20));
+    let topic = engine.topic("t").durability(Durability::Written);
+    let topic = topic.open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    let held = Vec::from_iter((0..70).map(|i| {
+        producer.send(vec![i; MIB]).unwrap();
+        consumer.recv_timeout(LONG).unwrap().expect("a delivery")
+    }));
+    assert!(held.iter().map(|it| it.payload()[0]).eq(0..70));
 }

@@ -131,6 +131,7 @@ impl Verdicts {
 
 impl HandlerPort {
     pub(super) fn new(handler: Handler, granter: Granter) -> HandlerPort {
+        granter.ask_always();
         HandlerPort {
             window: u32::try_from(granter.granted()).unwrap_or(u32::MAX),
             handler,
@@ -142,6 +143,7 @@ impl HandlerPort {
 
     /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
+        granter.ask_always();
         self.granter = granter;
         self.granter.grant(self.window) == Grant::Ring
     }

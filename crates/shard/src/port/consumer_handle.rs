@@ -180,6 +180,13 @@ impl<R: Route> ConsumerHandle<R> {
         }
     }
 
+    /// Records that the application has found no message. Its next entry then does not wait for
+    /// memory, so only a client that holds no queue of its own may call this.
+    #[inline(always)]
+    pub fn ask(&self) {
+        self.granter.ask();
+    }
+
     /// Records that the application has received `messages`.
     #[inline]
     pub fn received(&mut self, messages: u32) {

@@ -259,7 +259,7 @@ impl Producer {
     /// Fails if the producer is closed or the topic does not accept entries.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it reserves nothing.
+    /// This method is cancel safe: it sends nothing and holds no memory.
     pub async fn ready(&mut self) -> Result<(), SendError> {
         poll_fn(|context| self.poll_ready(context)).await
     }

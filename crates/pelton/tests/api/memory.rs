@@ -213,6 +213,13 @@ fn a_full_queue_stops_its_topic_and_small_entries_do_not_overtake_a_large_one() 
 }
 
 #[test]
+fn a_topic_that_waits_with_the_largest_entry_leaves_room_for_another() {
+    let (_engine, _driver, [mut blocked, _, mut other]) = driven();
+    assert_eq!(fill(&mut blocked, 5 * MIB), 1);
+    assert_eq!(fill(&mut other, 5 * MIB), 1);
+}
+
+#[test]
 fn a_burst_stops_at_the_limit_and_a_dropped_claim_holds_nothing() {
     let (engine, mut driver, [mut claims, mut bursts, _]) = driven();
     drop(claims.claim(5 * MIB).unwrap());

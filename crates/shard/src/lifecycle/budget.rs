@@ -170,6 +170,7 @@ impl Sizing<'_> {
             slot_bytes: part(SLOTS),
             output_bytes: part(OUTPUT),
             backlog_bytes: log.memory_backlog_bytes,
+            entry_bytes: log.entry_bytes_max,
             log: MemoryLimits {
                 held_bytes,
                 large_read_bytes,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use pelton_broker::storage::{MemoryLimits, SharedLimit};
 use pelton_rings::CachePadded;
 
-use super::pool::BufferPool;
+use super::pool::{BufferPool, capacity_for};
 
 /// The limits of one shard, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,8 @@ pub struct Budget {
     pub output_bytes: u64,
     /// The backlog of memory topics.
     pub backlog_bytes: u64,
+    /// The largest entry.
+    pub(crate) entry_bytes: u32,
     pub(crate) log: MemoryLimits,
 }
 
@@ -35,6 +37,7 @@ impl Budget {
             slot_bytes: bytes,
             output_bytes: bytes,
             backlog_bytes: bytes,
+            entry_bytes: 0,
             log: MemoryLimits {
                 held_bytes: bytes,
                 large_read_bytes: bytes,
@@ -49,6 +52,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct ClientMemory {
     budget: Budget,
+    queue_limit: SharedLimit,
     /// The bytes of all leases, and of those for input.
     pub(super) leased: AtomicU64,
     pub(super) input: AtomicU64,
@@ -63,8 +67,15 @@ pub struct ClientMemory {
 
 impl ClientMemory {
     pub(crate) fn new(budget: Budget) -> Arc<ClientMemory> {
+        let reserve = budget.queue_bytes / 4;
+        // A blocked topic may hold one entry of any size, which must leave the reserve untouched.
+        let open = (budget.queue_bytes - reserve).max(capacity_for(budget.entry_bytes as usize));
         Arc::new(ClientMemory {
             budget,
+            queue_limit: SharedLimit {
+                bytes: open + reserve,
+                reserve,
+            },
             leased: AtomicU64::new(0),
             input: AtomicU64::new(0),
             slots: AtomicU64::new(0),
@@ -109,10 +120,7 @@ impl ClientMemory {
     }
 
     pub(crate) fn queue_limit(&self) -> SharedLimit {
-        SharedLimit {
-            bytes: self.budget.queue_bytes,
-            reserve: self.budget.queue_bytes / 4,
-        }
+        self.queue_limit
     }
 
     /// Counts `bytes` more in the slots of rings, unless that would exceed their limit.

@@ -68,7 +68,7 @@ impl Allocator {
 
     /// Returns whether freeing segments is urgent.
     pub(crate) fn is_low(&self, segments: &Segments) -> bool {
-        self.is_full() || spare_count(segments) < self.spares_min
+        self.is_full() || segments.count_spares() < self.spares_min
     }
 
     pub(crate) fn next_deadline(&self, segments: &Segments) -> Option<u64> {
@@ -123,7 +123,7 @@ impl Allocator {
         }
         while let Some(from) = io.segments.reclaim_next(synced_seq) {
             let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
-            if bytes == self.header.bytes && spare_count(&io.segments) < self.spares_max {
+            if bytes == self.header.bytes && io.segments.count_spares() < self.spares_max {
                 let (to, header) = self.prepare(&mut io.segments);
                 let op = io.ops.push(DiskOpKind::Recycle {
                     from: segment,
@@ -200,9 +200,15 @@ impl Allocator {
 
     fn needs_spare(&self, segments: &Segments) -> bool {
         let target = self.spares_min + usize::from(segments.active().is_none());
+        let ready = segments.count(SegmentState::Ready);
+        // A backup delays recycling until it ends, which must not use up the spares for records.
+        let is_short = || {
+            let mut jobs = self.jobs.iter();
+            ready + 1 < self.spares_min && !jobs.any(|(_, job)| matches!(job, Job::Create(..)))
+        };
         self.enabled
-            && segments.count(SegmentState::Ready) < target
-            && segments.count(SegmentState::Preparing) == 0
+            && ready < target
+            && (segments.count(SegmentState::Preparing) == 0 || is_short())
     }
 
     fn fill(&self) -> Fill {
@@ -239,10 +245,6 @@ pub(crate) fn block_bytes_max(options: &Options) -> usize {
     options.segment_bytes as usize - 4 * PAGE_BYTES
 }
 
-fn spare_count(segments: &Segments) -> usize {
-    segments.count(SegmentState::Ready) + segments.count(SegmentState::Preparing)
-}
-
 fn has_no_segment(segments: &Segments) -> bool {
     segments.active().is_none() && segments.next_spare().is_none()
 }
@@ -250,6 +252,24 @@ fn has_no_segment(segments: &Segments) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_delayed_recycle_does_not_use_up_the_spares() {
+        for (ready, creates) in [(2, false), (1, true)] {
+            let (mut allocator, mut io) = (Allocator::new(&Options::default(), 1), Io::default());
+            allocator.enable();
+            (io.segments).insert(crate::SegmentId(1), 1 << 16, SegmentState::Active);
+            io.segments.prepare(1 << 16);
+            for _ in 0..ready {
+                let slot = io.segments.prepare(1 << 16);
+                io.segments.on_prepared(slot);
+            }
+            for expected in [creates, false] {
+                allocator.replenish(&mut io);
+                assert_eq!(io.ops.pop().is_some(), expected);
+            }
+        }
+    }
 
     #[test]
     fn a_failed_creation_is_retried_after_a_delay() {

@@ -224,6 +224,12 @@ impl Segments {
         self.in_state(state).count()
     }
 
+    /// Counts the spares that are ready or being prepared.
+    pub(crate) fn count_spares(&self) -> usize {
+        let is_spare = |state| matches!(state, SegmentState::Ready | SegmentState::Preparing);
+        self.iter().filter(|(_, it)| is_spare(it.state)).count()
+    }
+
     /// Returns the ready spare with the lowest id.
     pub(crate) fn next_spare(&self) -> Option<SegmentSlot> {
         let spares = self.in_state(SegmentState::Ready);

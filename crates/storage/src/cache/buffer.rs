@@ -127,16 +127,16 @@ impl EntryBuf {
         self.metas.len() < SLOTS_MAX && self.data.capacity() - self.data.len() >= bytes
     }
 
+    /// `position` is a reference so that it is read after the copy, and not spilled around it.
     #[inline(always)]
-    pub(crate) fn push(&mut self, entry: &NewEntry<'_>, position: Position, appended_ns: u64) {
+    pub(crate) fn push(&mut self, entry: &NewEntry<'_>, position: &Position, appended_ns: u64) {
         if !entry.properties.is_empty() {
             self.data.extend_from_slice(entry.properties);
         }
-        let offset = self.data.len() as u32;
         self.data.extend_from_slice(entry.body);
         self.metas.push(EntryMeta {
-            position,
-            offset,
+            position: *position,
+            offset: self.data.len().wrapping_sub(entry.body.len()) as u32,
             bytes: entry.body.len() as u32,
             messages: entry.messages,
             key_hash: entry.key_hash,

@@ -56,7 +56,7 @@ impl Buffers {
     }
 
     #[inline(always)]
-    pub(super) fn push(&mut self, entry: &NewEntry<'_>, position: Position, now_ns: u64) {
+    pub(super) fn push(&mut self, entry: &NewEntry<'_>, position: &Position, now_ns: u64) {
         self.open.push(entry, position, now_ns);
     }
 

@@ -198,8 +198,8 @@ impl TopicState {
     /// Copies the entry into the open buffer, which must have room. A ledger must be open.
     #[inline(always)]
     fn push(&mut self, entry: &NewEntry<'_>, now_ns: u64) -> (u64, Position) {
+        self.buffers.push(entry, &self.next, now_ns);
         let (ordinal, position) = (self.end, self.next);
-        self.buffers.push(entry, position, now_ns);
         self.totals
             .count(entry.messages, entry.payload_bytes() as u32);
         self.next.entry = position.entry.wrapping_add(1);

@@ -266,7 +266,7 @@ impl Dense {
             && let Some(location) = self.locations.pop_front()
         {
             removed(&location);
-            self.first += 1;
+            self.first = self.first.wrapping_add(1);
         }
         while self.first_chunk < self.first / CHUNK && self.chunks.pop_front().is_some() {
             self.first_chunk += 1;

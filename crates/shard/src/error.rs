@@ -37,7 +37,7 @@ pub enum OpenError {
         /// The foreign file.
         path: PathBuf,
     },
-    /// The directory has more shards. Opening handles this by moving their topics.
+    /// The directory has more shards, and their topics cannot be moved under a manual clock.
     #[error(
         "the directory holds {found} shards: open it with shards({found}) or more, not {asked}"
     )]

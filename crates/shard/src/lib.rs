@@ -42,7 +42,7 @@ mod turn;
 #[cfg(test)]
 mod tests;
 
-pub use backend::layout::SERVER_FILE;
+pub use backend::layout::{SERVER_FILE, SERVER_MARK};
 pub use backend::simulated::World;
 pub use backup::{BackupError, BackupReport, Backups};
 pub use error::OpenError;
@@ -50,7 +50,7 @@ pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
 pub use lifecycle::budget::MemoryOptions;
 pub use lifecycle::driver::Driver;
-pub use lifecycle::options::{EngineOptions, auto_shards};
+pub use lifecycle::options::{EngineOptions, auto_shards, default_shards};
 pub use lifecycle::runtime::{Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};

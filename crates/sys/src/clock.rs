@@ -114,6 +114,12 @@ impl Clock {
         )
     }
 
+    /// Returns whether the clock was created by [`Clock::manual`].
+    #[must_use]
+    pub fn is_manual(&self) -> bool {
+        matches!(self.source, Source::Manual(_))
+    }
+
     /// Returns the time in nanoseconds. Never decreases while one thread uses the handle.
     #[must_use]
     pub fn now_ns(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pelton_shard::{EngineOptions, World, auto_shards};
+use pelton_shard::{EngineOptions, World, auto_shards, default_shards};
 
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
@@ -14,10 +14,18 @@ use crate::{Clock, Disk, DispatchRate, Idle, OpenError};
 #[must_use = "a builder does nothing until it is opened"]
 pub struct Builder {
     options: EngineOptions,
-    has_auto_shards: bool,
+    shards: ShardCount,
     /// `None` uses `PELTON_DISK`.
     disk: Option<Disk>,
     waiting: Option<Idle>,
+}
+
+/// How [`Builder::open`] chooses the number of shards.
+#[derive(Clone, Copy, Debug)]
+enum ShardCount {
+    Default,
+    Auto,
+    Given,
 }
 
 impl Builder {
@@ -28,19 +36,20 @@ impl Builder {
                 format: crate::message::FORMAT,
                 ..EngineOptions::default()
             },
-            has_auto_shards: false,
+            shards: ShardCount::Default,
             disk: None,
             waiting: None,
         }
     }
 
-    /// Sets the number of shards, each of which is a thread. The default is 1.
+    /// Sets the number of shards, each of which is a thread. The default is the number that the
+    /// directory has, or 1.
     ///
     /// New topics are assigned to shards by a hash of their name. A directory can be reopened with
     /// any number. With fewer, opening first moves the topics of the surplus shards.
     pub fn shards(mut self, shards: usize) -> Builder {
         self.options.shards = shards;
-        self.has_auto_shards = false;
+        self.shards = ShardCount::Given;
         self
     }
 
@@ -51,7 +60,7 @@ impl Builder {
     /// [driven](Builder::open_driven) engine has one.
     pub fn auto_shards(mut self) -> Builder {
         self.options.shards = 1;
-        self.has_auto_shards = true;
+        self.shards = ShardCount::Auto;
         self
     }
 
@@ -244,10 +253,12 @@ impl Builder {
     /// Fails if the options are invalid, or the directory is locked, inaccessible or corrupt.
     /// Recovery can safely be retried, and keeps the repairs already made.
     pub fn open(mut self) -> Result<Engine, OpenError> {
-        if self.has_auto_shards {
-            let EngineOptions { cpus, dir, .. } = &self.options;
-            self.options.shards = auto_shards(cpus.as_deref(), dir.as_deref());
-        }
+        let EngineOptions { cpus, dir, .. } = &self.options;
+        self.options.shards = match self.shards {
+            ShardCount::Default => default_shards(dir.as_deref()),
+            ShardCount::Auto => auto_shards(cpus.as_deref(), dir.as_deref()),
+            ShardCount::Given => self.options.shards,
+        };
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
         let runtime = pelton_shard::open(options)?;

@@ -1,8 +1,8 @@
-//! Opening a simulated engine with fewer shards than before, with faults and power cuts.
+//! Opening an engine with fewer shards than before.
 
 use std::time::Duration;
 
-use pelton::{Engine, Fault, InitialPosition};
+use pelton::{Builder, Clock, Engine, Fault, InitialPosition, OpenError};
 
 const TOPICS: usize = 6;
 
@@ -67,4 +67,19 @@ fn no_number_of_shards_loses_a_message_or_an_ack() {
             world.cut_power(driver);
         }
     }
+}
+
+#[test]
+fn a_directory_keeps_its_shards_unless_fewer_are_given_and_time_passes() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = || Engine::builder(directory.path());
+    let shards = |builder: Builder| builder.open().unwrap().memory().unwrap().len();
+    assert_eq!(shards(builder().shards(2)), 2);
+    let driven = builder().clock(Clock::manual().0).open_driven();
+    assert!(matches!(
+        driven,
+        Err(OpenError::TooFewShards { found: 2, .. })
+    ));
+    assert_eq!(shards(builder()), 2);
+    assert_eq!(shards(builder().shards(1)), 1);
 }

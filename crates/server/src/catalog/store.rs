@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use pelton_shard::{Kv, KvWrite, Runtime, SERVER_FILE};
+use pelton_shard::{Kv, KvWrite, Runtime, SERVER_FILE, SERVER_MARK};
 use pelton_wire::ServerError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Refusal;
-
-/// The key in the engine's metadata that says that the directory has a [`SERVER_FILE`].
-const MARK: &str = "server-store";
 
 /// The catalog's database. Without a data directory, writes succeed and store nothing.
 #[derive(Default)]
@@ -28,7 +25,7 @@ impl Store {
         let (Some(dir), Some(metadata)) = (runtime.dir(), runtime.metadata()) else {
             return Store::open(runtime.dir());
         };
-        let is_marked = metadata.load()?.iter().any(|(key, _)| key == MARK);
+        let is_marked = metadata.load()?.iter().any(|(key, _)| key == SERVER_MARK);
         let path = dir.join(SERVER_FILE);
         let is_lost = match path.metadata() {
             Ok(file) => file.len() == 0,
@@ -44,7 +41,7 @@ impl Store {
         // The file is durable before the mark, so no crash looks like a loss.
         let store = Store::open(Some(dir))?;
         if !is_marked {
-            let (key, value) = (MARK.to_owned(), Some(b"1".to_vec()));
+            let (key, value) = (SERVER_MARK.to_owned(), Some(b"1".to_vec()));
             metadata.apply(&[KvWrite { key, value }])?;
         }
         Ok(store)

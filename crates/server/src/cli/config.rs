@@ -6,30 +6,34 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use pelton_load::text;
+use pelton_shard::default_shards;
 use toml::{Spanned, Table, Value};
 
-use crate::cli::args::Serve;
+use crate::cli::args::{Serve, Shards};
 use crate::cli::outcome::CliError;
 
 /// Flags that have no configuration key.
 const NOT_KEYS: [&str; 2] = ["config", "print_config"];
+
+const BACKLOG_KEY: &str = "memory_backlog_bytes";
 
 /// The least similarity for a suggestion. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
 
 /// Returns the effective configuration. Flags override the file, which overrides the defaults.
 pub(crate) fn load(serve: &Serve) -> Result<Serve, CliError> {
+    // The flags are parsed again, which tells those that were given from defaults.
+    let line = std::env::args_os().skip_while(|arg| arg != "serve").skip(1);
     let Some(file) = &serve.config else {
-        return Ok(serve.clone());
+        return merge("", line.collect()).map_err(CliError::Usage);
     };
     let text = text::read(file).map_err(|error| {
         let file = file.display();
         CliError::Usage(format!("reading the configuration {file} failed: {error}"))
     })?;
-    let mut line = std::env::args_os().skip_while(|arg| arg != "serve");
-    line.next();
     merge(&text, line.collect()).map_err(|reason| {
         let file = file.display();
         CliError::Usage(format!("the configuration {file} cannot be used: {reason}"))
@@ -38,7 +42,10 @@ pub(crate) fn load(serve: &Serve) -> Result<Serve, CliError> {
 
 /// Renders a configuration as TOML, with each key's help as a comment.
 pub(crate) fn to_toml(serve: &Serve) -> Result<String, CliError> {
-    let values = Table::try_from(serve).map_err(CliError::failed)?;
+    let mut values = Table::try_from(serve).map_err(CliError::failed)?;
+    if !serve.is_backlog_given {
+        values.remove(BACKLOG_KEY);
+    }
     let mut text = String::new();
     for argument in command().get_arguments() {
         let key = argument.get_id().as_str();
@@ -81,7 +88,13 @@ fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
     // The last occurrence of a flag wins.
     args.extend(flags);
     let matches = parse(args)?;
-    Serve::from_arg_matches(&matches).map_err(|error| first_line(&error))
+    let mut serve = Serve::from_arg_matches(&matches).map_err(|error| first_line(&error))?;
+    let is_given = |key| matches.value_source(key) != Some(ValueSource::DefaultValue);
+    serve.is_backlog_given = is_given(BACKLOG_KEY);
+    if !is_given("shards") {
+        serve.shards = Shards::Exactly(default_shards(Some(&serve.data)));
+    }
+    Ok(serve)
 }
 
 fn parse(args: Vec<OsString>) -> Result<ArgMatches, String> {
@@ -140,7 +153,7 @@ fn to_argument(key: &str, value: &Value) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::{Cpus, Idle, Shards};
+    use crate::cli::args::{Cpus, Idle};
 
     fn flags(args: &[&str]) -> Vec<OsString> {
         args.iter().map(Into::into).collect()
@@ -219,6 +232,19 @@ mod tests {
                 "{bad}: {error}"
             );
         }
+    }
+
+    #[test]
+    fn a_default_value_that_is_given_counts_as_set() {
+        let data = tempfile::tempdir().unwrap();
+        std::fs::create_dir(data.path().join("shard-2")).unwrap();
+        let load = |file| {
+            let serve = merge(file, vec!["--data".into(), data.path().into()]).unwrap();
+            (serve.shards, serve.is_backlog_given)
+        };
+        assert_eq!(load(""), (Shards::Exactly(3), false));
+        let file = "shards = 1\nmemory_backlog_bytes = \"256MiB\"";
+        assert_eq!(load(file), (Shards::Exactly(1), true));
     }
 
     #[test]

@@ -23,6 +23,8 @@ const FORMAT: u32 = 4;
 
 /// The server's own store in the data directory, e.g. for schemas. The engine ignores it.
 pub const SERVER_FILE: &str = "server.redb";
+/// The key in the metadata that says that the directory has had a [`SERVER_FILE`].
+pub const SERVER_MARK: &str = "server-store";
 
 /// The folder of a repair that is replacing files. No engine opens the directory while it exists.
 pub(crate) const REPAIRING_DIR: &str = "REPAIRING";

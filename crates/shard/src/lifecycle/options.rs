@@ -79,9 +79,15 @@ impl Default for EngineOptions {
 /// and the CPU quota covers. Returns at least 1, and at least as many as `dir` already has.
 #[must_use]
 pub fn auto_shards(cpus: Option<&[usize]>, dir: Option<&Path>) -> usize {
+    cpus_free(cpus).clamp(default_shards(dir), SHARDS_MAX)
+}
+
+/// Returns the number of shards that `dir` has, or 1.
+#[must_use]
+pub fn default_shards(dir: Option<&Path>) -> usize {
     // Opening reports a directory that cannot be read.
-    let stored = dir.and_then(|dir| count_shards(dir).ok()).unwrap_or(0);
-    cpus_free(cpus).max(stored).clamp(1, SHARDS_MAX)
+    let stored = dir.and_then(|dir| count_shards(dir).ok());
+    stored.unwrap_or(0).clamp(1, SHARDS_MAX)
 }
 
 impl EngineOptions {

@@ -119,6 +119,8 @@ fn with_any_shards<T>(
     // The metadata can name more shards than there are folders.
     while let Err(OpenError::TooFewShards { found, .. }) = opened
         && found <= SHARDS_MAX
+        // Moves wait for timers, and nothing would advance such a clock.
+        && (world.is_some() || !options.clock.is_manual())
     {
         let shrunk = shrink(&options, found, world, |options| match world {
             Some(_) => drive(options, world).map(|(runtime, driver)| (runtime, Some(driver))),

@@ -21,7 +21,7 @@ use self::executor::Executor;
 use self::staging::Staging;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, count_shards, lacks_metadata, shard_dir,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, lacks_metadata, shard_dir,
 };
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
@@ -31,8 +31,6 @@ use crate::port::partition;
 
 pub use self::report::{FileDamage, RepairReport, RepairedShard, RepairedTopic};
 
-/// The key in the metadata that says that the directory has had a [`SERVER_FILE`].
-const SERVER_MARK: &str = "server-store";
 /// Pulsar clients can reach only topics with such a name.
 const PULSAR_PREFIX: &str = "persistent://public/default/";
 

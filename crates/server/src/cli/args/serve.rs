@@ -80,7 +80,8 @@ pub(crate) struct Serve {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
 
-    /// Number of shards, one thread each; auto is one per usable CPU, but no fewer than --data has
+    /// Number of shards, one thread each; auto is one per usable CPU. Only a number that is given reduces
+    /// those of --data
     #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
     pub(crate) shards: Shards,
 
@@ -117,10 +118,15 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes, allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<u64>,
 
-    /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; at its default
-    /// it follows --memory-limit
+    /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; unless it is
+    /// given, it follows --memory-limit
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
+
+    /// Whether a flag or key has set `memory_backlog_bytes`.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) is_backlog_given: bool,
 
     /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]

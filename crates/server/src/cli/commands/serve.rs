@@ -109,6 +109,7 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
         memory: MemoryOptions {
             limit: serve.memory_limit,
             favors_memory_topics: matches!(serve.durability, Durability::Memory),
+            keeps_backlog_bytes: serve.is_backlog_given,
             ..MemoryOptions::default()
         },
         ..EngineOptions::default()

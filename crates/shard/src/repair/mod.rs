@@ -114,6 +114,7 @@ impl Store {
 ///
 /// # Errors
 /// If a store cannot be read.
+#[doc(hidden)]
 pub fn server_store_fault(dir: &Path) -> Result<Option<&'static str>, OpenError> {
     let meta = Store::read(&dir.join(META_FILE))?;
     Ok(Store::read(&dir.join(SERVER_FILE))?.server_fault(&meta))
@@ -192,6 +193,9 @@ impl Findings {
 
     /// Writes the new files, and commits to replacing the old ones.
     fn stage(self, dir: &Path) -> Result<RepairReport, OpenError> {
+        for (shard, ..) in &self.damaged {
+            staging::check_replaceable(dir, &shard_dir(dir, *shard))?;
+        }
         let staging = Staging::create(dir)?;
         let writes = self.metadata.records().filter_map(|(key, value)| {
             let is_kept = key != SERVER_MARK || self.report.server_store.is_none();

@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use pelton_sys::{create_private_dir, private_file, sync_dir};
@@ -63,6 +64,19 @@ impl Staging<'_> {
 impl Drop for Staging<'_> {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(self.dir.join(STAGING_DIR));
+    }
+}
+
+/// Fails if `folder` is a link or a mount point, which a rename within `dir` cannot replace.
+pub(super) fn check_replaceable(dir: &Path, folder: &Path) -> Result<(), OpenError> {
+    match (fs::metadata(dir), fs::symlink_metadata(folder)) {
+        (Ok(dir), Ok(own)) if own.is_symlink() || own.dev() != dir.dev() => {
+            Err(failed("replace", folder)(io::Error::other(
+                "it is a link or a mount point; put a plain folder with its files in its place, \
+                 and move them back after the repair",
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Repairs that are interrupted.
+//! Repairs that are interrupted or refused.
 
 use std::fs;
 
@@ -69,4 +69,21 @@ fn a_repair_interrupted_at_any_step_keeps_the_engine_out_and_is_finished_by_the_
         assert_eq!(entries, planned.shards[0].topics[0].kept);
         drop(engine().unwrap());
     }
+}
+
+#[test]
+fn a_damaged_shard_behind_a_link_is_refused_before_anything_changes() {
+    let [temporary, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (dir, moved) = (temporary.path(), elsewhere.path().join("shard"));
+    populate(dir, 600);
+    let shards = verify(dir).unwrap().shards;
+    let shard = shards.iter().find(|it| !it.topics.is_empty()).unwrap();
+    fs::remove_file(shard.dir.join("seg-0000000000000002.log")).unwrap();
+    fs::rename(&shard.dir, &moved).unwrap();
+    std::os::unix::fs::symlink(&moved, &shard.dir).unwrap();
+    let error = repair(dir).unwrap_err().to_string();
+    assert!(error.contains("it is a link or a mount point"), "{error}");
+    fs::remove_file(&shard.dir).unwrap();
+    fs::rename(&moved, &shard.dir).unwrap();
+    assert!(repair(dir).unwrap().interrupted.is_none());
 }

@@ -364,6 +364,7 @@ pub enum CapScope {
 
 impl Why {
     /// Removes the names that belong to a topic for which `is_visible` returns false.
+    #[doc(hidden)]
     pub fn hide_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
         if let Why::MemoryFull {
             held_by_topic,

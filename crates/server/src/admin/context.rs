@@ -207,8 +207,8 @@ impl Context {
     where
         F: Future<Output = Result<T>>,
     {
-        let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
         let _walking = self.admin.walk.lock().await;
+        let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
         loop {
             let moves = self.shared.router.moves();
             let mut results = Vec::new();

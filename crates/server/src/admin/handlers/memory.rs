@@ -4,15 +4,17 @@ use pelton_metrics::{Kind, Page};
 use pelton_shard::{Control, reply};
 
 use crate::admin::context::{Context, push, receive};
-use crate::admin::response::Result;
 
-/// Asks every shard, so none may be stuck.
-pub(super) async fn metrics(page: &mut Page, cx: &Context) -> Result<()> {
+/// Leaves out a shard that does not answer.
+pub(super) async fn metrics(page: &mut Page, cx: &Context) {
     let mut shards = Vec::new();
     for shard in &cx.shared().handles {
         let (to, from) = reply();
-        push(shard, Control::Memory(to)).await?;
-        shards.push((shard.index().to_string(), receive(from).await?));
+        if push(shard, Control::Memory(to)).await.is_ok()
+            && let Ok(memory) = receive(from).await
+        {
+            shards.push((shard.index().to_string(), memory));
+        }
     }
     let help = "The shard's share of the memory limit.";
     page.family("pelton_memory_limit_bytes", Kind::Gauge, help);
@@ -29,5 +31,4 @@ pub(super) async fn metrics(page: &mut Page, cx: &Context) -> Result<()> {
             page.number(&[("shard", shard), ("use", name)], bytes);
         }
     }
-    Ok(())
 }

@@ -43,7 +43,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         shard_gauges(&mut page, &all, &measured);
         tokens(&mut page, &all);
         storage::write(&mut page, cx).await;
-        super::memory::metrics(&mut page, cx).await?;
+        super::memory::metrics(&mut page, cx).await;
         topics = Topics::new(measured);
         topics.count(&mut page);
     } else {

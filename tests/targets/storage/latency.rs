@@ -33,31 +33,45 @@ fn publish(producer: &mut Producer, bytes_per_s: u64, ticks: usize) -> Vec<f64> 
     latencies
 }
 
-/// Fills the log once. Returns the rate and the ticks of the measurement that follows.
-fn warm_up(run: &Run, producer: &mut Producer) -> (u64, usize) {
-    send(producer, LARGE, 4 * segment_bytes() / LARGE.len() as u64);
-    run.settle();
+/// Alternates between two engines, a segment at a time, so that a noisy host affects both alike. In
+/// one everything is acked at once. In the other nothing is, so every byte is collected.
+pub(super) fn collection(run: &Run) {
+    let baseline = run.beside("baseline");
+    let (acking, collecting) = (baseline.open(1), run.open(1));
+    let (topic, _guard) = consumed(&acking, "acked");
+    let mut acked = topic.producer().open().unwrap();
+    let mut unacked = backlogged(&collecting, "t");
+    for producer in [&mut acked, &mut unacked] {
+        send(producer, LARGE, 4 * segment_bytes() / LARGE.len() as u64);
+    }
     let bytes_per_s = shrunk(32 * MIB);
-    (bytes_per_s, (run.size * 1_000 / bytes_per_s) as usize)
+    let ticks = (segment_bytes() * 1_000 / bytes_per_s) as usize;
+    let (mut all_without, mut all_during, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..run.size.div_ceil(segment_bytes()) {
+        run.settle_for(300 * TICK);
+        let without = publish(&mut acked, bytes_per_s, ticks);
+        let during = while_collecting(run, ticks, || publish(&mut unacked, bytes_per_s, ticks));
+        all_without.extend(&without);
+        all_during.extend(&during);
+        if !during.is_empty() {
+            ratios.push(percentile(99, during) / percentile(99, without));
+        }
+    }
+    let share = all_during.len() as f64 / all_without.len() as f64;
+    run.note("collecting_percent", 100.0 * share);
+    run.note("without_ms", percentile(99, all_without));
+    run.note("during_ms", percentile(99, all_during));
+    run.target("median_ratio", percentile(50, ratios), 2.0);
 }
 
-/// Everything is acked at once, so nothing is collected.
-pub(super) fn without_collection(run: &Run) {
-    let engine = run.open(1);
-    let (topic, _guard) = consumed(&engine, "acked");
-    let mut producer = topic.producer().open().unwrap();
-    let (bytes_per_s, ticks) = warm_up(run, &mut producer);
-    run.save(percentile(99, publish(&mut producer, bytes_per_s, ticks)));
-}
-
-/// Nothing is acked, so every byte is collected. The collector works in bursts, and only the ticks
-/// in them count.
-pub(super) fn during_collection(run: &Run) {
-    let engine = run.open(1);
-    let mut producer = backlogged(&engine, "t");
-    let (bytes_per_s, ticks) = warm_up(run, &mut producer);
+/// Returns the latencies of those ticks in which the collector worked.
+fn while_collecting(
+    run: &Run,
+    ticks: usize,
+    publish: impl FnOnce() -> Vec<f64> + Send,
+) -> Vec<f64> {
     let (latencies, packed) = thread::scope(|scope| {
-        let publisher = scope.spawn(|| publish(&mut producer, bytes_per_s, ticks));
+        let publisher = scope.spawn(publish);
         let start = Instant::now();
         let packed = (0..=ticks / WINDOW_TICKS + 2).map(|window| {
             thread::sleep((TICK * (window * WINDOW_TICKS) as u32).saturating_sub(start.elapsed()));
@@ -66,21 +80,10 @@ pub(super) fn during_collection(run: &Run) {
         let packed = Vec::from_iter(packed);
         (publisher.join().unwrap(), packed)
     });
-    let (mut during, mut between) = (Vec::new(), Vec::new());
-    for (window, ticks) in latencies.chunks(WINDOW_TICKS).enumerate() {
-        // A pack is read for before it grows, and written to after.
-        match packed[window.saturating_sub(1)] == packed[window + 2] {
-            true => between.extend(ticks),
-            false => during.extend(ticks),
-        }
-    }
-    run.note(
-        "collecting_percent",
-        100.0 * during.len() as f64 / ticks as f64,
-    );
-    run.note("between_ms", percentile(99, between));
-    run.note("without_ms", run.saved());
-    run.target("during_ms", percentile(99, during), 2.0 * run.saved());
+    let windows = latencies.chunks(WINDOW_TICKS).enumerate();
+    // A pack is read for before it grows, and written to after.
+    let busy = windows.filter(|(at, _)| packed[at.saturating_sub(1)] != packed[at + 2]);
+    busy.flat_map(|(_, ticks)| ticks).copied().collect()
 }
 
 /// A hot topic runs beside a slow one, a delayed one and clients that come and go. The last three of

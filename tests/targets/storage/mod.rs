@@ -61,7 +61,7 @@ const ROWS: &[Row] = &[
     row(
         "collection_p99",
         &[128 * MIB, 1_280 * MIB],
-        &[latency::without_collection, latency::during_collection],
+        &[latency::collection],
     ),
 ];
 

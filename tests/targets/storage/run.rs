@@ -72,6 +72,11 @@ impl Run {
         Run { name, size, dir }
     }
 
+    /// Returns the same row with a directory of its own.
+    pub(super) fn beside(&self, name: &str) -> Run {
+        Run::new(self.name, self.size, self.dir.join(name))
+    }
+
     /// At full scale, these are the default options.
     pub(super) fn open(&self, shards: usize) -> Engine {
         let builder = Engine::builder(self.dir.join("data")).shards(shards);
@@ -143,9 +148,13 @@ impl Run {
 
     /// Waits until the packs stop changing.
     pub(super) fn settle(&self) {
+        self.settle_for(Duration::from_millis(1_500));
+    }
+
+    pub(super) fn settle_for(&self, unchanged: Duration) {
         let mut before = None;
         while before.replace(self.disk_bytes("pack-")) != before {
-            thread::sleep(Duration::from_millis(1_500));
+            thread::sleep(unchanged);
         }
     }
 }

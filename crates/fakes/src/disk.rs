@@ -87,6 +87,17 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Adds a file that is already durable.
+    pub fn insert(&mut self, id: SegmentId, bytes: Vec<u8>) {
+        let file = File {
+            cached: bytes.clone(),
+            durable: bytes,
+            stale: Vec::new(),
+            dirty: BTreeSet::new(),
+        };
+        self.files.insert(id, file);
+    }
+
     /// Injects a fault into the next applicable operation. `rng` seeds its details.
     pub fn fault(&mut self, fault: Fault, rng: u64) {
         // Bounded per kind, so that faults that find no operation do not displace the others.

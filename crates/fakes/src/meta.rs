@@ -26,6 +26,11 @@ impl Meta {
         }
     }
 
+    /// Adds records that are already durable.
+    pub fn extend(&mut self, records: Vec<(String, Vec<u8>)>) {
+        self.store.extend(records);
+    }
+
     /// Returns all records in key order.
     #[must_use]
     pub fn records(&self) -> Vec<(String, Vec<u8>)> {

@@ -7,6 +7,8 @@ mod driver;
 mod memory;
 mod simulated;
 mod stats;
+#[cfg(test)]
+mod upgrade_tests;
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -7,17 +7,17 @@
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
 use pelton_fakes::{Disk, Fault, Meta, Rng};
-use pelton_sys::{Clock, ManualClock};
+use pelton_sys::{Clock, Kv, ManualClock};
 
 use crate::SHARDS_MAX;
 use crate::backend::BackendDone;
-use crate::backend::layout::Records;
+use crate::backend::layout::{META_FILE, Records, count_shards, list_segments, shard_dir};
 use crate::error::OpenError;
 
 /// The initial time, in November 2023.
@@ -84,6 +84,28 @@ impl World {
             shard: 0,
             epoch: 0,
         }
+    }
+
+    /// Copies a data directory to the simulated disks.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read.
+    pub fn load(&self, dir: &Path) -> Result<(), OpenError> {
+        let records = Kv::open(&dir.join(META_FILE)).and_then(|kv| kv.load());
+        let inner = &mut *self.inner.borrow_mut();
+        inner.meta.extend(records.map_err(OpenError::Metadata)?);
+        let shards = count_shards(dir)?.max(inner.devices.len());
+        inner.devices.resize_with(shards, ShardDevice::default);
+        for (shard, device) in (0..).zip(&mut inner.devices) {
+            let folder = shard_dir(dir, shard);
+            for info in list_segments(&folder)? {
+                let path = folder.join(info.id.to_string());
+                let bytes = std::fs::read(&path);
+                let bytes = bytes.map_err(|source| OpenError::Directory { path, source })?;
+                device.disk.insert(info.id, bytes);
+            }
+        }
+        Ok(())
     }
 
     /// Returns a random number below `n`, which must not be 0.

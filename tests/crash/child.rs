@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::Write;
 use std::path::Path;
+use std::process::Command;
 
 use pelton::{Consumer, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
@@ -27,19 +28,59 @@ pub(crate) enum Workload {
     MovingPacks,
     /// The same, starting each time from a directory in format 3.
     Upgrading,
+    /// The same, on one shard after the topics were left on a second.
+    Shrinking,
+    /// The same, after repairing a log and the metadata.
+    Repairing,
 }
 
 impl Workload {
-    const ALL: [Workload; 5] = [
+    const ALL: [Workload; 7] = [
         Self::Plain,
         Self::Moving,
         Self::Collecting,
         Self::MovingPacks,
         Self::Upgrading,
+        Self::Shrinking,
+        Self::Repairing,
     ];
 
     fn collects(self) -> bool {
         !matches!(self, Self::Plain | Self::Moving)
+    }
+
+    /// Returns whether the work under test is done while the directory is opened.
+    pub(crate) fn works_at_open(self) -> bool {
+        matches!(self, Self::Upgrading | Self::Shrinking | Self::Repairing)
+    }
+
+    /// Gives the next open its work. The engine has shut down cleanly, if it has run before.
+    pub(crate) fn prepare(self, dir: &Path, has_run_before: bool) {
+        match self {
+            Self::Upgrading => crate::upgrade::unpack(dir),
+            Self::Shrinking if has_run_before => {
+                let engine = Self::MovingPacks.open(dir);
+                for topic in self.topics() {
+                    // A slow disk may abort a move.
+                    while let Err(error) = engine.move_topic(topic, 1, "crash") {
+                        assert!(matches!(error, MoveError::Refused { .. }), "{error}");
+                    }
+                }
+                assert!(engine.shutdown(crate::faults::DEADLINE).clean);
+            }
+            // Damage that costs no entry, but makes repair copy the log and rebuild the metadata.
+            Self::Repairing if has_run_before => {
+                let script = "rm -rf damaged-* meta.redb \
+                    && head -c 65536 /dev/zero | tr '\\0' x >shard-0/seg-00000000ffffffff.log \
+                    && sync . shard-0 shard-0/*";
+                let status = Command::new("sh")
+                    .args(["-c", script])
+                    .current_dir(dir)
+                    .status();
+                assert!(status.expect("a shell").success());
+            }
+            _ => {}
+        }
     }
 
     pub(crate) fn topics(self) -> &'static [&'static str] {
@@ -52,7 +93,7 @@ impl Workload {
     /// Returns the kinds of lines that show that the workload does what it is meant to.
     pub(crate) fn events(self) -> &'static [&'static str] {
         match self {
-            Self::Plain | Self::Upgrading => &[],
+            Self::Plain | Self::Upgrading | Self::Shrinking | Self::Repairing => &[],
             Self::Moving => &["m"],
             Self::Collecting => &["f"],
             Self::MovingPacks => &["m", "l"],
@@ -60,16 +101,19 @@ impl Workload {
     }
 
     pub(crate) fn open(self, dir: &Path) -> Engine {
+        if self == Self::Repairing && dir.join("FORMAT").exists() {
+            let report = pelton::repair::repair(dir).expect("the directory is repaired");
+            assert_eq!(report.lost_entries(), 0, "{report}");
+        }
         let builder = match self.collects() {
             true => Engine::builder(dir)
                 .segment_bytes(64 << 10)
                 .log_bytes(256 << 10),
             false => Engine::builder(dir).segment_bytes(SEGMENT_BYTES),
         };
-        let shards = if matches!(self, Self::Plain | Self::Collecting) {
-            1
-        } else {
-            2
+        let shards = match self {
+            Self::Plain | Self::Collecting | Self::Shrinking | Self::Repairing => 1,
+            Self::Moving | Self::MovingPacks | Self::Upgrading => 2,
         };
         let engine = builder.shards(shards).open();
         engine.unwrap_or_else(|error| panic!("open failed: {error}"))

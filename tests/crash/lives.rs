@@ -23,7 +23,8 @@ pub(crate) struct CrashLoop {
     acked: BTreeSet<u64>,
     /// Messages with an unconfirmed ack, which may or may not be redelivered.
     undecided: BTreeSet<u64>,
-    reopen_us: u64,
+    /// The time from the start of a child to its first confirmation.
+    child_open_us: u64,
     reopen_us_max: u64,
     workload: Workload,
     /// How often the child has reported each kind of event.
@@ -59,7 +60,7 @@ impl CrashLoop {
             receipted: BTreeSet::new(),
             acked: BTreeSet::new(),
             undecided: BTreeSet::new(),
-            reopen_us: 0,
+            child_open_us: 0,
             reopen_us_max: 0,
             workload,
             events: BTreeMap::new(),
@@ -79,18 +80,23 @@ impl CrashLoop {
     pub(crate) fn end_one_and_check(&mut self) {
         self.runs += 1;
         let upgrades = self.workload == Workload::Upgrading;
+        self.workload.prepare(self.home.path(), self.runs > 1);
         if upgrades {
-            crate::upgrade::unpack(self.home.path());
             self.receipted.clear();
         }
         let mut child = self.start();
         let mut highest = self.listen(&mut child, 1);
-        if upgrades && self.runs % 2 == 1 {
-            // The child is about to open the directory, which takes about as long as the last check.
-            let wait_us = self.random(1 + self.reopen_us);
+        let works_at_open = self.workload.works_at_open();
+        if works_at_open && self.runs % 3 != 2 && self.runs > 1 {
+            // The child is about to open the directory, which takes about as long as the last time.
+            let wait_us = self.random(1 + self.child_open_us);
             std::thread::park_timeout(Duration::from_micros(wait_us));
         } else {
-            let confirmations = self.random(if upgrades { 1_000 } else { 3_000 });
+            let clock = pelton::Clock::new();
+            let started_ns = clock.now_ns();
+            highest = highest.max(self.listen(&mut child, u64::from(works_at_open)));
+            self.child_open_us = (clock.now_ns() - started_ns) / 1_000;
+            let confirmations = self.random(if works_at_open { 1_000 } else { 3_000 });
             highest = highest.max(self.listen(&mut child, confirmations));
         }
         // Wait for the first event of each kind.
@@ -170,8 +176,8 @@ impl CrashLoop {
         let clock = pelton::Clock::new();
         let started_ns = clock.now_ns();
         let engine = self.workload.open(self.home.path());
-        self.reopen_us = (clock.now_ns() - started_ns) / 1_000;
-        self.reopen_us_max = self.reopen_us_max.max(self.reopen_us);
+        let reopen_us = (clock.now_ns() - started_ns) / 1_000;
+        self.reopen_us_max = self.reopen_us_max.max(reopen_us);
         if self.workload == Workload::Upgrading {
             crate::upgrade::check(&engine);
         }

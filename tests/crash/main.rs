@@ -39,6 +39,12 @@ mod tests {
     }
 
     fn lives(home: Storage, workload: Workload, runs: u64) {
+        // The first two runs only fill the directory and time the open.
+        let runs = match workload {
+            Workload::Shrinking | Workload::Repairing => 3 + runs / 4,
+            Workload::Upgrading => 2 + runs,
+            _ => runs,
+        };
         let mut lives = CrashLoop::new(home, workload, number("CRASH_SEED", 1));
         for _ in 0..runs {
             lives.end_one_and_check();
@@ -87,6 +93,17 @@ mod tests {
     #[test]
     fn nothing_promised_is_lost_when_the_process_is_killed_during_an_upgrade() {
         kill(Workload::Upgrading);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_while_shrinking_or_repairing() {
+        kill(Workload::Shrinking);
+        kill(Workload::Repairing);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_power_is_cut_while_shrinking_or_repairing() {
+        cut_power(&[Workload::Shrinking, Workload::Repairing]);
     }
 
     #[test]

@@ -85,6 +85,17 @@ fn leased() -> Counted {
     ALLOCATOR.disarm()
 }
 
+/// Counts allocations while short-lived topics come and go.
+fn churned(topics: u32) -> Counted {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    ALLOCATOR.arm();
+    for _ in 0..topics {
+        driver.run_until(engine.topic("t").begin()).unwrap();
+        driver.run_until(engine.begin_delete_topic("t")).unwrap();
+    }
+    ALLOCATOR.disarm()
+}
+
 fn send(producer: &mut Producer, batch: u64) {
     if batch == 1 {
         producer
@@ -117,6 +128,10 @@ fn a_million_messages_allocate_nothing() {
     assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
 
     assert_eq!(leased(), Counted::default());
+
+    // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
+    let churn = churned(8_192);
+    assert!(churn.largest <= 8_192 * 8, "{churn:?}");
 
     // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
     let parked = threaded(5_000);

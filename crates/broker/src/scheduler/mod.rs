@@ -75,6 +75,15 @@ impl<T> WorkList<T> {
         self.0.pop()
     }
 
+    pub(crate) fn remove(&mut self, id: &T, queued: &mut bool)
+    where
+        T: PartialEq,
+    {
+        if std::mem::take(queued) {
+            self.0.retain(|other| other != id);
+        }
+    }
+
     pub(crate) fn take(&mut self) -> Vec<T> {
         std::mem::take(&mut self.0)
     }

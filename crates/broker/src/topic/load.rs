@@ -3,7 +3,7 @@
 use pelton_storage::Log;
 
 use super::Topic;
-use crate::api::{Now, Reason, Why};
+use crate::api::{Now, Reason, TopicId, Why};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
 
@@ -66,8 +66,10 @@ impl Load {
         self.bytes_in = self.bytes_in.wrapping_add(body_bytes as u64);
     }
 
-    pub(super) fn leave_shard(&mut self) {
-        (self.queued, self.hot) = (false, None);
+    pub(super) fn leave_shard(&mut self, id: TopicId, cx: &mut Ctx) {
+        // Without a balancer, nothing else empties the list.
+        cx.scheduler.active.remove(&id, &mut self.queued);
+        self.hot = None;
     }
 
     fn hot(&self, now_ns: u64) -> Option<HotTopic> {

@@ -171,7 +171,7 @@ impl Trimmer {
 
     /// Schedules every tail for trimming if the log has rolled or the disk has filled up.
     #[inline(never)]
-    pub(super) fn refresh_tails(&mut self, topics: &mut IdMap<TopicId, Topic>, cx: &mut Ctx) {
+    pub(super) fn refresh_tails(&mut self, topics: &mut IdMap<TopicId, Box<Topic>>, cx: &mut Ctx) {
         if self.segments.refresh(&cx.log) {
             for id in std::mem::take(&mut self.with_tail) {
                 if let Some(topic) = topics.get_mut(id) {
@@ -183,7 +183,7 @@ impl Trimmer {
 
     pub(super) fn reclaim_memory(
         &mut self,
-        topics: &mut IdMap<TopicId, Topic>,
+        topics: &mut IdMap<TopicId, Box<Topic>>,
         subs: &Subscriptions,
         cx: &mut Ctx,
     ) {

@@ -19,7 +19,8 @@ use crate::subscription::{Subscription, Subscriptions, TopicInfo};
 /// This is not a slab: clients hold topic ids, so the id of a deleted topic is never reused.
 #[derive(Debug)]
 pub(crate) struct Topics {
-    by_id: IdMap<TopicId, Topic>,
+    /// Boxed, so that each id that was ever used costs a pointer and not a topic.
+    by_id: IdMap<TopicId, Box<Topic>>,
     by_name: BTreeMap<Arc<str>, TopicId>,
     by_slot: IdMap<TopicSlot, TopicId>,
     /// The ids of topics that migrated away. Only arriving topics reuse them.
@@ -45,11 +46,15 @@ impl Topics {
 
     #[inline(always)]
     pub(crate) fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
-        self.by_id.get_mut(id)
+        Some(self.by_id.get_mut(id)?)
+    }
+
+    fn get(&self, id: TopicId) -> Option<&Topic> {
+        Some(self.by_id.get(id)?)
     }
 
     pub(crate) fn find(&self, id: TopicId) -> Result<&Topic, RequestError> {
-        self.by_id.get(id).ok_or_else(|| Self::not_found(id))
+        self.get(id).ok_or_else(|| Self::not_found(id))
     }
 
     pub(crate) fn find_mut(&mut self, id: TopicId) -> Result<&mut Topic, RequestError> {
@@ -61,7 +66,7 @@ impl Topics {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Topic> {
-        self.by_id.get(*self.by_name.get(name)?)
+        self.get(*self.by_name.get(name)?)
     }
 
     pub(crate) fn named_mut(&mut self, name: &str) -> Option<&mut Topic> {
@@ -74,7 +79,7 @@ impl Topics {
     }
 
     pub(crate) fn of_slot(&self, slot: TopicSlot) -> Option<&Topic> {
-        self.by_id.get(*self.by_slot.get(slot)?)
+        self.get(*self.by_slot.get(slot)?)
     }
 
     /// Iterates in name order.
@@ -114,18 +119,18 @@ impl Topics {
         self.by_slot.insert(topic.info.slot, topic.info.id);
         self.by_name
             .insert(Arc::clone(&topic.info.name), topic.info.id);
-        self.by_id.insert(topic.info.id, topic)
+        self.by_id.insert(topic.info.id, Box::new(topic))
     }
 
     /// Removes a topic from the indices and cancels its timers and queued work.
     fn remove(&mut self, id: TopicId, cx: &mut Ctx) -> Topic {
-        let mut topic = self.by_id.remove(id).expect("stale topic id");
+        let mut topic = *self.by_id.remove(id).expect("stale topic id");
         self.by_name.remove(&topic.info.name);
         self.by_slot.remove(topic.info.slot);
         self.trimmer.remove(&mut topic, cx);
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
-        topic.load.leave_shard();
+        topic.load.leave_shard(id, cx);
         topic.entries.wake_queued = false;
         topic
     }

@@ -579,6 +579,12 @@ fn a_position_lost_by_a_failed_sync_is_reassigned() {
     run(11_863_699_467_911_262_255, 6, 400);
 }
 
+/// With this seed a recycled segment is zeroed after a restart.
+#[test]
+fn zeros_may_replace_the_old_contents_of_a_recycled_segment() {
+    run(11_746_177_423_499_978_486, 3, 6000);
+}
+
 proptest! {
     // A seed does not shrink into a simpler one.
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 0, ..Default::default() })]

@@ -296,8 +296,19 @@ impl Disk {
             } => {
                 let file = self.files.get_mut(&segment).unwrap();
                 let range = offset as usize..(offset + bytes) as usize;
-                let behind_blocks = file.cached[range.clone()].iter().all(|&byte| byte == 0);
+                // After a restart, the log zeroes a recycled file's old contents too.
+                let is_recycled =
+                    |it: &Trace| matches!(*it, Trace::Recycled(_, to) if to == segment);
+                let overlaps = |it: &Trace| match *it {
+                    Trace::Write(id, at, len) | Trace::CommitStart(id, at, len) => {
+                        id == segment && at < offset + bytes && offset < at + len as u64
+                    }
+                    _ => false,
+                };
+                let behind_blocks = file.cached[range.clone()].iter().all(|&byte| byte == 0)
+                    || self.trace.iter().any(is_recycled) && !self.trace.iter().any(overlaps);
                 assert!(behind_blocks, "zeros over blocks of {segment} at {offset}");
+                file.cached[range.clone()].fill(0);
                 file.durable[range].fill(0);
                 self.trace.push(Trace::Prewritten(segment, offset, bytes));
                 Ok(0)

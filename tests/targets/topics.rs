@@ -1,7 +1,4 @@
 //! The longest turn while a server with many durable topics answers requests for statistics.
-//!
-//! A turn includes the time that its thread is preempted. `--cpus=N` pins the shard, and `taskset`
-//! keeps the other threads off that CPU.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -33,8 +30,7 @@ impl Admin {
     fn start(data: &Path) -> Admin {
         let mut command =
             pelton("serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 --log-level warn --data");
-        let cpus = std::env::args().filter(|arg| arg.starts_with("--cpus="));
-        let mut server = Server(command.arg(data).args(cpus).spawn().unwrap());
+        let mut server = Server(command.arg(data).spawn().unwrap());
         let mut ready = String::new();
         BufReader::new(server.0.stdout.as_mut().unwrap())
             .read_line(&mut ready)

@@ -367,6 +367,20 @@ fn acked_entries_behind_an_unacked_one_are_removed() {
 }
 
 #[test]
+fn one_read_spans_many_holes() {
+    let (mut world, consumer) = published(|_, _| {});
+    world.flow(consumer, 1 << 20);
+    world.got.retain(|got| got.1.entry % 2 == 1);
+    world.ack_all();
+    world.got.clear();
+    let mut world = world.pack().restart(Options::default());
+    assert_eq!(world.drain("s"), Vec::from_iter((0..ENTRIES).step_by(2)));
+    let stats = world.broker.log().stats();
+    assert_eq!(stats.entries_read, ENTRIES / 2);
+    assert!(stats.reads < ENTRIES / 100, "{} reads", stats.reads);
+}
+
+#[test]
 fn retention_keeps_acked_entries_until_they_are_too_old() {
     let mut world = mostly_acked(keeps(1, -1)).restart(Options::default());
     assert_eq!(world.stored(), ENTRIES);

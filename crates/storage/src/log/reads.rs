@@ -80,9 +80,7 @@ impl Log {
         let Some(index) = self.topics.get(slot).map(TopicState::index) else {
             return false;
         };
-        // A read ends at a hole.
         let both = index.get(earlier).zip(index.get(later));
-        let both = both.filter(|_| later < self.live_from(slot, earlier).end);
         both.is_some_and(|(from, to)| is_near(from.segment, index.stored_end(earlier, &from), &to))
     }
 

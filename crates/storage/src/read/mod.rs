@@ -69,6 +69,8 @@ pub(crate) struct Fetcher {
     damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Scratch space for the entries of the read being verified.
     metas: Vec<EntryMeta>,
+    /// The ordinal of each.
+    ordinals: Vec<u64>,
 }
 
 impl Fetcher {
@@ -170,9 +172,11 @@ impl Fetcher {
         while (demand.entries > 0 || demand.bytes > 0)
             && let Some(plan) = self.start(slot, next, demand, topics, io)
         {
-            demand.entries = demand.entries.saturating_sub(plan.count);
+            let index = topics.get_or_default(slot).index();
+            next = index.next_live(plan.ordinals().end);
+            let passed = u32::try_from(next - plan.first).unwrap_or(u32::MAX);
+            demand.entries = demand.entries.saturating_sub(passed);
             demand.bytes = demand.bytes.saturating_sub(plan.len.into());
-            next = plan.ordinals().end;
         }
         if next > ordinal {
             return Fetch::Started;
@@ -244,7 +248,7 @@ impl Fetcher {
         topics
             .get_or_default(slot)
             .reads_mut()
-            .begin(plan.ordinals());
+            .begin(plan.ordinals(), plan.entries);
         self.submit(Request::new(topics.reference(slot), plan), buffer, io);
         Some(plan)
     }
@@ -321,9 +325,8 @@ impl Fetcher {
             io.stats.reads += 1;
             io.stats.bytes_read += read as u64;
             topic.reads_mut().on_success(plan.first);
-            let first = plan.first.max(topic.first());
-            self.account(&request, first, topic, io, events);
-            self.install(slot, first, buffer, topics, io.now_ns)
+            self.account(&request, topic, io, events);
+            self.install(slot, buffer, topics, io.now_ns)
         };
         if let Some(buffer) = unused {
             topics.cache_mut().pool_mut().put_read(buffer);
@@ -380,8 +383,10 @@ impl Fetcher {
     /// Returns whether all are intact.
     fn verify(&mut self, topic: &TopicState, plan: &ReadPlan, bytes: &[u8]) -> bool {
         self.metas.clear();
+        self.ordinals.clear();
         let mut intact = true;
-        for ordinal in plan.first.max(topic.first())..plan.ordinals().end {
+        for ordinal in live_ordinals(topic, plan) {
+            self.ordinals.push(ordinal);
             let meta = verify_entry(topic, plan, ordinal, bytes);
             intact &= meta.is_some();
             self.metas.push(meta.unwrap_or_default());
@@ -389,16 +394,15 @@ impl Fetcher {
         intact
     }
 
-    /// Counts the verified entries, which start at `first`, and reports the damaged ones.
+    /// Counts the verified entries, and reports the damaged ones.
     fn account(
         &mut self,
         request: &Request,
-        first: u64,
         topic: &mut TopicState,
         io: &mut Io,
         events: &mut Events,
     ) {
-        for (ordinal, meta) in (first..).zip(&self.metas) {
+        for (&ordinal, meta) in self.ordinals.iter().zip(&self.metas) {
             if !is_bad(meta) {
                 io.stats.entries_read += 1;
                 io.stats.messages_read += u64::from(meta.messages);
@@ -421,20 +425,21 @@ impl Fetcher {
     fn install(
         &self,
         slot: TopicSlot,
-        first: u64,
         buffer: PageBuf,
         topics: &mut Topics,
         now_ns: u64,
     ) -> Option<PageBuf> {
         let runs = || {
-            self.metas
-                .split(is_bad)
-                .scan(first, |next, run| {
-                    let key = BufKey { slot, first: *next };
-                    *next += run.len() as u64 + 1;
-                    Some((key, run))
-                })
-                .filter(|(_, run)| !run.is_empty())
+            let mut end = 0;
+            std::iter::from_fn(move || {
+                let start = (end..self.metas.len()).find(|&at| !is_bad(&self.metas[at]))?;
+                let first = self.ordinals[start];
+                let rest = self.metas[start..].iter().zip(&self.ordinals[start..]);
+                let run = (first..).zip(rest);
+                let run = run.take_while(|(expected, (meta, at))| expected == *at && !is_bad(meta));
+                end = start + run.count();
+                Some((BufKey { slot, first }, &self.metas[start..end]))
+            })
         };
         let Some((kept, longest)) = runs().max_by_key(|(_, run)| run.len()) else {
             return Some(buffer);
@@ -451,10 +456,16 @@ impl Fetcher {
     }
 }
 
+/// Returns the entries of a read that have not been trimmed or removed.
+fn live_ordinals(topic: &TopicState, plan: &ReadPlan) -> impl Iterator<Item = u64> {
+    let ordinals = plan.first.max(topic.first())..plan.ordinals().end;
+    topic.index().live_in(ordinals)
+}
+
 /// Returns whether the index still has the live entries of a read where it looked for them. They
-/// may have been packed or removed, or their page evicted.
+/// may have been packed, or their page evicted.
 fn is_current(topic: &TopicState, plan: &ReadPlan) -> bool {
-    let mut ordinals = plan.first.max(topic.first())..plan.ordinals().end;
+    let mut ordinals = live_ordinals(topic, plan);
     ordinals.all(|at| (topic.index().get(at)).is_some_and(|it| it.segment == plan.segment))
 }
 

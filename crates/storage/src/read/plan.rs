@@ -9,6 +9,10 @@ use crate::topic::index::{Index, Location};
 /// The largest gap between two entries for which one read is cheaper than two.
 const GAP_BYTES_MAX: u64 = 24 << 10;
 
+/// Bounds on a read that spans holes, because all but one of its runs are copied.
+const HOLES_MAX: u32 = 128;
+const HOLED_BYTES_MAX: u64 = 64 << 10;
+
 /// The amount to read. Reading continues until both minimums are met.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
@@ -16,11 +20,13 @@ pub(crate) struct Demand {
     pub(crate) bytes: u64,
 }
 
-/// Consecutive entries and the page-aligned range of one segment that holds them.
+/// Ordinals that start and end with an entry, and the page-aligned range of one file that holds them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadPlan {
     pub(super) first: u64,
     pub(super) count: u32,
+    /// `count` without the holes.
+    pub(super) entries: u32,
     pub(super) segment: SegmentSlot,
     pub(super) offset: u64,
     pub(super) len: u32,
@@ -42,19 +48,32 @@ impl ReadPlan {
         }
         let offset = u64::from(location.offset) / page * page;
         let (mut stop, mut next) = (index.stored_end(first, &location), first + 1);
-        while next < ordinals.end
-            && (next - first < u64::from(demand.entries) || stop - offset < demand.bytes)
-            && let Some(location) = index.get(next)
-            && is_near(segment, stop, &location)
-            && let end = index.stored_end(next, &location)
-            && end.next_multiple_of(page) - offset <= len_max
-        {
-            stop = end;
-            next += 1;
+        let (mut entries, mut holes) = (1, 0);
+        loop {
+            let live = index.next_live(next);
+            holes += u32::from(live > next);
+            let len_max = match holes {
+                0 => len_max,
+                _ => len_max.min(HOLED_BYTES_MAX),
+            };
+            if live < ordinals.end
+                && holes <= HOLES_MAX
+                && live - first < u64::from(u32::MAX)
+                && (live - first < u64::from(demand.entries) || stop - offset < demand.bytes)
+                && let Some(location) = index.get(live)
+                && is_near(segment, stop, &location)
+                && let end = index.stored_end(live, &location)
+                && end.next_multiple_of(page) - offset <= len_max
+            {
+                (stop, next, entries) = (end, live + 1, entries + 1);
+            } else {
+                break;
+            }
         }
         Some(ReadPlan {
             first,
             count: (next - first) as u32,
+            entries,
             segment,
             offset,
             len: (stop.next_multiple_of(page) - offset) as u32,

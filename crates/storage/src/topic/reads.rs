@@ -60,8 +60,8 @@ pub(crate) struct ReadState {
 }
 
 impl ReadState {
-    pub(crate) fn begin(&mut self, ordinals: Range<u64>) {
-        self.requested += ordinals.end - ordinals.start;
+    pub(crate) fn begin(&mut self, ordinals: Range<u64>, entries: u32) {
+        self.requested += u64::from(entries);
         self.in_flight.push(ordinals);
     }
 
@@ -191,7 +191,7 @@ mod tests {
     fn a_failed_entry_is_read_alone_after_its_backoff() {
         let mut reads = ReadState::default();
         reads.on_failure(5, "EIO".into());
-        reads.begin(8..10);
+        reads.begin(8..10, 2);
         assert_eq!(
             [0, 5, 6, 9].map(|at| reads.readable_end(at, 20)),
             [5, 5, 8, 9]

@@ -158,6 +158,21 @@ impl Index {
         run.map_or(tail, |(run, _)| run)
     }
 
+    /// Returns the first ordinal from `ordinal` on that is not a hole.
+    #[inline]
+    pub(crate) fn next_live(&self, ordinal: u64) -> u64 {
+        match ordinal >= self.tail.first() {
+            true => ordinal,
+            false => self.run_from(ordinal).start,
+        }
+    }
+
+    /// Returns the ordinals of a range that are not holes.
+    pub(crate) fn live_in(&self, Range { start, end }: Range<u64>) -> impl Iterator<Item = u64> {
+        let next = |at: &u64| Some(self.next_live(at + 1));
+        std::iter::successors(Some(self.next_live(start)), next).take_while(move |&at| at < end)
+    }
+
     /// Returns the last entry of an extent before `ordinal`.
     pub(crate) fn last_before(&self, ordinal: u64) -> Option<u64> {
         let extents = self.extents.partition_point(|it| it.first() < ordinal);

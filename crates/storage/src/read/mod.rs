@@ -214,6 +214,7 @@ impl Fetcher {
             (next, covered) = (end, covered + demand.bytes.max(first_bytes.into()));
         }
         while covered + demand.bytes <= bytes
+            && !would_evict_reader(topics, slot, ordinal, io.now_ns)
             && let Some(plan) = self.start(slot, next, demand, topics, io)
         {
             (next, covered) = (
@@ -454,6 +455,15 @@ impl Fetcher {
         topics.get_or_default(slot).insert_read(buf);
         None
     }
+}
+
+/// Returns whether one more read would take the buffer of a reader that needs the entries up to `end`.
+fn would_evict_reader(topics: &Topics, slot: TopicSlot, end: u64, now_ns: u64) -> bool {
+    let (cache, topic) = (topics.cache(), topics.get(slot));
+    let is_needed = |key: BufKey| {
+        key.slot == slot && topic.and_then(|it| it.fetched_end(key.first)) >= Some(end)
+    };
+    !cache.pool().has_read_buffer() && cache.read_victim(now_ns).is_some_and(is_needed)
 }
 
 /// Returns the entries of a read that have not been trimmed or removed.

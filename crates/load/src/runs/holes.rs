@@ -25,7 +25,11 @@ const TOPIC: &str = "holes";
 pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
     let mut part = Part::new("ack-holes", durability_name(shape.durability));
-    let engine = bench.engine(shape.durability, "holes")?;
+    // Collection would run during the later steps, and count as the cost of their acks.
+    let builder = bench
+        .builder(shape.durability, "holes")?
+        .log_bytes(u64::MAX);
+    let engine = builder.open().map_err(LoadError::engine)?;
     let (topic, mut consumer) = open(&engine, &shape)?;
     let clock = engine.clock();
     let start_ns = clock.now_ns();

@@ -111,6 +111,17 @@ fn asynchronous() -> Counted {
     })
 }
 
+/// Counts allocations while short-lived topics come and go.
+fn churned(topics: u32) -> Counted {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    ALLOCATOR.arm();
+    for _ in 0..topics {
+        driver.run_until(engine.topic("t").begin()).unwrap();
+        driver.run_until(engine.begin_delete_topic("t")).unwrap();
+    }
+    ALLOCATOR.disarm()
+}
+
 fn send(producer: &mut Producer, batch: u64) {
     if batch == 1 {
         producer
@@ -153,6 +164,10 @@ fn a_million_messages_allocate_nothing() {
 
     assert_eq!(leased(), Counted::default());
     assert_eq!(asynchronous(), Counted::default());
+
+    // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
+    let churn = churned(8_192);
+    assert!(churn.largest <= 8_192 * 8, "{churn:?}");
 
     // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
     let parked = threaded(5_000);

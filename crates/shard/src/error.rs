@@ -37,7 +37,7 @@ pub enum OpenError {
         /// The foreign file.
         path: PathBuf,
     },
-    /// The directory has more shards. Opening handles this by moving their topics.
+    /// The directory has more shards, and their topics cannot be moved under a manual clock.
     #[error(
         "the directory holds {found} shards: open it with shards({found}) or more, not {asked}"
     )]
@@ -206,7 +206,7 @@ mod tests {
                 recover(RecoverError::Missing {
                     segments: vec![segment, SegmentId(31)],
                 }),
-                "recover /d/shard-0: segments with live entries are missing: \
+                "recover /d/shard-0: files with live entries are missing: \
                  seg-0000000000000003.log, seg-000000000000001f.log; restore them, or discard their \
                  entries with `pelton log repair` or Builder::accept_loss",
             ),

@@ -530,6 +530,7 @@ impl Consumer {
                     return Some(Next::Inline);
                 }
                 if self.handle.is_empty() {
+                    self.handle.ask();
                     self.handle.resume_dispatch();
                     return None;
                 }
@@ -561,9 +562,13 @@ impl Consumer {
             }
             let popped = if is_empty { None } else { self.handle.pop() };
             self.handle.resume_dispatch();
-            match popped? {
-                Popped::Run(run) => (self.current, self.taken) = (Some(run), 0),
-                Popped::Reset => self.restart(),
+            match popped {
+                Some(Popped::Run(run)) => (self.current, self.taken) = (Some(run), 0),
+                Some(Popped::Reset) => self.restart(),
+                None => {
+                    self.handle.ask();
+                    return None;
+                }
             }
         }
     }

@@ -10,6 +10,8 @@ mod metrics;
 mod shutdown;
 mod simulated;
 mod stats;
+#[cfg(test)]
+mod upgrade_tests;
 
 use std::fmt;
 use std::path::{Path, PathBuf};

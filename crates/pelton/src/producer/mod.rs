@@ -263,7 +263,7 @@ impl Producer {
     /// Fails if the producer is closed or the topic does not accept entries.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it reserves nothing.
+    /// This method is cancel safe: it sends nothing and holds no memory.
     pub async fn ready(&mut self) -> Result<(), SendError> {
         self.cooperate(Producer::poll_ready).await
     }

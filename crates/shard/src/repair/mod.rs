@@ -21,7 +21,7 @@ use self::executor::Executor;
 use self::staging::Staging;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, count_shards, lacks_metadata, shard_dir,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, lacks_metadata, shard_dir,
 };
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
@@ -31,8 +31,6 @@ use crate::port::partition;
 
 pub use self::report::{FileDamage, RepairReport, RepairedShard, RepairedTopic};
 
-/// The key in the metadata that says that the directory has had a [`SERVER_FILE`].
-const SERVER_MARK: &str = "server-store";
 /// Pulsar clients can reach only topics with such a name.
 const PULSAR_PREFIX: &str = "persistent://public/default/";
 
@@ -116,6 +114,7 @@ impl Store {
 ///
 /// # Errors
 /// If a store cannot be read.
+#[doc(hidden)]
 pub fn server_store_fault(dir: &Path) -> Result<Option<&'static str>, OpenError> {
     let meta = Store::read(&dir.join(META_FILE))?;
     Ok(Store::read(&dir.join(SERVER_FILE))?.server_fault(&meta))
@@ -194,6 +193,9 @@ impl Findings {
 
     /// Writes the new files, and commits to replacing the old ones.
     fn stage(self, dir: &Path) -> Result<RepairReport, OpenError> {
+        for (shard, ..) in &self.damaged {
+            staging::check_replaceable(dir, &shard_dir(dir, *shard))?;
+        }
         let staging = Staging::create(dir)?;
         let writes = self.metadata.records().filter_map(|(key, value)| {
             let is_kept = key != SERVER_MARK || self.report.server_store.is_none();

@@ -44,8 +44,13 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         exposition::tokens(&mut page, &all);
         let (mut storage, mut memory) = (Vec::new(), Vec::new());
         for shard in &cx.shared().handles {
-            storage.push(shard.storage_stats().await?);
-            memory.push(shard.memory_stats().await?);
+            // A shard may have died since. The page then lacks these series from that shard on.
+            let (Ok(disk), Ok(ram)) = (shard.storage_stats().await, shard.memory_stats().await)
+            else {
+                break;
+            };
+            storage.push(disk);
+            memory.push(ram);
         }
         exposition::storage(&mut page, &storage);
         exposition::memory(&mut page, &memory);

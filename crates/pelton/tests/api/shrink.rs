@@ -18,15 +18,25 @@ fn no_number_of_shards_loses_a_message_or_an_ack() {
             } else {
                 1 + world.below(3) as usize
             };
+            let mut has_outage = false;
             if asked < shards && world.below(2) == 0 {
                 let shard = world.below(asked as u64) as usize;
                 match world.below(3) {
                     0 => world.metadata_fault_of(shard),
                     1 => world.fault_of(shard, Fault::Sync),
-                    _ => world.fault_of(shards - 1, Fault::ReadOutage),
+                    _ => {
+                        has_outage = true;
+                        world.fault_of(shards - 1, Fault::ReadOutage);
+                    }
                 }
             }
-            let (engine, mut driver) = world.open_with_shards(asked).unwrap();
+            let (engine, mut driver) = match world.open_with_shards(asked) {
+                // An outage of up to 15 reads can outlast the 9 that one attempt makes.
+                Err(pelton::OpenError::Shrink { .. }) if has_outage => {
+                    world.open_with_shards(asked).unwrap()
+                }
+                opened => opened.unwrap(),
+            };
             // A fault that no move met must not fail the checks.
             world.cut_power(driver);
             drop(engine);

@@ -230,6 +230,12 @@ def table_view(client):
     view.for_each_and_listen(lambda key, value: changed.set() if value == b"new" else None)
     producer.send(b"new", partition_key="k1")
     assert changed.wait(10) and view.get("k1") == b"new"
+    # The client crashes if a view is closed before its listener has returned. One thread runs all
+    # listeners, so that is over once another has been called.
+    returned, other = threading.Event(), name("listener")
+    client.subscribe(other, "s", message_listener=lambda *_: returned.set())
+    client.create_producer(other).send(b"")
+    assert returned.wait(60)
     view.close()
     keeper.close()
 

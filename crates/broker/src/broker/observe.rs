@@ -205,7 +205,7 @@ impl Broker {
     /// Returns the load of each topic that was active since the last call. Idle topics cost
     /// nothing.
     pub fn take_loads(&mut self) -> Vec<TopicLoad> {
-        let active = self.cx.scheduler.active.take().into_iter();
+        let active = std::mem::take(&mut self.cx.scheduler.active).into_iter();
         active
             .filter_map(|id| Some(self.topics.get_mut(id)?.take_load(&self.subs, &self.cx.log)))
             .collect()

@@ -3,7 +3,7 @@
 mod due_queue;
 mod timers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::api::{Now, TopicId};
 use crate::ids::SubId;
@@ -30,8 +30,8 @@ pub(crate) struct Scheduler {
     pub(crate) published: WorkList<TopicId>,
     pub(crate) to_trim: WorkList<TopicId>,
     pub(crate) to_evict: WorkList<TopicId>,
-    /// Topics with load to report.
-    pub(crate) active: WorkList<TopicId>,
+    /// Topics with load to report. Without a balancer this is every topic, so removal must not scan.
+    pub(crate) active: BTreeSet<TopicId>,
     pub(crate) timers: TimerSet<Timer>,
     pub(crate) wall_timers: TimerSet<WallTimer>,
 }
@@ -73,15 +73,6 @@ impl<T> WorkList<T> {
     #[inline(always)]
     pub(crate) fn pop(&mut self) -> Option<T> {
         self.0.pop()
-    }
-
-    pub(crate) fn remove(&mut self, id: &T, queued: &mut bool)
-    where
-        T: PartialEq,
-    {
-        if std::mem::take(queued) {
-            self.0.retain(|other| other != id);
-        }
     }
 
     pub(crate) fn take(&mut self) -> Vec<T> {

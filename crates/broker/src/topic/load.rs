@@ -67,9 +67,15 @@ impl Load {
     }
 
     pub(super) fn leave_shard(&mut self, id: TopicId, cx: &mut Ctx) {
-        // Without a balancer, nothing else empties the list.
-        cx.scheduler.active.remove(&id, &mut self.queued);
+        cx.scheduler.active.remove(&id);
+        self.queued = false;
         self.hot = None;
+    }
+
+    #[cold]
+    fn enqueue(&mut self, id: TopicId, cx: &mut Ctx) {
+        cx.scheduler.active.insert(id);
+        self.queued = true;
     }
 
     fn hot(&self, now_ns: u64) -> Option<HotTopic> {
@@ -81,9 +87,9 @@ impl Topic {
     /// Includes the topic in the next load report.
     #[inline(always)]
     pub(crate) fn mark_active(&mut self, cx: &mut Ctx) {
-        cx.scheduler
-            .active
-            .push(self.info.id, &mut self.load.queued);
+        if !self.load.queued {
+            self.load.enqueue(self.info.id, cx);
+        }
     }
 
     /// Returns the load since the last call.

@@ -40,13 +40,15 @@ impl Consumer {
     pub fn for_each(
         &mut self,
         max: usize,
-        handle: impl FnMut(Entry<'_>) -> Verdict,
+        mut handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> Result<usize, RecvError> {
-        if max == 0 {
-            return Ok(0);
+        let mut count = 0;
+        // A seek from another thread can revoke the entry that ended the wait.
+        while count == 0 && max > 0 {
+            self.wait_for_entry(None)?;
+            count = self.drain(max, &mut handle);
         }
-        self.wait_for_entry(None)?;
-        Ok(self.drain(max, handle))
+        Ok(count)
     }
 
     /// Like [`Consumer::for_each`], but returns 0 instead of blocking.

@@ -399,13 +399,14 @@ impl Consumer {
     }
 
     fn recv_at_most(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
-        if let Some(delivery) = self.take() {
-            return Ok(Some(delivery));
-        }
-        if self.wait_for_entry(timeout)? {
-            Ok(self.take())
-        } else {
-            Ok(None)
+        // A seek from another thread can revoke the entry that ended the wait.
+        loop {
+            if let Some(delivery) = self.take() {
+                return Ok(Some(delivery));
+            }
+            if !self.wait_for_entry(timeout)? {
+                return Ok(None);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use pelton::Engine;
 /// Replaces the contents of `dir` with the frozen directory, durably.
 pub(crate) fn unpack(dir: &Path) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../crates/server/tests/serve/compat/19aa724/library.tar.gz");
+        .join("../crates/cli/tests/serve/compat/19aa724/library.tar.gz");
     let script = r#"rm -rf FORMAT .reserve shard-* && tar -xzf "$0" && sync . ./* shard-*/*"#;
     let mut shell = Command::new("sh");
     shell.args(["-c", script]).arg(archive).current_dir(dir);

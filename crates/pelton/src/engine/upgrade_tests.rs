@@ -8,7 +8,7 @@ use pelton_shard::{Fault, World};
 
 use super::{Driver, Engine};
 
-const ARCHIVE: &str = "../server/tests/serve/compat/19aa724/library.tar.gz";
+const ARCHIVE: &str = "../cli/tests/serve/compat/19aa724/library.tar.gz";
 const FAULTS: [Fault; 7] = [
     Fault::Write,
     Fault::ShortWrite,

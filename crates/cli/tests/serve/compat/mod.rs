@@ -28,7 +28,7 @@ fn unpack(name: &str) -> TempDir {
 
 fn unpack_from(folder: &str, name: &str) -> TempDir {
     let frozen = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../server/tests/serve/compat")
+        .join("tests/serve/compat")
         .join(folder);
     let copy = tempfile::tempdir().unwrap();
     let archive = frozen.join(format!("{name}.tar.gz"));

@@ -45,6 +45,11 @@ const TARGETS: &[(&str, f64, Measure)] = &[
     ("idle_connection_bytes", 4_096.0, binary::idle_connection),
     ("turn_with_1000_topics_ms", 1.0, topics::thousand),
     ("turn_with_10000_topics_ms", 1.0, topics::ten_thousand),
+    (
+        "recurring_turn_with_10000_topics_ms",
+        1.0,
+        topics::recurring,
+    ),
     ("tour_of_3s_seconds", 9.0, binary::tour),
     ("offered_rate_missed_percent", 50.0, binary::offered_rate),
     ("server_idle_10_mib", 400.0, memory::peak),
@@ -78,7 +83,7 @@ fn main() {
             && let Some(value) = measure(name)
         {
             let verdict = if value <= max { "met" } else { "MISSED" };
-            println!("{name:<30} {value:>10.2}  target <= {max:<6} {verdict}");
+            println!("{name:<36} {value:>10.2}  target <= {max:<6} {verdict}");
         }
     }
     storage::measure(&names);

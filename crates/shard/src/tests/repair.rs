@@ -1,12 +1,21 @@
 //! Repairs that are interrupted or refused.
 
 use std::fs;
+use std::path::Path;
 
 use super::harness::options;
 use super::inspect::{populate, snapshot};
 use crate::inspect::verify;
 use crate::repair::{dry_run, interrupt_after, repair};
 use crate::{EngineOptions, OpenError, SERVER_FILE, open};
+
+/// Spares are used in the order in which they become ready, so a file's name does not tell its place.
+fn remove_a_middle_segment(shard: &Path) {
+    let start_of_entry_300 = [0, 0, 1, 44, 44, 44, 44, 44];
+    let has_it = |bytes: &[u8]| bytes.windows(8).any(|it| it == start_of_entry_300);
+    let found = snapshot(shard).into_iter().find(|(_, bytes)| has_it(bytes));
+    fs::remove_file(found.expect("a file with the entry").0).unwrap();
+}
 
 #[test]
 fn a_repair_interrupted_at_any_step_keeps_the_engine_out_and_is_finished_by_the_next() {
@@ -20,12 +29,12 @@ fn a_repair_interrupted_at_any_step_keeps_the_engine_out_and_is_finished_by_the_
             .iter()
             .find(|it| !it.topics.is_empty())
             .unwrap();
-        fs::remove_file(shard.dir.join("seg-0000000000000002.log")).unwrap();
+        remove_a_middle_segment(&shard.dir);
         fs::write(dir.join(SERVER_FILE), "not a store").unwrap();
         // An earlier repair was killed while it wrote its files.
         fs::create_dir_all(dir.join(".repair/new/shard-7")).unwrap();
         let (originals, planned) = (snapshot(&shard.dir), dry_run(dir).unwrap());
-        assert!(planned.lost_entries() > 0);
+        assert!(planned.lost_entries() > 0, "{planned}");
         if !interrupt_after(dir, steps) {
             assert_eq!(
                 steps, 8,
@@ -78,7 +87,7 @@ fn a_damaged_shard_behind_a_link_is_refused_before_anything_changes() {
     populate(dir, 600);
     let shards = verify(dir).unwrap().shards;
     let shard = shards.iter().find(|it| !it.topics.is_empty()).unwrap();
-    fs::remove_file(shard.dir.join("seg-0000000000000002.log")).unwrap();
+    remove_a_middle_segment(&shard.dir);
     fs::rename(&shard.dir, &moved).unwrap();
     std::os::unix::fs::symlink(&moved, &shard.dir).unwrap();
     let error = repair(dir).unwrap_err().to_string();

@@ -16,6 +16,9 @@ use crate::{DecodeError, Stored};
 /// The producer name of the library's entries. The log keeps only a hash of the real one.
 const PRODUCER_NAME: &str = "pelton";
 
+/// The most by which a batch may grow when each of its messages gets the annotations.
+const REPEATED_BYTES_MAX: usize = 1 << 20;
+
 /// Where the content of a MESSAGE is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
@@ -69,7 +72,21 @@ fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError>
         encode_entry(&metadata, out, |out| out.extend_from_slice(first.payload));
         return Ok(());
     }
+    // Clients read properties from each message. The ack set among the annotations grows with the
+    // batch, so repeating them takes quadratic space, and a large batch has them only once.
+    let repeated_bytes = stored.annotations.len() * meta.messages as usize;
+    let (of_each, of_batch) = match repeated_bytes <= REPEATED_BYTES_MAX {
+        true => (&annotations[..], Vec::new()),
+        false => (
+            &[][..],
+            annotations
+                .iter()
+                .map(|(name, value)| key_value((name, value)))
+                .collect(),
+        ),
+    };
     let metadata = MessageMetadata {
+        properties: Values::new(&of_batch),
         num_messages_in_batch: Some(meta.messages.cast_signed()),
         ..metadata
     };
@@ -78,7 +95,7 @@ fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError>
         while let Some((frame, after)) = Frame::split(rest) {
             rest = after;
             let key = frame.key.map(TextKey::new);
-            merge(own_properties(&frame), &annotations, &mut properties);
+            merge(own_properties(&frame), of_each, &mut properties);
             let single = SingleMessageMetadata {
                 properties: Values::new(&properties),
                 partition_key: key.as_ref().map(TextKey::bytes),

@@ -189,6 +189,22 @@ fn each_message_of_a_dead_letter_has_its_annotations() {
 }
 
 #[test]
+fn a_large_dead_letter_has_its_annotations_once() {
+    let mut entry = Owned::native(&vec![plain(b"x"); 100_000]);
+    push_property(&mut entry.annotations, "PELTON_REASON", "rejected");
+    push_property(
+        &mut entry.annotations,
+        "PELTON_ACK_SET",
+        &"f".repeat(26_000),
+    );
+    let sent = entry.for_client().body;
+    assert!(sent.len() < 2 * entry.body.len(), "{}", sent.len());
+    let properties = Entry::decode_trusted(&sent).unwrap().metadata.properties;
+    let names = Vec::from_iter(properties.into_iter().map(|it| it.key));
+    assert_eq!(names, [&b"PELTON_REASON"[..], b"PELTON_ACK_SET"]);
+}
+
+#[test]
 fn a_malformed_native_entry_is_not_sent_to_a_client() {
     let whole = Owned::native(&[plain(b"a"), plain(b"b")]);
     for length in 0..whole.body.len() {

@@ -11,6 +11,14 @@ use super::Policy;
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
 
+/// The JSON names of the policy's fields that can remove unacked entries.
+const DISCARDING_FIELDS: [&str; 4] = [
+    "messageTTL",
+    "backlogQuota",
+    "maxDeliveryLagMillis",
+    "deadLetter",
+];
+
 /// A durable topic, as stored in JSON under [`TOPIC_PREFIX`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TopicRecord {
@@ -75,7 +83,7 @@ impl SubscriptionRecord {
 
 impl TopicRecord {
     pub(crate) fn new(name: &str, key: TopicKey, shard: u32, durability: Durability) -> Self {
-        TopicRecord {
+        let mut record = TopicRecord {
             name: name.to_owned(),
             key: key.0,
             shard,
@@ -86,7 +94,9 @@ impl TopicRecord {
             topic_epoch: None,
             terminated: false,
             subscriptions: Vec::new(),
-        }
+        };
+        record.set_pinned(&BTreeSet::new());
+        record
     }
 
     /// Decodes a record.
@@ -107,17 +117,23 @@ impl TopicRecord {
 
     pub(crate) fn set_policy(&mut self, policy: Policy, pinned: &BTreeSet<String>) {
         self.policy = Some(policy);
+        self.set_pinned(pinned);
+    }
+
+    pub(crate) fn set_pinned(&mut self, pinned: &BTreeSet<String>) {
         self.pinned = (!pinned.is_empty() || self.has_short_name()).then(|| pinned.clone());
     }
 
     /// Returns the pinned fields. Earlier releases stored none, but their server could not reach a
-    /// topic with a short name, so the program has set all of such a policy.
+    /// topic with a short name. The program has therefore set all of such a policy, and what the
+    /// namespace has was meant for other topics and must not delete this one's backlog.
     pub(crate) fn pinned_fields(&self) -> BTreeSet<String> {
-        match (&self.pinned, &self.policy) {
-            (Some(pinned), _) => pinned.clone(),
-            (None, Some(policy)) if self.has_short_name() => policy.differences(&Policy::default()),
-            (None, _) => BTreeSet::new(),
+        if self.pinned.is_some() || !self.has_short_name() {
+            return self.pinned.clone().unwrap_or_default();
         }
+        let changed =
+            (self.policy.iter()).flat_map(|policy| policy.differences(&Policy::default()));
+        changed.chain(DISCARDING_FIELDS.map(String::from)).collect()
     }
 
     fn has_short_name(&self) -> bool {

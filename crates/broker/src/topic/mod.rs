@@ -201,9 +201,8 @@ impl Topic {
             subscriptions: durable.map(Subscription::record).collect(),
             ..TopicRecord::new(&self.info.name, self.key, shard, self.info.durability)
         };
-        if self.has_own_policy {
-            record.set_policy(Policy::clone(&self.policy), &self.pinned);
-        }
+        record.policy = self.has_own_policy.then(|| Policy::clone(&self.policy));
+        record.set_pinned(&self.pinned);
         record
     }
 

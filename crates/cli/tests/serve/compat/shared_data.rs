@@ -33,6 +33,35 @@ fn the_server_adopts_the_partitions_and_policies_of_an_old_library() {
 }
 
 #[test]
+fn no_policy_of_the_namespace_deletes_the_backlog_of_an_old_library() {
+    let data = unpack("library");
+    let ttl = |topic: &str| {
+        let engine = library(data.path()).open().unwrap();
+        let opened = engine.topic(topic).open().unwrap();
+        // A move rewrites the topic's record.
+        engine
+            .move_topic(topic, 1 - opened.shard() as u32, "test")
+            .unwrap();
+        opened.policy().unwrap().message_ttl_seconds
+    };
+    assert_eq!([ttl("holes"), ttl("new")], [0, 0]);
+    let server = serve(data.path());
+    server.post(&format!("{NAMESPACE}/messageTTL"), "1");
+    let quota = r#"{"limitSize": 1, "policy": "consumer_backlog_eviction"}"#;
+    server.post(&format!("{NAMESPACE}/backlogQuota"), quota);
+    let stats = server.get(&format!("{TOPICS}/holes/stats"));
+    assert_eq!(stats["subscriptions"]["s"]["msgBacklog"], 5);
+    stop(server);
+    assert_eq!([ttl("holes"), ttl("new")], [0, 1]);
+
+    let server = serve(data.path());
+    let (status, _) = server.http("DELETE", &format!("{TOPICS}/holes/messageTTL"), "");
+    assert_eq!(status, 204);
+    stop(server);
+    assert_eq!(ttl("holes"), 1);
+}
+
+#[test]
 fn the_library_finds_the_topics_of_an_old_server() {
     let data = unpack("server");
     // 19aa724 created a partition on first use, and a server of today creates the others.

@@ -32,6 +32,7 @@ impl Link {
 }
 
 /// Completes when `request` has, and if that succeeded, when the server has handled `report`.
+/// Dropping the result cancels neither step.
 pub(crate) fn then_report<T: Send + 'static, E: Send + 'static>(
     wait: WaitPolicy,
     request: Pending<Result<T, E>>,
@@ -44,4 +45,5 @@ pub(crate) fn then_report<T: Send + 'static, E: Send + 'static>(
         }
         Ok(value)
     })
+    .complete_on_drop()
 }

@@ -372,6 +372,28 @@ fn a_running_server_gives_a_new_topic_its_policies_and_forgets_those_of_a_delete
 }
 
 #[test]
+fn dropping_a_pending_open_or_delete_cancels_no_step() {
+    let engine = Engine::in_memory().open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    ports.update("POST", &format!("{NAMESPACE}/messageTTL"), "30");
+    let own = format!("{TOPICS}/t/messageTTL");
+    let wait_until = |is_done: &dyn Fn() -> bool| {
+        let started = std::time::Instant::now();
+        while !is_done() {
+            assert!(started.elapsed() < TIMEOUT);
+        }
+    };
+    drop(engine.topic("t").begin());
+    wait_until(&|| names(&engine) == ["t"]);
+    ports.update("POST", &own, "5");
+    drop(engine.begin_delete_topic("t"));
+    wait_until(&|| names(&engine).is_empty());
+    let topic = engine.topic("t").open().unwrap();
+    assert_eq!(topic.policy().unwrap().message_ttl_seconds, 30);
+}
+
+#[test]
 fn dead_letters_reach_a_topic_that_a_client_created() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let server = both_ports().start(&engine).unwrap();

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::received::Tally;
@@ -88,13 +88,20 @@ impl Consumer {
         context: &mut Context<'_>,
     ) -> Poll<Result<ReceivedMessage, RecvError>> {
         ready!(self.coop.poll_proceed(context));
-        let found = self.next_message(|consumer| {
-            let found = consumer.take_or_end(None);
-            let found = found.or_else(|| consumer.take_or_end(Some(context.waker())));
-            found.transpose()
-        });
-        let polled = found.transpose().map_or(Poll::Pending, Poll::Ready);
+        let found = self
+            .take_message_or_end(None)
+            .or_else(|| self.take_message_or_end(Some(context.waker())));
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
         self.coop.record(context, polled)
+    }
+
+    /// Returns the next message or the reason there will be none, after registering `waker`.
+    pub(crate) fn take_message_or_end(
+        &mut self,
+        waker: Option<&Waker>,
+    ) -> Option<Result<ReceivedMessage, RecvError>> {
+        self.next_message(|consumer| consumer.take_or_end(waker).transpose())
+            .transpose()
     }
 
     #[inline]

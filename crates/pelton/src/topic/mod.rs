@@ -2,6 +2,7 @@
 
 mod builder;
 mod partitioned;
+mod partitioned_consumer;
 mod policy;
 mod subscriptions;
 
@@ -19,7 +20,8 @@ use crate::producer::{Forwarder, ProducerBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
-pub use partitioned::{PartitionedConsumer, PartitionedProducer, PartitionedTopic};
+pub use partitioned::{PartitionedProducer, PartitionedTopic};
+pub use partitioned_consumer::PartitionedConsumer;
 
 /// A handle to a topic: an ordered log of entries, and its subscriptions.
 ///

@@ -1,19 +1,12 @@
 //! Handles that span all partitions of a topic.
 
-use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
-
-use super::Topic;
+use super::{PartitionedConsumer, Topic};
 use crate::Policy;
-use crate::consumer::{Consumer, Delivery, SubscribeBuilder};
-use crate::coop::Coop;
-use crate::error::{
-    PolicyError, ProducerError, ReceiptError, RecvError, SendError, SubscribeError,
-};
+use crate::consumer::SubscribeBuilder;
+use crate::error::{PolicyError, ProducerError, ReceiptError, SendError, SubscribeError};
 use crate::message::Message;
 use crate::port::murmur3_32;
 use crate::producer::{Producer, ProducerBuilder, Receipt};
-use crate::wait::Waiter;
 
 /// A topic split into partitions, opened by
 /// [`TopicBuilder::open_partitioned`](crate::TopicBuilder::open_partitioned).
@@ -30,9 +23,9 @@ use crate::wait::Waiter;
 ///
 /// producer.send_message(pelton::Message::from("order 1").key(b"customer-7"))?;
 ///
-/// let (partition, delivery) = consumer.recv()?;
+/// let (partition, message) = consumer.recv_message()?;
 /// assert_eq!(partition, orders.partition_of(b"customer-7"));
-/// delivery.ack();
+/// message.ack();
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -92,13 +85,11 @@ impl PartitionedTopic {
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
     ) -> Result<PartitionedConsumer, SubscribeError> {
         let open = |topic: &Topic| with(topic.subscribe(subscription)).open();
-        let wait = self.partitions[0].inner.shards().wait_policy();
-        Ok(PartitionedConsumer {
-            consumers: self.partitions.iter().map(open).collect::<Result<_, _>>()?,
-            last: 0,
-            waiter: Waiter::new(wait),
-            coop: Coop::new(&self.partitions[0].inner.engine.clock),
-        })
+        let consumers = self.partitions.iter().map(open).collect::<Result<_, _>>()?;
+        Ok(PartitionedConsumer::new(
+            consumers,
+            &self.partitions[0].inner,
+        ))
     }
 }
 
@@ -140,106 +131,5 @@ impl PartitionedProducer {
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
         let all: Vec<_> = self.producers.iter_mut().map(Producer::flush).collect();
         all.into_iter().collect()
-    }
-}
-
-/// A consumer that receives round-robin from a [`PartitionedTopic`]. Entries are ordered only
-/// within a partition.
-#[derive(Debug)]
-pub struct PartitionedConsumer {
-    consumers: Vec<Consumer>,
-    last: usize,
-    waiter: Waiter,
-    coop: Coop,
-}
-
-impl PartitionedConsumer {
-    /// Returns the consumer of each partition, for grants, cumulative acks, flushes and seeks.
-    pub fn partitions(&mut self) -> &mut [Consumer] {
-        &mut self.consumers
-    }
-
-    /// Blocks until an entry arrives, and returns it with the index of its partition.
-    ///
-    /// # Errors
-    /// Same as [`Consumer::recv`]. `Closed` and `EndOfTopic` are returned only when every partition
-    /// has ended.
-    pub fn recv(&mut self) -> Result<(usize, Delivery), RecvError> {
-        self.wait(None)
-            .expect("a wait without a timeout returns a value")
-    }
-
-    /// Like [`PartitionedConsumer::recv`], but returns `Ok(None)` after `timeout`.
-    ///
-    /// # Errors
-    /// Same as [`PartitionedConsumer::recv`].
-    pub fn recv_timeout(
-        &mut self,
-        timeout: Duration,
-    ) -> Result<Option<(usize, Delivery)>, RecvError> {
-        self.wait(Some(timeout)).transpose()
-    }
-
-    /// Returns the next entry if one is available, without blocking.
-    ///
-    /// # Errors
-    /// Same as [`PartitionedConsumer::recv`].
-    pub fn try_recv(&mut self) -> Result<Option<(usize, Delivery)>, RecvError> {
-        self.poll_partitions(None).transpose()
-    }
-
-    /// Receives the next entry asynchronously. It is cancel safe, like [`Consumer::recv_async`].
-    ///
-    /// # Errors
-    /// Same as [`PartitionedConsumer::recv`].
-    pub async fn recv_async(&mut self) -> Result<(usize, Delivery), RecvError> {
-        std::future::poll_fn(|context| self.poll_recv(context)).await
-    }
-
-    /// Polls for the next entry. Only the waker of the most recent call is woken.
-    ///
-    /// # Errors
-    /// Same as [`PartitionedConsumer::recv`].
-    pub fn poll_recv(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Result<(usize, Delivery), RecvError>> {
-        ready!(self.coop.poll_proceed(context));
-        let found = self
-            .poll_partitions(None)
-            .or_else(|| self.poll_partitions(Some(context.waker())));
-        let polled = found.map_or(Poll::Pending, Poll::Ready);
-        self.coop.record(context, polled)
-    }
-
-    fn wait(&mut self, timeout: Option<Duration>) -> Option<Result<(usize, Delivery), RecvError>> {
-        if let Some(found) = self.poll_partitions(None) {
-            return Some(found);
-        }
-        if !self.waiter.may_block() {
-            return Some(Err(self.consumers[0].would_block()));
-        }
-        let mut waiter = self.waiter.clone();
-        let found = waiter.wait(timeout, |waker| self.poll_partitions(waker));
-        self.waiter = waiter;
-        found
-    }
-
-    /// Polls each partition once, starting after the one that delivered last.
-    fn poll_partitions(
-        &mut self,
-        waker: Option<&Waker>,
-    ) -> Option<Result<(usize, Delivery), RecvError>> {
-        let (mut end, mut all_ended) = (None, true);
-        for _ in 0..self.consumers.len() {
-            self.last = (self.last + 1) % self.consumers.len();
-            match self.consumers[self.last].take_or_end(waker) {
-                Some(Ok(delivery)) => return Some(Ok((self.last, delivery))),
-                Some(Err(error @ RecvError::Undecodable { .. })) => return Some(Err(error)),
-                Some(Err(error)) => end = Some(Err(error)),
-                None => all_ended = false,
-            }
-        }
-        end.filter(|_| all_ended)
     }
 }

@@ -32,6 +32,24 @@ fn keys_keep_their_partition_and_their_order_across_shards() {
 }
 
 #[test]
+fn every_message_of_a_batch_is_received_and_acked_on_its_own() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut producer = topic.partitions()[1].producer().open().unwrap();
+    producer.send_batch(["a", "b", "c"]).unwrap();
+    let a = consumer.recv_message().unwrap();
+    let b = consumer.try_recv_message().unwrap().unwrap();
+    let c = consumer.recv_message_timeout(LONG).unwrap().unwrap();
+    let got = [&a, &b, &c].map(|(partition, message)| (*partition, message.payload()[0]));
+    assert_eq!(got, [(1, b'a'), (1, b'b'), (1, b'c')]);
+    a.1.ack();
+    b.1.nack();
+    c.1.ack();
+    assert_eq!(consumer.recv_message().unwrap().1.payload(), b"b");
+}
+
+#[test]
 fn unkeyed_messages_are_round_robin_and_the_topic_ends_with_its_last_partition() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(3).unwrap();

@@ -108,6 +108,11 @@ impl Chunks {
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
     /// Returns the entries of the incomplete messages.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Position> {
         self.messages.iter().flat_map(|it| &it.entries).copied()

@@ -46,9 +46,20 @@ impl Decoder {
             self.failures.push_back((stored.meta.position, error));
             None
         });
-        self.chunks
-            .expire(stored.meta.publish_ms, now_ns, &mut self.failures);
+        self.expire(stored.meta, now_ns);
         decoded
+    }
+
+    /// Gives up the messages that `later`, an entry of any format, shows to be abandoned.
+    pub fn expire(&mut self, later: &EntryMeta, now_ns: u64) {
+        (self.chunks).expire(later.publish_ms, now_ns, &mut self.failures);
+    }
+
+    /// Returns `true` if any entry waits for other chunks.
+    #[must_use]
+    #[inline(always)]
+    pub fn is_waiting(&self) -> bool {
+        !self.chunks.is_empty()
     }
 
     /// Removes the oldest unreported entry that cannot be decoded.

@@ -459,6 +459,55 @@ fn polling_reports_an_undecodable_entry_and_a_seek_forgets_chunks() {
     assert_eq!(next.payload(), b"next");
 }
 
+#[test]
+fn a_seek_to_the_start_of_a_chunked_message_receives_it_again() {
+    let (dir, positions) = Directory::with(&[chunk("xy", 0), chunk("xy", 1)]);
+    let library = dir.open();
+    let mut consumer = library.join(Exclusive);
+    let message = consumer.recv_message_timeout(TIMEOUT).unwrap().unwrap();
+    assert_eq!([message.start_position(), message.position()], *positions);
+    consumer
+        .seek(InitialPosition::At(message.start_position()))
+        .unwrap();
+    assert_eq!(recv_and_ack(&mut consumer), "xy");
+}
+
+#[test]
+fn an_abandoned_chunk_is_no_message_and_is_reported_once_the_library_sends_on() {
+    let (dir, positions) = Directory::with(&[plain("first"), chunk("xy", 0)]);
+    let (clock, time) = pelton::Clock::manual();
+    let engine = Engine::builder(dir.0.path())
+        .shards(1)
+        .clock(clock)
+        .open()
+        .unwrap();
+    let topic = engine.topic(TOPIC).open().unwrap();
+    let mut reader = topic.reader(InitialPosition::Earliest).open().unwrap();
+    let first = reader.read_timeout(TIMEOUT).unwrap().unwrap();
+    assert!(!reader.has_message_available().unwrap());
+
+    time.set_wall_ms(first.entry().publish_time_ms() + 3_600_000);
+    time.set_ns(3_600_000_000_000);
+    topic
+        .producer()
+        .open()
+        .unwrap()
+        .send("next")
+        .unwrap()
+        .wait()
+        .unwrap();
+    let error = reader.read_timeout(TIMEOUT).unwrap_err();
+    let RecvError::Undecodable {
+        position, cause, ..
+    } = error
+    else {
+        panic!("{error}");
+    };
+    assert_eq!(position, positions[1]);
+    assert!(matches!(cause, DecodeError::Incomplete { .. }), "{cause}");
+    assert_eq!(reader.read().unwrap().payload(), b"next");
+}
+
 /// A lone message of a memory topic is lent to its consumer instead of being shared.
 #[test]
 fn lone_messages_of_both_sides_reach_every_consumer_of_one_engine() {

@@ -8,9 +8,9 @@ use pelton_codec::{DecodeError, Decoded, Decoder, Stored};
 
 use super::delivery::Storage;
 use super::{Consumer, Delivery, Next, count_received};
-use crate::Position;
 use crate::error::RecvError;
-use crate::port::{AckSet, Data};
+use crate::port::{AckSet, Data, EntryMeta};
+use crate::{Clock, Position};
 
 /// The number of chunked messages whose entries are remembered.
 const CHUNKED_MAX: usize = 10_000;
@@ -40,9 +40,37 @@ pub(super) struct Converted {
 }
 
 impl Converter {
+    /// Returns `true` if native entries can bypass the converter.
     #[inline(always)]
     pub(super) fn is_idle(&self) -> bool {
-        self.ready.is_empty()
+        self.ready.is_empty() && !self.decoder.is_waiting()
+    }
+
+    /// Returns the last entry that waits for other chunks.
+    pub(super) fn last_waiting(&self) -> Option<Position> {
+        self.decoder.waiting().max()
+    }
+
+    /// Returns `true` if the native entry `later` shows that a chunked message was abandoned. That
+    /// failure is then next.
+    #[inline(always)]
+    pub(super) fn expire(&mut self, later: &EntryMeta, clock: &Clock) -> bool {
+        if self.decoder.is_waiting() {
+            self.decoder.expire(later, clock.now_ns());
+            self.queue_failures();
+        }
+        !self.ready.is_empty()
+    }
+
+    #[inline(never)]
+    fn queue_failures(&mut self) {
+        while let Some((position, cause)) = self.decoder.next_failure() {
+            // An ack that crosses a rewind leaves some chunks of its message redelivered.
+            let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
+            if !(is_incomplete && self.was_reassembled(position)) {
+                self.ready.push_back(Ready::Failure(position, cause));
+            }
+        }
     }
 
     /// Returns the entries of the message at `position`.
@@ -99,8 +127,12 @@ impl Consumer {
             let run = self.current.as_ref().filter(|it| self.taken < it.count)?;
             let stored = Stored::at(&run.block, run.first_slot + self.taken);
             if stored.is_native() {
-                self.key_check.check(stored.meta, stored.body, &self.topic);
-                return Some(Next::Run);
+                let has_failure = self.converter.expire(stored.meta, &self.topic.engine.clock);
+                return Some(if has_failure {
+                    Next::Failure
+                } else {
+                    Next::Run
+                });
             }
             self.convert();
         }
@@ -117,13 +149,7 @@ impl Consumer {
         let part = (run.still.as_deref()).map(|still| AckSet::of(stored.meta.messages, still));
         let now_ns = self.topic.engine.clock.now_ns();
         let decoded = converter.decoder.decode(stored, now_ns);
-        while let Some((position, cause)) = converter.decoder.next_failure() {
-            // An ack that crosses a rewind leaves some chunks of its message redelivered.
-            let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
-            if !(is_incomplete && converter.was_reassembled(position)) {
-                converter.ready.push_back(Ready::Failure(position, cause));
-            }
-        }
+        converter.queue_failures();
         if let Some(entry) = decoded {
             self.key_check.check(&entry.meta, &entry.body, &self.topic);
             if !entry.chunks.is_empty() {
@@ -164,7 +190,7 @@ impl Consumer {
     /// Removes and returns what [`Next::Failure`] refers to, if that is next.
     #[inline(always)]
     pub(super) fn take_failure(&mut self) -> Result<(), RecvError> {
-        match self.converter.is_idle() {
+        match self.converter.ready.is_empty() {
             true => Ok(()),
             false => self.pop_failure().map_or(Ok(()), Err),
         }

@@ -161,6 +161,13 @@ impl Delivery {
         self.meta().position
     }
 
+    /// Returns the position from which a seek or a reader receives this entry again. It differs from
+    /// [`Delivery::position`] only for a chunked message, which has the position of its last chunk.
+    #[must_use]
+    pub fn start_position(&self) -> Position {
+        self.positions()[0]
+    }
+
     /// See [`Entry::message_count`].
     #[must_use]
     pub fn message_count(&self) -> u32 {

@@ -13,8 +13,8 @@ use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    CloseReason, ConsumerId, ConsumerSignal, ForwardTo, Handler, Ports, Request, ShardDelivery,
-    ShardHandle,
+    CloseReason, ConsumerId, ConsumerSignal, EntryMeta, ForwardTo, Handler, Ports, Request,
+    ShardDelivery, ShardHandle,
 };
 use crate::producer::{ForwardFn, Forwarder};
 use crate::{Clock, Verdict};
@@ -102,6 +102,8 @@ pub(super) fn wrap(
             decoded = entry;
             (stored.meta, stored.annotations, stored.body) =
                 (&decoded.meta, &decoded.annotations, &decoded.body);
+        } else if converter.decoder.is_waiting() {
+            converter.expire(stored.meta);
         }
         let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
         let entry = Entry::new(
@@ -133,17 +135,27 @@ impl Converter {
     #[inline(never)]
     fn decode(&mut self, stored: Stored<'_>, delivery: &ShardDelivery<'_>) -> Option<Decoded> {
         let mut decoded = self.decoder.decode(stored, self.clock.now_ns());
-        while let Some((position, cause)) = self.decoder.next_failure() {
-            let error = RecvError::undecodable(&self.topic, &self.subscription, position, cause);
-            log!(ERROR, "undecodable_entry", "{error}");
-            let _ = self.error.set(error);
-        }
+        self.report_failures();
         match &mut decoded {
             Some(entry) if entry.chunks.is_empty() => {}
             Some(entry) => delivery.settle_instead(std::mem::take(&mut entry.chunks)),
             None => delivery.settle_instead(Box::default()),
         }
         decoded
+    }
+
+    #[cold]
+    fn expire(&mut self, later: &EntryMeta) {
+        self.decoder.expire(later, self.clock.now_ns());
+        self.report_failures();
+    }
+
+    fn report_failures(&mut self) {
+        while let Some((position, cause)) = self.decoder.next_failure() {
+            let error = RecvError::undecodable(&self.topic, &self.subscription, position, cause);
+            log!(ERROR, "undecodable_entry", "{error}");
+            let _ = self.error.set(error);
+        }
     }
 }
 

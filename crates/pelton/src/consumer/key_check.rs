@@ -1,9 +1,10 @@
 //! Warns of batches that break the order of a KeyShared subscription.
 
+use pelton_codec::Stored;
 use pelton_shard::log;
 
 use crate::context::TopicContext;
-use crate::port::EntryMeta;
+use crate::port::{EntryMeta, Run};
 use crate::{Messages, SubscriptionKind};
 
 /// A check reads every key of a batch, so only this many are checked.
@@ -23,7 +24,19 @@ impl KeyCheck {
         }
     }
 
+    /// Checks the native entries of a run. The others are checked once they are converted.
     #[inline(always)]
+    pub(super) fn check_run(&mut self, run: &Run, topic: &TopicContext) {
+        if self.batches_left > 0 {
+            let entries =
+                (0..run.count).map(|index| Stored::at(&run.block, run.first_slot + index));
+            for entry in entries.filter(|it| it.meta.messages > 1 && it.is_native()) {
+                self.check(entry.meta, entry.body, topic);
+            }
+        }
+    }
+
+    #[inline(never)]
     pub(super) fn check(&mut self, meta: &EntryMeta, body: &[u8], topic: &TopicContext) {
         if self.batches_left > 0 && meta.messages > 1 && self.has_mixed_keys(body) {
             log!(

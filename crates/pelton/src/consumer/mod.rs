@@ -557,14 +557,24 @@ impl Consumer {
             self.current = None;
             let is_empty = self.handle.is_empty();
             if !self.handle.is_reset_pending()
-                && self.inline.front(self.handle.arrivals()).is_some()
+                && let Some(entry) = self.inline.front(self.handle.arrivals())
             {
-                return Some(Next::Inline);
+                let has_failure = self
+                    .converter
+                    .expire(entry.meta(), &self.topic.engine.clock);
+                return Some(if has_failure {
+                    Next::Failure
+                } else {
+                    Next::Inline
+                });
             }
             let popped = if is_empty { None } else { self.handle.pop() };
             self.handle.resume_dispatch();
             match popped {
-                Some(Popped::Run(run)) => (self.current, self.taken) = (Some(run), 0),
+                Some(Popped::Run(run)) => {
+                    self.key_check.check_run(&run, &self.topic);
+                    (self.current, self.taken) = (Some(run), 0);
+                }
                 Some(Popped::Reset) => self.restart(),
                 None => {
                     self.handle.ask();

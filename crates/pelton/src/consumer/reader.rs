@@ -172,7 +172,10 @@ impl Reader {
         // The reader's acks may not have reached the shard yet.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
         // An entry may have been dispatched and trimmed during the request.
-        Ok(last > mark_delete.max(read) || self.consumer.has_entry())
+        let has_entry = self.consumer.has_entry();
+        // The rest of a chunked message may never come.
+        let chunk = self.consumer.converter.last_waiting();
+        Ok(has_entry || last > mark_delete.max(read).max(chunk))
     }
 
     /// Moves the reader, so that the next entry comes from the new position.

@@ -110,6 +110,12 @@ impl ReceivedMessage {
         self.entry().position()
     }
 
+    /// See [`Delivery::start_position`].
+    #[must_use]
+    pub fn start_position(&self) -> Position {
+        self.delivery().start_position()
+    }
+
     /// Returns the message's zero-based index in its entry.
     #[must_use]
     pub fn index(&self) -> u32 {
@@ -126,8 +132,14 @@ impl ReceivedMessage {
     #[must_use]
     #[inline]
     pub fn entry(&self) -> Entry<'_> {
-        let delivery = self.delivery.as_ref();
-        delivery.expect("settling consumes the message").entry()
+        self.delivery().entry()
+    }
+
+    #[inline]
+    fn delivery(&self) -> &Delivery {
+        self.delivery
+            .as_ref()
+            .expect("settling consumes the message")
     }
 
     /// Acknowledges this message. See [`Delivery::ack`].

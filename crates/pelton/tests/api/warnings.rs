@@ -332,8 +332,10 @@ fn a_key_shared_consumer_logs_a_batch_of_mixed_keys() {
     let mut fixture = Fixture::new(Durability::Memory);
     let mut consumer = fixture.join(KeyShared, |it| it);
     let messages = [b"a", b"b"].map(|key| Message::new(key).key(key));
+    // The batch is not the first entry of its run.
+    fixture.producer.send_message(messages[0]).unwrap();
     fixture.producer.send_batch(messages).unwrap();
-    assert_eq!(fixture.read(&mut consumer), "ab");
+    assert_eq!(fixture.read(&mut consumer), "aab");
     let line = lines.recv_timeout(LONG).unwrap();
     let expected = ["mixed_keys", r#"of "t""#, "send_batch_by_key"];
     assert!(expected.iter().all(|part| line.contains(part)), "{line}");

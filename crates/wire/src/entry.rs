@@ -42,6 +42,7 @@ impl<'a> Entry<'a> {
     ///
     /// # Errors
     /// On a checksum mismatch, and as for [`Entry::decode_trusted`].
+    #[inline(always)]
     pub fn decode(content: &'a [u8]) -> Result<Self, ProtocolError> {
         let (server, rest) = server_part(content)?;
         let (checksum, covered) = checksum_part(rest)?;
@@ -63,6 +64,8 @@ impl<'a> Entry<'a> {
         Self::covered(stored, checksum, covered, None)
     }
 
+    // Out of line, each level copies the large metadata, which adds a quarter to a SEND.
+    #[inline(always)]
     fn covered(
         stored: &'a [u8],
         checksum: Option<u32>,

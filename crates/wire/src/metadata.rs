@@ -121,6 +121,7 @@ impl<'a> MessageMetadata<'a> {
     ///
     /// # Errors
     /// On invalid protobuf, a missing field or a message count below 1.
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, ProtocolError> {
         let metadata = Self::read_fields(&mut Reader::new(bytes))?;
         match metadata.num_messages_in_batch {

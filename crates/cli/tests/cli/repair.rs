@@ -303,8 +303,8 @@ fn lost_corrupt_or_outdated_metadata_is_rebuilt_from_the_logs() {
 
 #[test]
 fn topics_of_an_earlier_format_get_placeholder_names_when_the_metadata_is_lost() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/serve/compat/19aa724/library.tar.gz");
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/compat/19aa724/library.tar.gz");
     let (dir, mut tar) = (tempfile::tempdir().unwrap(), Command::new("tar"));
     assert!(
         tar.arg("-xzf")

@@ -127,16 +127,39 @@ impl EntryBuf {
         self.metas.len() < SLOTS_MAX && self.data.capacity() - self.data.len() >= bytes
     }
 
-    /// `position` is a reference so that it is read after the copy, and not spilled around it.
+    /// With `IN_REGISTERS`, the metadata is written first, so that the entry's fields are not spilled
+    /// around the copy. Otherwise they are cheaper to load after it.
     #[inline(always)]
-    pub(crate) fn push(&mut self, entry: &NewEntry<'_>, position: &Position, appended_ns: u64) {
+    pub(crate) fn push<const IN_REGISTERS: bool>(
+        &mut self,
+        entry: &NewEntry<'_>,
+        position: &Position,
+        appended_ns: u64,
+    ) {
         if !entry.properties.is_empty() {
             self.data.extend_from_slice(entry.properties);
         }
-        self.data.extend_from_slice(entry.body);
+        if IN_REGISTERS {
+            self.push_meta(entry, position, self.data.len(), appended_ns);
+            self.data.extend_from_slice(entry.body);
+        } else {
+            self.data.extend_from_slice(entry.body);
+            let offset = self.data.len().wrapping_sub(entry.body.len());
+            self.push_meta(entry, position, offset, appended_ns);
+        }
+    }
+
+    #[inline(always)]
+    fn push_meta(
+        &mut self,
+        entry: &NewEntry<'_>,
+        position: &Position,
+        offset: usize,
+        appended_ns: u64,
+    ) {
         self.metas.push(EntryMeta {
             position: *position,
-            offset: self.data.len().wrapping_sub(entry.body.len()) as u32,
+            offset: offset as u32,
             bytes: entry.body.len() as u32,
             messages: entry.messages,
             key_hash: entry.key_hash,

@@ -359,7 +359,7 @@ mod tests {
         let (mut buf, _) = pool.take(0);
         Arc::get_mut(&mut buf)
             .unwrap()
-            .push(&entry(b"abc"), &Position::default(), 0);
+            .push::<true>(&entry(b"abc"), &Position::default(), 0);
         let held = Arc::clone(&buf);
         let memory = Arc::as_ptr(&buf);
         pool.put(buf, BufKind::Memory(0));

@@ -56,8 +56,13 @@ impl Buffers {
     }
 
     #[inline(always)]
-    pub(super) fn push(&mut self, entry: &NewEntry<'_>, position: &Position, now_ns: u64) {
-        self.open.push(entry, position, now_ns);
+    pub(super) fn push<const IN_REGISTERS: bool>(
+        &mut self,
+        entry: &NewEntry<'_>,
+        position: &Position,
+        now_ns: u64,
+    ) {
+        self.open.push::<IN_REGISTERS>(entry, position, now_ns);
     }
 
     /// Opens a buffer of at least `class` for the ordinals from `first` on, and returns its class.

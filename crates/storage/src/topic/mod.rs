@@ -197,8 +197,12 @@ impl TopicState {
 
     /// Copies the entry into the open buffer, which must have room. A ledger must be open.
     #[inline(always)]
-    fn push(&mut self, entry: &NewEntry<'_>, now_ns: u64) -> (u64, Position) {
-        self.buffers.push(entry, &self.next, now_ns);
+    fn push<const IN_REGISTERS: bool>(
+        &mut self,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> (u64, Position) {
+        self.buffers.push::<IN_REGISTERS>(entry, &self.next, now_ns);
         let (ordinal, position) = (self.end, self.next);
         self.totals
             .count(entry.messages, entry.payload_bytes() as u32);

@@ -300,7 +300,7 @@ impl Topics {
             Some(state) if state.buffers.has_room(bytes) => state,
             _ => self.grow_memory(slot, bytes, events)?,
         };
-        Ok(state.push(entry, now_ns))
+        Ok(state.push::<true>(entry, now_ns))
     }
 
     /// Appends to a durable topic. The caller must add the entry to a batch.
@@ -316,7 +316,7 @@ impl Topics {
             self.grow_tail(slot, bytes);
         }
         let state = self.with_ledger(slot);
-        let (ordinal, position) = state.push(entry, now_ns);
+        let (ordinal, position) = state.push::<false>(entry, now_ns);
         let location = Location::new(SegmentSlot::PENDING, 0, bytes as u32, entry.messages);
         state.index.push(location, &entry.hints());
         (ordinal, position, &mut state.batch_slot)

@@ -78,9 +78,9 @@ struct Job {
 pub(crate) enum SendOutcome {
     /// This many bytes were sent.
     Sent(u64),
-    /// The entry is being read. The completion causes another turn.
-    Reading,
-    /// The read failed. Other entries go first until this monotonic time.
+    /// The entry is being read, or follows a copy in flight. The completion causes another turn.
+    Waiting,
+    /// The read or an earlier copy failed. Other entries go first until this monotonic time.
     RetryAt(u64),
     /// The current policy does not allow the copy.
     Refused(&'static str),
@@ -154,6 +154,21 @@ impl DeadLetters {
         None
     }
 
+    /// Returns how a copy of `sub` must wait so as not to overtake an earlier one, if any is pending.
+    pub(crate) fn wait_for_earlier(
+        &self,
+        token: u64,
+        sub: SubId,
+        now_ns: u64,
+    ) -> Option<SendOutcome> {
+        let (earlier, _) = (self.jobs.range(..token)).rfind(|(_, job)| job.entry.sub == sub)?;
+        Some(match self.sent.contains_key(earlier) {
+            true => SendOutcome::Waiting,
+            // It may fail for long, which must not stop other subscriptions.
+            false => SendOutcome::RetryAt(now_ns + RETRY_FIRST_NS),
+        })
+    }
+
     /// Records the outcome for the copy from [`Self::peek`]. Returns false if the queue has to
     /// wait.
     pub(crate) fn advance(&mut self, token: u64, outcome: SendOutcome, now_ns: u64) -> bool {
@@ -166,7 +181,7 @@ impl DeadLetters {
             }
             SendOutcome::RetryAt(at_ns) => self.retries.arm(at_ns, token),
             SendOutcome::Refused(why) => self.fail(token, why.to_owned(), now_ns),
-            SendOutcome::Reading => return false,
+            SendOutcome::Waiting => return false,
         }
         self.unsent.pop_front();
         true

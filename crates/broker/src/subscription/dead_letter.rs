@@ -8,7 +8,10 @@ use super::Subscription;
 use super::stats::Removal;
 use super::table::Subscriptions;
 use super::window::State;
-use crate::api::{DeadLetter, Effect, Letter, NAME_BYTES_MAX, Reason, Why, push_property};
+use crate::api::{
+    CHUNK_PROPERTY, DeadLetter, Effect, Letter, NAME_BYTES_MAX, Properties, Reason, Why,
+    push_property,
+};
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
 
@@ -90,8 +93,18 @@ impl Subscription {
                 }
                 Place::Reading | Place::Memory(..) => {}
             }
-            return SendOutcome::Reading;
+            return SendOutcome::Waiting;
         };
+        // A refused copy is retried after later ones, and clients discard chunks that are out of order.
+        if Properties::of(block.properties(at))
+            .get(CHUNK_PROPERTY)
+            .is_some()
+            && let Some(wait) = cx
+                .dead_letters
+                .wait_for_earlier(token, entry.sub, cx.now.mono_ns)
+        {
+            return wait;
+        }
         let letter = self.letter(entry, &block, at);
         if crate::api::may_be_same_topic(&letter.topic, &self.info.topic.name) {
             return SendOutcome::Refused(

@@ -16,7 +16,7 @@ fn world(consumers: u32) -> (World, Vec<ConsumerId>) {
     (world, ids)
 }
 
-fn publish(world: &mut World, message: u64, id: u32, count: u32) {
+pub(super) fn publish(world: &mut World, message: u64, id: u32, count: u32) {
     let count = NonZeroU32::new(count).unwrap();
     world.publish_with(|entry| entry.chunk = Some(Chunk { message, id, count }));
 }

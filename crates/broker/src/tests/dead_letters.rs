@@ -323,6 +323,26 @@ fn failed_dead_letter_append_retries_with_backoff() {
 }
 
 #[test]
+fn no_chunk_overtakes_one_whose_copy_is_retried() {
+    let mut world = world(Durability::Memory, 0, 0);
+    let c = world.attach(0);
+    (0..3).for_each(|id| super::chunks::publish(&mut world, 7, id, 3));
+    world.flow(c, 10);
+    let positions = Vec::from_iter(world.got.iter().map(|got| got.1));
+    world.dead_letter_mode = DeadLetterMode::Fails;
+    reject(&mut world, c, positions[0]);
+    world.dead_letter_mode = DeadLetterMode::Works;
+    reject(&mut world, c, positions[1]);
+    reject(&mut world, c, positions[2]);
+    world.pass_ns(SECOND_NS);
+    let copies = read(&mut world, DLQ, Durability::Memory);
+    let origins =
+        (copies.iter()).map(|(it, _)| Properties::of(it).get("ORIGIN_MESSAGE_ID").unwrap());
+    let expected = (positions.iter()).map(|it| format!("{}:{}:-1", it.ledger, it.entry));
+    assert_eq!(Vec::from_iter(origins), Vec::from_iter(expected));
+}
+
+#[test]
 fn a_rejected_entry_is_dead_at_once_and_its_key_is_free() {
     let mut world = world(Durability::Memory, 0, 0);
     world.config.kind = SubscriptionKind::KeyShared;

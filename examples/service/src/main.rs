@@ -35,6 +35,10 @@ struct App {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
+    // The engine reports warnings through `tracing`.
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .init();
     let mut args = std::env::args().skip(1);
     let [dir, http, pulsar] = ["orders.data", "127.0.0.1:3000", "127.0.0.1:6650"]
         .map(|default| args.next().unwrap_or(default.into()));

@@ -2,6 +2,9 @@
 //!
 //! The caller asks for the next page and holds the result, so a turn does a bounded amount of work
 //! however many topics there are. Each topic is seen at most once, but not all at the same instant.
+//!
+//! Pages are copied, not kept, so that the shard reuses one page's memory. Otherwise its heap would
+//! grow by the whole result, and faulting that in and reclaiming it takes milliseconds of a turn.
 
 use pelton_broker::{BrokerStats, Explanation, Paged, Reply, Request, StorageStats, TopicSummary};
 
@@ -42,7 +45,7 @@ impl ShardHandle {
         async move {
             let mut all = Vec::new();
             while let Reply::SummariesPage(page) = reply.await? {
-                all.extend(page.content);
+                all.extend_from_slice(&page.content);
                 let Some(after) = page.next else {
                     return Ok(all);
                 };
@@ -59,7 +62,7 @@ impl ShardHandle {
         async move {
             let mut all = Vec::new();
             while let Reply::ExplainPage(page) = reply.await? {
-                all.extend(page.content);
+                all.extend_from_slice(&page.content);
                 let Some(after) = page.next else {
                     return Ok(all);
                 };
@@ -80,7 +83,7 @@ impl ShardHandle {
                 return Err(NoReply);
             };
             next = page.next;
-            each(page.content);
+            each(page.content.clone());
         }
         Ok(())
     }
@@ -124,7 +127,7 @@ impl ShardHandle {
 }
 
 fn append(all: &mut BrokerStats, page: BrokerStats) {
-    all.topics.extend(page.topics);
+    all.topics.extend_from_slice(&page.topics);
     let sums = all.tokens.iter_mut().flatten();
     for (sum, part) in sums.zip(page.tokens.into_iter().flatten()) {
         sum.debt = sum.debt.saturating_add(part.debt);

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 16] = [
+const ALLOWED: [(&str, &[&str]); 17] = [
     (
         "pelton-cli",
         &[
@@ -16,14 +16,23 @@ const ALLOWED: [(&str, &[&str]); 16] = [
             "pelton-server",
             "pelton-shard",
             "pelton-load",
+            "pelton-client",
+            "pelton-codec",
             "pelton-balance",
             "pelton-wire",
         ],
     ),
     (
         "pelton-load",
-        &["pelton", "pelton-metrics", "pelton-sys", "pelton-wire"],
+        &[
+            "pelton",
+            "pelton-client",
+            "pelton-metrics",
+            "pelton-sys",
+            "pelton-wire",
+        ],
     ),
+    ("pelton-client", &["pelton-sys", "pelton-wire"]),
     ("pelton", &["pelton-server", "pelton-shard", "pelton-codec"]),
     (
         "pelton-server",

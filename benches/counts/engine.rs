@@ -20,8 +20,14 @@ struct Driven {
 impl Driven {
     /// Creates the engine, and runs it until its rings and pools have their final size.
     fn warm() -> Driven {
+        Driven::warm_with(false)
+    }
+
+    fn warm_with(flight_recorder: bool) -> Driven {
         let (engine_clock, clock) = Clock::manual();
-        let builder = Engine::in_memory().clock(engine_clock);
+        let builder = Engine::in_memory()
+            .clock(engine_clock)
+            .flight_recorder(flight_recorder);
         let (engine, mut driver) = builder.open_driven().expect("it needs no resources");
         let topic = driver.run_until(engine.topic("t").begin()).expect("opens");
         let consumer = driver.run_until(topic.subscribe("s").begin());
@@ -67,6 +73,13 @@ fn lone_message_x1000(mut driven: Driven) -> Driven {
     driven
 }
 
+#[library_benchmark(config = limit("recorded_lone_message_x1000"))]
+#[bench::run(Driven::warm_with(true))]
+fn recorded_lone_message_x1000(mut driven: Driven) -> Driven {
+    (0..1_000).for_each(|_| driven.pass_message());
+    driven
+}
+
 // When no message follows within a microsecond, the ack takes a turn.
 #[library_benchmark(config = limit("lone_message_and_ack_turn_x1000"))]
 #[bench::run(Driven::warm())]
@@ -89,6 +102,7 @@ library_benchmark_group!(
     name = engine_group,
     benchmarks = [
         lone_message_x1000,
+        recorded_lone_message_x1000,
         lone_message_and_ack_turn_x1000,
         empty_turn_x1000
     ]

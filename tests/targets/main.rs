@@ -22,6 +22,7 @@ mod binary;
 mod engine;
 mod fairness;
 mod memory;
+mod recorder;
 mod storage;
 mod syscalls;
 mod topics;
@@ -42,6 +43,10 @@ const TARGETS: &[(&str, f64, Measure)] = &[
     ("syscalls_per_1000_in_memory", 40.0, syscalls::in_memory),
     ("syscalls_per_1000_durable", 60.0, syscalls::durable),
     ("syscalls_per_durable_receipt", 7.0, syscalls::receipt),
+    ("recorder_lone_message_percent", 1.0, recorder::lone_message),
+    ("recorder_round_trip_percent", 1.0, recorder::round_trip),
+    ("recorder_bursts_percent", 1.0, recorder::in_bursts),
+    ("recorder_synced_percent", 1.0, recorder::synced),
     ("idle_connection_bytes", 4_096.0, binary::idle_connection),
     ("turn_with_1000_topics_ms", 1.0, topics::thousand),
     ("turn_with_10000_topics_ms", 1.0, topics::ten_thousand),

@@ -19,6 +19,7 @@
 //! | `consumer`, `dead_letter`, `metrics` | permits; the dead-letter outbox; shard counters |
 //! | `scheduler`, `ids` | work lists and timers; typed indices |
 //! | `api` | events, requests, policies and statistics |
+//! | [`probes`] | USDT probes, with the feature `usdt` |
 //! | [`keys`] | Key_Shared hash ownership and ordering |
 #![forbid(unsafe_code)]
 
@@ -31,6 +32,7 @@ mod ids;
 pub mod keys;
 mod metadata;
 mod metrics;
+pub mod probes;
 mod rate_limit;
 mod rebuild;
 mod scan;

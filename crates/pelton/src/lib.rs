@@ -224,8 +224,8 @@ pub use pelton_shard::metrics::{self, ShardMetrics, Warning};
 pub use pelton_shard::port::memory::MemoryStats;
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
 pub use pelton_shard::{
-    BackupError, BackupReport, Clock, DiskChoice as Disk, DiskReport, Fact, FactVerdict,
-    FailureKind, Fault, HostReport, HotSpot, Idle, LongTurn, ManualClock, OpenError, Outlook,
-    SHARDS_MAX, ShardHealth, ShardReport, ShutdownReport, TopicMove, TopicMoved, TurnWork,
-    Unhealthy, Work, host_report, inspect, limits, repair,
+    Activity, BackupError, BackupReport, Clock, DiskChoice as Disk, DiskOperation, DiskReport,
+    Fact, FactVerdict, FailureKind, Fault, HostReport, HotSpot, Idle, LongTurn, ManualClock,
+    OpenError, Outlook, SHARDS_MAX, ShardHealth, ShardReport, ShutdownReport, Span, TopicMove,
+    TopicMoved, Trace, TurnWork, Unhealthy, Work, host_report, inspect, limits, repair,
 };

@@ -15,7 +15,8 @@
 //! | `turn` | `Shard`, which composes the parts below |
 //! | `migration` | moves live topics between shards |
 //! | `event_loop` | inbox, idle strategy, pending requests, frontend, shutdown state |
-//! | `observe` | metrics, turn timing, stall detection |
+//! | `observe` | metrics, turn timing, stall detection, the flight recorder |
+//! | `trace` | collects the flight recorders' contents, on request or after a stall |
 //! | `placement` | topic ownership, load samples, the balancer |
 //! | `mesh` | rings and messages between shards |
 //! | `endpoint` | the shard's side of producers and consumers |
@@ -40,6 +41,7 @@ mod mesh;
 mod migration;
 mod observe;
 mod placement;
+mod trace;
 mod turn;
 
 #[cfg(test)]
@@ -59,6 +61,7 @@ pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
 pub use port::*;
+pub use trace::{StallTraces, Trace};
 pub use turn::Work;
 
 // Re-exported so that the library and the server need not depend on these crates directly.

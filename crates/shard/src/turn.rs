@@ -103,7 +103,7 @@ impl Shard {
         broker: Broker,
         backend: Backend,
         parker: Parker,
-        notes: Vec<String>,
+        observer: Observer,
     ) -> Shard {
         Shard {
             wall_clock: WallClock::new(&clock),
@@ -117,7 +117,7 @@ impl Shard {
             leases: Leases::new(&links.shared),
             requests: Requests::default(),
             frontend: FrontendHost::default(),
-            observer: Observer::new(clock.now_ns(), notes),
+            observer,
             shutdown: None,
             migrations: Migrations::new(links.shared.index),
             shared: links.shared,
@@ -132,6 +132,9 @@ impl Shard {
 
     /// Runs until the shard has stopped.
     pub(crate) fn run(&mut self) {
+        if let Some(recorder) = self.observer.recorder() {
+            recorder.record_start(self.clock.now_ns());
+        }
         while !self.is_stopped() {
             let work = self.turn();
             // Cheaper than an empty turn, which would delay the next message.

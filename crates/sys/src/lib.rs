@@ -40,6 +40,7 @@ pub use cpu::claim::{CpuClaim, cpus_free};
 pub use cpu::list::{format_cpu_list, parse_cpu_list};
 pub use cpu::spawn::spawn_named;
 pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
+pub use cpu::times::{ThreadTimer, ThreadTimes};
 pub use disk::op::{CommitRoute, Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
 pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
 pub use disk::pool::{IoPool, pool_threads};

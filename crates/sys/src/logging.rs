@@ -21,6 +21,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
 use crate::cpu::{affinity::cpus_allowed, spawn::spawn_named};
+use crate::text::is_unprintable;
 
 /// Messages that one call site may log per [`WINDOW`].
 pub const BURST: u64 = 100;
@@ -202,7 +203,7 @@ fn escape(text: &str) -> String {
         if escaped.len() >= MESSAGE_BYTES_MAX {
             return escaped + "... (truncated)";
         }
-        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+        if is_unprintable(c) {
             escaped.extend(c.escape_default());
         } else {
             escaped.push(c);

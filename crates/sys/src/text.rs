@@ -1,9 +1,10 @@
-//! Reads the text files that users supply, whichever editor or platform saved them.
+//! Reads the text files that users supply, whichever editor or platform saved them, and escapes
+//! their text for terminals.
 //!
 //! Input is UTF-8, or UTF-16 with a byte order mark (the output of `>` in Windows PowerShell), with
 //! LF, CRLF or CR line endings. Output has LF line endings and no byte order mark.
 
-use std::{fs, io, path::Path};
+use std::{borrow::Cow, fs, io, path::Path};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -60,6 +61,28 @@ pub fn line_number(text: &str, offset: usize) -> usize {
         + 1
 }
 
+/// Returns whether `c` could move a terminal's cursor, start an escape sequence or reorder a line.
+#[must_use]
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Replaces [unprintable](is_unprintable) characters by escapes such as `\n` and `\u{1b}`.
+#[must_use]
+pub fn printable(text: &str) -> Cow<'_, str> {
+    if !text.contains(is_unprintable) {
+        return text.into();
+    }
+    let mut escaped = String::new();
+    for c in text.chars() {
+        match is_unprintable(c) {
+            true => escaped.extend(c.escape_default()),
+            false => escaped.push(c),
+        }
+    }
+    escaped.into()
+}
+
 fn to_unicode(bytes: &[u8], replacement: char) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, odd_byte) = bytes.as_chunks();
@@ -113,6 +136,12 @@ mod tests {
         }
         let inline = "a\u{feff}\u{fffd}";
         assert_eq!(decode(inline.as_bytes()).unwrap(), inline);
+    }
+
+    #[test]
+    fn only_control_characters_are_escaped() {
+        let escaped = printable("é\"\x1b[2J\n\u{9b}\u{202e}");
+        assert_eq!(escaped, r#"é"\u{1b}[2J\n\u{9b}\u{202e}"#);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use super::stages::Samples;
 use crate::api::{MESSAGES_PER_ENTRY_MAX, SubscriptionStats, Timestamps, Wait, Waited, Waits};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
+use crate::probe;
 
 /// Why messages ended without an ack.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +104,7 @@ impl Stats {
 
     #[inline(always)]
     pub(super) fn count_delivered(&mut self, entries: u64, messages: u64, bytes: u64, now_ns: u64) {
+        probe!(dispatch, messages, bytes);
         self.sent_ns = now_ns;
         self.delivered += messages;
         self.delivered_entries += entries;
@@ -111,6 +113,7 @@ impl Stats {
 
     #[inline(always)]
     pub(super) fn count_acked(&mut self, messages: u64) {
+        probe!(ack, messages);
         self.acked += messages;
     }
 

@@ -12,6 +12,7 @@ use super::timing::Timing;
 use super::window::State;
 use crate::context::Ctx;
 use crate::ids::Port;
+use crate::probe;
 use crate::selector::Selector;
 
 #[derive(Debug, Default)]
@@ -70,6 +71,8 @@ impl Subscription {
 
     pub(crate) fn throttle_until(&mut self, at_ns: u64, cx: &mut Ctx) {
         if self.rate.wake_ns.replace(at_ns) != Some(at_ns) {
+            let (name, wait_ns) = (&self.info.name, at_ns.saturating_sub(cx.now.mono_ns));
+            probe!(throttle, name.as_ptr(), name.len(), wait_ns);
             self.arm_timer(cx);
         }
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pelton_shard::{EngineOptions, World, auto_shards, default_shards};
+use pelton_shard::{EngineOptions, StallTraces, World, auto_shards, default_shards};
 
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
@@ -240,6 +240,28 @@ impl Builder {
     /// topics, and a log that is shorter than when the engine was last opened or closed.
     pub fn accept_loss(mut self, accept: bool) -> Builder {
         self.options.log.accept_loss = accept;
+        self
+    }
+
+    /// Makes each shard record its recent turns, parks and disk operations for [`Engine::trace`].
+    /// Disabled by default.
+    ///
+    /// It takes 600 KiB a shard, and three system calls in each millisecond in which the shard has
+    /// work. In a [driven](Builder::open_driven) engine, a turn lasts until the next call to the
+    /// [`Driver`].
+    pub fn flight_recorder(mut self, is_on: bool) -> Builder {
+        self.options.flight_recorder = is_on;
+        self
+    }
+
+    /// Writes a [`Trace`](crate::Trace) to `dir` when a turn, a commit, a read or a loss of the CPU
+    /// lasts `threshold` or longer. This turns the [flight recorder](Builder::flight_recorder) on.
+    ///
+    /// A threshold below 1 ms counts as 1 ms. At most one file is written in 10 s, by a separate
+    /// thread, and the newest ten are kept. `dir` must be outside the data directory.
+    pub fn trace_stalls(mut self, dir: impl Into<PathBuf>, threshold: Duration) -> Builder {
+        let dir = dir.into();
+        self.options.stall_traces = Some(StallTraces { dir, threshold });
         self
     }
 

@@ -10,6 +10,7 @@ mod metrics;
 mod shutdown;
 mod simulated;
 mod stats;
+mod trace;
 #[cfg(test)]
 mod upgrade_tests;
 

@@ -21,6 +21,7 @@ mod driven;
 mod durable;
 mod errors;
 mod explain;
+mod flight_recorder;
 mod handlers;
 mod kinds;
 mod lone_messages;

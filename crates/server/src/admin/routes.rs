@@ -11,7 +11,7 @@ use super::handlers::cluster::CLUSTER;
 use super::handlers::policies::Scope;
 use super::handlers::{
     backup, cluster, delete, explain, health, metrics, namespaces, overview, partitions, policies,
-    rates, schemas, stats, subscriptions, topics,
+    rates, schemas, stats, subscriptions, topics, trace,
 };
 use super::response::HttpError;
 use super::route::{Handler, Route, Unsupported, on};
@@ -43,6 +43,7 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
         ["metrics"] => server_wide().get(metrics::page),
         ["pelton", "overview"] => server_wide().get(overview::get),
         ["pelton", "explain"] => server_wide().get(explain::get),
+        ["pelton", "trace"] => server_wide().get(trace::get),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),
         ["lookup", "v2", "topic", domain, tenant, name, local] => {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use pelton_broker::storage::{
     DiskDone, DiskError, DiskOp, DiskOpKind, Fill as LogFill, PageBuf, SegmentId,
 };
-use pelton_broker::{MetaDone, MetaOp};
+use pelton_broker::{MetaDone, MetaOp, probe};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
     Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv,
@@ -464,6 +464,7 @@ impl LocalDisk {
         }
         match kind {
             Kind::Commit(..) | Kind::Sync(_) => {
+                probe!(commit, result.as_ref().map_or(0, |&bytes| bytes), took_ns);
                 metrics.sync.record(took_ns);
                 self.monitor.set_sync_began(None);
             }

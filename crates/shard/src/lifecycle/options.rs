@@ -14,6 +14,7 @@ use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
 use crate::lifecycle::budget::{MemoryOptions, Sizing};
 use crate::port::memory::Budget;
+use crate::trace::StallTraces;
 
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]
@@ -50,6 +51,10 @@ pub struct EngineOptions {
     pub control_slots: usize,
     /// Capacity of a shard's data lane, a power of two.
     pub data_slots: usize,
+    /// Whether each shard keeps its recent turns, parks and disk operations.
+    pub flight_recorder: bool,
+    /// Writes a trace after each stall. This turns the flight recorder on.
+    pub stall_traces: Option<StallTraces>,
 }
 
 impl Default for EngineOptions {
@@ -71,6 +76,8 @@ impl Default for EngineOptions {
             max_unacked_messages: 0,
             control_slots: CONTROL_LANE_SLOTS,
             data_slots: DATA_LANE_SLOTS,
+            flight_recorder: false,
+            stall_traces: None,
         }
     }
 }

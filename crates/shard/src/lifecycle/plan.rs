@@ -23,7 +23,8 @@ use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::mesh::connect;
 use crate::placement::routes::Routes;
 use crate::port::memory::Budget;
-use crate::port::{FailureKind, Shared};
+use crate::port::{FailureKind, ShardHandle, Shared};
+use crate::trace::StallWriter;
 use crate::turn::Links;
 
 /// The validated configuration and shared resources of an engine that is being opened.
@@ -39,6 +40,7 @@ pub(crate) struct Plan {
     spin: SpinVerdict,
     is_simulated: bool,
     shards: Vec<Arc<Shared>>,
+    stall_writer: Option<StallWriter>,
     notes: Vec<String>,
     /// Failures that affect every shard.
     failures: Vec<(FailureKind, String)>,
@@ -77,6 +79,12 @@ impl Plan {
             let list = format_cpu_list(cpus.cpus().iter().copied());
             notes.push(format!("pinned to CPUs: {list}"));
         }
+        let start_writer = |traces| StallWriter::start(traces, options.dir.as_deref());
+        let stall_writer = options
+            .stall_traces
+            .as_ref()
+            .map(start_writer)
+            .transpose()?;
         let (resources, all_records) = match &options.dir {
             None => (
                 Resources::default(),
@@ -102,6 +110,7 @@ impl Plan {
             spin,
             is_simulated: world.is_some(),
             shards: Vec::new(),
+            stall_writer,
             notes,
             failures,
         })
@@ -124,6 +133,10 @@ impl Plan {
             self.shards.push(shared);
             lanes.push(receiver);
         }
+        let handles = Arc::from_iter(self.shards.iter().map(|shared| ShardHandle {
+            shared: Arc::clone(shared),
+            clock: options.clock.clone(),
+        }));
         let producer_slots = SlotAllocator::default();
         let consumer_slots = SlotAllocator::default();
         let mesh = connect(&self.shards).into_iter().zip(lanes);
@@ -147,6 +160,10 @@ impl Plan {
                 spin: self.spin,
                 cpu: self.resources.cpus().get(index).copied(),
                 notes: self.notes.clone(),
+                alarm: self
+                    .stall_writer
+                    .as_ref()
+                    .map(|it| it.alarm(index, &handles)),
             });
         }
         configs

@@ -23,7 +23,10 @@ use crate::backend::{Backend, Device, high_water};
 use crate::error::OpenError;
 use crate::event_loop::idle::Parker;
 use crate::lifecycle::options::EngineOptions;
+use crate::observe::Observer;
+use crate::observe::recorder::FlightRecorder;
 use crate::port::{FailureKind, Shared};
+use crate::trace::StallAlarm;
 use crate::turn::{Links, Shard};
 
 /// The name of a removed shard's folder while it is deleted. The engine ignores hidden files.
@@ -39,6 +42,7 @@ pub(crate) struct ShardConfig {
     /// The CPU to pin the thread to.
     pub(super) cpu: Option<usize>,
     pub(super) notes: Vec<String>,
+    pub(super) alarm: Option<StallAlarm>,
 }
 
 /// Resources shared by all shards and released when the last one exits.
@@ -268,13 +272,16 @@ impl ShardConfig {
 
     fn assemble(self, poller: Poller, broker: Broker, device: Device) -> Shard {
         let parker = Parker::new(self.options.idle, self.spin, poller);
+        let now_ns = self.options.clock.now_ns();
+        let is_recording = self.options.flight_recorder || self.alarm.is_some();
+        let recorder = is_recording.then(|| FlightRecorder::new(now_ns, self.alarm));
         Shard::new(
             self.links,
             self.options.clock,
             broker,
             Backend::new(device),
             parker,
-            self.notes,
+            Observer::new(now_ns, self.notes, recorder),
         )
     }
 }

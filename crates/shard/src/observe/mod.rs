@@ -1,5 +1,7 @@
 //! A shard's measurements of itself.
 
+mod off_cpu;
+pub(crate) mod recorder;
 mod stalls;
 mod turn_stats;
 pub(crate) mod warnings;
@@ -12,6 +14,7 @@ use pelton_broker::{Broker, BrokerStats, Outcome, Receipts, Refusal, TopicLoad};
 use pelton_metrics::{Counter, Counters, Recorder, ShardMetrics};
 use pelton_rings::Lane;
 
+use crate::observe::recorder::FlightRecorder;
 use crate::observe::stalls::StallDetector;
 use crate::observe::turn_stats::TurnStats;
 use crate::placement::load::LoadWindow;
@@ -34,6 +37,7 @@ pub(crate) struct Observer {
     reported: Option<Box<ShardMetrics>>,
     data_waits: Recorder,
     turns: TurnStats,
+    recorder: Option<Box<FlightRecorder>>,
     stalls: StallDetector,
     load: LoadWindow,
     /// The log's totals at the last collection.
@@ -43,12 +47,17 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    pub(crate) fn new(now_ns: u64, notes: Vec<String>) -> Observer {
+    pub(crate) fn new(
+        now_ns: u64,
+        notes: Vec<String>,
+        recorder: Option<FlightRecorder>,
+    ) -> Observer {
         Observer {
             metrics: Box::new(ShardMetrics::new()),
             reported: None,
             data_waits: Recorder::default(),
             turns: TurnStats::new(),
+            recorder: recorder.map(Box::new),
             stalls: StallDetector::default(),
             load: LoadWindow::new(now_ns),
             log_totals: LogStats::default(),
@@ -63,6 +72,12 @@ impl Observer {
 
     pub(crate) fn counters(&mut self) -> &mut Counters {
         &mut self.metrics.counters
+    }
+
+    /// Returns the flight recorder, if it is on.
+    #[inline(always)]
+    pub(crate) fn recorder(&mut self) -> Option<&mut FlightRecorder> {
+        self.recorder.as_deref_mut()
     }
 
     /// Returns the number of entries accepted since startup.
@@ -86,9 +101,21 @@ impl Observer {
             .record(started_ns, credit, work, &mut self.metrics);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn close_turn(&mut self, now_ns: u64) {
-        self.turns.close(now_ns, &mut self.metrics);
+        if let Some((started_ns, work)) = self.turns.close(now_ns, &mut self.metrics)
+            && let Some(recorder) = &mut self.recorder
+        {
+            recorder.record_turn(started_ns, now_ns, work);
+        }
+    }
+
+    pub(crate) fn record_park(&mut self, started_ns: u64, now_ns: u64) {
+        // A driven shard parks without an idle period, which would have closed the turn.
+        self.close_turn(started_ns);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.record_park(started_ns, now_ns);
+        }
     }
 
     pub(crate) fn long_turn_ending_at(&self, now_ns: u64) -> Option<LongTurn> {
@@ -99,11 +126,17 @@ impl Observer {
     pub(crate) fn begin_idle(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) {
         self.sample_stall(now_ns, stalled);
         self.load.idle(now_ns, self.turns.busy_ns());
+        if let Some(recorder) = &mut self.recorder {
+            recorder.begin_idle(now_ns);
+        }
     }
 
     #[inline]
     pub(crate) fn end_idle(&mut self, now_ns: u64) {
         self.stalls.end_idle(now_ns, &mut self.metrics.counters);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.record_spin(now_ns);
+        }
     }
 
     /// Returns true if a busy shard should sample its lanes again.

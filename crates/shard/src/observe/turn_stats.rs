@@ -36,11 +36,16 @@ impl TurnStats {
         }
     }
 
-    /// Ends the open turn. Reuses the clock read of the next turn or idle period.
+    /// Ends the open turn. Reuses the clock read of the next turn or idle period. Returns the
+    /// turn's start and work, if one was open.
     #[inline(always)]
-    pub(super) fn close(&mut self, now_ns: u64, metrics: &mut ShardMetrics) {
+    pub(super) fn close(
+        &mut self,
+        now_ns: u64,
+        metrics: &mut ShardMetrics,
+    ) -> Option<(u64, &TurnWork)> {
         if !std::mem::take(&mut self.is_open) {
-            return;
+            return None;
         }
         let took_ns = now_ns.saturating_sub(self.last.started_ns);
         self.busy_ns = self.busy_ns.wrapping_add(took_ns);
@@ -51,6 +56,7 @@ impl TurnStats {
         if took_ns > LONG_TURN_NS {
             self.keep_long_turn(took_ns, metrics);
         }
+        Some((self.last.started_ns, &self.last.work))
     }
 
     #[cold]

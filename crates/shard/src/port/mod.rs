@@ -41,6 +41,7 @@ mod reply;
 mod route;
 mod signal;
 mod slot_memory;
+mod spans;
 mod stats;
 mod stop;
 mod user_code;
@@ -68,6 +69,8 @@ pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
+pub use spans::{Activity, DiskOperation, Span};
+pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
 pub(crate) use stop::{StopFlag, StopRequest};
 pub(crate) use user_code::catch_panic;
@@ -117,6 +120,13 @@ pub enum Control {
     },
     /// Requests the shard's memory by use.
     Memory(ReplyTo<MemoryStats>),
+    /// Requests the contents of the flight recorder.
+    Trace {
+        /// Memory for the copy, so that the shard need not allocate it.
+        spare: Vec<Span>,
+        /// Receives the spans in no order and with repeats, or `None` if the recorder is off.
+        reply: ReplyTo<Option<Vec<Span>>>,
+    },
     /// Migrates a topic to another shard.
     Move(MoveTopic),
     /// A step of a backup, sent only by [`crate::Backups`].

@@ -105,7 +105,7 @@ impl ShardHandle {
     }
 
     /// Sends a control item, through the overflow queue if the lane is full.
-    fn call<T, F: FnOnce(ReplyTo<T>) -> Control>(
+    pub(crate) fn call<T, F: FnOnce(ReplyTo<T>) -> Control>(
         &self,
         control: F,
     ) -> impl Future<Output = Result<T, NoReply>> + use<T, F> {

@@ -69,6 +69,10 @@ impl Shard {
                     log,
                 ));
             }
+            Control::Trace { spare, reply } => {
+                let recorder = self.observer.recorder();
+                reply.send(recorder.map(|it| it.copy_into(spare, now.mono_ns)));
+            }
             Control::Hot { topic, hot } => {
                 self.broker.set_hot(&topic, hot);
                 self.observer.record_hot_topic(topic);

@@ -169,12 +169,20 @@ impl Shard {
             Effect::Receipts(receipts) => self.complete_receipts(receipts),
             Effect::Reply { id, reply } => self.on_reply(id, reply, now),
             Effect::Disk(op) => {
+                if let Some(recorder) = self.observer.recorder() {
+                    recorder.begin_disk(&op, self.clock.now_ns());
+                }
                 let before = self.observer.counters().get(Counter::BytesWritten);
                 self.backend
                     .submit(op, now.mono_ns, self.observer.metrics());
                 work.written_bytes += self.observer.counters().get(Counter::BytesWritten) - before;
             }
-            Effect::Meta(op) => self.backend.submit_meta(op, now.mono_ns),
+            Effect::Meta(op) => {
+                if let Some(recorder) = self.observer.recorder() {
+                    recorder.begin_meta(&op, self.clock.now_ns());
+                }
+                self.backend.submit_meta(op, now.mono_ns);
+            }
             Effect::DeadLetter { token, letter } => {
                 let owner = self.routes.shard_of(&letter.topic);
                 self.outbox.send_dead_letter(owner, token, letter);

@@ -1,6 +1,6 @@
 //! Feeds backend completions, inbox items and peer messages to the broker.
 
-use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, Request};
+use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, Request, probe};
 use pelton_metrics::Counter;
 
 use crate::backend::BackendDone;
@@ -38,6 +38,12 @@ impl Published {
             self.held += 1;
             return handled;
         }
+        probe!(
+            publish,
+            entry.messages,
+            entry.body.len(),
+            now.mono_ns.saturating_sub(entry.arrived_ns)
+        );
         if self.entries == 0 {
             self.first_arrived_ns = entry.arrived_ns;
         }
@@ -59,6 +65,9 @@ impl Shard {
     }
 
     pub(super) fn on_completion(&mut self, completion: BackendDone, now: Now) {
+        if let Some(recorder) = self.observer.recorder() {
+            recorder.end_operation(&completion, self.clock.now_ns());
+        }
         let monitor = &self.shared.monitor;
         let event = match completion {
             BackendDone::Disk(done) => {

@@ -84,6 +84,9 @@ impl Shard {
             }
             let now_ns = self.clock.now_ns();
             self.shared.heartbeat_ns.store(now_ns, Ordering::Relaxed);
+            if let Some(recorder) = self.observer.recorder() {
+                recorder.record_spin(now_ns);
+            }
             // A shard that spins without end would otherwise never call them.
             if self.leases.has_waiters() && now_ns >= start_ns + RETRY_NS {
                 return true;
@@ -150,8 +153,14 @@ impl Shard {
 
     /// Returns false on a timeout.
     fn wait(&mut self, timeout_ns: Option<u64>) -> bool {
+        let started_ns = self.observer.recorder().map(|_| self.clock.now_ns());
         match self.parker.wait(timeout_ns) {
-            Ok(woken) => woken,
+            Ok(woken) => {
+                if let Some(started_ns) = started_ns {
+                    self.observer.record_park(started_ns, self.clock.now_ns());
+                }
+                woken
+            }
             // Only a broken descriptor causes this, and every later wait would fail too.
             Err(error) => panic!("shard {}: the poller failed: {error}", self.shared.index),
         }

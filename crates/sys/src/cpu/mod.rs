@@ -6,3 +6,4 @@ pub(crate) mod claim;
 pub(crate) mod list;
 pub(crate) mod spawn;
 pub(crate) mod spin;
+pub(crate) mod times;

@@ -16,3 +16,4 @@ pub(super) mod schemas;
 pub(super) mod stats;
 pub(super) mod subscriptions;
 pub(super) mod topics;
+pub(super) mod trace;

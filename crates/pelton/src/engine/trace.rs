@@ -1,0 +1,37 @@
+//! Traces of the flight recorder.
+
+use super::Engine;
+use crate::{Pending, StatsError, Trace};
+
+impl Engine {
+    /// Returns what the shards have done recently, or `None` unless
+    /// [`Builder::flight_recorder`](crate::Builder::flight_recorder) is on.
+    ///
+    /// # Errors
+    /// Fails if the engine has stopped, or if waiting would deadlock.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let path = dir.path().join("trace.json");
+    /// let engine = pelton::Engine::in_memory().flight_recorder(true).open()?;
+    /// engine.topic("orders").open()?;
+    /// if let Some(trace) = engine.trace()? {
+    ///     std::fs::write(path, trace.to_json())?;
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn trace(&self) -> Result<Option<Trace>, StatsError> {
+        self.begin_trace().wait_or(StatsError::WouldBlock)
+    }
+
+    /// The non-blocking form of [`Engine::trace`].
+    pub fn begin_trace(&self) -> Pending<Result<Option<Trace>, StatsError>> {
+        let trace = Trace::take(self.runtime.handles());
+        Pending::of_future(self.wait_policy(), async move {
+            trace
+                .await
+                .map_err(|shard| StatsError::EngineClosed { shard })
+        })
+    }
+}

@@ -1,0 +1,296 @@
+//! The flight recorder: fixed rings of a shard's recent turns, parks and disk operations.
+
+use std::collections::VecDeque;
+
+use pelton_broker::MetaOp;
+use pelton_broker::storage::{DiskOp, DiskOpKind};
+use pelton_sys::ThreadTimer;
+
+use crate::backend::BackendDone;
+use crate::observe::off_cpu::Window;
+use crate::port::{Activity, DiskOperation, RECENT_SPANS, SLOW_SPANS, Span, TurnWork};
+use crate::trace::StallAlarm;
+
+/// A span this long outlives the recent ones, and a turn this long is split by cause.
+const SLOW_NS: u64 = 1_000_000;
+
+/// Shorter interruptions are not recorded. Interrupts and ordinary wake-ups take less.
+const LOST_NS_MIN: u64 = 100_000;
+
+/// Keeps the last `N` spans.
+#[derive(Debug)]
+struct Ring<const N: usize> {
+    spans: Box<[Span; N]>,
+    pushed: usize,
+}
+
+impl<const N: usize> Ring<N> {
+    fn new() -> Self {
+        let spans = vec![Span::EMPTY; N].try_into().expect("it has N items");
+        Ring { spans, pushed: 0 }
+    }
+
+    #[inline(always)]
+    fn push(&mut self, span: Span) {
+        self.spans[self.pushed % N] = span;
+        self.pushed = self.pushed.wrapping_add(1);
+    }
+
+    fn unordered(&self) -> &[Span] {
+        &self.spans[..self.pushed.min(N)]
+    }
+}
+
+/// Disk operations and metadata transactions are numbered separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OperationId {
+    Disk(u64),
+    Meta(u64),
+}
+
+#[derive(Debug)]
+struct Operation {
+    id: OperationId,
+    kind: DiskOperation,
+    bytes: u64,
+    started_ns: u64,
+}
+
+impl Operation {
+    fn span(&self, now_ns: u64, is_complete: bool) -> Span {
+        let activity = Activity::Disk {
+            operation: self.kind,
+            bytes: self.bytes,
+            is_complete,
+        };
+        let took_ns = now_ns.saturating_sub(self.started_ns);
+        Span::new(self.started_ns, took_ns, activity)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct FlightRecorder {
+    recent: Ring<RECENT_SPANS>,
+    /// Separate, so that the commits of a slow disk do not displace the rarer slow turns.
+    slow_thread: Ring<SLOW_SPANS>,
+    slow_disk: Ring<SLOW_SPANS>,
+    /// Oldest first, which is mostly the order of completion.
+    in_flight: VecDeque<Operation>,
+    /// When the thread was last known to be running.
+    seen_ns: u64,
+    last_park: Span,
+    timer: ThreadTimer,
+    window: Window,
+    window_ends_ns: u64,
+    alarm: Option<StallAlarm>,
+}
+
+impl FlightRecorder {
+    /// Must be called on the shard's thread.
+    pub(crate) fn new(now_ns: u64, alarm: Option<StallAlarm>) -> FlightRecorder {
+        let timer = ThreadTimer::current();
+        FlightRecorder {
+            recent: Ring::new(),
+            slow_thread: Ring::new(),
+            slow_disk: Ring::new(),
+            in_flight: VecDeque::new(),
+            seen_ns: now_ns,
+            last_park: Span::EMPTY,
+            window: Window::new(now_ns, timer.read()),
+            window_ends_ns: now_ns + SLOW_NS,
+            timer,
+            alarm,
+        }
+    }
+
+    /// Records the wait for the other shards to recover, which would otherwise look like a stall.
+    pub(crate) fn record_start(&mut self, now_ns: u64) {
+        self.record_park(self.seen_ns, now_ns);
+    }
+
+    #[inline(always)]
+    pub(super) fn record_turn(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
+        let took_ns = now_ns.wrapping_sub(started_ns);
+        self.recent
+            .push(Span::new(started_ns, took_ns, Activity::Turn(*work)));
+        self.seen_ns = now_ns;
+        if now_ns >= self.window_ends_ns {
+            self.close_window(started_ns, now_ns, work);
+        }
+    }
+
+    /// Records a preceding turn that found no work, if it was slow nevertheless.
+    #[inline]
+    pub(super) fn begin_idle(&mut self, now_ns: u64) {
+        if now_ns.saturating_sub(self.seen_ns) >= SLOW_NS {
+            self.record_turn(self.seen_ns, now_ns, &TurnWork::default());
+        }
+        self.seen_ns = now_ns;
+    }
+
+    /// Notes that the idle thread is running. It does no work, so a gap is time without a CPU.
+    #[inline(always)]
+    pub(crate) fn record_spin(&mut self, now_ns: u64) {
+        let seen_ns = std::mem::replace(&mut self.seen_ns, now_ns);
+        if now_ns.wrapping_sub(seen_ns) >= LOST_NS_MIN {
+            self.record_lost_spinning(seen_ns, now_ns.saturating_sub(seen_ns));
+        }
+    }
+
+    #[cold]
+    fn record_lost_spinning(&mut self, started_ns: u64, took_ns: u64) {
+        self.window.add_lost_spinning(took_ns);
+        self.record_delay(Span::new(started_ns, took_ns, Activity::LostCpu));
+    }
+
+    pub(super) fn record_park(&mut self, started_ns: u64, now_ns: u64) {
+        let activity = match self.in_flight.iter().any(|it| it.kind.delays_messages()) {
+            true => Activity::AwaitingDisk,
+            false => Activity::Parked,
+        };
+        self.last_park = Span::new(started_ns, now_ns - started_ns, activity);
+        self.recent.push(self.last_park);
+        self.window.add_park(self.last_park.took_ns);
+        self.seen_ns = now_ns;
+    }
+
+    pub(crate) fn begin_disk(&mut self, op: &DiskOp, now_ns: u64) {
+        let (kind, bytes) = match &op.kind {
+            DiskOpKind::Write { buffer, .. } => (DiskOperation::Write, buffer.len()),
+            DiskOpKind::Commit { buffer, .. } => (DiskOperation::Commit, buffer.len()),
+            DiskOpKind::Sync { .. } => (DiskOperation::Sync, 0),
+            DiskOpKind::Read { buffer, .. } => (DiskOperation::Read, buffer.len()),
+            DiskOpKind::Store { buffer, .. } => (DiskOperation::Maintenance, buffer.len()),
+            _ => (DiskOperation::Maintenance, 0),
+        };
+        self.begin_operation(OperationId::Disk(op.id), kind, bytes as u64, now_ns);
+    }
+
+    pub(crate) fn begin_meta(&mut self, op: &MetaOp, now_ns: u64) {
+        let id = OperationId::Meta(op.token);
+        self.begin_operation(id, DiskOperation::Metadata, 0, now_ns);
+    }
+
+    fn begin_operation(&mut self, id: OperationId, kind: DiskOperation, bytes: u64, now_ns: u64) {
+        self.in_flight.push_back(Operation {
+            id,
+            kind,
+            bytes,
+            started_ns: now_ns,
+        });
+    }
+
+    pub(crate) fn end_operation(&mut self, done: &BackendDone, now_ns: u64) {
+        let id = match done {
+            BackendDone::Disk(done) => OperationId::Disk(done.id),
+            BackendDone::Meta(done) => OperationId::Meta(done.token),
+        };
+        let index = self.in_flight.iter().position(|it| it.id == id);
+        let Some(operation) = index.and_then(|index| self.in_flight.remove(index)) else {
+            return;
+        };
+        let span = operation.span(now_ns, true);
+        self.recent.push(span);
+        if span.took_ns >= SLOW_NS && span.activity.is_delay() {
+            self.slow_disk.push(span);
+            self.raise_alarm(span);
+        }
+    }
+
+    /// Replaces the contents of `spans` by everything recorded, and the operations in flight.
+    pub(crate) fn copy_into(&self, mut spans: Vec<Span>, now_ns: u64) -> Vec<Span> {
+        spans.clear();
+        spans.extend_from_slice(self.recent.unordered());
+        spans.extend_from_slice(self.slow_thread.unordered());
+        spans.extend_from_slice(self.slow_disk.unordered());
+        spans.extend(self.in_flight.iter().map(|it| it.span(now_ns, false)));
+        spans
+    }
+
+    /// Charges the time off the CPU to the turn that has just ended and to the park before it.
+    #[cold]
+    fn close_window(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
+        self.window_ends_ns = now_ns + SLOW_NS;
+        let off = self.window.close(now_ns, self.timer.read());
+        let park = std::mem::replace(&mut self.last_park, Span::EMPTY);
+        let late_ns = off.woken_late_ns.min(park.took_ns);
+        if late_ns >= LOST_NS_MIN {
+            let started_ns = park.ended_ns() - late_ns;
+            self.record_delay(Span::new(started_ns, late_ns, Activity::LostCpu));
+        }
+        let took_ns = now_ns.saturating_sub(started_ns);
+        if took_ns < SLOW_NS {
+            return;
+        }
+        self.slow_thread
+            .push(Span::new(started_ns, took_ns, Activity::Turn(*work)));
+        let lost_ns = off.lost_ns.min(took_ns);
+        let blocked_ns = off.blocked_ns.min(took_ns - lost_ns);
+        let mut at_ns = started_ns;
+        let mut longest = Span::EMPTY;
+        for (activity, ns) in [
+            (Activity::OwnWork, took_ns - lost_ns - blocked_ns),
+            (Activity::Blocked, blocked_ns),
+            (Activity::LostCpu, lost_ns),
+        ] {
+            let part = Span::new(at_ns, ns, activity);
+            at_ns += ns;
+            if ns > 0 {
+                self.slow_thread.push(part);
+            }
+            longest = std::cmp::max_by_key(longest, part, |it| it.took_ns);
+        }
+        // The whole turn counts as the stall, and its largest part names the cause.
+        self.raise_alarm(Span::new(started_ns, took_ns, longest.activity));
+    }
+
+    fn record_delay(&mut self, span: Span) {
+        self.recent.push(span);
+        if span.took_ns >= SLOW_NS {
+            self.slow_thread.push(span);
+            self.raise_alarm(span);
+        }
+    }
+
+    fn raise_alarm(&self, span: Span) {
+        if let Some(alarm) = &self.alarm {
+            alarm.check(span);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_bounded_and_a_slow_turn_outlives_the_recent_ones() {
+        let mut recorder = FlightRecorder::new(0, None);
+        recorder.record_turn(0, 5 * SLOW_NS, &TurnWork::default());
+        for n in 0..3 * RECENT_SPANS as u64 {
+            let started_ns = 5 * SLOW_NS + n;
+            recorder.record_turn(started_ns, started_ns + 1, &TurnWork::default());
+        }
+        let spans = recorder.copy_into(Vec::new(), 6 * SLOW_NS);
+        let turns = spans.iter().filter(|it| it.activity.name() == "turn");
+        assert_eq!(turns.clone().count(), RECENT_SPANS + 1);
+        assert_eq!(turns.map(|it| it.took_ns).max(), Some(5 * SLOW_NS));
+        let parts = spans.iter().filter(|it| it.activity.is_delay());
+        assert_eq!(parts.map(|it| it.took_ns).sum::<u64>(), 5 * SLOW_NS);
+    }
+
+    #[test]
+    fn a_gap_in_spinning_is_lost_cpu_and_a_park_is_not() {
+        let mut recorder = FlightRecorder::new(0, None);
+        recorder.begin_idle(10);
+        recorder.record_spin(20);
+        recorder.record_spin(20 + LOST_NS_MIN);
+        recorder.record_park(200_000, 900_000);
+        recorder.record_spin(900_010);
+        let expected = [
+            Span::new(20, LOST_NS_MIN, Activity::LostCpu),
+            Span::new(200_000, 700_000, Activity::Parked),
+        ];
+        assert_eq!(recorder.copy_into(Vec::new(), SLOW_NS), expected);
+    }
+}

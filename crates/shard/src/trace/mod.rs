@@ -1,0 +1,77 @@
+//! Traces: the contents of every shard's flight recorder.
+
+mod json;
+mod stalls;
+
+use std::cmp::Reverse;
+
+pub use stalls::StallTraces;
+pub(crate) use stalls::{StallAlarm, StallWriter};
+
+use crate::port::{Activity, Control, NoReply, RECENT_SPANS, SLOW_SPANS, ShardHandle, Span};
+
+/// Room for the disk operations in flight, which are usually far fewer.
+const IN_FLIGHT_SPANS: usize = 256;
+
+/// The recent history of an engine's shards.
+///
+/// It has each shard's last 8,192 spans. Before those, it has only what took 1 ms or more.
+#[derive(Clone, Debug)]
+pub struct Trace {
+    shards: Vec<Vec<Span>>,
+    taken_ns: u64,
+    taken_unix_ms: u64,
+}
+
+impl Trace {
+    /// Requests a trace at once. The result is `None` if the recorder is off, or else the index of
+    /// a shard that has stopped.
+    #[doc(hidden)]
+    pub fn take(
+        shards: &[ShardHandle],
+    ) -> impl Future<Output = Result<Option<Trace>, usize>> + use<> {
+        // Written to here, so that the page faults do not happen in a turn.
+        let spare = vec![Span::EMPTY; RECENT_SPANS + 2 * SLOW_SPANS + IN_FLIGHT_SPANS];
+        let requests = shards.iter().zip(vec![spare; shards.len()]);
+        let replies =
+            requests.map(|(shard, spare)| shard.call(|reply| Control::Trace { spare, reply }));
+        let (replies, clock) = (Vec::from_iter(replies), shards[0].clock.clone());
+        async move {
+            let mut shards = Vec::new();
+            for reply in replies {
+                match reply.await.map_err(|NoReply| shards.len())? {
+                    Some(spans) => shards.push(in_order(spans)),
+                    None => return Ok(None),
+                }
+            }
+            Ok(Some(Trace {
+                shards,
+                taken_ns: clock.now_ns(),
+                taken_unix_ms: clock.wall_ms(),
+            }))
+        }
+    }
+
+    /// Returns the spans of each shard by start time. A span precedes those that it contains.
+    #[must_use]
+    pub fn shards(&self) -> &[Vec<Span>] {
+        &self.shards
+    }
+
+    /// Renders the trace in the Trace Event Format, which Perfetto and `chrome://tracing` open.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        json::render(self)
+    }
+}
+
+fn in_order(mut spans: Vec<Span>) -> Vec<Span> {
+    spans.sort_by_key(|it| {
+        let is_disk = matches!(it.activity, Activity::Disk { .. });
+        let nesting = (Reverse(it.took_ns), it.activity.is_delay());
+        (it.started_ns, is_disk, nesting)
+    });
+    // A slow span is also among the recent ones for a while.
+    spans.dedup();
+    spans
+}

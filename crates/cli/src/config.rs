@@ -1,13 +1,14 @@
-//! The configuration file of `pelton serve`.
+//! TOML files in place of flags: the configuration of `pelton serve`, and workloads.
 //!
 //! Each key is converted to its flag and parsed as one, so names, limits and defaults are defined
-//! only in `args/serve.rs`.
+//! only in `args`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
+use clap::{ArgMatches, Args, Command};
 use pelton_load::text;
 use pelton_shard::default_shards;
 use toml::{Spanned, Table, Value};
@@ -23,11 +24,30 @@ const BACKLOG_KEY: &str = "memory_backlog_bytes";
 /// The least similarity for a suggestion. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
 
-/// Returns the effective configuration. Flags override the file, which overrides the defaults.
-pub(crate) fn load(serve: &Serve) -> Result<Serve, CliError> {
+/// Returns the arguments of the subcommand `name`. Flags override `file`, which overrides the
+/// defaults.
+pub(crate) fn load<T: Args>(name: &'static str, file: Option<&Path>) -> Result<T, CliError> {
+    load_with(name, file, |text, flags| {
+        Ok(merge_into(name, text, flags)?.0)
+    })
+}
+
+/// Like [`load`], with the defaults that depend on what was given.
+pub(crate) fn load_serve(serve: &Serve) -> Result<Serve, CliError> {
+    load_with("serve", serve.config.as_deref(), merge)
+}
+
+fn load_with<T>(
+    name: &str,
+    file: Option<&Path>,
+    merge: impl FnOnce(&str, Vec<OsString>) -> Result<T, String>,
+) -> Result<T, CliError> {
     // The flags are parsed again, which tells those that were given from defaults.
-    let line = std::env::args_os().skip_while(|arg| arg != "serve").skip(1);
-    let Some(file) = &serve.config else {
+    let line = std::env::args_os()
+        .skip(1)
+        .skip_while(|arg| arg != name)
+        .skip(1);
+    let Some(file) = file else {
         return merge("", line.collect()).map_err(CliError::Usage);
     };
     let text = text::read(file).map_err(|error| {
@@ -47,11 +67,8 @@ pub(crate) fn to_toml(serve: &Serve) -> Result<String, CliError> {
         values.remove(BACKLOG_KEY);
     }
     let mut text = String::new();
-    for argument in command().get_arguments() {
+    for argument in keys(&command::<Serve>("serve")) {
         let key = argument.get_id().as_str();
-        if !is_key(key) {
-            continue;
-        }
         let help = argument.get_help().map(ToString::to_string);
         text += &format!("# {}\n", help.unwrap_or_default());
         text += &match values.get(key) {
@@ -64,31 +81,7 @@ pub(crate) fn to_toml(serve: &Serve) -> Result<String, CliError> {
 }
 
 fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
-    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
-        .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
-    let mut args = Vec::new();
-    for (key, value) in &table {
-        let line = text::line_number(text, key.span().start);
-        let at_line = |error: String| format!("line {line}: {error}");
-        let key = key.get_ref();
-        if !is_key(key) {
-            return Err(at_line(unknown_key(key)));
-        }
-        if value.as_array().is_some_and(Vec::is_empty) {
-            continue;
-        }
-        let arg = format!(
-            "--{}={}",
-            key.replace('_', "-"),
-            to_argument(key, value).map_err(at_line)?
-        );
-        parse(vec![arg.clone().into()]).map_err(|error| at_line(format!("key {key}: {error}")))?;
-        args.push(arg.into());
-    }
-    // The last occurrence of a flag wins.
-    args.extend(flags);
-    let matches = parse(args)?;
-    let mut serve = Serve::from_arg_matches(&matches).map_err(|error| first_line(&error))?;
+    let (mut serve, matches): (Serve, _) = merge_into("serve", text, flags)?;
     let is_given = |key| matches.value_source(key) != Some(ValueSource::DefaultValue);
     serve.is_backlog_given = is_given(BACKLOG_KEY);
     if !is_given("shards") {
@@ -97,13 +90,46 @@ fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
     Ok(serve)
 }
 
-fn parse(args: Vec<OsString>) -> Result<ArgMatches, String> {
-    let matches = command().try_get_matches_from(args);
-    matches.map_err(|error| first_line(&error))
+fn merge_into<T: Args>(
+    name: &'static str,
+    text: &str,
+    flags: Vec<OsString>,
+) -> Result<(T, ArgMatches), String> {
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
+        .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
+    let command = command::<T>(name);
+    let parse = |args: Vec<OsString>| {
+        command
+            .clone()
+            .try_get_matches_from(args)
+            .map_err(|error| first_line(&error))
+    };
+    let mut args = Vec::new();
+    for (key, value) in &table {
+        let line = text::line_number(text, key.span().start);
+        let at_line = |error: String| format!("line {line}: {error}");
+        let key = key.get_ref();
+        let known = keys(&command).find(|known| known.get_id() == key);
+        let known = known.ok_or_else(|| at_line(unknown_key(&command, key)))?;
+        let flag = format!("--{}", key.replace('_', "-"));
+        let arg = match (value, known.get_action().takes_values()) {
+            (Value::Array(items), _) if items.is_empty() => continue,
+            (Value::Boolean(false), false) => continue,
+            (Value::Boolean(true), false) => flag,
+            _ => format!("{flag}={}", to_argument(key, value).map_err(at_line)?),
+        };
+        parse(vec![arg.clone().into()]).map_err(|error| at_line(format!("key {key}: {error}")))?;
+        args.push(arg.into());
+    }
+    // The last occurrence of a flag wins.
+    args.extend(flags);
+    let matches = parse(args)?;
+    let parsed = T::from_arg_matches(&matches).map_err(|error| first_line(&error))?;
+    Ok((parsed, matches))
 }
 
-fn command() -> Command {
-    Serve::augment_args(Command::new("serve").no_binary_name(true))
+fn command<T: Args>(name: &'static str) -> Command {
+    T::augment_args(Command::new(name).no_binary_name(true))
 }
 
 fn first_line(error: &clap::Error) -> String {
@@ -112,25 +138,22 @@ fn first_line(error: &clap::Error) -> String {
     line.trim_start_matches("error: ").to_owned()
 }
 
-fn is_key(name: &str) -> bool {
-    !NOT_KEYS.contains(&name)
-        && command()
-            .get_arguments()
-            .any(|known| known.get_id() == name)
+fn keys(command: &Command) -> impl Iterator<Item = &clap::Arg> {
+    let is_key = |known: &&clap::Arg| !NOT_KEYS.contains(&known.get_id().as_str());
+    command.get_arguments().filter(is_key)
 }
 
-fn unknown_key(key: &str) -> String {
-    let command = command();
-    let keys = command.get_arguments().map(|known| known.get_id().as_str());
-    let nearest = keys
-        .filter(|known| !NOT_KEYS.contains(known))
+fn unknown_key(command: &Command, key: &str) -> String {
+    let names = keys(command).map(|known| known.get_id().as_str());
+    let nearest = names
         .map(|known| (strsim::jaro_winkler(known, key), known))
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    match nearest {
-        Some((similarity, name)) if similarity >= SIMILARITY_MIN => {
+    match (nearest, command.get_name()) {
+        (Some((similarity, name)), _) if similarity >= SIMILARITY_MIN => {
             format!("unknown key {key:?}; did you mean {name}?")
         }
-        _ => format!("unknown key {key:?}; pelton serve --print-config lists them"),
+        (_, "serve") => format!("unknown key {key:?}; pelton serve --print-config lists them"),
+        _ => format!("unknown key {key:?}; the keys are the flags that --help lists"),
     }
 }
 
@@ -138,13 +161,13 @@ fn unknown_key(key: &str) -> String {
 fn to_argument(key: &str, value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
-        Value::Integer(_) | Value::Boolean(_) => Ok(value.to_string()),
+        Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => Ok(value.to_string()),
         Value::Array(items) if items.iter().all(|it| it.is_str() || it.is_integer()) => {
             let items = items.iter().map(|item| to_argument(key, item));
             Ok(items.collect::<Result<Vec<_>, _>>()?.join(","))
         }
         other => Err(format!(
-            "key {key}: a value of type {} is not supported; expected a string, an integer, a boolean or a list of strings or integers",
+            "key {key}: a value of type {} is not supported; expected a string, a number, a boolean or a list of strings or integers",
             other.type_str()
         )),
     }
@@ -185,11 +208,11 @@ mod tests {
     fn every_flag_is_a_documented_key() {
         // JSON keeps unset options as null, whereas TOML omits them.
         let values = serde_json::json!(merge("", Vec::new()).unwrap());
-        for argument in command().get_arguments() {
+        for argument in command::<Serve>("serve").get_arguments() {
             let key = argument.get_id().as_str();
             assert_eq!(argument.get_long(), Some(&*key.replace('_', "-")));
             assert!(argument.get_help().is_some(), "{key} has no help");
-            assert_eq!(values.get(key).is_some(), is_key(key), "{key}");
+            assert_eq!(values.get(key).is_some(), !NOT_KEYS.contains(&key), "{key}");
         }
         for flag in NOT_KEYS {
             let error = merge(&format!("{flag} = true"), Vec::new()).unwrap_err();
@@ -217,9 +240,10 @@ mod tests {
                 "key durability: invalid value 'often'",
             ),
             (
-                "shards = 1.5",
-                "key shards: a value of type float is not supported",
+                "shards = {}",
+                "key shards: a value of type table is not supported",
             ),
+            ("shards = 1.5", "key shards: invalid value '1.5'"),
             ("pin = \"perhaps\"", "key pin: invalid value"),
             ("cpus = \"2-1\"", "key cpus: invalid value '2-1'"),
             ("cpus = [0, 0]", "CPU 0 is listed twice"),

@@ -36,12 +36,16 @@ pub(crate) fn check_output(path: &Path, input: Option<&Path>) -> Result<(), CliE
 
 /// Writes the whole file.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), CliError> {
-    fs::write(path, text).map_err(|error| {
-        CliError::Failed(format!(
-            "writing {} failed: {error}; specify a writable file",
-            path.display()
-        ))
-    })
+    fs::write(path, text)
+        .map_err(|error| CliError::Failed(write_failed(path, &error) + "; specify a writable file"))
+}
+
+pub(crate) fn write_failed(path: &Path, error: &io::Error) -> String {
+    format!("writing {} failed: {error}", path.display())
+}
+
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    path == Path::new("-")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
-mod client;
+mod columns;
 mod commands;
 mod config;
 mod files;
@@ -30,6 +30,13 @@ fn main() -> ExitCode {
         Command::Backup(backup) => commands::backup::run(backup),
         Command::Bench(bench) => commands::bench::run(bench),
         Command::Check(check) => commands::check::run(check),
+        Command::Completions { shell } => commands::completions::run(*shell),
+        Command::Consume(consume) => commands::messages::consume::run(consume),
+        Command::Produce(produce) => commands::messages::produce::run(produce),
+        Command::Subscriptions(it) => commands::subscriptions::run(&it.command),
+        Command::Top(top) => commands::top::run(top),
+        Command::Topics(topics) => commands::topics::run(&topics.command),
+        Command::Trace(trace) => commands::trace::run(trace),
         Command::Serve(serve) => commands::serve::run(serve),
         Command::Explain(explain) => commands::explain::run(explain),
         Command::Simulate(simulate) => commands::simulate::run(simulate),

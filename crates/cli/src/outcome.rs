@@ -6,6 +6,10 @@ use std::{
     process::ExitCode,
 };
 
+use pelton_client::ClientError;
+use pelton_load::LoadError;
+use pelton_load::text::{is_unprintable, printable};
+
 /// The reason for a non-zero exit code.
 #[derive(Debug)]
 pub(crate) enum CliError {
@@ -21,6 +25,47 @@ impl CliError {
     pub(crate) fn failed(error: impl fmt::Display) -> CliError {
         CliError::Failed(error.to_string())
     }
+}
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> CliError {
+        let remedy = match &error {
+            ClientError::Connection { url, why } if !why.contains("; ") => {
+                match url.starts_with("http") {
+                    true => "; set --url to the http:// address that `pelton serve` prints",
+                    false => "; check that the server is running at that address",
+                }
+            }
+            _ => "",
+        };
+        CliError::Failed(format!("{error}{remedy}"))
+    }
+}
+
+impl From<LoadError> for CliError {
+    fn from(error: LoadError) -> CliError {
+        match error {
+            LoadError::Server(ClientError::Connection { url, why }) if !why.contains("; ") => {
+                CliError::Failed(format!(
+                    "request to {url} failed: {why}; check that the server is running at that address"
+                ))
+            }
+            error if error.is_usage() => CliError::Usage(error.to_string()),
+            error => CliError::failed(error),
+        }
+    }
+}
+
+/// Returns a line of JSON that is safe on a terminal. JSON itself escapes only ASCII's controls.
+pub(crate) fn json_line(json: impl fmt::Display) -> String {
+    let mut line = String::new();
+    for c in json.to_string().trim_end().chars() {
+        match is_unprintable(c) && !c.is_ascii_whitespace() {
+            true => line += &format!("\\u{:04x}", u32::from(c)),
+            false => line.push(c),
+        }
+    }
+    line + "\n"
 }
 
 /// Prints to standard output, stripping colours unless it is a terminal.
@@ -42,6 +87,11 @@ pub(crate) fn check_stdout(result: io::Result<()>) -> Result<(), CliError> {
 /// Prints an error to standard error and returns the exit code.
 pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
     let mut out = anstream::stderr().lock();
-    let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {line}");
+    let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {}", printable(line));
     ExitCode::from(code)
+}
+
+/// Prints a remark to standard error.
+pub(crate) fn warn(line: &str) {
+    let _ = writeln!(io::stderr(), "pelton: {}", printable(line));
 }

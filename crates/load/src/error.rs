@@ -36,15 +36,8 @@ pub enum LoadError {
     #[error("{0}")]
     Engine(String),
     /// The target server is unreachable or rejected a request.
-    #[error(
-        "benchmarking the server at {server} failed: {why}; check that it is running and accepts Pulsar clients"
-    )]
-    Server {
-        /// The server's address.
-        server: String,
-        /// The cause.
-        why: String,
-    },
+    #[error(transparent)]
+    Server(#[from] pelton_client::ClientError),
     /// A baseline could not be measured.
     #[error("measuring {what} in {} failed: {why}; set --dir to a directory with several GB free", dir.display())]
     Limit {

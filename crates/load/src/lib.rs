@@ -1,7 +1,8 @@
 //! The load generator behind `pelton bench`.
 //!
-//! [`run`] executes a [`Scenario`] and returns a [`Report`]. [`flow()`] runs the flow control
-//! checks. Printing and exit codes are left to the caller.
+//! [`run`] executes a [`Scenario`] or a user's [`Workload`] and returns a [`Report`]. [`sweep()`]
+//! searches for the highest rate that holds an objective, [`Changes`] compares saved reports, and
+//! [`flow()`] runs the flow control checks. Printing and exit codes are left to the caller.
 //!
 //! - With a fixed rate, the load is open-loop: latency is measured from the intended send time, and
 //!   generator lag is reported.
@@ -11,16 +12,21 @@
 //!   over rounds, and noisy measurements are flagged.
 #![forbid(unsafe_code)]
 
+pub mod parse;
 pub mod units;
 
 mod baseline;
 mod bench;
 mod client;
+mod driver;
 mod error;
 mod flow;
+mod regression;
 mod report;
 mod runs;
 mod scenario;
+mod sweep;
+mod timeline;
 mod verify;
 mod workdir;
 mod workload;
@@ -32,15 +38,21 @@ pub use flow::{
     flow,
 };
 pub use pelton_sys::text;
+pub use regression::Changes;
 pub use report::compare::{Comparison, Figure, Round};
 pub use report::hgrm::hgrm;
+pub use report::hlog::IntervalLog;
 pub use report::html::escape;
 pub use report::{Cpu, Limits, Moves, Part, Report};
 pub use runs::runner::run;
-pub use scenario::{DiskDriver, Options, Scenario};
+pub use scenario::{DiskDriver, Options, Scenario, Server};
+pub use sweep::{Objective, Sweep, sweep};
+pub use timeline::{Interval, Point};
 pub use verify::Verdict;
-pub use workload::events::Events;
+pub use workload::events::{Events, InputFormat, TimeUnit};
+pub use workload::faults::Fault;
 pub use workload::schedule::Lag;
+pub use workload::spec::{Arrivals, Workload};
 
 /// Significant digits of the histograms. At 216 KiB each, they are affordable outside the shards.
 pub(crate) const DIGITS: u8 = 3;

@@ -3,9 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use pelton::{Durability, Idle};
+use pelton_client::{Address, Security};
 
 use crate::error::LoadError;
+use crate::workload::events::InputFormat;
 use crate::workload::payload::HEADER_BYTES;
+use crate::workload::spec::{Arrivals, Workload};
 
 /// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +46,12 @@ pub enum Scenario {
     AckHoles,
     /// 10 to 10,000 consumers on one subscription, Shared and KeyShared.
     Consumers,
+    /// The user's own [`Options::workload`].
+    Run,
 }
 
 impl Scenario {
-    /// All scenarios.
+    /// The fixed scenarios, which are all but [`Scenario::Run`].
     pub const ALL: [Scenario; 16] = [
         Scenario::Mix,
         Scenario::Rtt,
@@ -86,6 +91,7 @@ impl Scenario {
             Scenario::KeyChurn => "key-churn",
             Scenario::AckHoles => "ack-holes",
             Scenario::Consumers => "consumers",
+            Scenario::Run => "run",
         }
     }
 
@@ -106,7 +112,8 @@ impl Scenario {
             Scenario::Control => "control request latency while data queues are full",
             Scenario::Balance => "rebalance 20 unevenly loaded topics that start on one shard",
             Scenario::Move => "a topic moved 1,000 times between two shards at 70 % load",
-            Scenario::Replay => "replay a JSON Lines file (--input), paced by its time_ms field",
+            Scenario::Replay => "replay a JSON Lines or CSV file (--input), paced by its times",
+            Scenario::Run => "a workload of your own",
             Scenario::IdleTopics => "100,000 idle topics: memory and open time of each",
             Scenario::KeyChurn => "ordering of 10,000 keys while 16 consumers join and leave",
             Scenario::AckHoles => "ack cost and recovery time with 1,000,000 ack holes",
@@ -124,18 +131,19 @@ impl Scenario {
     }
 
     fn supports_server(self) -> bool {
-        use Scenario::{Batch, Mix, Rtt, Synced, Throughput};
-        matches!(self, Mix | Rtt | Throughput | Batch | Synced)
+        self.takes_rate() || matches!(self, Scenario::Mix | Scenario::Rtt | Scenario::Synced)
     }
 
     fn takes_rate(self) -> bool {
-        use Scenario::{Batch, Fanout, Replay, Shared, Throughput};
-        matches!(self, Throughput | Batch | Shared | Fanout | Replay)
+        use Scenario::{Batch, Fanout, Replay, Run, Shared, Throughput};
+        matches!(self, Throughput | Batch | Shared | Fanout | Replay | Run)
     }
 
     fn durability(self) -> Durability {
         match self {
-            Scenario::Synced | Scenario::Backlog | Scenario::Replay => Durability::Synced,
+            Scenario::Synced | Scenario::Backlog | Scenario::Replay | Scenario::Run => {
+                Durability::Synced
+            }
             Scenario::KeyChurn | Scenario::AckHoles => Durability::Written,
             _ => Durability::Memory,
         }
@@ -156,7 +164,7 @@ impl Scenario {
     fn message_bytes(self) -> usize {
         match self {
             Scenario::Backlog => 4_096,
-            Scenario::Synced => 256,
+            Scenario::Synced | Scenario::Run => 256,
             _ => 64,
         }
     }
@@ -173,17 +181,32 @@ pub enum DiskDriver {
     Pread,
 }
 
+/// A server to benchmark.
+#[derive(Clone, Debug)]
+pub struct Server {
+    /// Its Pulsar address.
+    pub url: Address,
+    /// Its admin API, if that is not at the usual port.
+    pub admin: Option<Address>,
+    /// Credentials and trusted certificates for both.
+    pub security: Security,
+    /// The namespace for the run's topics, as `tenant/name`.
+    pub namespace: String,
+}
+
 /// Benchmark options. `None` selects the scenario's default.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The scenario to run.
     pub scenario: Scenario,
-    /// The target server as `pulsar://HOST:PORT`. Defaults to an in-process engine.
-    pub server: Option<String>,
+    /// The target server. Defaults to an in-process engine.
+    pub server: Option<Server>,
+    /// The workload of [`Scenario::Run`].
+    pub workload: Workload,
     /// File to replay.
     pub input: Option<PathBuf>,
-    /// The input field to use as the message key.
-    pub key: Option<String>,
+    /// How to read it.
+    pub format: InputFormat,
     /// Replay speed relative to the recording; must be positive.
     pub speed: Option<f64>,
     /// Measured time in seconds; above 0.
@@ -208,6 +231,10 @@ pub struct Options {
     pub disk: Option<DiskDriver>,
     /// Whether to run a busy thread on each CPU, during the baselines too.
     pub busy: bool,
+    /// Whether to measure the host's limits between the rounds.
+    pub baselines: bool,
+    /// Whether the report has a trace of the last engine.
+    pub trace: bool,
 }
 
 impl Options {
@@ -218,7 +245,8 @@ impl Options {
             scenario,
             server: None,
             input: None,
-            key: None,
+            format: InputFormat::default(),
+            workload: Workload::default(),
             speed: None,
             seconds: None,
             rate: None,
@@ -231,6 +259,8 @@ impl Options {
             dir: None,
             disk: None,
             busy: false,
+            baselines: true,
+            trace: false,
         }
     }
 
@@ -249,8 +279,18 @@ impl Options {
     pub(crate) fn shards(&self) -> usize {
         match self.scenario {
             Scenario::Move | Scenario::Balance => self.shards.max(2),
+            Scenario::Run if self.server.is_none() && self.workload.moves_topics() => {
+                self.shards.max(2)
+            }
             _ => self.shards,
         }
+    }
+
+    /// Returns `embedded` or the server's URL.
+    pub(crate) fn target(&self) -> String {
+        self.server
+            .as_ref()
+            .map_or_else(|| "embedded".into(), |it| it.url.to_string())
     }
 
     pub(crate) fn durability(&self) -> Durability {
@@ -279,7 +319,7 @@ impl Options {
         match () {
             () if self.server.is_some() && !scenario.supports_server() => invalid(
                 format!("{} requires an in-process engine", scenario.name()),
-                "benchmark a server with mix, rtt, throughput, batch or synced",
+                "benchmark a server with run, replay, mix, rtt, throughput, batch, shared, fanout or synced",
             ),
             () if self.server.is_some() && (self.shards > 1 || self.disk.is_some()) => invalid(
                 "a server has its own shards and disk driver".into(),
@@ -289,6 +329,18 @@ impl Options {
                 "a server has its own CPUs and idle strategy".into(),
                 "pass --cpus and --idle to the server instead",
             ),
+            () if self.server.is_some() && self.trace => invalid(
+                "a server has its own flight recorder".into(),
+                "use `pelton trace` instead of --trace",
+            ),
+            () if self.server.is_none() && self.workload.connections > 1 => invalid(
+                "an in-process engine has no connections".into(),
+                "use --connections with --target, or omit it",
+            ),
+            () if self.rate.is_none() && self.workload.arrivals != Arrivals::Uniform => invalid(
+                "--arrivals needs a rate".into(),
+                "specify one with --rate R",
+            ),
             () if replay && self.input.is_none() => invalid(
                 "replay needs a file".into(),
                 "specify one with --input FILE",
@@ -296,10 +348,12 @@ impl Options {
             () if !replay && self.input.is_some() => {
                 invalid(not_applicable("--input"), "use it with replay, or omit it")
             }
-            () if !replay && (self.key.is_some() || self.speed.is_some()) => invalid(
-                not_applicable("--key or --speed"),
-                "use it with replay, or omit it",
-            ),
+            () if !replay && (self.format != InputFormat::default() || self.speed.is_some()) => {
+                invalid(
+                    not_applicable("--key, --speed, --time-field, --time-unit or --delimiter"),
+                    "use it with replay, or omit it",
+                )
+            }
             () if self.rate.is_some() && !scenario.takes_rate() && !blocking => invalid(
                 not_applicable("--rate"),
                 "use it with throughput, batch, shared, fanout, replay or synced --target",
@@ -326,7 +380,7 @@ impl Options {
                 format!("shard count {} is out of range", self.shards),
                 "use --shards 1 to 64",
             ),
-            () => self.check_sizes(),
+            () => self.check_sizes().and(self.workload.check(self.seconds())),
         }
     }
 
@@ -411,7 +465,7 @@ mod tests {
     fn invalid_options_are_rejected_with_a_remedy() {
         assert!(error_for(|o| o.scenario = Scenario::Replay).contains("--input FILE"));
         assert!(error_for(|o| o.input = Some("x".into())).contains("throughput"));
-        assert!(error_for(|o| o.key = Some("x".into())).contains("--key"));
+        assert!(error_for(|o| o.format.key = Some("x".into())).contains("--key"));
         assert!(error_for(|o| o.rate = Some(0)).contains("--rate 1"));
         assert!(
             error_for(|o| (o.scenario, o.rate) = (Scenario::Rtt, Some(5)))

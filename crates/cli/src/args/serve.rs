@@ -3,10 +3,12 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
+use pelton_load::parse;
 use pelton_server::{MetricsDetail, url_host as host};
 use serde::Serialize;
 
-use super::{Cpus, Disk, Durability, Idle, Shards, at_least_1};
+use super::values::{at_least_1, partitions, positive_bytes, size, whole_seconds};
+use super::{Cpus, Disk, Durability, Idle, Shards};
 use crate::logging::{LogFormat, LogLevel};
 
 /// Each shard listens on its own port. Clients need only the --listen address and find the others by
@@ -69,6 +71,18 @@ pub(crate) struct Serve {
     #[arg(long, value_enum, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
     pub(crate) metrics_detail: MetricsDetail,
 
+    /// Keeps each shard's recent turns, parks and disk operations for `pelton trace`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) flight_recorder: bool,
+
+    /// Directory outside --data that receives a trace after each stall; the newest ten are kept
+    #[arg(long, value_name = "DIR")]
+    pub(crate) trace_dir: Option<PathBuf>,
+
+    /// Shortest turn, commit, read or loss of the CPU that is a stall, milliseconds or e.g. 1s
+    #[arg(long, value_name = "MS", default_value_t = 50, value_parser = stall_ms)]
+    pub(crate) trace_stall_ms: u64,
+
     /// Least severe level that is logged to standard error
     #[arg(long, value_enum, value_name = "LEVEL", default_value_t = LogLevel::Info)]
     pub(crate) log_level: LogLevel,
@@ -112,7 +126,7 @@ pub(crate) struct Serve {
 
     /// Memory limit for all shards together, bytes or e.g. 512MiB; if unset, 400 MiB a shard and at most
     /// three quarters of the cgroup's limit
-    #[arg(long, value_name = "BYTES", value_parser = memory_bytes, allow_negative_numbers = true)]
+    #[arg(long, value_name = "BYTES", value_parser = parse::bytes, allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<u64>,
 
     /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; unless it is
@@ -140,6 +154,7 @@ pub(crate) struct Serve {
         long,
         value_name = "N",
         default_value_t = 1_000,
+        value_parser = parse::count::<u32>,
         allow_negative_numbers = true
     )]
     pub(crate) acked_tail_entries: u32,
@@ -149,11 +164,11 @@ pub(crate) struct Serve {
     pub(crate) max_message_bytes: u32,
 
     /// Maximum connections per shard; further ones are closed immediately
-    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = at_least_1, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = at_least_1::<u64>, allow_negative_numbers = true)]
     pub(crate) max_connections: u64,
 
     /// Maximum connections per shard from one IP address; 0 is unlimited
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse::count::<u64>)]
     pub(crate) max_connections_per_address: u64,
 
     /// Time for a connection to complete its handshake, seconds
@@ -220,53 +235,23 @@ fn allowed_host(text: &str) -> Result<String, String> {
     }
 }
 
-fn partitions(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(partitions) if partitions <= pelton_server::PARTITIONS_MAX => Ok(partitions),
-        _ => Err(format!(
-            "expected an integer from 0 to {}",
-            pelton_server::PARTITIONS_MAX
-        )),
-    }
-}
-
 fn short_seconds(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(seconds) if (1..=86_400).contains(&seconds) => Ok(seconds),
-        _ => Err("expected an integer from 1 to 86400 (a day)".into()),
-    }
+    let seconds = whole_seconds(text)
+        .ok()
+        .filter(|&seconds| seconds <= 86_400);
+    seconds
+        .ok_or_else(|| "expected an integer from 1 to 86400 (a day), or a time such as 5m".into())
 }
 
-/// Parses a size. Units are powers of 1024, as for containers.
-fn memory_bytes(text: &str) -> Result<u64, String> {
-    let digits = text.find(|it: char| !it.is_ascii_digit());
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let shift = match &*unit.trim_start().to_ascii_lowercase() {
-        "" | "b" => Some(0),
-        "k" | "ki" | "kb" | "kib" => Some(10),
-        "m" | "mi" | "mb" | "mib" => Some(20),
-        "g" | "gi" | "gb" | "gib" => Some(30),
-        "t" | "ti" | "tb" | "tib" => Some(40),
-        _ => None,
-    };
-    // The configuration file has no larger integers.
-    let bytes = number.parse::<i64>().ok().zip(shift);
-    let bytes = bytes.and_then(|(number, shift)| number.checked_mul(1 << shift));
-    bytes
-        .map(i64::cast_unsigned)
-        .ok_or_else(|| "expected a whole number of bytes, KiB, MiB, GiB or TiB, e.g. 512MiB".into())
-}
-
-/// Parses any integer that fits, or a size with a unit.
-fn size<T: TryFrom<u64>>(text: &str) -> Option<T> {
-    let bytes = text.parse().or_else(|_| memory_bytes(text));
-    bytes.ok()?.try_into().ok()
-}
-
-fn positive_bytes(text: &str) -> Result<u64, String> {
-    size(text).filter(|&bytes| bytes > 0).ok_or_else(|| {
-        "expected an integer of at least 1, in bytes or with KiB, MiB, GiB or TiB".into()
-    })
+/// A number without a unit is in milliseconds, as the flag's name says.
+fn stall_ms(text: &str) -> Result<u64, String> {
+    let with_unit = || u64::try_from(parse::duration(text).ok()?.as_millis()).ok();
+    let ms = text
+        .parse()
+        .ok()
+        .or_else(with_unit)
+        .filter(|ms| (1..=86_400_000).contains(ms));
+    ms.ok_or_else(|| "expected a time from 1ms to a day".into())
 }
 
 fn segment_bytes(text: &str) -> Result<u32, String> {
@@ -295,16 +280,6 @@ mod tests {
         }
         for text in ["", "*.test", "http://a.test", "a.test/", "a.test:x"] {
             assert!(allowed_host(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_memory_size_has_an_optional_unit() {
-        for text in ["536870912", "524288k", "512MiB", "512 MB", "512Mi"] {
-            assert_eq!(memory_bytes(text), Ok(512 << 20), "{text}");
-        }
-        for text in ["", "MiB", "-1", "1.5GiB", "1x", "99999999TiB"] {
-            assert!(memory_bytes(text).is_err(), "{text}");
         }
     }
 

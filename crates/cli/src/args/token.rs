@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 
-use super::at_least_1;
+use super::values::whole_seconds;
 
 /// A token names a role and is signed with a secret that the server has: pelton serve --token-secret FILE.
 #[derive(Debug, clap::Args)]
@@ -28,8 +28,8 @@ pub(crate) enum TokenCommand {
         /// Role that the token authenticates
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         role: String,
-        /// Lifetime in seconds (default: no expiry)
-        #[arg(long, value_name = "S", value_parser = at_least_1, allow_negative_numbers = true)]
+        /// Lifetime, in seconds or e.g. 30d (default: no expiry)
+        #[arg(long, value_name = "S", value_parser = whole_seconds, allow_negative_numbers = true)]
         seconds: Option<u64>,
         /// The token's audience (aud), for a server with --token-audience
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]

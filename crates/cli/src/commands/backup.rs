@@ -1,12 +1,12 @@
 //! `pelton backup`: has a running server write a backup.
 
-use hyper::Request;
+use pelton_client::Method;
+use pelton_load::text::printable;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::args::Backup;
-use crate::client::AdminClient;
-use crate::outcome::{CliError, print};
+use crate::outcome::{CliError, json_line, print};
 
 /// The response of `/pelton/backup`.
 #[derive(Debug, Deserialize)]
@@ -31,19 +31,19 @@ pub(crate) fn run(args: &Backup) -> Result<(), CliError> {
             "the destination {path:?} is not UTF-8"
         )));
     };
-    let client = AdminClient::new(&args.url, args.token.as_deref())?;
+    // The duration depends on the data.
+    let client = args.admin.client()?.with_timeout(None);
     let body = json!({ "path": path }).to_string();
-    // The duration depends on the data, and the server's reasons include their remedy.
-    let text = client.call(Request::post("/pelton/backup"), body, None, |_| None)?;
+    let text = client.call(Method::POST, "/pelton/backup", &body)?;
     if args.json {
-        return print(&(text + "\n"));
+        return print(&json_line(text));
     }
     let report: Report = client.parse(&text)?;
     print(&format!(
         "wrote {} files, {:.1} MiB, to {} in {:.1} s; writes paused for {:.1} ms\n",
         report.files,
         report.bytes as f64 / f64::from(1 << 20),
-        report.path,
+        printable(&report.path),
         report.took_ns as f64 / 1e9,
         report.pause_ns as f64 / 1e6,
     ))

@@ -1,17 +1,11 @@
 //! `pelton explain`: shows why a server's subscriptions are not receiving messages.
 
-use std::time::Duration;
-
-use hyper::{Request, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pelton_client::{Method, path_segment};
+use pelton_load::text::printable;
 use serde::Deserialize;
 
 use crate::args::Explain;
-use crate::client::AdminClient;
-use crate::outcome::{CliError, print};
-
-/// The time limit for the whole request.
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::outcome::{CliError, json_line, print};
 
 #[derive(Debug, Deserialize)]
 struct WaitingSubscription {
@@ -41,24 +35,23 @@ struct Report {
 pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
     let mut path = "/pelton/explain".to_owned();
     if let Some(topic) = &args.topic {
-        path += &format!("?topic={}", utf8_percent_encode(topic, NON_ALPHANUMERIC));
+        path += &format!("?topic={}", path_segment(topic));
     }
     if let Some(name) = &args.subscription {
-        path += &format!(
-            "&subscription={}",
-            utf8_percent_encode(name, NON_ALPHANUMERIC)
-        );
+        path += &format!("&subscription={}", path_segment(name));
     }
-    let client = AdminClient::new(&args.url, args.token.as_deref())?;
-    let remedy = |status| match status {
-        StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => {
-            Some("check the name, or omit it to list all waiting subscriptions")
-        }
-        _ => Some("try again later"),
-    };
-    let text = client.call(Request::get(path), String::new(), Some(TIMEOUT), remedy)?;
+    let client = args.admin.client()?;
+    let text = client
+        .call(Method::GET, &path, "")
+        .map_err(|error| match error.status() {
+            Some(404 | 412) => CliError::Failed(format!(
+                "{error}; check the name, or omit it to list all waiting subscriptions"
+            )),
+            Some(429 | 500..) => CliError::Failed(format!("{error}; try again later")),
+            _ => error.into(),
+        })?;
     match args.json {
-        true => print(&(text + "\n")),
+        true => print(&json_line(text)),
         false => print(&render(&client.parse(&text)?)),
     }
 }
@@ -66,7 +59,8 @@ pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
 fn render(report: &Report) -> String {
     let mut text = String::new();
     for sub in &report.waiting {
-        text += &format!("{}  {}  {}\n", sub.topic, sub.subscription, sub.kind);
+        let names = format!("{}  {}  {}", sub.topic, sub.subscription, sub.kind);
+        text += &format!("{}\n", printable(&names));
         for Reason {
             kind,
             since_unix_ms,
@@ -74,6 +68,7 @@ fn render(report: &Report) -> String {
         } in &sub.reasons
         {
             let seconds = report.now_unix_ms.saturating_sub(*since_unix_ms) as f64 / 1e3;
+            let (kind, why) = (printable(kind), printable(why));
             text += &format!("    {kind:<20} for {seconds:.1} s: {why}\n");
         }
     }

@@ -2,7 +2,7 @@
 
 use pelton_load::FlowOptions;
 
-use super::bench::with_progress;
+use super::bench::progress::{Progress, watch};
 use crate::{
     args::Flow,
     outcome::{CliError, print},
@@ -13,7 +13,9 @@ pub(crate) fn run(flow: &Flow) -> Result<(), CliError> {
         scene: flow.scene,
         dir: flow.dir.clone(),
     };
-    let report = with_progress(|watch| pelton_load::flow(&options, watch))?;
+    let report = watch(Progress::Status, None, |watch| {
+        pelton_load::flow(&options, watch)
+    })?;
     match flow.json {
         true => print(&report.json())?,
         false => print(&report.table())?,

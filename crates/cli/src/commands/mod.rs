@@ -3,10 +3,17 @@
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
+pub(crate) mod completions;
 pub(crate) mod explain;
 pub(crate) mod flow;
 pub(crate) mod log;
+pub(crate) mod messages;
 pub(crate) mod repair;
 pub(crate) mod serve;
 pub(crate) mod simulate;
+pub(crate) mod subscriptions;
 pub(crate) mod token;
+pub(crate) mod top;
+mod topic_stats;
+pub(crate) mod topics;
+pub(crate) mod trace;

@@ -9,7 +9,8 @@ use pelton_server::{
 };
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
 use pelton_shard::{
-    Clock, EngineOptions, MemoryOptions, OpenError, Rounds, Runtime, format_cpu_list, log,
+    Clock, EngineOptions, MemoryOptions, OpenError, Rounds, Runtime, StallTraces, format_cpu_list,
+    log,
 };
 
 use crate::args::{Durability, Serve, Shards};
@@ -22,7 +23,7 @@ use crate::signals::{Signal, Signals};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
-    let serve = &config::load(flags)?;
+    let serve = &config::load_serve(flags)?;
     if serve.print_config {
         return print(&config::to_toml(serve)?);
     }
@@ -98,6 +99,11 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
         cpus: serve.cpus.clone().map(|cpus| cpus.0),
         idle: serve.idle.into(),
         acked_tail_entries: serve.acked_tail_entries.into(),
+        flight_recorder: serve.flight_recorder,
+        stall_traces: serve.trace_dir.clone().map(|dir| StallTraces {
+            dir,
+            threshold: Duration::from_millis(serve.trace_stall_ms),
+        }),
         log: LogOptions {
             segment_bytes: serve.segment_bytes.into(),
             log_bytes: serve.log_bytes,

@@ -9,6 +9,7 @@ mod repair;
 mod shrink;
 mod simulate;
 mod stocked;
+mod workloads;
 
 use std::{
     path::PathBuf,

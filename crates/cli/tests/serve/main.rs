@@ -12,6 +12,7 @@ mod backup;
 mod cases;
 mod chunks;
 mod client;
+mod commands;
 mod compat;
 mod conversion;
 mod cpus;
@@ -43,6 +44,7 @@ mod starts;
 mod stats;
 mod topics;
 mod turns;
+mod workloads;
 
 /// The binary under test. `PELTON` selects another build, such as an earlier release.
 fn binary() -> &'static str {

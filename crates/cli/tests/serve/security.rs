@@ -1,5 +1,6 @@
 //! TLS, authentication and authorization.
 
+mod commands;
 mod files;
 mod hosts;
 

@@ -13,12 +13,11 @@ use pelton::{Clock, Consumer, InitialPosition, SubscribeBuilder, Topic, Verdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::client::recorder::{Content, Recorder};
+use crate::client::recorder::Recorder;
 use crate::client::scheduled::ScheduledBursts;
 use crate::client::sender::Sender;
 use crate::client::waker::ThreadWaker;
 use crate::error::LoadError;
-use crate::verify::Verifier;
 use crate::workload::schedule::{Lag, Schedule};
 use crate::workload::wait::Waiter;
 
@@ -72,18 +71,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(
-        clock: Clock,
-        stop: Arc<AtomicBool>,
-        verifier: Verifier,
-        content: Content,
-    ) -> Client {
+    pub(crate) fn new(clock: Clock, stop: Arc<AtomicBool>, recorder: Recorder) -> Client {
         Client {
             clock,
             stop,
             senders: Vec::new(),
             consumers: Vec::new(),
-            recorder: Recorder::new(verifier, content),
+            recorder,
             publish_receipt: Histogram::new(DIGITS),
             lag: Lag::new(),
             waker: ThreadWaker::new(),

@@ -1,9 +1,7 @@
-//! Load-generating clients for an embedded engine and for a server.
+//! The client of the fixed scenarios on an embedded engine.
 
-mod connection;
 pub(crate) mod embedded;
 pub(crate) mod recorder;
-pub(crate) mod remote;
 mod scheduled;
 pub(crate) mod sender;
 mod waker;

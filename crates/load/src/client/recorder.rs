@@ -1,51 +1,12 @@
 //! Verifies, times and counts delivered messages.
 
-use std::sync::Arc;
-
 use pelton::Entry;
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
+use crate::timeline::{Point, Timeline, Totals};
 use crate::verify::Verifier;
-use crate::workload::events::Events;
-use crate::workload::payload::{HEADER_BYTES, Header};
-
-/// The padding byte of generated payloads.
-pub(crate) const FILL: u8 = 0xA5;
-
-/// The expected payload after the header.
-#[derive(Debug)]
-pub(crate) enum Content {
-    /// [`FILL`] up to a total size of `bytes`. Only the length and the last byte are checked.
-    Filled { bytes: usize },
-    /// A line of the replayed file, compared in full.
-    Lines {
-        events: Arc<Events>,
-        /// Line indexes by producer and sequence.
-        sent: Vec<Vec<u32>>,
-    },
-}
-
-impl Content {
-    #[inline]
-    fn is_intact(&self, header: &Header, payload: &[u8]) -> bool {
-        match self {
-            Content::Filled { bytes } => {
-                let last = payload.last().copied();
-                payload.len() == *bytes && (*bytes == HEADER_BYTES || last == Some(FILL))
-            }
-            Content::Lines { events, sent } => {
-                let line = sent
-                    .get(header.producer as usize)
-                    .and_then(|lines| lines.get(usize::try_from(header.sequence).ok()?));
-                line.is_some_and(|&line| {
-                    events.line(line as usize) == &payload[HEADER_BYTES..]
-                        && events.key(line as usize) == header.key
-                })
-            }
-        }
-    }
-}
+use crate::workload::payload::{Header, is_filled};
 
 /// Messages with consecutive sequences within an entry.
 #[derive(Clone, Copy)]
@@ -54,22 +15,12 @@ struct Run {
     count: u64,
 }
 
-impl Run {
-    #[inline]
-    fn continues_with(&self, header: &Header) -> bool {
-        let expected = Header {
-            sequence: self.first.sequence.wrapping_add(self.count),
-            ..self.first
-        };
-        *header == expected
-    }
-}
-
 /// The verifier and measurements of one receiving thread.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     pub(crate) verifier: Verifier,
-    pub(crate) content: Content,
+    message_bytes: usize,
+    timeline: Timeline,
     /// Intended send time to receipt by the consumer.
     pub(crate) end_to_end: Histogram,
     /// Totals since the last [`Recorder::reset`].
@@ -81,10 +32,11 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn new(verifier: Verifier, content: Content) -> Recorder {
+    pub(crate) fn new(verifier: Verifier, message_bytes: usize, timeline: Timeline) -> Recorder {
         Recorder {
             verifier,
-            content,
+            message_bytes,
+            timeline,
             end_to_end: Histogram::new(DIGITS),
             messages: 0,
             bytes: 0,
@@ -96,33 +48,20 @@ impl Recorder {
     /// Records an entry that `consumer` received at `now_ns` and is about to ack.
     #[inline]
     pub(crate) fn entry(&mut self, consumer: usize, entry: Entry<'_>, now_ns: u64) {
-        let payloads = entry.messages().map(|message| message.payload);
-        self.payloads(consumer, entry.message_count(), payloads, now_ns);
-    }
-
-    /// Like [`Recorder::entry`], for an entry given as its payloads.
-    #[inline]
-    pub(crate) fn payloads<'a>(
-        &mut self,
-        consumer: usize,
-        messages: u32,
-        payloads: impl Iterator<Item = &'a [u8]>,
-        now_ns: u64,
-    ) {
-        let messages = u64::from(messages);
+        let messages = u64::from(entry.message_count());
         self.verifier.delivered_entry(consumer, messages);
         let mut run: Option<Run> = None;
-        for payload in payloads {
+        for payload in entry.messages().map(|message| message.payload) {
             self.bytes += payload.len() as u64;
             let Some(header) = Header::read(payload) else {
                 self.verifier.delivered(consumer, None);
                 continue;
             };
-            if !self.content.is_intact(&header, payload) {
+            if !is_filled(payload, self.message_bytes) {
                 self.verifier.damaged(consumer);
             }
             match &mut run {
-                Some(run) if run.continues_with(&header) => run.count += 1,
+                Some(run) if run.first.nth(run.count) == header => run.count += 1,
                 _ => {
                     self.end_run(consumer, run, now_ns);
                     run = Some(Run {
@@ -147,20 +86,40 @@ impl Recorder {
         if ns == self.repeated_ns {
             self.repeated += count;
         } else {
-            self.end_to_end.record_n(self.repeated_ns, self.repeated);
+            self.flush();
             (self.repeated_ns, self.repeated) = (ns, count);
+            if now_ns >= self.timeline.ends_ns() {
+                self.timeline.cut(self.totals());
+            }
         }
     }
 
     /// Adds the pending run of latencies to the histogram.
+    #[inline]
     pub(crate) fn flush(&mut self) {
+        self.timeline
+            .record_deliveries(self.repeated_ns, self.repeated);
         self.end_to_end.record_n(self.repeated_ns, self.repeated);
         (self.repeated_ns, self.repeated) = (0, 0);
     }
 
-    /// Resets the measurements but not the verifier.
+    fn totals(&self) -> Totals {
+        Totals {
+            published: self.verifier.published_total(),
+            backlog: self.verifier.outstanding(),
+        }
+    }
+
+    /// Returns the intervals since the first [`Recorder::reset`].
+    pub(crate) fn finish_timeline(&mut self) -> Vec<Point> {
+        self.flush();
+        self.timeline.finish(self.totals())
+    }
+
+    /// Resets the measurements but not the verifier. The first call starts the timeline.
     pub(crate) fn reset(&mut self) {
         self.flush();
+        self.timeline.start(self.totals());
         self.end_to_end.clear();
         (self.messages, self.bytes) = (0, 0);
     }

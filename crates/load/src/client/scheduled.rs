@@ -6,9 +6,9 @@ use std::{collections::VecDeque, pin::Pin, task::Context};
 use pelton::{Clock, Message, Producer, Receipt};
 use pelton_metrics::Histogram;
 
-use crate::client::recorder::FILL;
 use crate::error::LoadError;
 use crate::verify::Verifier;
+use crate::workload::payload::FILL;
 use crate::workload::payload::Header;
 use crate::workload::schedule::Schedule;
 

@@ -9,9 +9,9 @@ use std::{
 use pelton::{Clock, Message, Producer, Receipt, Topic, TrySendError};
 use pelton_metrics::Histogram;
 
-use crate::client::recorder::FILL;
 use crate::error::LoadError;
 use crate::verify::Verifier;
+use crate::workload::payload::FILL;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
 /// Maximum entries in a producer's queue. The crossbeam baseline uses the same capacity.

@@ -75,6 +75,18 @@ pub struct Comparison {
     pub others: f64,
     /// Range of the accepted ratios, relative to their median.
     pub spread: f64,
+    /// The relative variation of the ratio over all rounds, if there are enough of them.
+    pub ratio_noise: Option<f64>,
+}
+
+/// Returns half the range of `samples`, relative to their median. The highest and the lowest tenth
+/// do not count, and fewer than three samples give no result.
+pub(crate) fn noise_of(samples: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut sorted = Vec::from_iter(samples);
+    sorted.sort_by(f64::total_cmp);
+    let middle = median(sorted.iter().copied()).filter(|&it| it > 0.0 && sorted.len() >= 3)?;
+    let trimmed = sorted.len() / 10;
+    Some((sorted[sorted.len() - 1 - trimmed] - sorted[trimmed]) / 2.0 / middle)
 }
 
 impl Comparison {
@@ -140,6 +152,7 @@ impl Comparison {
             noisy: usable.len() - quiet.len(),
             others: usable.iter().map(|round| round.others).sum::<f64>() / usable.len() as f64,
             spread: (high - low) / ratio,
+            ratio_noise: noise_of(usable.iter().map(|round| round.measured / round.baseline)),
         })
     }
 

@@ -5,62 +5,50 @@ use std::fmt::Write as _;
 use pelton_metrics::Histogram;
 
 use crate::report::hgrm;
+use crate::report::plot::{Curve, Plot, Scale};
 use crate::report::table;
 use crate::report::{Part, Report};
+use crate::timeline::Point;
 use crate::units;
 
 const STYLE: &str = "\
-:root{color-scheme:light dark;--ink:#1d2733;--soft:#5b6875;--line:#d5dbe1;--paper:#fff;--bad:#b3261e;\
---c0:#0072b2;--c1:#d55e00;--c2:#009e73;--c3:#cc79a7;--c4:#b08900;--c5:#56b4e9}\
-@media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--soft:#98a4b0;--line:#36414c;--paper:#14191f;--bad:#ff8a80;\
---c0:#56b4e9;--c1:#f0904a;--c2:#2fc99a;--c3:#e3a5c7;--c4:#e5c04b;--c5:#8fd0f5}}\
+:root{color-scheme:light dark;--ink:#1d2733;--soft:#5b6875;--line:#d5dbe1;--paper:#fff;--bad:#b3261e;--warn:#b08900}\
+@media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--soft:#98a4b0;--line:#36414c;--paper:#14191f;--bad:#ff8a80}}\
 body{margin:2rem auto;max-width:60rem;padding:0 1rem;background:var(--paper);color:var(--ink);\
 font:16px/1.5 system-ui,sans-serif}\
 h1{font-size:1.5rem}h2{font-size:1.15rem;margin:2rem 0 .2rem}p{margin:.2rem 0}.soft{color:var(--soft)}\
 .bad{color:var(--bad);font-weight:600}table{border-collapse:collapse;font-variant-numeric:tabular-nums;margin:.6rem 0}\
 th,td{padding:.15rem .8rem .15rem 0;text-align:right;border-bottom:1px solid var(--line)}\
 th{color:var(--soft);font-weight:500}th:first-child,td:first-child{text-align:left}\
-.wide{overflow-x:auto}svg{width:100%;height:auto;margin:1rem 0}svg text{fill:var(--soft);font-size:13px}";
+.wide{overflow-x:auto}svg{width:100%;height:auto;margin:1rem 0}\
+.warning{border-left:4px solid var(--warn);padding:.2rem .6rem;margin:.4rem 0}";
 
 impl Report {
-    /// Renders a page with a percentile plot, all results and the verdict.
+    /// Renders a page with the verdict and warnings first, then plots and all results.
     #[must_use]
     pub fn html(&self) -> String {
         let mut body = String::new();
-        let title = format!("pelton bench {}", self.scenario);
-        let _ = write!(body, "<h1>{}</h1>", escape(&title));
-        let facts = format!(
-            "{} engine, {} shard{}",
-            self.target,
-            self.shards,
-            if self.shards == 1 { "" } else { "s" }
-        );
-        let _ = write!(body, "<p class=soft>{}</p>", escape(&facts));
-        if let Some(text) = self.busy_text() {
-            let _ = write!(body, "<p class=soft>{text}</p>");
+        let facts = match &*self.target {
+            "embedded" => format!(
+                "embedded engine, {}",
+                units::many(self.shards as u64, "shard")
+            ),
+            server => format!("server at {server}"),
+        };
+        for text in [facts].into_iter().chain(self.busy_text()) {
+            let _ = write!(body, "<p class=soft>{}</p>", escape(&text));
         }
-        let violations = self.violations();
-        if violations.is_empty() {
-            body.push_str("<p>Nothing lost, duplicated or out of order; no permit overrun.</p>");
-        }
-        for violation in violations {
-            let _ = write!(body, "<p class=bad>BROKEN: {}</p>", escape(&violation));
-        }
-        body.push_str(&plot(&self.series()));
+        body += &findings(&self.violations(), &self.warnings());
         for part in &self.parts {
             part_html(&mut body, part);
         }
+        body += &inline(percentile_plot(&self.series()));
         body.push_str("<h2>Host</h2><div class=wide><table>");
         for (fact, value) in &self.host {
             let _ = write!(body, "<tr><td>{}<td>{}", escape(fact), escape(value));
         }
         body.push_str("</table></div>");
-        format!(
-            "<!doctype html><html lang=en><meta charset=utf-8>\
-             <meta name=viewport content=\"width=device-width,initial-scale=1\">\
-             <title>{}</title><style>{STYLE}</style><body>{body}</body></html>\n",
-            escape(&title)
-        )
+        page(&format!("pelton bench {}", self.scenario), &body)
     }
 
     fn series(&self) -> Vec<(String, &Histogram)> {
@@ -78,6 +66,40 @@ impl Report {
     }
 }
 
+/// Wraps `body` in a page.
+pub(crate) fn page(title: &str, body: &str) -> String {
+    let title = escape(title);
+    format!(
+        "<!doctype html><html lang=en><meta charset=utf-8>\
+         <meta name=viewport content=\"width=device-width,initial-scale=1\">\
+         <title>{title}</title><style>{STYLE}</style><body><h1>{title}</h1>{body}</body></html>\n"
+    )
+}
+
+/// Renders the verdict and the warnings.
+pub(crate) fn findings(violations: &[String], warnings: &[String]) -> String {
+    let mut html = String::new();
+    if violations.is_empty() {
+        html.push_str("<p>Nothing lost, duplicated or out of order; no permit overrun.</p>");
+    }
+    for violation in violations {
+        let _ = write!(html, "<p class=bad>BROKEN: {}</p>", escape(violation));
+    }
+    for warning in warnings {
+        let _ = write!(
+            html,
+            "<p class=warning><b>Warning:</b> {}</p>",
+            escape(warning)
+        );
+    }
+    html
+}
+
+/// Turns an SVG document into an element, which needs no namespace.
+pub(crate) fn inline(svg: String) -> String {
+    svg.replacen("xmlns=\"http://www.w3.org/2000/svg\"", "role=img", 1)
+}
+
 fn part_html(body: &mut String, part: &Part) {
     let _ = write!(
         body,
@@ -86,6 +108,7 @@ fn part_html(body: &mut String, part: &Part) {
         escape(&part.title),
         escape(part.description)
     );
+    body.extend(time_plots(&part.timeline).map(inline));
     if part.latencies().next().is_some() {
         body.push_str("<div class=wide><table><tr><th>latency");
         for head in ["p50", "p90", "p99", "p99.9", "p99.99", "max", "samples"] {
@@ -105,10 +128,6 @@ fn part_html(body: &mut String, part: &Part) {
         .for_each(|(label, value)| paragraph(label, value));
     for comparison in &part.comparisons {
         paragraph("ratio", &comparison.summary());
-        comparison
-            .noise()
-            .iter()
-            .for_each(|noise| paragraph("note", noise));
     }
     part.lag
         .summary()
@@ -141,110 +160,66 @@ fn latency_row(body: &mut String, label: &str, histogram: &Histogram) {
     let _ = write!(body, "<td>{}", units::count(summary.count));
 }
 
-/// Plot size and margins in SVG units.
-const WIDTH: f64 = 900.0;
-const HEIGHT: f64 = 380.0;
-const LEFT: f64 = 70.0;
-const RIGHT: f64 = 20.0;
-const TOP: f64 = 30.0;
-const BOTTOM: f64 = 45.0;
-
-/// Plots latency by percentile, with logarithmic axes to show the tail.
-fn plot(series: &[(String, &Histogram)]) -> String {
-    let curves: Vec<(&str, Vec<hgrm::Point>)> = series
-        .iter()
-        .map(|(label, histogram)| (label.as_str(), hgrm::points(histogram)))
-        .filter(|(_, points)| !points.is_empty())
-        .collect();
-    if curves.is_empty() {
-        return String::new();
-    }
-    let all = || curves.iter().flat_map(|(_, points)| points);
-    // Round the axis to whole decades, at least one.
-    let low = all()
-        .map(|p| (p.value_ns.max(1) as f64).log10())
-        .fold(f64::MAX, f64::min)
-        .floor();
-    let high = all()
-        .map(|p| (p.value_ns.max(1) as f64).log10())
-        .fold(low + 1.0, f64::max)
-        .ceil();
-    let nines = all().map(nines).fold(2.0, f64::max).ceil();
-    let x = |nines_here: f64| LEFT + nines_here / nines * (WIDTH - LEFT - RIGHT);
-    let y = |log10: f64| HEIGHT - BOTTOM - (log10 - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
-
-    let mut svg = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=img aria-label=\"latency by percentile\">"
-    );
-    let mut decade = low;
-    while decade <= high {
-        let _ = write!(
-            svg,
-            "<path d=\"M{LEFT} {0:.1}H{1}\" stroke=\"var(--line)\"/>\
-             <text x={2} y={3:.1} text-anchor=end>{4}</text>",
-            y(decade),
-            WIDTH - RIGHT,
-            LEFT - 8.0,
-            y(decade) + 4.0,
-            units::duration(10_f64.powf(decade) as u64)
-        );
-        decade += 1.0;
-    }
-    let mut tick = 0.0;
-    while tick <= nines {
-        let _ = write!(
-            svg,
-            "<path d=\"M{0:.1} {TOP}V{1}\" stroke=\"var(--line)\"/>\
-             <text x={0:.1} y={2} text-anchor=middle>{3}</text>",
-            x(tick),
-            HEIGHT - BOTTOM,
-            HEIGHT - BOTTOM + 18.0,
-            percentile_label(tick)
-        );
-        tick += 1.0;
-    }
-    for (i, (label, points)) in curves.iter().enumerate() {
-        curve(&mut svg, i, label, points, &x, &y);
-    }
-    let _ = write!(
-        svg,
-        "<text x={LEFT} y={}>percentile</text></svg>",
-        HEIGHT - 8.0
-    );
-    svg
+/// Plots latency and rate over time.
+fn time_plots(timeline: &[Point]) -> impl Iterator<Item = String> {
+    let latency = |label, figure: fn(&Point) -> Option<u64>| {
+        Curve::new(
+            label,
+            timeline
+                .iter()
+                .filter_map(|it| Some((it.end_s(), figure(it)? as f64))),
+        )
+    };
+    let rate = |label, figure: fn(&Point) -> f64| {
+        let whole = timeline.iter().filter(|it| it.is_whole());
+        Curve::new(label, whole.map(|it| (it.end_s(), figure(it))))
+    };
+    let latencies = vec![
+        latency("end to end, p50", |it| it.end_to_end.p50),
+        latency("end to end, p99", |it| it.end_to_end.p99),
+        latency("end to end, max", |it| {
+            (it.end_to_end.count > 0).then_some(it.end_to_end.max)
+        }),
+        latency("receipt, p50", |it| it.receipt.p50),
+        latency("receipt, p99", |it| it.receipt.p99),
+    ];
+    let rates = vec![
+        rate("sent", Point::sent_per_s),
+        rate("received", Point::received_per_s),
+    ];
+    let plots = [
+        ("Latency over time", Scale::Latency, latencies),
+        ("Rate over time", Scale::Rate, rates),
+    ];
+    plots.into_iter().map(|(title, scale, curves)| {
+        let x_label = &|seconds: f64| format!("{} s", (seconds * 1e3).round() / 1e3);
+        Plot {
+            title,
+            x_label,
+            scale,
+            curves,
+        }
+        .svg()
+    })
 }
 
-fn curve(
-    svg: &mut String,
-    i: usize,
-    label: &str,
-    points: &[hgrm::Point],
-    x: &dyn Fn(f64) -> f64,
-    y: &dyn Fn(f64) -> f64,
-) {
-    let colour = format!("var(--c{})", i % 6);
-    // Colours repeat after six curves, so later ones are dashed.
-    let dash = if i < 6 {
-        ""
-    } else {
-        " stroke-dasharray=\"6 4\""
+/// Plots latency by percentile, with logarithmic axes to show the tail.
+fn percentile_plot(series: &[(String, &Histogram)]) -> String {
+    let curve = |(label, histogram): &(String, &Histogram)| {
+        Curve::new(
+            label,
+            hgrm::points(histogram)
+                .iter()
+                .map(|it| (nines(it), it.value_ns as f64)),
+        )
     };
-    let mut path = String::new();
-    for (n, point) in points.iter().enumerate() {
-        let command = if n == 0 { 'M' } else { 'L' };
-        let log10 = (point.value_ns.max(1) as f64).log10();
-        let _ = write!(path, "{command}{:.1} {:.1}", x(nines(point)), y(log10));
-    }
-    let label = escape(label);
-    let _ = write!(
-        svg,
-        "<path d=\"{path}\" fill=none stroke=\"{colour}\" stroke-width=2{dash}><title>{label}</title></path>\
-         <rect x={0} y={1} width=12 height=3 fill=\"{colour}\"/><text x={2} y={3}>{label}</text>",
-        LEFT + 12.0,
-        TOP + 12.0 + 18.0 * i as f64,
-        LEFT + 30.0,
-        TOP + 18.0 + 18.0 * i as f64,
-    );
+    let plot = Plot {
+        title: "Latency by percentile",
+        x_label: &percentile_label,
+        scale: Scale::Latency,
+        curves: series.iter().map(curve).collect(),
+    };
+    plot.svg()
 }
 
 /// Maps 0% to 0, 90% to 1 and 99% to 2. The maximum is placed half a sample below 100%.
@@ -255,6 +230,7 @@ fn nines(point: &hgrm::Point) -> f64 {
 
 fn percentile_label(nines: f64) -> String {
     match nines as u32 {
+        _ if nines.fract() != 0.0 => String::new(),
         0 => "0 %".into(),
         1 => "90 %".into(),
         2 => "99 %".into(),
@@ -282,13 +258,17 @@ mod tests {
         for forbidden in ["<script", "http://", "https://", "src=", "NaN", "inf"] {
             assert!(!page.contains(forbidden), "{forbidden}");
         }
-        assert_eq!(
-            page.matches("<title>").count(),
-            3,
-            "the page's and one per curve"
-        );
         assert!(page.contains("first: end to end") && page.contains("second: end to end"));
         assert!(page.contains("99.99 %"));
+    }
+
+    #[test]
+    fn warnings_come_before_the_results() {
+        let mut report = example(2);
+        report.parts[1].warnings.push("<doubt>".into());
+        let page = report.html();
+        let warning = page.find("second: &lt;doubt&gt;").unwrap();
+        assert!(warning < page.find("<h2>").unwrap() && warning < page.find("<svg").unwrap());
     }
 
     #[test]

@@ -1,21 +1,22 @@
-//! Benchmark results and their JSON form. Submodules render the other formats.
-//!
-//! In JSON schema 1, durations are integer nanoseconds, rates are per second, and ratios divide an
-//! engine result by a baseline. Unmeasured values and quantiles with fewer than 10 samples above
-//! them are `null`.
+//! Benchmark results. Submodules render them.
 
 pub(crate) mod compare;
 pub(crate) mod hgrm;
+pub(crate) mod hlog;
 pub(crate) mod html;
-mod table;
+pub(crate) mod json;
+pub(crate) mod plot;
+pub(crate) mod table;
 
 use std::collections::BTreeMap;
 
-use pelton_metrics::{Histogram, Stages, Summary};
+use pelton::Trace;
+use pelton_metrics::{Histogram, Stages};
 use serde::Serialize;
 
 use crate::DIGITS;
 use crate::report::compare::Comparison;
+use crate::timeline::Point;
 use crate::verify::Verdict;
 use crate::workload::schedule::Lag;
 
@@ -58,6 +59,12 @@ pub struct Part {
     pub comparisons: Vec<Comparison>,
     /// The generator's schedule lag.
     pub lag: Lag,
+    /// The figures of each second, if the scenario records them.
+    pub timeline: Vec<Point>,
+    /// The rate of each round or second, which shows its noise.
+    pub rate_samples: Vec<f64>,
+    /// Reasons to doubt the results, or things left to do.
+    pub warnings: Vec<String>,
     /// Remarks for the reader.
     pub notes: Vec<String>,
     /// Additional results, formatted for display.
@@ -71,6 +78,9 @@ pub struct Part {
 }
 
 impl Part {
+    pub(crate) const CLOSED_LOOP: &str =
+        "closed loop: latencies include time in full queues; use --rate to measure at a fixed rate";
+
     /// Creates an empty part.
     #[must_use]
     pub fn new(name: &'static str, durability: &'static str) -> Part {
@@ -94,12 +104,38 @@ impl Part {
             stages: Stages::new(DIGITS),
             comparisons: Vec::new(),
             lag: Lag::new(),
+            timeline: Vec::new(),
+            rate_samples: Vec::new(),
+            warnings: Vec::new(),
             notes: Vec::new(),
             figures: Vec::new(),
             numbers: Vec::new(),
             broken: Vec::new(),
             cpu: Cpu::default(),
         }
+    }
+
+    /// Sets the rates for what was delivered in `seconds`, which is 0 if the run was stopped first.
+    pub(crate) fn set_rates(&mut self, messages: u64, bytes: u64, seconds: f64) {
+        let per_s = |count: u64| {
+            if seconds > 0.0 {
+                count as f64 / seconds
+            } else {
+                0.0
+            }
+        };
+        (self.seconds, self.achieved_per_s, self.bytes_per_s) =
+            (seconds, per_s(messages), per_s(bytes));
+    }
+
+    /// Iterates over all of the part's warnings, including those about lag and noise.
+    fn all_warnings(&self) -> impl Iterator<Item = String> {
+        let lag = self.lag.summary().filter(|_| self.lag.fell_behind());
+        let noise = self
+            .comparisons
+            .iter()
+            .filter_map(|it| Some(format!("{}: {}", it.what, it.noise()?)));
+        self.warnings.iter().cloned().chain(lag).chain(noise)
     }
 
     /// Iterates over the stages with nonzero time.
@@ -197,6 +233,8 @@ pub struct Report {
     pub limits: Limits,
     /// The host report's values by name.
     pub host: BTreeMap<String, String>,
+    /// The flight recorder's trace of the last engine, if it was requested.
+    pub trace: Option<Trace>,
 }
 
 impl Report {
@@ -206,6 +244,21 @@ impl Report {
         let mut found = self.verdict().violations();
         found.extend(self.parts.iter().flat_map(|part| part.broken.clone()));
         found
+    }
+
+    /// Lists the reasons to doubt the results, and what is left to do.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let interrupted = self
+            .interrupted
+            .then(|| "stopped early; results are partial".to_owned());
+        let of_parts = self.parts.iter().flat_map(|part| {
+            part.all_warnings().map(|text| match self.parts.len() {
+                1 => text,
+                _ => format!("{}: {text}", part.name),
+            })
+        });
+        interrupted.into_iter().chain(of_parts).collect()
     }
 
     /// Returns the combined verdict of all parts.
@@ -235,210 +288,6 @@ impl Report {
                 .latencies()
                 .next()
                 .or_else(|| self.parts.iter().find_map(|part| part.latencies().next())),
-        }
-    }
-
-    /// Renders the report as a newline-terminated JSON object.
-    ///
-    /// With several parts, the top level has the summed message counts, the first available
-    /// latencies and the headline part's rate. `parts` holds an object of the same shape for each.
-    #[must_use]
-    pub fn json(&self) -> String {
-        let headline = &self.parts[self.headline];
-        let mut object = self.object(headline, self.scenario);
-        let verdict = self.verdict();
-        object.messages = Messages::of(&verdict);
-        object.seconds = self.parts.iter().map(|part| part.seconds).sum();
-        object.ratio = self.parts.iter().flat_map(ratios).collect();
-        object.host = Some(&self.host);
-        object.interrupted = self.interrupted;
-        let first = |pick: fn(&Part) -> &Histogram| self.parts.iter().map(pick).find_map(summary);
-        object.latency_ns.end_to_end = first(|part| &part.end_to_end);
-        object.latency_ns.publish_receipt = first(|part| &part.publish_receipt);
-        object.latency_ns.control = first(|part| &part.control);
-        if self.parts.len() > 1 {
-            let parts = self.parts.iter().map(|part| self.object(part, part.name));
-            object.parts = parts.collect();
-        }
-        let mut text = serde_json::to_string_pretty(&object)
-            .expect("numbers, strings and maps with string keys");
-        text.push('\n');
-        text
-    }
-
-    fn object<'a>(&'a self, part: &'a Part, name: &'a str) -> Object<'a> {
-        Object {
-            schema: 1,
-            scenario: name,
-            target: &self.target,
-            shards: self.shards,
-            durability: part.durability,
-            input: self.input.as_deref(),
-            busy_threads: (self.busy_threads > 0).then_some(self.busy_threads),
-            interrupted: false,
-            seconds: part.seconds,
-            messages: Messages::of(&part.verdict),
-            rate: Rate {
-                offered_per_s: part.offered_per_s,
-                achieved_per_s: part.achieved_per_s,
-                bytes_per_s: part.bytes_per_s,
-            },
-            latency_ns: LatencyNs {
-                end_to_end: summary(&part.end_to_end),
-                publish_receipt: summary(&part.publish_receipt),
-                control: summary(&part.control),
-                stages: part
-                    .stages
-                    .iter()
-                    .filter_map(|(stage, histogram)| Some((stage.name(), summary(histogram)?)))
-                    .collect(),
-                pause: summary(&part.pause),
-                others: part
-                    .others
-                    .iter()
-                    .filter_map(|(label, histogram)| Some((*label, summary(histogram)?)))
-                    .collect(),
-            },
-            moves: part.moves,
-            limits: self.limits,
-            ratio: ratios(part).collect(),
-            figures: part
-                .numbers
-                .iter()
-                .map(|(name, number)| (name.as_str(), *number))
-                .collect(),
-            cpu: part.cpu,
-            host: None,
-            parts: Vec::new(),
-        }
-    }
-}
-
-fn ratios(part: &Part) -> impl Iterator<Item = (&'static str, f64)> {
-    part.comparisons
-        .iter()
-        .map(|comparison| (comparison.name, comparison.ratio))
-}
-
-fn summary(histogram: &Histogram) -> Option<Quantiles> {
-    (histogram.count() > 0).then(|| histogram.summary().into())
-}
-
-#[derive(Serialize)]
-struct Object<'a> {
-    schema: u32,
-    scenario: &'a str,
-    target: &'a str,
-    shards: usize,
-    durability: &'a str,
-    input: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    busy_threads: Option<usize>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    interrupted: bool,
-    seconds: f64,
-    messages: Messages,
-    rate: Rate,
-    latency_ns: LatencyNs,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    moves: Option<Moves>,
-    limits: Limits,
-    ratio: BTreeMap<&'static str, f64>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    figures: BTreeMap<&'a str, f64>,
-    cpu: Cpu,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    host: Option<&'a BTreeMap<String, String>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    parts: Vec<Object<'a>>,
-}
-
-/// Message counts. `delivered` and `acked` are normalized to one subscription, so they equal
-/// `published` in a correct run.
-#[derive(Serialize)]
-struct Messages {
-    published: u64,
-    delivered: u64,
-    acked: u64,
-    lost: u64,
-    duplicated: u64,
-    out_of_order: u64,
-    permit_overrun_max: u64,
-}
-
-impl Messages {
-    fn of(verdict: &Verdict) -> Messages {
-        // Subtract the shortfall instead of dividing, so that one missing message is visible.
-        let per_subscription = |count: u64| {
-            let missing = verdict.expected.saturating_sub(count);
-            verdict.published.saturating_sub(missing)
-        };
-        Messages {
-            published: verdict.published,
-            delivered: per_subscription(verdict.delivered),
-            acked: per_subscription(verdict.acked),
-            lost: verdict.lost,
-            duplicated: verdict.duplicated,
-            out_of_order: verdict.out_of_order,
-            permit_overrun_max: verdict.permit_overrun_max,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct Rate {
-    offered_per_s: Option<f64>,
-    achieved_per_s: f64,
-    bytes_per_s: f64,
-}
-
-#[derive(Serialize)]
-struct LatencyNs {
-    end_to_end: Option<Quantiles>,
-    publish_receipt: Option<Quantiles>,
-    control: Option<Quantiles>,
-    stages: BTreeMap<&'static str, Quantiles>,
-    /// Pause times of moved topics.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pause: Option<Quantiles>,
-    /// Keyed by table label.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    others: BTreeMap<&'static str, Quantiles>,
-}
-
-#[derive(Serialize)]
-struct Quantiles {
-    count: u64,
-    min: u64,
-    p50: Option<u64>,
-    p90: Option<u64>,
-    p99: Option<u64>,
-    p999: Option<u64>,
-    p9999: Option<u64>,
-    max: u64,
-}
-
-impl From<Summary> for Quantiles {
-    fn from(summary: Summary) -> Quantiles {
-        let Summary {
-            count,
-            min,
-            p50,
-            p90,
-            p99,
-            p999,
-            p9999,
-            max,
-        } = summary;
-        Quantiles {
-            count,
-            min,
-            p50,
-            p90,
-            p99,
-            p999,
-            p9999,
-            max,
         }
     }
 }
@@ -493,112 +342,7 @@ pub(crate) mod tests {
                 ..Limits::default()
             },
             host: [("kernel".to_owned(), "6.18".to_owned())].into(),
+            trace: None,
         }
-    }
-
-    #[test]
-    fn json_keys_and_order_are_stable() {
-        let text = example(1).json();
-        let value: serde_json::Value = serde_json::from_str(&text).unwrap();
-        let mut at = 0;
-        for key in [
-            "schema",
-            "scenario",
-            "target",
-            "shards",
-            "durability",
-            "input",
-            "seconds",
-            "messages",
-            "rate",
-            "latency_ns",
-            "limits",
-            "ratio",
-            "cpu",
-            "host",
-        ] {
-            let found = text
-                .find(&format!("\n  \"{key}\": "))
-                .unwrap_or_else(|| panic!("{key}"));
-            assert!(found >= at, "{key} is out of place");
-            at = found;
-        }
-        assert_eq!(value.as_object().unwrap().len(), 14, "and no others");
-        let keys = |v: &serde_json::Value| {
-            v.as_object()
-                .unwrap()
-                .keys()
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
-        assert_eq!(
-            keys(&value["messages"]),
-            "acked delivered duplicated lost out_of_order permit_overrun_max published"
-        );
-        assert_eq!(
-            keys(&value["rate"]),
-            "achieved_per_s bytes_per_s offered_per_s"
-        );
-        assert_eq!(
-            keys(&value["latency_ns"]),
-            "control end_to_end publish_receipt stages"
-        );
-        assert_eq!(
-            keys(&value["latency_ns"]["end_to_end"]),
-            "count max min p50 p90 p99 p999 p9999"
-        );
-        assert_eq!(
-            keys(&value["limits"]),
-            "crossbeam_pipeline_per_s fdatasync_ns_p50 loopback_rtt_ns_p50 read_bytes_per_s \
-             ring_per_s ring_rtt_noisy ring_rtt_ns_p50 write_bytes_per_s"
-        );
-        assert_eq!(
-            keys(&value["cpu"]),
-            "server_ns_per_message shard_busy_ns_per_message voluntary_switches wakeups"
-        );
-        assert_eq!(value["ratio"]["first_vs_ring"], 2.0);
-        assert_eq!(value["limits"]["read_bytes_per_s"], serde_json::Value::Null);
-    }
-
-    #[test]
-    fn json_reports_interruption() {
-        let mut report = example(1);
-        report.interrupted = true;
-        let value: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-        assert_eq!(value["interrupted"], true);
-    }
-
-    #[test]
-    fn several_parts_sum_their_messages_and_keep_their_own_objects() {
-        let value: serde_json::Value = serde_json::from_str(&example(2).json()).unwrap();
-        assert_eq!(value["messages"]["published"], 200);
-        assert_eq!(value["messages"]["delivered"], 200);
-        assert_eq!(value["rate"]["achieved_per_s"], 2e6);
-        // Latencies come from the first part that has them; histograms are not merged.
-        assert_eq!(value["latency_ns"]["end_to_end"]["max"], 100_000);
-        assert_eq!(value["parts"][1]["scenario"], "second");
-        assert_eq!(
-            value["parts"][1]["latency_ns"]["end_to_end"]["max"],
-            200_000
-        );
-        assert_eq!(value["ratio"].as_object().unwrap().len(), 2);
-    }
-
-    #[test]
-    fn one_missing_message_is_visible_with_ten_subscriptions() {
-        let verdict = Verdict {
-            published: 50,
-            expected: 500,
-            delivered: 499,
-            acked: 500,
-            lost: 1,
-            ..Verdict::default()
-        };
-        let messages = Messages::of(&verdict);
-        assert_eq!(
-            (messages.published, messages.delivered, messages.acked),
-            (50, 49, 50)
-        );
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use pelton_metrics::{Histogram, Summary};
 
 use crate::report::{Part, Report};
+use crate::text::printable;
 use crate::units;
 use crate::verify::Verdict;
 
@@ -30,6 +31,9 @@ impl Report {
             out.push('\n');
         }
         self.limits_line(&mut out);
+        if self.parts.len() > 1 {
+            self.summary(&mut out);
+        }
         if let Some(text) = self.busy_text() {
             line(&mut out, "busy host", &text);
         }
@@ -37,8 +41,46 @@ impl Report {
             let text = "stopped early; results are partial";
             line(&mut out, "interrupted", &format!("{YELLOW}{text}{PLAIN}"));
         }
-        self.verdict_line(&mut out);
+        verdict_lines(&mut out, &self.violations());
         out
+    }
+
+    /// Appends a line for each part, within 80 columns.
+    fn summary(&self, out: &mut String) {
+        let _ = writeln!(
+            out,
+            "\n{BOLD}{:22}{:>14}{:>9}{:>9}  against this machine{PLAIN}",
+            "summary", "rate", "p50", "p99"
+        );
+        for part in &self.parts {
+            let latency = |per_10_000| {
+                let ns = part
+                    .latencies()
+                    .next()
+                    .and_then(|(_, it)| it.quantile(per_10_000));
+                ns.map_or_else(|| "-".to_owned(), units::duration)
+            };
+            let ratio = part.comparisons.first().map_or(String::new(), |it| {
+                let baseline = it
+                    .name
+                    .rsplit("_vs_")
+                    .next()
+                    .unwrap_or_default()
+                    .replace('_', " ");
+                let doubt = if it.noise().is_some() { "?" } else { "" };
+                format!("{}{doubt} {baseline}", units::ratio(it.ratio))
+            });
+            let (rate, p50, p99) = (
+                units::rate(part.achieved_per_s, "msg"),
+                latency(5_000),
+                latency(9_900),
+            );
+            let _ = writeln!(out, "{:22}{rate:>14}{p50:>9}{p99:>9}  {ratio}", part.name);
+        }
+        let _ = writeln!(
+            out,
+            "{DIM}At the maximum rate, latency is mostly queueing. A ratio with ? was noisy.{PLAIN}"
+        );
     }
 
     fn limits_line(&self, out: &mut String) {
@@ -73,27 +115,37 @@ impl Report {
             line(out, "this machine", &items.join(", "));
         }
     }
+}
 
-    fn verdict_line(&self, out: &mut String) {
-        let violations = self.violations();
-        if violations.is_empty() {
-            let text = format!(
-                "{GREEN}nothing lost, duplicated or out of order; no permit overrun{PLAIN}"
-            );
-            line(out, "verdict", &text);
-        }
-        for violation in violations {
-            line(
-                out,
-                "verdict",
-                &format!("{RED}{BOLD}BROKEN{PLAIN}{RED}: {violation}{PLAIN}"),
-            );
-        }
+pub(crate) fn verdict_lines(out: &mut String, violations: &[String]) {
+    if violations.is_empty() {
+        let text = "nothing lost, duplicated or out of order; no permit overrun";
+        let _ = writeln!(out, "verdict: {GREEN}{text}{PLAIN}");
+    }
+    for violation in violations {
+        let _ = writeln!(
+            out,
+            "verdict: {RED}{BOLD}BROKEN{PLAIN}{RED}: {}{PLAIN}",
+            printable(violation)
+        );
     }
 }
 
+pub(crate) fn warning_line(out: &mut String, warning: &str) {
+    line(
+        out,
+        "warning",
+        &format!("{YELLOW}{}{PLAIN}", printable(warning)),
+    );
+}
+
 fn part_table(out: &mut String, part: &Part) {
-    let _ = writeln!(out, "{BOLD}{}{PLAIN}  {}", part.name, part.title);
+    let _ = writeln!(
+        out,
+        "{BOLD}{}{PLAIN}  {}",
+        part.name,
+        printable(&part.title)
+    );
     if !part.description.is_empty() {
         let _ = writeln!(out, "{DIM}{}{PLAIN}", part.description);
     }
@@ -105,6 +157,12 @@ fn part_table(out: &mut String, part: &Part) {
         let _ = writeln!(out, "{:>14}{PLAIN}", "samples");
         for (label, histogram) in part.latencies() {
             latency_row(out, label, histogram);
+        }
+        if part.stages_with_time().next().is_some() {
+            let _ = writeln!(
+                out,
+                "{DIM}  where sampled entries spent their time in the shard:{PLAIN}"
+            );
         }
         for (stage, histogram) in part.stages_with_time() {
             latency_row(out, &format!("  stage {stage}"), histogram);
@@ -130,8 +188,11 @@ fn part_table(out: &mut String, part: &Part) {
     }
     cpu_line(out, part);
     for note in &part.notes {
-        line(out, "note", note);
+        line(out, "note", &printable(note));
     }
+    part.warnings
+        .iter()
+        .for_each(|warning| warning_line(out, warning));
     line(out, "checked", &checked_text(&part.verdict));
 }
 
@@ -245,6 +306,22 @@ mod tests {
         ] {
             assert!(table.contains(expected), "{expected:?} is not in\n{table}");
         }
+    }
+
+    #[test]
+    fn several_parts_end_with_a_summary_that_fits_one_screen() {
+        let table = example(2).table();
+        let plain = String::from_iter(
+            table
+                .split('\x1b')
+                .map(|it| it.split_once('m').map_or(it, |it| it.1)),
+        );
+        let summary = &plain[plain.find("summary").unwrap()..];
+        assert!(
+            summary.contains("second                  2.00 M msg/s   100 us   198 us  2.00 x ring"),
+            "{summary}"
+        );
+        assert!(summary.lines().count() < 24 && summary.lines().all(|line| line.len() <= 80));
     }
 
     #[test]

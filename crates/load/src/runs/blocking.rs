@@ -3,7 +3,7 @@
 
 use std::{thread, time::Duration};
 
-use pelton_metrics::Histogram;
+use pelton_metrics::{Histogram, Summary};
 
 use crate::DIGITS;
 use crate::baseline::commit::RawLog;
@@ -11,7 +11,8 @@ use crate::bench::{Bench, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::runs::paced::{Limit, Paced};
-use crate::runs::target::Target;
+use crate::runs::session::{Session, Target};
+use crate::scenario::Server;
 use crate::units;
 use crate::workload::schedule::Schedule;
 use crate::workload::wait::STOP_POLL_NS;
@@ -22,11 +23,14 @@ const RATE_PER_S: u64 = 1_000;
 const WARM_UP_NS: u64 = 50_000_000;
 
 /// Compares the time from send to receipt with a raw write and fdatasync on the same schedule.
-pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<Part, LoadError> {
+pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Result<Part, LoadError> {
     let options = bench.options;
     let (rate, bytes) = (options.rate.unwrap_or(RATE_PER_S), options.message_bytes());
-    let mut log = RawLog::create(bench.work()?.path())?;
-    let mut target = Target::open(bench, server, options)?;
+    let mut log = match options.baselines {
+        true => Some(RawLog::create(bench.work()?.path())?),
+        false => None,
+    };
+    let mut session = Session::open(bench, Target::Server(server), options)?;
     let mut paced = Paced::new(Limit::Commit, rate, 1, seconds);
     bench.progress("synced: warming up");
     let now_ns = bench.clock.now_ns();
@@ -34,28 +38,34 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<P
         paced.schedule(now_ns),
         now_ns + warm_up_ns(WARM_UP_NS, seconds),
     );
-    time_calls(bench, warm_up, || target.remote.send_and_wait())?;
-    target.remote.receive_backlog()?;
-    target.reset();
+    time_calls(bench, warm_up, || session.driver.send_and_wait())?;
+    session.driver.receive_backlog()?;
+    session.begin()?;
     let (mut receipts, mut measured_ns) = (Histogram::new(DIGITS), 0);
     for n in 1..=paced.rounds() {
         if bench.stopped() {
             break;
         }
         bench.progress(&format!("synced: round {n} of {}", paced.rounds()));
-        let (others, start_ns) = (target.neighbours(), bench.clock.now_ns());
+        let (others, start_ns) = (session.neighbours(), bench.clock.now_ns());
         let round = |now_ns| (paced.schedule(now_ns), paced.end_ns(now_ns));
-        let measured = time_calls(bench, round(start_ns), || target.remote.send_and_wait())?;
+        let measured = time_calls(bench, round(start_ns), || session.driver.send_and_wait())?;
         measured_ns += paced.round_ns(bench.clock.now_ns() - start_ns, bench.stopped());
         // Receiving between rounds checks every message and keeps deliveries out of the timing.
-        target.remote.receive_backlog()?;
-        let raw = time_calls(bench, round(bench.clock.now_ns()), || log.commit(bytes))?;
-        paced.record(&measured, &raw, target.others_share(&others));
+        session.driver.receive_backlog()?;
+        if let Some(log) = &mut log {
+            let raw = time_calls(bench, round(bench.clock.now_ns()), || log.commit(bytes))?;
+            paced.record(&measured, &raw, session.others_share(&others));
+        }
         receipts.merge(&measured);
     }
-    let mut part = target.part("synced, blocking", options, measured_ns as f64 / 1e9)?;
+    let mut part = session.part("synced, blocking", measured_ns as f64 / 1e9)?;
+    part.warnings.extend(session.close());
     // Deliveries were held back, so their latency says nothing about the server.
     part.end_to_end.clear();
+    part.timeline
+        .iter_mut()
+        .for_each(|point| point.end_to_end = Summary::default());
     part.publish_receipt = receipts;
     part.offered_per_s = Some(rate as f64);
     part.title = format!(
@@ -63,7 +73,9 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &str, seconds: f64) -> Result<P
         units::rate(rate as f64, "msg")
     );
     part.description = "time from each send to its receipt; --dir must be on the server's disk";
-    paced.report(&mut part);
+    if options.baselines {
+        paced.report(&mut part);
+    }
     Ok(part)
 }
 

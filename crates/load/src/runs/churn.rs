@@ -6,11 +6,11 @@ use pelton_metrics::Counter;
 use crate::bench::close;
 use crate::bench::{Bench, Shape, part_of};
 use crate::client::embedded::Client;
-use crate::client::recorder::FILL;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::units;
 use crate::verify::Verifier;
+use crate::workload::payload::FILL;
 use crate::workload::payload::HEADER_BYTES;
 use crate::workload::schedule::{Pace, Schedule};
 
@@ -73,7 +73,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, seconds: f64) -> Result<Part, LoadError
     part.verdict = client.recorder.verifier.verdict();
     report(&mut part, &totals, bench.options.message_bytes());
     drop(client);
-    close(bench, engine)?;
+    close(bench, &engine)?;
     Ok(part)
 }
 

@@ -70,7 +70,7 @@ fn run_kind(
         bench.progress(&format!("consumers: {name}, {consumers}"));
         let engine = bench.engine(Durability::Memory, "consumers")?;
         let cost = message_cost_ns(&engine, kind, consumers, &mut part.verdict)?;
-        close(bench, engine)?;
+        close(bench, &engine)?;
         part.figures.push((
             "cost per message",
             format!("{cost:.0} ns of the shard's CPU time with {consumers} consumers"),

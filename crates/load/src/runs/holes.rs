@@ -96,7 +96,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     part.numbers
         .push(("recovery_ms".to_owned(), recovery_ns as f64 / 1e6));
     drop(consumer);
-    close(bench, engine)?;
+    close(bench, &engine)?;
     Ok(part)
 }
 

@@ -15,6 +15,7 @@ mod remote;
 mod replay;
 mod rtt;
 pub(crate) mod runner;
+pub(crate) mod session;
 mod stream;
 mod synced;
-mod target;
+mod workload;

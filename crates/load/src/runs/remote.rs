@@ -1,19 +1,20 @@
 //! Latency and throughput scenarios against a server.
 
-use pelton::Durability;
+use pelton::{Durability, SubscriptionKind};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::{Bench, ROUNDS, warm_up_ns};
-use crate::client::remote::Remote;
+use crate::driver::Driver;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};
-use crate::runs::blocking;
-use crate::runs::target::Target;
-use crate::scenario::{Options, Scenario};
+use crate::runs::session::{Session, Target};
+use crate::runs::{blocking, workload};
+use crate::scenario::{Options, Scenario, Server};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
+use crate::workload::spec::Workload;
 
 /// A rate low enough to avoid queueing while latency is measured.
 const LATENCY_PER_S: u64 = 5_000;
@@ -26,7 +27,7 @@ const WARM_UP_NS: u64 = 200_000_000;
 const FRAMING_BYTES: usize = 80;
 
 /// Returns the scenario's parts and the index of the headline part.
-pub(crate) fn run(bench: &mut Bench<'_>, server: &str) -> Result<(Vec<Part>, usize), LoadError> {
+pub(crate) fn run(bench: &mut Bench<'_>, server: &Server) -> Result<(Vec<Part>, usize), LoadError> {
     let scenarios: &[Scenario] = match &bench.options.scenario {
         Scenario::Mix => &[Scenario::Rtt, Scenario::Throughput, Scenario::Batch],
         one => std::slice::from_ref(one),
@@ -39,33 +40,58 @@ pub(crate) fn run(bench: &mut Bench<'_>, server: &str) -> Result<(Vec<Part>, usi
         }
         let options = Options {
             scenario,
+            workload: preset(scenario),
             ..bench.options.clone()
         };
         parts.push(match scenario {
             Scenario::Rtt => latency(bench, server, &options, seconds)?,
             Scenario::Synced => blocking::run(bench, server, seconds)?,
-            _ => stream(bench, server, &options, seconds)?,
+            _ => workload::run(bench, Target::Server(server), &options, seconds)?,
         });
     }
     let headline = parts.len().saturating_sub(1).min(1);
     Ok((parts, headline))
 }
 
+fn preset(scenario: Scenario) -> Workload {
+    let one_to_one = Workload {
+        window: 10_000,
+        ..Workload::default()
+    };
+    match scenario {
+        Scenario::Shared => Workload {
+            consumers: 100,
+            kind: SubscriptionKind::Shared,
+            ..Workload::default()
+        },
+        Scenario::Fanout => Workload {
+            subscriptions: 10,
+            ..one_to_one
+        },
+        _ => one_to_one,
+    }
+}
+
 /// Compares latency at a low rate with a loopback round trip or, for synced topics, latency with
 /// one message in flight with fdatasync.
 fn latency(
     bench: &mut Bench<'_>,
-    server: &str,
+    server: &Server,
     options: &Options,
     seconds: f64,
 ) -> Result<Part, LoadError> {
     let synced = options.durability() == Durability::Synced;
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut target = Target::open(bench, server, options)?;
-    target.remote.open_window()?;
+    let mut session = Session::open(bench, Target::Server(server), options)?;
+    session.driver.open_windows()?;
     bench.progress("latency: warming up");
-    run_for(&mut target.remote, synced, warm_up_ns(WARM_UP_NS, seconds))?;
-    target.reset();
+    run_for(
+        &mut session.driver,
+        synced,
+        warm_up_ns(WARM_UP_NS, seconds),
+        bench,
+    )?;
+    session.begin()?;
     let (mut all, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
     let (mut rounds, mut busy_ns) = (Vec::new(), 0);
     for n in 1..=ROUNDS {
@@ -73,7 +99,7 @@ fn latency(
             break;
         }
         bench.progress(&format!("latency: round {n} of {ROUNDS}"));
-        let others = target.neighbours();
+        let others = session.neighbours();
         let baseline = match synced {
             true => bench.fdatasync_ns(round_ns / 4)?,
             false => {
@@ -82,25 +108,25 @@ fn latency(
             }
         };
         let start_ns = bench.clock.now_ns();
-        run_for(&mut target.remote, synced, round_ns * 3 / 4)?;
+        run_for(&mut session.driver, synced, round_ns * 3 / 4, bench)?;
         busy_ns += bench.clock.now_ns() - start_ns;
-        let remote = &mut target.remote;
-        let arrived = std::mem::replace(&mut remote.recorder.end_to_end, Histogram::new(DIGITS));
-        let receipted = std::mem::replace(&mut remote.publish_receipt, Histogram::new(DIGITS));
+        let measured = &mut session.driver.measurements;
+        let arrived = std::mem::replace(&mut measured.end_to_end, Histogram::new(DIGITS));
+        let receipted = std::mem::replace(&mut measured.receipt, Histogram::new(DIGITS));
         let compared = if synced { &receipted } else { &arrived };
         if let Some(measured) = compared.quantile(5_000) {
             rounds.push(Round {
                 measured: measured as f64,
                 baseline,
-                others: target.others_share(&others),
+                others: session.others_share(&others),
             });
         }
         all.merge(&arrived);
         receipts.merge(&receipted);
     }
-    target.remote.recorder.end_to_end = all;
-    target.remote.publish_receipt = receipts;
-    let mut part = target.part("latency", options, busy_ns as f64 / 1e9)?;
+    let mut part = session.part("latency", busy_ns as f64 / 1e9)?;
+    part.warnings.extend(session.close());
+    (part.end_to_end, part.publish_receipt) = (all, receipts);
     part.offered_per_s = (!synced).then_some(LATENCY_PER_S as f64);
     part.title = match synced {
         true => format!("one message of {} B in flight", options.message_bytes()),
@@ -126,11 +152,18 @@ fn latency(
     Ok(part)
 }
 
-fn run_for(remote: &mut Remote, one_in_flight: bool, for_ns: u64) -> Result<(), LoadError> {
-    let start_ns = remote.now_ns();
+fn run_for(
+    driver: &mut Driver<'_>,
+    one_in_flight: bool,
+    for_ns: u64,
+    bench: &Bench<'_>,
+) -> Result<(), LoadError> {
+    let start_ns = driver.now_ns();
+    let end_ns = start_ns + for_ns;
     if one_in_flight {
-        while remote.now_ns() - start_ns < for_ns && !remote.stopped() {
-            remote.round_trip()?;
+        while driver.now_ns() < end_ns && !bench.stopped() {
+            driver.run(&mut Schedule::new(Pace::Saturated, 0).at_most(1), end_ns)?;
+            driver.drain()?;
         }
         return Ok(());
     }
@@ -138,46 +171,6 @@ fn run_for(remote: &mut Remote, one_in_flight: bool, for_ns: u64) -> Result<(), 
         messages_per_s: LATENCY_PER_S,
         batch: 1,
     };
-    remote.run(&mut Schedule::new(pace, start_ns), start_ns + for_ns)?;
-    remote.drain()
-}
-
-/// Measures throughput, saturated or at the requested rate.
-fn stream(
-    bench: &mut Bench<'_>,
-    server: &str,
-    options: &Options,
-    seconds: f64,
-) -> Result<Part, LoadError> {
-    let name = options.scenario.name();
-    let mut target = Target::open(bench, server, options)?;
-    target.remote.open_window()?;
-    let pace = |rate: Option<u64>| match rate {
-        None => Pace::Saturated,
-        Some(messages_per_s) => Pace::Rate {
-            messages_per_s,
-            batch: options.batch() as u64,
-        },
-    };
-    for (what, for_ns) in [
-        ("warming up", warm_up_ns(WARM_UP_NS, seconds)),
-        ("measuring", (seconds * 1e9) as u64),
-    ] {
-        bench.progress(&format!("{name}: {what}"));
-        target.reset();
-        let start_ns = target.remote.now_ns();
-        let mut schedule = Schedule::new(pace(options.rate), start_ns);
-        target.remote.run(&mut schedule, start_ns + for_ns)?;
-        target.remote.drain()?;
-    }
-    let seconds = target.remote.measured_s();
-    let mut part = target.part(name, options, seconds)?;
-    part.offered_per_s = options.rate.map(|rate| rate as f64);
-    part.title = match options.batch() {
-        1 => format!("single messages of {} B", options.message_bytes()),
-        n => format!("batches of {n} messages of {} B", options.message_bytes()),
-    };
-    part.description =
-        "messages per second over one connection, published, delivered, checked and acked";
-    Ok(part)
+    driver.run(&mut Schedule::new(pace, start_ns), end_ns)?;
+    driver.drain()
 }

@@ -179,7 +179,7 @@ impl HandlerProbe {
             producer: topic.producer().open().map_err(LoadError::engine)?,
             state,
             _guard: guard,
-            payload: vec![crate::client::recorder::FILL; message_bytes],
+            payload: vec![crate::workload::payload::FILL; message_bytes],
             sent: 0,
             latency: Histogram::new(DIGITS),
         })

@@ -6,6 +6,7 @@ use crate::bench::{Bench, Watch, close};
 use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
+use crate::runs::session::Target;
 use crate::scenario::{Options, Scenario};
 use crate::workload::busy::BusyThreads;
 
@@ -32,7 +33,7 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
     let last = parts.len().checked_sub(1).ok_or(LoadError::Interrupted)?;
     let report = Report {
         scenario: options.scenario.name(),
-        target: options.server.clone().unwrap_or_else(|| "embedded".into()),
+        target: options.target(),
         shards: options.shards(),
         input: options
             .input
@@ -44,6 +45,7 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
         headline: headline.min(last),
         limits: bench.limits,
         host: bench.host(),
+        trace: bench.trace,
     };
     Ok(report)
 }
@@ -51,12 +53,24 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
 /// Returns the scenario's parts and the index of the headline part.
 fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
     let options = bench.options;
-    if let Some(server) = &options.server {
-        return runs::remote::run(bench, server);
-    }
     let seconds = options.seconds();
-    // These scenarios open their own engines.
+    // These scenarios open their own engines, if they need one.
     match options.scenario {
+        Scenario::Run => {
+            let part = on_target(bench, |bench, target| {
+                runs::workload::run(bench, target, options, seconds)
+            });
+            return Ok((vec![part?], 0));
+        }
+        Scenario::Replay => {
+            // Validate the input before creating a directory or a topic.
+            let events = runs::replay::read(options)?;
+            let part = on_target(bench, |bench, target| {
+                runs::replay::run(bench, target, &events)
+            });
+            return Ok((vec![part?], 0));
+        }
+        _ if let Some(server) = &options.server => return runs::remote::run(bench, server),
         Scenario::Mix => return mix(bench, seconds),
         Scenario::KeyChurn => return Ok((vec![runs::churn::run(bench, seconds)?], 0)),
         Scenario::AckHoles => return Ok((vec![runs::holes::run(bench, runs::holes::HOLES)?], 0)),
@@ -68,14 +82,14 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         }
         _ => {}
     }
-    // Validate the input before creating a directory.
-    let events = match options.scenario {
-        Scenario::Replay => Some(runs::replay::read(options)?),
-        _ => None,
-    };
     let engine = bench.engine(options.durability(), "engine")?;
     let (parts, headline) = match options.scenario {
-        Scenario::Mix | Scenario::KeyChurn | Scenario::AckHoles | Scenario::Consumers => {
+        Scenario::Mix
+        | Scenario::KeyChurn
+        | Scenario::AckHoles
+        | Scenario::Consumers
+        | Scenario::Run
+        | Scenario::Replay => {
             unreachable!("done above")
         }
         Scenario::Rtt => (vec![runs::rtt::run(bench, &engine, seconds)?], 0),
@@ -88,14 +102,24 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Control => (vec![runs::control::run(bench, &engine, seconds)?], 0),
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
-        Scenario::Replay => {
-            let events = events.as_ref().expect("read above");
-            (vec![runs::replay::run(bench, &engine, events)?], 0)
-        }
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
     };
-    close(bench, engine)?;
+    close(bench, &engine)?;
     Ok((parts, headline))
+}
+
+/// Calls `run` with the server, or else with a new engine.
+pub(crate) fn on_target<'a, T>(
+    bench: &mut Bench<'a>,
+    run: impl FnOnce(&mut Bench<'a>, Target<'_>) -> Result<T, LoadError>,
+) -> Result<T, LoadError> {
+    let options = bench.options;
+    if let Some(server) = &options.server {
+        return run(bench, Target::Server(server));
+    }
+    let engine = bench.engine(options.durability(), "engine")?;
+    let result = run(bench, Target::Engine(&engine))?;
+    close(bench, &engine).map(|()| result)
 }
 
 fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Part>, LoadError> {
@@ -147,7 +171,7 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
         let stream = runs::stream::stream_of(&options, part_s(bench, parts_left));
         parts.push(runs::stream::run(bench, &memory, &stream)?);
     }
-    close(bench, memory)?;
+    close(bench, &memory)?;
     if bench.stopped() {
         return Ok((parts, 1));
     }
@@ -159,7 +183,7 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
         let saturated_s = part_s(bench, 1);
         parts.push(runs::synced::saturated(bench, &durable, size, saturated_s)?);
     }
-    close(bench, durable)?;
+    close(bench, &durable)?;
     Ok((parts, 1))
 }
 
@@ -243,6 +267,7 @@ mod tests {
             let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
             let watch = Watch {
                 stop: std::sync::Arc::clone(&stop),
+                intervals: None,
                 progress: &|what| {
                     // On a slow host the first round may also be the last.
                     if what.contains("round 2 of") || what == "stopping the engine" {
@@ -353,6 +378,21 @@ mod tests {
     }
 
     #[test]
+    fn without_baselines_none_is_measured() {
+        let dir = tempfile::tempdir().unwrap();
+        for (scenario, rate) in [(Scenario::Mix, None), (Scenario::Throughput, Some(1_000))] {
+            let report = run_verified(&Options {
+                baselines: false,
+                rate,
+                dir: Some(dir.path().into()),
+                ..short(scenario)
+            });
+            assert_eq!(report.limits, crate::Limits::default());
+            assert!(report.parts.iter().all(|part| part.comparisons.is_empty()));
+        }
+    }
+
+    #[test]
     fn replay_publishes_every_line_and_cleans_up() {
         let parent = temp_dir("tour");
         let input = parent.join("lines.ndjson");
@@ -360,7 +400,10 @@ mod tests {
         std::fs::write(&input, (0..500).map(line).collect::<String>()).unwrap();
         let options = Options {
             input: Some(input.clone()),
-            key: Some("k".into()),
+            format: crate::InputFormat {
+                key: Some("k".into()),
+                ..Default::default()
+            },
             shards: 2,
             dir: Some(parent.clone()),
             seconds: Some(0.1),

@@ -141,6 +141,7 @@ fn saturated(
     bench.ring_per_s(round_ns / 4)?;
     let mut part = part_of(stream.name, &stream.shape, client, seconds);
     meter.stop(client, &mut part)?;
+    part.rate_samples = rounds.iter().map(|round| round.measured).collect();
     part.comparisons.extend(Comparison::from_rounds(
         stream.ratio,
         "rate",
@@ -148,10 +149,7 @@ fn saturated(
         Figure::MessagesPerSecond,
         &rounds,
     ));
-    part.notes.push(
-        "closed loop: latencies include time in full queues; use --rate to measure at a fixed rate"
-            .into(),
-    );
+    part.notes.push(Part::CLOSED_LOOP.into());
     Ok(part)
 }
 
@@ -171,7 +169,7 @@ fn at_rate(
         ..
     } = stream.shape;
     let (limit, mut log) = match durability {
-        Durability::Synced => (
+        Durability::Synced if bench.options.baselines => (
             Limit::GroupCommit,
             Some(RawLog::create(bench.work()?.path())?),
         ),
@@ -203,6 +201,7 @@ fn at_rate(
         let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
         let over = |now_ns| now_ns >= end_ns || bench.stopped();
         let (measured, raw) = match &mut log {
+            _ if !bench.options.baselines => (&client.publish_receipt, Histogram::new(DIGITS)),
             Some(log) => (
                 &client.publish_receipt,
                 log.group_commits(clock, schedule, message_bytes * batch, over)?,
@@ -221,7 +220,9 @@ fn at_rate(
     (part.end_to_end, part.publish_receipt) = (deliveries, receipts);
     part.others
         .push(("generator lag", part.lag.histogram().clone()));
-    paced.report(&mut part);
+    if bench.options.baselines {
+        paced.report(&mut part);
+    }
     part.offered_per_s = Some(rate as f64);
     let baseline_after = bench.latency_limit(durability)?;
     part.comparisons.extend(p50_over_limit(

@@ -136,6 +136,7 @@ pub(crate) fn saturated(
         });
     }
     let mut part = part_of(name, &shape, &mut client, busy_s);
+    part.rate_samples = rounds.iter().map(|round| round.measured).collect();
     meter.stop(&mut client, &mut part)?;
     part.verdict = client.recorder.verifier.verdict();
     part.title = format!(

@@ -17,8 +17,17 @@ pub(crate) enum Outcome {
     OutOfOrder,
     /// Already delivered.
     Duplicate,
+    /// Already delivered, and allowed to be.
+    Repeated,
     /// Never published: the header is missing or names an unknown producer, key or sequence.
     Foreign,
+}
+
+/// What is not a violation for one message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Allowed {
+    pub(crate) reorder: bool,
+    pub(crate) repeat: bool,
 }
 
 #[derive(Debug)]
@@ -35,7 +44,7 @@ struct Subscription {
 #[derive(Debug)]
 struct Consumer {
     subscription: usize,
-    /// The lowest in-order sequence for each key.
+    /// The lowest in-order sequence for each key, up to the highest key seen.
     next: Vec<u64>,
     granted: u64,
     delivered: u64,
@@ -43,8 +52,6 @@ struct Consumer {
 }
 
 /// Verifies one run. Producers, subscriptions and consumers are identified by index.
-///
-/// Does not allocate per message unless more than a million are out of order.
 #[derive(Debug, Default)]
 pub(crate) struct Verifier {
     /// Messages published, by producer.
@@ -80,7 +87,7 @@ impl Verifier {
             producers: self
                 .published
                 .iter()
-                .map(|_| Sequences::preallocated())
+                .map(|_| Sequences::default())
                 .collect(),
             acked: 0,
             duplicate: 0,
@@ -96,7 +103,7 @@ impl Verifier {
     pub(crate) fn add_consumer(&mut self, subscription: usize) -> usize {
         self.consumers.push(Consumer {
             subscription,
-            next: vec![0; self.keys],
+            next: Vec::new(),
             granted: 0,
             delivered: 0,
             overrun_max: 0,
@@ -129,6 +136,12 @@ impl Verifier {
     #[inline]
     pub(crate) fn granted(&mut self, consumer: usize, messages: u64) {
         self.consumers[consumer].granted += messages;
+    }
+
+    /// Forgets the permits of a consumer that was attached again.
+    pub(crate) fn revoke_permits(&mut self, consumer: usize) {
+        let consumer = &mut self.consumers[consumer];
+        consumer.granted = consumer.delivered;
     }
 
     /// Charges a delivered entry against the consumer's permits. Follow with
@@ -179,6 +192,17 @@ impl Verifier {
     /// Records one delivered message. `None` is a payload without a header.
     #[inline]
     pub(crate) fn delivered(&mut self, consumer: usize, header: Option<Header>) -> Outcome {
+        self.delivered_allowing(consumer, header, Allowed::default())
+    }
+
+    /// Like [`Verifier::delivered`], with exceptions.
+    #[inline]
+    pub(crate) fn delivered_allowing(
+        &mut self,
+        consumer: usize,
+        header: Option<Header>,
+        allowed: Allowed,
+    ) -> Outcome {
         let consumer = &mut self.consumers[consumer];
         let subscription = &mut self.subscriptions[consumer.subscription];
         let Some(header) = header else {
@@ -188,19 +212,26 @@ impl Verifier {
         let producer = header.producer as usize;
         let known = self.expected_from[consumer.subscription].contains(&producer)
             && header.sequence < self.published[producer];
-        let Some(next) = consumer.next.get_mut(header.key as usize).filter(|_| known) else {
+        let key = header.key as usize;
+        if !known || key >= self.keys {
             subscription.foreign += 1;
             return Outcome::Foreign;
-        };
+        }
         if !subscription.producers[producer].observe(header.sequence) {
+            if allowed.repeat {
+                return Outcome::Repeated;
+            }
             subscription.duplicate += 1;
             return Outcome::Duplicate;
         }
-        if header.sequence < *next {
-            subscription.out_of_order += 1;
+        if key >= consumer.next.len() {
+            consumer.next.resize(key + 1, 0);
+        }
+        if header.sequence < consumer.next[key] {
+            subscription.out_of_order += u64::from(!allowed.reorder);
             return Outcome::OutOfOrder;
         }
-        *next = header.sequence + 1;
+        consumer.next[key] = header.sequence + 1;
         Outcome::InOrder
     }
 

@@ -17,14 +17,6 @@ pub(crate) struct Sequences {
 }
 
 impl Sequences {
-    pub(crate) fn preallocated() -> Sequences {
-        Sequences {
-            // Holds a million out-of-order messages without reallocating.
-            above: VecDeque::with_capacity(1 << 14),
-            ..Sequences::default()
-        }
-    }
-
     /// Adds a run if it starts at the watermark and there are no gaps. Returns whether it did.
     pub(crate) fn take_run(&mut self, first: u64, count: u64) -> bool {
         let next = first == self.low && self.above.is_empty();

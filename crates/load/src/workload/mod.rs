@@ -1,7 +1,9 @@
-//! Message contents and send schedules.
+//! Workloads: their topology, message contents, send schedules and faults.
 
 pub(crate) mod busy;
 pub(crate) mod events;
+pub(crate) mod faults;
 pub(crate) mod payload;
 pub(crate) mod schedule;
+pub(crate) mod spec;
 pub(crate) mod wait;

@@ -3,6 +3,15 @@
 /// The size of a [`Header`], and therefore the minimum message size.
 pub(crate) const HEADER_BYTES: usize = 24;
 
+/// The padding byte of generated payloads.
+pub(crate) const FILL: u8 = 0xA5;
+
+/// Returns whether a generated payload has `bytes` bytes. Of its padding, only the end is checked.
+#[inline]
+pub(crate) fn is_filled(payload: &[u8], bytes: usize) -> bool {
+    payload.len() == bytes && (bytes == HEADER_BYTES || payload.last() == Some(&FILL))
+}
+
 /// The first [`HEADER_BYTES`] of a payload, little-endian in the order of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -17,6 +26,13 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// Returns the header of the message that is `offset` later in the same entry.
+    #[inline]
+    pub(crate) fn nth(self, offset: u64) -> Header {
+        let sequence = self.sequence.wrapping_add(offset);
+        Header { sequence, ..self }
+    }
+
     /// Writes the header to the start of `payload`.
     ///
     /// # Panics

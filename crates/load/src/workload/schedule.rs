@@ -21,6 +21,14 @@ pub(crate) enum Pace {
         /// Messages in an entry.
         batch: u64,
     },
+    /// Entries with exponentially distributed gaps.
+    Poisson { mean_gap_ns: f64, seed: u64 },
+    /// Like `Rate`, with each entry moved to the start of its period.
+    Burst {
+        messages_per_s: u64,
+        batch: u64,
+        period_ns: u64,
+    },
     /// Ascending offsets from the start, in nanoseconds.
     Times(Vec<u64>),
 }
@@ -34,6 +42,7 @@ pub(crate) struct Schedule {
     /// The next send time of a rate, from the start. It is read several times per send.
     offset_ns: u64,
     limit: u64,
+    random: fastrand::Rng,
 }
 
 impl Schedule {
@@ -53,8 +62,13 @@ impl Schedule {
                 "rate and batch must be positive: {pace:?}"
             );
         }
+        let seed = match pace {
+            Pace::Poisson { seed, .. } => seed,
+            _ => 0,
+        };
         Schedule {
             pace,
+            random: fastrand::Rng::with_seed(seed),
             start_ns,
             sent: 0,
             offset_ns: 0,
@@ -84,10 +98,14 @@ impl Schedule {
         }
         match &self.pace {
             Pace::Saturated => Some(now_ns),
-            Pace::Rate { .. } => Some(self.start_ns + self.offset_ns),
+            Pace::Rate { .. } | Pace::Poisson { .. } | Pace::Burst { .. } => {
+                Some(self.start_ns + self.offset_ns)
+            }
             Pace::Times(offsets) => {
                 let index = usize::try_from(self.sent).expect("an index");
-                offsets.get(index).map(|offset| self.start_ns + offset)
+                offsets
+                    .get(index)
+                    .map(|&offset| self.start_ns.saturating_add(offset))
             }
         }
     }
@@ -102,16 +120,28 @@ impl Schedule {
     #[inline]
     pub(crate) fn advance(&mut self) {
         self.sent += 1;
-        if let Pace::Rate {
-            messages_per_s,
-            batch,
-        } = self.pace
-        {
-            // Compute from the start so that rounding errors do not accumulate.
+        // Computed from the start, so that rounding errors do not accumulate.
+        let even_ns = |messages_per_s: u64, batch: u64| {
             let messages = u128::from(self.sent) * u128::from(batch);
             let offset = messages * NS_PER_S / u128::from(messages_per_s);
-            self.offset_ns = u64::try_from(offset).expect("the offset fits in 64 bits");
-        }
+            u64::try_from(offset).expect("the offset fits in 64 bits")
+        };
+        self.offset_ns = match self.pace {
+            Pace::Rate {
+                messages_per_s,
+                batch,
+            } => even_ns(messages_per_s, batch),
+            Pace::Burst {
+                messages_per_s,
+                batch,
+                period_ns,
+            } => even_ns(messages_per_s, batch) / period_ns * period_ns,
+            Pace::Poisson { mean_gap_ns, .. } => {
+                let gap_ns = -mean_gap_ns * (1.0 - self.random.f64()).ln();
+                self.offset_ns + gap_ns.round() as u64
+            }
+            Pace::Saturated | Pace::Times(_) => return,
+        };
     }
 
     /// Returns the number of entries until the limit.
@@ -261,6 +291,38 @@ mod tests {
         schedule.advance();
         // The second entry is still due at 1 ms when polled a second late.
         assert_eq!(schedule.next_ns(1_000_000_000), Some(1_001_000));
+    }
+
+    fn times(pace: Pace, count: usize) -> Vec<u64> {
+        let mut schedule = Schedule::new(pace, 0);
+        let next = || schedule.next_ns(0).inspect(|_| schedule.advance());
+        std::iter::from_fn(next).take(count).collect()
+    }
+
+    #[test]
+    fn a_burst_keeps_the_rate() {
+        let pace = Pace::Burst {
+            messages_per_s: 1_000,
+            batch: 1,
+            period_ns: 3_000_000,
+        };
+        assert_eq!(
+            times(pace, 7),
+            [0, 0, 0, 3, 3, 3, 6].map(|ms| ms * 1_000_000)
+        );
+    }
+
+    #[test]
+    fn poisson_gaps_are_exponential() {
+        let pace = Pace::Poisson {
+            mean_gap_ns: 1_000.0,
+            seed: 1,
+        };
+        let times = times(pace, 100_001);
+        assert!(times[100_000].abs_diff(100_000_000) < 1_000_000);
+        // A share of 1/e is longer than the mean.
+        let long = times.windows(2).filter(|pair| pair[1] - pair[0] > 1_000);
+        assert!(long.count().abs_diff(36_788) < 500);
     }
 
     #[test]

@@ -162,7 +162,11 @@ fn simulation_input_variants() {
 #[test]
 fn replay_input_variants() {
     for path in variants("{\"k\":\"é\"}\n{\"k\":\"b\"}\n") {
-        let events = pelton_load::Events::read(&path, Some("k")).unwrap();
+        let format = pelton_load::InputFormat {
+            key: Some("k".into()),
+            ..Default::default()
+        };
+        let events = pelton_load::Events::read(&path, &format).unwrap();
         assert_eq!(
             (events.len(), events.key_name(0), events.key_name(1)),
             (2, "é", "b")

@@ -1,4 +1,6 @@
-//! Setup, baselines and measurements shared by all scenarios.
+//! Setup and measurements shared by all scenarios.
+
+mod baselines;
 
 use std::{
     collections::BTreeMap,
@@ -11,35 +13,28 @@ use std::{
     time::Duration,
 };
 
+use crossbeam_channel::Sender;
 use pelton::{
     Builder, Clock, Disk, Durability, Engine, EngineStats, ShardMetrics, SubscriptionKind, Topic,
+    Trace,
 };
-use pelton_metrics::{Counter, Histogram};
+use pelton_metrics::Counter;
 
-use crate::baseline::crossbeam::pipeline_per_s;
-use crate::baseline::{let_shards_park, limits};
 use crate::client::embedded::Client;
-use crate::client::recorder::{Content, Recorder};
+use crate::client::recorder::Recorder;
 use crate::client::sender::queue;
 use crate::error::LoadError;
 use crate::report::compare::{Comparison, Figure, Round};
 use crate::report::{Cpu, Limits, Part};
 use crate::scenario::{DiskDriver, Options, durability_name};
+use crate::timeline::{Interval, Timeline};
 use crate::verify::Verifier;
 use crate::workdir::WorkDir;
-use crate::workload::schedule::Lag;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum duration of a baseline measurement, which cannot be interrupted.
-const BASELINE_NS_MAX: u64 = 500_000_000;
-
-/// Bounds on the commits per round. Fewer give an unreliable median; more do not improve it.
+/// The fewest commits in a round that give a reliable median.
 pub(crate) const SYNCS_MIN: usize = 25;
-const SYNCS_MAX: usize = 300;
-
-/// Sync interval of the write baseline.
-const SYNC_EACH_BYTES: u64 = 4 << 20;
 
 /// Rounds that alternate between the baseline and the engine.
 pub(crate) const ROUNDS: u64 = 5;
@@ -49,6 +44,8 @@ pub(crate) struct Bench<'a> {
     pub(crate) options: &'a Options,
     pub(crate) clock: Clock,
     pub(crate) limits: Limits,
+    /// The trace of the engine that was closed last.
+    pub(crate) trace: Option<Trace>,
     watch: &'a Watch<'a>,
     work: Option<WorkDir>,
 }
@@ -59,6 +56,8 @@ pub struct Watch<'a> {
     pub progress: &'a dyn Fn(&str),
     /// Set to stop early. Messages in flight are still verified, and partial results are reported.
     pub stop: Arc<AtomicBool>,
+    /// Receives each second's measurements.
+    pub intervals: Option<Sender<Interval>>,
 }
 
 impl fmt::Debug for Watch<'_> {
@@ -75,6 +74,7 @@ impl<'a> Watch<'a> {
         Watch {
             progress,
             stop: Arc::default(),
+            intervals: None,
         }
     }
 }
@@ -88,8 +88,6 @@ pub(crate) struct Shape {
     pub(crate) subscriptions: usize,
     /// Consumers per subscription.
     pub(crate) consumers: usize,
-    /// Number of keys; `None` means one per producer.
-    pub(crate) keys: Option<usize>,
     pub(crate) message_bytes: usize,
     pub(crate) batch: usize,
     pub(crate) durability: Durability,
@@ -110,7 +108,6 @@ impl Shape {
             producers: 1,
             subscriptions: 1,
             consumers: 1,
-            keys: None,
             message_bytes: options.message_bytes(),
             batch: 1,
             durability: options.durability(),
@@ -135,6 +132,7 @@ impl<'a> Bench<'a> {
             options,
             clock: Clock::new(),
             limits: Limits::default(),
+            trace: None,
             watch,
             work: None,
         }
@@ -148,6 +146,10 @@ impl<'a> Bench<'a> {
     /// Returns the stop flag.
     pub(crate) fn stop(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.watch.stop)
+    }
+
+    pub(crate) fn timeline(&self) -> Timeline {
+        Timeline::new(self.watch.intervals.clone())
     }
 
     pub(crate) fn stopped(&self) -> bool {
@@ -183,6 +185,7 @@ impl<'a> Bench<'a> {
             _ => Engine::builder(self.work()?.sub(name)?),
         };
         let idle = self.options.idle.unwrap_or_default();
+        let builder = builder.flight_recorder(self.options.trace);
         let mut builder = builder.shards(self.options.shards()).idle(idle);
         if let Some(cpus) = &self.options.cpus {
             builder = builder.cpus(cpus.iter().copied());
@@ -197,8 +200,11 @@ impl<'a> Bench<'a> {
 
     /// Creates a client for messages of `bytes` bytes, without producers or consumers.
     pub(crate) fn bare_client(&self, engine: &Engine, verifier: Verifier, bytes: usize) -> Client {
-        let stop = Arc::clone(&self.watch.stop);
-        Client::new(engine.clock(), stop, verifier, Content::Filled { bytes })
+        Client::new(
+            engine.clock(),
+            self.stop(),
+            Recorder::new(verifier, bytes, self.timeline()),
+        )
     }
 
     /// Creates one topic per shard and a client attached to them according to `shape`.
@@ -210,7 +216,7 @@ impl<'a> Bench<'a> {
     ) -> Result<Client, LoadError> {
         let topics = topics_on_all_shards(engine, name, shape.durability)?;
         let producers = topics.len() * shape.producers;
-        let mut verifier = Verifier::new(producers, shape.keys.unwrap_or(producers));
+        let mut verifier = Verifier::new(producers, producers);
         let mut attachments = Vec::new();
         for (t, topic) in topics.iter().enumerate() {
             for s in 0..shape.subscriptions {
@@ -246,83 +252,6 @@ impl<'a> Bench<'a> {
         Ok(client)
     }
 
-    /// Measures and records the crossbeam baseline, in messages per second.
-    pub(crate) fn crossbeam(&mut self, message_bytes: usize, for_ns: u64) -> f64 {
-        let_shards_park();
-        let per_s = pipeline_per_s(&self.clock, message_bytes, for_ns.min(BASELINE_NS_MAX));
-        keep_highest(&mut self.limits.crossbeam_pipeline_per_s, per_s);
-        per_s
-    }
-
-    /// Measures and records the median round trip over two rings.
-    pub(crate) fn ring_rtt_ns(&mut self, for_ns: u64) -> Result<f64, LoadError> {
-        let_shards_park();
-        let trips = limits::ring_round_trips(for_ns.min(BASELINE_NS_MAX))?;
-        if keep_lowest(&mut self.limits.ring_rtt_ns_p50, trips.p50_ns) {
-            self.limits.ring_rtt_noisy = trips.are_noisy();
-        }
-        Ok(trips.p50_ns as f64)
-    }
-
-    /// Measures and records the median loopback round trip, sending `bytes` every `every_ns`.
-    pub(crate) fn loopback_ns(
-        &mut self,
-        bytes: usize,
-        every_ns: u64,
-        for_ns: u64,
-    ) -> Result<f64, LoadError> {
-        let ns = limits::loopback_rtt_ns(bytes, every_ns, for_ns)?;
-        keep_lowest(&mut self.limits.loopback_rtt_ns_p50, ns);
-        Ok(ns as f64)
-    }
-
-    /// Measures the latency floor in nanoseconds: a sync or a ring round trip.
-    pub(crate) fn latency_limit(&mut self, durability: Durability) -> Result<f64, LoadError> {
-        match durability {
-            Durability::Synced => self.fdatasync_ns(100_000_000),
-            _ => self.ring_rtt_ns(100_000_000),
-        }
-    }
-
-    /// Measures and records the throughput of bare rings.
-    pub(crate) fn ring_per_s(&mut self, for_ns: u64) -> Result<(), LoadError> {
-        let_shards_park();
-        let per_s = limits::ring_per_s(for_ns.min(BASELINE_NS_MAX))?;
-        keep_highest(&mut self.limits.ring_per_s, per_s);
-        Ok(())
-    }
-
-    /// Measures and records the median 4 KiB write and fdatasync, for about `for_ns`.
-    pub(crate) fn fdatasync_ns(&mut self, for_ns: u64) -> Result<f64, LoadError> {
-        let known_ns = self.limits.fdatasync_ns_p50;
-        let rounds = known_ns.map_or(0, |ns| for_ns / ns.max(1));
-        let rounds = usize::try_from(rounds).unwrap_or(usize::MAX);
-        let rounds = rounds.clamp(SYNCS_MIN, SYNCS_MAX);
-        let ns = limits::fdatasync_ns(self.work()?.path(), rounds)?;
-        keep_lowest(&mut self.limits.fdatasync_ns_p50, ns);
-        Ok(ns as f64)
-    }
-
-    /// Measures and records sequential write bandwidth, for about `for_ns`.
-    pub(crate) fn write_bytes_per_s(&mut self, for_ns: u64) -> Result<f64, LoadError> {
-        // Halved because the file is written twice: only the overwrite is measured.
-        let known_per_s = self.limits.write_bytes_per_s.unwrap_or(0.0) / 2.0;
-        let syncs = (known_per_s * for_ns as f64 / 1e9) as u64 / SYNC_EACH_BYTES;
-        let bytes = syncs.clamp(4, 16) * SYNC_EACH_BYTES;
-        let per_s = limits::write_bytes_per_s(self.work()?.path(), bytes)?;
-        keep_highest(&mut self.limits.write_bytes_per_s, per_s);
-        Ok(per_s)
-    }
-
-    /// Measures and records O_DIRECT read bandwidth. Returns `None` if O_DIRECT is unsupported.
-    pub(crate) fn read_bytes_per_s(&mut self, bytes: u64) -> Result<Option<f64>, LoadError> {
-        let per_s = limits::read_bytes_per_s(self.work()?.path(), bytes)?;
-        if let Some(per_s) = per_s {
-            keep_highest(&mut self.limits.read_bytes_per_s, per_s);
-        }
-        Ok(per_s)
-    }
-
     /// Returns the host report's values by name.
     pub(crate) fn host(&self) -> BTreeMap<String, String> {
         let dir = self.work.as_ref().map(WorkDir::path);
@@ -332,21 +261,6 @@ impl<'a> Bench<'a> {
             .map(|fact| (fact.name.to_owned(), fact.value.clone()))
             .collect()
     }
-}
-
-/// Keeps the best rate as the reported limit. Ratios use per-round values instead.
-fn keep_highest(limit: &mut Option<f64>, per_s: f64) {
-    let best = limit.get_or_insert(per_s);
-    *best = per_s.max(*best);
-}
-
-/// Keeps the best latency and returns whether `ns` improved it.
-fn keep_lowest(limit: &mut Option<u64>, ns: u64) -> bool {
-    let lowest = limit.is_none_or(|best| ns < best);
-    if lowest {
-        *limit = Some(ns);
-    }
-    lowest
 }
 
 /// Creates one topic on each shard, with `name` as the prefix.
@@ -491,38 +405,19 @@ pub(crate) fn part_of(
     client: &mut Client,
     seconds: f64,
 ) -> Part {
-    let figures = (&mut client.recorder, &client.publish_receipt, &client.lag);
-    part_from(name, durability_name(shape.durability), figures, seconds)
-}
-
-/// Builds a part from recorded deliveries, receipt latencies and schedule lag.
-pub(crate) fn part_from(
-    name: &'static str,
-    durability: &'static str,
-    (recorder, publish_receipt, lag): (&mut Recorder, &Histogram, &Lag),
-    seconds: f64,
-) -> Part {
-    recorder.flush();
-    let mut part = Part::new(name, durability);
-    part.seconds = seconds;
-    // Avoid dividing by zero if the run was stopped before measuring.
-    let per_s = |count: u64| {
-        if seconds > 0.0 {
-            count as f64 / seconds
-        } else {
-            0.0
-        }
-    };
-    part.achieved_per_s = per_s(recorder.messages);
-    part.bytes_per_s = per_s(recorder.bytes);
+    let mut part = Part::new(name, durability_name(shape.durability));
+    let recorder = &mut client.recorder;
+    part.timeline = recorder.finish_timeline();
+    part.set_rates(recorder.messages, recorder.bytes, seconds);
     part.end_to_end.merge(&recorder.end_to_end);
-    part.publish_receipt.merge(publish_receipt);
-    part.lag.merge(lag);
+    part.publish_receipt.merge(&client.publish_receipt);
+    part.lag.merge(&client.lag);
     part
 }
 
 /// Shuts an engine down gracefully.
-pub(crate) fn close(bench: &Bench<'_>, engine: Engine) -> Result<(), LoadError> {
+pub(crate) fn close(bench: &mut Bench<'_>, engine: &Engine) -> Result<(), LoadError> {
+    bench.trace = engine.trace().map_err(LoadError::engine)?;
     bench.progress("stopping the engine");
     let report = engine.shutdown(SHUTDOWN_TIMEOUT);
     if report.clean {

@@ -1,0 +1,363 @@
+//! The command line of `pelton bench`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use pelton_client::Address;
+use pelton_load::{Fault, InputFormat, Objective, Options, Scenario, Server, TimeUnit, parse};
+
+use super::connection::SecurityArgs;
+use super::values::{at_least_1, namespace, positive, positive_bytes, positive_duration};
+use super::workload::WorkloadArgs;
+use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
+use crate::outcome::CliError;
+
+/// Without a scenario, runs a 10 s mix of several and explains each result.
+///
+/// The engine runs in this process on a temporary directory. The exit code is 1 if any message is
+/// lost, duplicated, reordered, left unacked or delivered without a permit.
+#[derive(Debug, clap::Args)]
+#[command(after_help = BENCH_HELP, args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+pub(crate) struct Bench {
+    #[command(subcommand)]
+    pub(crate) command: Option<BenchCommand>,
+
+    /// Scenario to run
+    #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser())]
+    pub(crate) scenario: Scenario,
+
+    /// Leaves out the measurements of this machine's limits, e.g. to keep them out of a profile
+    #[arg(long)]
+    pub(crate) no_baselines: bool,
+
+    #[command(flatten)]
+    pub(crate) setup: Setup,
+
+    #[command(flatten)]
+    pub(crate) replay: Replay,
+
+    #[command(flatten)]
+    pub(crate) outputs: Outputs,
+}
+
+const BENCH_HELP: &str = "\
+Examples:
+  pelton bench rtt
+  pelton bench throughput --rate 200k --html page.html
+  pelton bench --target pulsar://127.0.0.1:6650
+  pelton bench synced --target pulsar://127.0.0.1:6650 --busy
+  pelton bench synced --dir /var/lib/somewhere
+  pelton bench replay --input flights.csv.gz --key origin --time-field departure
+  pelton bench run --topics 10 --consumers 4 --rate 100k --size 1KiB --duration 30s
+  pelton bench sweep --slo 'p99<1ms' --svg sweep.svg
+  pelton bench compare before.json after.json";
+
+/// Subcommands of `pelton bench`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BenchCommand {
+    /// Runs your own workload, described by flags or a TOML file
+    Run(Run),
+    /// Finds the highest rate at which a workload holds a latency objective
+    Sweep(Sweep),
+    /// Compares two JSON reports; exits with 1 on a regression
+    Compare(Compare),
+    /// Compares exact flow control with entry-based accounting
+    Flow(Flow),
+}
+
+/// Every flag is also a key of the file, with _ in place of -. Flags override the file.
+///
+/// The exit code is 1 if any message is lost, duplicated or reordered.
+#[derive(Debug, clap::Args)]
+#[command(args_override_self = true)]
+pub(crate) struct Run {
+    /// TOML file with values for these flags, e.g. rate = "100k"
+    #[arg(value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Injects a fault: stall@2s+500ms and drop@2s+500ms affect a consumer, and move@2s a topic.
+    /// stall:3@2s selects another than the first. Can be repeated
+    #[arg(long, value_name = "FAULT", value_delimiter = ',')]
+    pub(crate) fault: Vec<Fault>,
+
+    #[command(flatten)]
+    pub(crate) setup: Setup,
+
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
+
+    #[command(flatten)]
+    pub(crate) outputs: Outputs,
+}
+
+/// Measures a closed loop, then 9 to 20 rates below it, in three rounds each. --duration is the time
+/// at each rate (default: 3s), and --rate the highest rate to try.
+///
+/// The exit code is 1 if no rate holds, or if any message is lost, duplicated or reordered.
+#[derive(Debug, clap::Args)]
+#[command(args_override_self = true)]
+pub(crate) struct Sweep {
+    /// TOML file with values for these flags
+    #[arg(value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// The objective, e.g. 'p99<1ms', 'max<50ms' or 'receipt.p99.9<5ms'. Can be repeated
+    #[arg(long, value_name = "OBJECTIVE", value_delimiter = ',')]
+    pub(crate) slo: Vec<Objective>,
+
+    /// Writes the results as JSON; with - or no file, prints them in place of the table
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
+    pub(crate) json: Option<PathBuf>,
+
+    /// Writes a plot of latency against load
+    #[arg(long, value_name = "FILE")]
+    pub(crate) svg: Option<PathBuf>,
+
+    /// Writes an HTML report with that plot
+    #[arg(long, value_name = "FILE")]
+    pub(crate) html: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) setup: Setup,
+
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
+}
+
+/// A figure has regressed if it is worse by more than its noise and by more than the threshold. The
+/// noise within one run understates that between runs, so prefer directories of three or more.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Compare {
+    /// A report from --json, or a directory with those of repeated runs
+    pub(crate) before: PathBuf,
+
+    /// The same after the change
+    pub(crate) after: PathBuf,
+
+    /// The smallest change that can be a regression
+    #[arg(long, value_name = "SHARE", default_value = "10%", value_parser = parse::share)]
+    pub(crate) threshold: f64,
+
+    /// Prints the results as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// The load and the system under test.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Setup {
+    /// Measured time, e.g. 30s; for the mix, the total time (default: 10s)
+    #[arg(long, value_name = "TIME", value_parser = positive_duration, allow_negative_numbers = true)]
+    duration: Option<Duration>,
+
+    /// Messages per second in all, e.g. 100k; latency is then measured from the scheduled send time
+    /// (default: unlimited)
+    #[arg(long, value_name = "R", value_parser = at_least_1::<u64>, allow_negative_numbers = true)]
+    rate: Option<u64>,
+
+    /// Message size, e.g. 1KiB; at least 24 bytes (default: by scenario; 256 for run and sweep)
+    #[arg(long, value_name = "BYTES", value_parser = positive_bytes, allow_negative_numbers = true)]
+    size: Option<u64>,
+
+    /// Messages per entry (default: 1, for batch 100)
+    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>, allow_negative_numbers = true)]
+    batch: Option<usize>,
+
+    /// When a message counts as stored (default: by scenario; synced for run and sweep)
+    #[arg(long, value_enum)]
+    durability: Option<Durability>,
+
+    /// Number of shards, one thread each; auto is one per usable CPU
+    #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
+    pub(crate) shards: Shards,
+
+    /// Pins the shards to these CPUs in order, e.g. 0,2-3
+    #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
+    cpus: Option<Cpus>,
+
+    /// How a shard waits for work; a busy one keeps its CPU during the baselines too (default:
+    /// adaptive)
+    #[arg(long, value_enum)]
+    idle: Option<Idle>,
+
+    /// Existing directory for the run's temporary data (default: the current one)
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+
+    /// Disk driver (default: $PELTON_DISK, or auto)
+    #[arg(long, value_enum)]
+    disk: Option<Disk>,
+
+    /// Runs a busy thread on each CPU, during the baselines too
+    #[arg(long)]
+    busy: bool,
+
+    /// An engine in this process, or a Pulsar-protocol server. For a server, set --durability to the
+    /// server's own, which selects the baseline
+    #[arg(long, value_name = "embedded|pulsar[+ssl]://HOST:PORT", default_value = "embedded", value_parser = target)]
+    target: Target,
+
+    /// The server's admin API, which creates, moves and removes the topics (default: the usual port,
+    /// if --target has the usual one)
+    #[arg(long, value_name = "URL", value_parser = Address::http)]
+    admin: Option<Address>,
+
+    /// The server's namespace for the topics
+    #[arg(long, value_name = "TENANT/NAME", default_value = "public/default", value_parser = namespace)]
+    namespace: String,
+
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+impl Setup {
+    pub(crate) fn options(&self, scenario: Scenario) -> Result<Options, CliError> {
+        let server = match (&self.target, &self.admin) {
+            (Target::Embedded, None) => None,
+            (Target::Embedded, Some(_)) => {
+                return Err(CliError::Usage(
+                    "--admin belongs to a server; add --target".into(),
+                ));
+            }
+            (Target::Server(url), admin) => Some(Server {
+                url: url.clone(),
+                admin: admin.clone(),
+                security: self.security.read()?,
+                namespace: self.namespace.clone(),
+            }),
+        };
+        Ok(Options {
+            server,
+            seconds: self.duration.map(|it| it.as_secs_f64()),
+            rate: self.rate,
+            shards: match (scenario, self.shards) {
+                (Scenario::Rtt, Shards::Auto) => 1,
+                (_, shards) => shards.count(self.cpus.as_ref(), None),
+            },
+            cpus: self.cpus.clone().map(|cpus| cpus.0),
+            idle: self.idle.map(Into::into),
+            durability: self.durability.map(Into::into),
+            message_bytes: self
+                .size
+                .map(|it| usize::try_from(it).unwrap_or(usize::MAX)),
+            batch: self.batch,
+            dir: self.dir.clone(),
+            disk: self.disk.map(Into::into),
+            busy: self.busy,
+            ..Options::new(scenario)
+        })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Replay")]
+pub(crate) struct Replay {
+    /// File of events: JSON Lines or CSV, optionally in gzip
+    #[arg(long, value_name = "FILE")]
+    pub(crate) input: Option<PathBuf>,
+
+    /// Field or column that holds a line's key; order is kept and checked per key
+    #[arg(long, value_name = "FIELD")]
+    key: Option<String>,
+
+    /// Field or column that holds a line's time, in ISO 8601 or as a Unix time (default: time_ms)
+    #[arg(long, value_name = "FIELD")]
+    time_field: Option<String>,
+
+    /// Unit of numeric times (default: from the field's name or the numbers' size)
+    #[arg(long, value_name = "UNIT", value_parser = time_unit_parser())]
+    time_unit: Option<TimeUnit>,
+
+    /// CSV delimiter: one character, or tab (default: detected)
+    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
+    delimiter: Option<u8>,
+
+    /// Speed relative to the recording (default: fit into --duration)
+    #[arg(long, value_name = "X", value_parser = positive, allow_negative_numbers = true)]
+    pub(crate) speed: Option<f64>,
+}
+
+impl Replay {
+    pub(crate) fn format(&self) -> InputFormat {
+        InputFormat {
+            key: self.key.clone(),
+            time_field: self.time_field.clone(),
+            time_unit: self.time_unit,
+            delimiter: self.delimiter,
+        }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Output")]
+pub(crate) struct Outputs {
+    /// Writes the results as JSON; with - or no file, prints them in place of the table
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
+    pub(crate) json: Option<PathBuf>,
+
+    /// Writes the main latency as an HdrHistogram percentile distribution, in microseconds
+    #[arg(long, value_name = "FILE")]
+    pub(crate) hgrm: Option<PathBuf>,
+
+    /// Writes each second's latencies as an HdrHistogram interval log, in nanoseconds
+    #[arg(long, value_name = "FILE")]
+    pub(crate) hlog: Option<PathBuf>,
+
+    /// Writes an HTML report with plots of latency over time and by percentile
+    #[arg(long, value_name = "FILE")]
+    pub(crate) html: Option<PathBuf>,
+
+    /// Writes the embedded engine's flight recorder as a trace for Perfetto
+    #[arg(long, value_name = "FILE")]
+    pub(crate) trace: Option<PathBuf>,
+
+    /// Prints no progress
+    #[arg(long, short)]
+    pub(crate) quiet: bool,
+}
+
+/// The system under test.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Target {
+    /// An engine inside this process.
+    Embedded,
+    Server(Address),
+}
+
+fn target(text: &str) -> Result<Target, String> {
+    match text {
+        "embedded" => Ok(Target::Embedded),
+        url => Address::pulsar(url)
+            .map(Target::Server)
+            .map_err(|why| format!("{why}, or embedded")),
+    }
+}
+
+fn delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected one ASCII character, or tab".into()),
+    }
+}
+
+fn time_unit_parser() -> impl TypedValueParser<Value = TimeUnit> {
+    PossibleValuesParser::new(TimeUnit::ALL.map(|(_, symbol)| symbol)).map(|name| {
+        let found = TimeUnit::ALL
+            .into_iter()
+            .find(|(_, symbol)| *symbol == name);
+        found.expect("the parser accepts only known units").0
+    })
+}
+
+fn scenario_parser() -> impl TypedValueParser<Value = Scenario> {
+    let values = Scenario::ALL.map(|s| PossibleValue::new(s.name()).help(s.help()));
+    PossibleValuesParser::new(values).map(|name| {
+        let found = Scenario::ALL
+            .into_iter()
+            .find(|scenario| scenario.name() == name);
+        found.expect("the parser accepts only known scenarios")
+    })
+}

@@ -1,0 +1,89 @@
+//! The flags that say how to reach a server.
+
+use std::path::PathBuf;
+
+use pelton_client::{Address, Admin, Client, Security, SecurityFiles};
+
+use crate::outcome::{CliError, warn};
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Security")]
+pub(crate) struct SecurityArgs {
+    /// Token file, for a server that requires authentication
+    #[arg(long, value_name = "FILE", env = "PELTON_TOKEN_FILE")]
+    token: Option<PathBuf>,
+
+    /// Certificates to trust, PEM (default: the host's)
+    #[arg(long, value_name = "FILE", env = "PELTON_TLS_CA")]
+    tls_ca: Option<PathBuf>,
+
+    /// Client certificate chain, PEM
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+
+    /// Private key of the client certificate, PEM
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+}
+
+impl SecurityArgs {
+    pub(crate) fn read(&self) -> Result<Security, CliError> {
+        if self.tls_cert.is_some() != self.tls_key.is_some() {
+            return Err(CliError::Usage(
+                "--tls-cert and --tls-key go together; give both".into(),
+            ));
+        }
+        let security = Security::read(&SecurityFiles {
+            token: self.token.clone(),
+            tls_ca: self.tls_ca.clone(),
+            tls_identity: self.tls_cert.clone().zip(self.tls_key.clone()),
+        });
+        let security = security.map_err(CliError::failed)?;
+        // Not an error: a server without authentication needs no token.
+        if let (Some(""), Some(path)) = (security.token(), &self.token) {
+            warn(&format!("the token file {} is empty", path.display()));
+        }
+        Ok(security)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AdminArgs {
+    /// Address of the admin interface, http:// or https://
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "PELTON_ADMIN_URL",
+        default_value = "http://127.0.0.1:8080"
+    )]
+    url: String,
+
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+impl AdminArgs {
+    pub(crate) fn client(&self) -> Result<Admin, CliError> {
+        let security = self.security.read()?;
+        let address = Address::http(&self.url).map_err(|why| {
+            CliError::Failed(format!("request to {} failed: {why}; set --url to the http:// address that `pelton serve` prints", self.url))
+        });
+        Ok(Admin::new(address?, security))
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PulsarArgs {
+    /// Address of the server, pulsar:// or pulsar+ssl://
+    #[arg(long, value_name = "URL", env = "PELTON_URL", default_value = "pulsar://127.0.0.1:6650", value_parser = Address::pulsar)]
+    url: Address,
+
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+impl PulsarArgs {
+    pub(crate) fn connect(&self) -> Result<Client, CliError> {
+        Ok(Client::connect(self.url.clone(), self.security.read()?, 1)?)
+    }
+}

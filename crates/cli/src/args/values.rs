@@ -1,0 +1,88 @@
+//! Parsers of flag values. Counts, sizes and durations all take units.
+
+use std::time::Duration;
+
+use pelton_load::parse;
+use pelton_wire::{Namespace, TopicName};
+
+/// One week. A longer duration is probably a typo.
+const DURATION_MAX: Duration = Duration::from_secs(604_800);
+
+pub(super) fn positive(text: &str) -> Result<f64, String> {
+    let value = text
+        .parse()
+        .or_else(|_| parse::count::<u64>(text).map(|it| it as f64));
+    let value = value.ok().filter(|value| value.is_finite() && *value > 0.0);
+    value.ok_or_else(|| "expected a number above 0".into())
+}
+
+pub(super) fn at_least_1<T: TryFrom<u64> + Default + PartialOrd>(text: &str) -> Result<T, String> {
+    let value = parse::count(text)
+        .ok()
+        .filter(|value| *value > T::default());
+    value.ok_or_else(|| "expected an integer of at least 1, such as 500 or 100k".into())
+}
+
+/// Parses a duration, which may be 0.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = Some(parse::duration(text)?).filter(|it| *it <= DURATION_MAX);
+    duration.ok_or_else(|| "expected a duration of at most a week".into())
+}
+
+pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
+    let duration = Some(duration(text)?).filter(|it| !it.is_zero());
+    duration.ok_or_else(|| "expected a duration above 0".into())
+}
+
+pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
+    let with_unit = || {
+        parse::duration(text)
+            .ok()
+            .filter(|it| it.subsec_nanos() == 0)
+    };
+    let seconds = text.parse().ok().or_else(|| Some(with_unit()?.as_secs()));
+    let seconds = seconds.filter(|&seconds| seconds > 0);
+    seconds.ok_or_else(|| {
+        "expected an integer of at least 1, in seconds or with a unit such as 5m".into()
+    })
+}
+
+/// Parses any integer that fits, or a size with a unit.
+pub(super) fn size<T: TryFrom<u64>>(text: &str) -> Option<T> {
+    let bytes = text.parse().or_else(|_| parse::bytes(text));
+    bytes.ok()?.try_into().ok()
+}
+
+pub(super) fn positive_bytes(text: &str) -> Result<u64, String> {
+    size(text).filter(|&bytes| bytes > 0).ok_or_else(|| {
+        "expected an integer of at least 1, in bytes or with KiB, MiB, GiB or TiB".into()
+    })
+}
+
+pub(super) fn partitions(text: &str) -> Result<u32, String> {
+    let max = pelton_server::PARTITIONS_MAX;
+    let partitions = parse::count(text).ok().filter(|&it| it <= max);
+    partitions.ok_or_else(|| format!("expected an integer from 0 to {max}"))
+}
+
+pub(super) fn namespace(text: &str) -> Result<String, String> {
+    let namespace = Namespace::parse(text).map(|it| it.to_string());
+    namespace.map_err(|_| "expected TENANT/NAMESPACE".into())
+}
+
+/// A valid topic name.
+#[derive(Clone, Debug)]
+pub(crate) struct Topic(String);
+
+impl Topic {
+    pub(super) fn parse(text: &str) -> Result<Topic, String> {
+        let topic = TopicName::parse(text).map(|it| Topic(it.to_string()));
+        topic.map_err(|_| {
+            "expected NAME or [persistent://]TENANT/NAMESPACE/NAME, of at most 1,024 bytes".into()
+        })
+    }
+
+    pub(crate) fn name(&self) -> TopicName<'_> {
+        TopicName::parse(&self.0).expect("it was parsed before")
+    }
+}

@@ -1,0 +1,147 @@
+//! The flags that describe a workload.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use pelton::SubscriptionKind;
+use pelton_load::{Workload, parse};
+
+use super::values::{at_least_1, duration, partitions, positive_duration};
+
+/// The keys of a key-shared or skewed workload that names no number.
+const DEFAULT_KEYS: usize = 1_000;
+
+/// A subscription type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SubscriptionType {
+    /// One consumer
+    Exclusive,
+    /// One active consumer, and others on standby
+    Failover,
+    /// Messages go to the consumers in turn
+    Shared,
+    /// The messages of a key go to one consumer, in order
+    #[value(alias = "key_shared", alias = "keyshared")]
+    KeyShared,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Arrivals {
+    /// Evenly spaced
+    Uniform,
+    /// Random and independent
+    Poisson,
+    /// All messages of each --burst-period at once
+    Burst,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Workload")]
+pub(crate) struct WorkloadArgs {
+    /// Topics
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    topics: usize,
+
+    /// Partitions of each topic; 0 leaves it unpartitioned
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = partitions)]
+    partitions: u32,
+
+    /// Producers of each topic
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    producers: usize,
+
+    /// Subscriptions of each topic
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    subscriptions: usize,
+
+    /// Consumers of each subscription
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    consumers: usize,
+
+    /// Subscription type (default: shared with several consumers or nacks, or else exclusive)
+    #[arg(long, value_enum, ignore_case = true)]
+    r#type: Option<SubscriptionType>,
+
+    /// Distinct keys (default: 1k for key-shared or with a skew, or else none)
+    #[arg(long, value_name = "N", value_parser = parse::count::<usize>)]
+    keys: Option<usize>,
+
+    /// Exponent of the keys' Zipf distribution: 0 is uniform, and at 1 the first key is twice as
+    /// frequent as the second
+    #[arg(long, value_name = "S", default_value_t = 0.0, value_parser = skew)]
+    key_skew: f64,
+
+    /// How sends are spread at the --rate
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Arrivals::Uniform)]
+    arrivals: Arrivals,
+
+    /// Time between bursts
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = positive_duration)]
+    burst_period: Duration,
+
+    /// Time that a consumer takes for each message, e.g. 200us; simulated without using a CPU
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    work: Duration,
+
+    /// Share of deliveries that consumers nack, e.g. 1%
+    #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::share)]
+    nack: f64,
+
+    /// Permits of a consumer on each partition, in messages
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = at_least_1::<u32>)]
+    window: u32,
+
+    /// Connections to each shard or broker of a server
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    connections: usize,
+
+    /// Unmeasured time before the run (default: a fifth of --duration, at most 1s)
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    warm_up: Option<Duration>,
+
+    /// Seed of the keys, arrivals and nacks
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    seed: u64,
+}
+
+impl WorkloadArgs {
+    pub(crate) fn workload(&self) -> Workload {
+        let kind = match self.r#type {
+            Some(SubscriptionType::Exclusive) => SubscriptionKind::Exclusive,
+            Some(SubscriptionType::Failover) => SubscriptionKind::Failover,
+            Some(SubscriptionType::KeyShared) => SubscriptionKind::KeyShared,
+            None if self.consumers == 1 && self.nack == 0.0 => SubscriptionKind::Exclusive,
+            Some(SubscriptionType::Shared) | None => SubscriptionKind::Shared,
+        };
+        let needs_keys = kind == SubscriptionKind::KeyShared || self.key_skew > 0.0;
+        Workload {
+            topics: self.topics,
+            partitions: self.partitions as usize,
+            producers: self.producers,
+            subscriptions: self.subscriptions,
+            consumers: self.consumers,
+            kind,
+            keys: self
+                .keys
+                .unwrap_or(if needs_keys { DEFAULT_KEYS } else { 0 }),
+            key_skew: self.key_skew,
+            arrivals: match self.arrivals {
+                Arrivals::Uniform => pelton_load::Arrivals::Uniform,
+                Arrivals::Poisson => pelton_load::Arrivals::Poisson,
+                Arrivals::Burst => pelton_load::Arrivals::Burst(self.burst_period),
+            },
+            work: self.work,
+            nack: self.nack,
+            window: self.window,
+            connections: self.connections,
+            warm_up: self.warm_up,
+            faults: Vec::new(),
+            seed: self.seed,
+        }
+    }
+}
+
+fn skew(text: &str) -> Result<f64, String> {
+    let skew = text.parse().ok().filter(|it| (0.0..=10.0).contains(it));
+    skew.ok_or_else(|| "expected a number from 0 to 10".into())
+}

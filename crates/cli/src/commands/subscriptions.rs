@@ -1,0 +1,181 @@
+//! `pelton subscriptions`: lists, creates, moves and deletes subscriptions.
+
+use pelton::Clock;
+use pelton_client::{ClientError, Method, path_segment, topic_path};
+use pelton_wire::{TopicName, partition_name};
+use serde_json::{Value, json};
+
+use super::topic_stats::{self, TopicStats, partition_count, print_done};
+use crate::args::manage::{OnSubscription, OnTopic, SeekTarget, SkipCount, SubscriptionsCommand};
+use crate::args::messages::Start;
+use crate::outcome::{CliError, json_line, print};
+
+/// A request to a subscription's route.
+struct Change {
+    /// For the report: "moved".
+    verb: &'static str,
+    method: Method,
+    /// What follows the subscription's path.
+    route: String,
+    body: String,
+    scope: Scope,
+}
+
+/// How a request applies to a partitioned topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Topic,
+    EachPartition,
+    OnePartition,
+}
+
+pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
+    let post = |verb, route: String, body: String, scope| Change {
+        verb,
+        method: Method::POST,
+        route,
+        body,
+        scope,
+    };
+    let seek_to_time = |unix_ms: i64| {
+        post(
+            "moved",
+            format!("/resetcursor/{unix_ms}"),
+            String::new(),
+            Scope::EachPartition,
+        )
+    };
+    let (on, change) = match command {
+        SubscriptionsCommand::List(on) => return list(on),
+        SubscriptionsCommand::Create { on, from } => {
+            let change = post("created", String::new(), message_id(*from), Scope::Topic);
+            (
+                on,
+                Change {
+                    method: Method::PUT,
+                    ..change
+                },
+            )
+        }
+        SubscriptionsCommand::Delete { on, force } => {
+            let change = post(
+                "deleted",
+                format!("?force={force}"),
+                String::new(),
+                Scope::Topic,
+            );
+            (
+                on,
+                Change {
+                    method: Method::DELETE,
+                    ..change
+                },
+            )
+        }
+        SubscriptionsCommand::Skip { on, count } => match count {
+            SkipCount::All => (
+                on,
+                post(
+                    "skipped",
+                    "/skip_all".into(),
+                    String::new(),
+                    Scope::EachPartition,
+                ),
+            ),
+            SkipCount::Messages(count) => (
+                on,
+                post(
+                    "skipped",
+                    format!("/skip/{count}"),
+                    String::new(),
+                    Scope::OnePartition,
+                ),
+            ),
+        },
+        SubscriptionsCommand::Seek { on, to } => (
+            on,
+            match *to {
+                SeekTarget::Start(start) => post(
+                    "moved",
+                    "/resetcursor".into(),
+                    message_id(start),
+                    Scope::EachPartition,
+                ),
+                SeekTarget::Id(ledger, entry, index) => {
+                    let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
+                    post(
+                        "moved",
+                        "/resetcursor".into(),
+                        id.to_string(),
+                        Scope::OnePartition,
+                    )
+                }
+                SeekTarget::UnixMs(unix_ms) => seek_to_time(unix_ms),
+                SeekTarget::Age(age) => seek_to_time(
+                    u128::from(Clock::new().wall_ms()).saturating_sub(age.as_millis()) as i64,
+                ),
+            },
+        ),
+    };
+    apply(on, &change)
+}
+
+fn message_id(start: Start) -> String {
+    let id = match start {
+        Start::Earliest => -1,
+        Start::Latest => i64::MAX,
+    };
+    json!({ "ledgerId": id, "entryId": id }).to_string()
+}
+
+fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
+    let (admin, topic, name) = (on.common.admin.client()?, on.topic.name(), &on.subscription);
+    let targets = match (change.scope, partition_count(&admin, &topic)?) {
+        (Scope::Topic, _) | (_, 0) => vec![topic.to_string()],
+        (Scope::EachPartition, count) => (0..count)
+            .map(|index| partition_name(topic, index))
+            .collect(),
+        (Scope::OnePartition, count) => {
+            return Err(CliError::Usage(format!(
+                "{topic} has {count} partitions, and an id or a count belongs to one; name it, such as {}",
+                partition_name(topic, 0)
+            )));
+        }
+    };
+    for target in targets {
+        let path = topic_path(&TopicName::parse(&target).map_err(CliError::failed)?);
+        let path = format!("{path}/subscription/{}{}", path_segment(name), change.route);
+        admin
+            .call(change.method.clone(), &path, &change.body)
+            .map_err(|error| match change.method {
+                Method::DELETE => suggest_force(error),
+                _ => error.into(),
+            })?;
+    }
+    let (verb, mut json) = (change.verb, json!({ "topic": topic.to_string() }));
+    json[verb] = json!(name);
+    let mut sentence = format!("{verb} subscription {name} of {topic}");
+    if change.method != Method::DELETE {
+        let stats: Value = admin.parse(&topic_stats::fetch(&admin, &topic)?.1)?;
+        json["backlog"] = stats["subscriptions"][name]["msgBacklog"].clone();
+        sentence += &format!("; its backlog is {}", json["backlog"]);
+    }
+    print_done(on.common.json, &sentence, &json)
+}
+
+/// Adds the remedy for a deletion that is refused because of connected clients.
+pub(super) fn suggest_force(error: ClientError) -> CliError {
+    match error.status() {
+        Some(412) => CliError::Failed(format!("{error}; --force disconnects its clients")),
+        _ => error.into(),
+    }
+}
+
+fn list(on: &OnTopic) -> Result<(), CliError> {
+    let admin = on.common.admin.client()?;
+    let (_, text) = topic_stats::fetch(&admin, &on.topic.name())?;
+    match on.common.json {
+        true => print(&json_line(&admin.parse::<Value>(&text)?["subscriptions"])),
+        false => print(&admin.parse::<TopicStats>(&text)?.subscriptions_table()),
+    }
+}

@@ -1,0 +1,193 @@
+//! `pelton bench run`, `sweep` and `compare` on an embedded engine, and completions.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{pelton, text};
+
+fn bench(dir: &TempDir, line: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
+    command
+        .arg("bench")
+        .args(line.split_whitespace())
+        .current_dir(dir)
+        .output()
+        .unwrap()
+}
+
+fn report(dir: &TempDir, line: &str) -> Value {
+    let out = bench(dir, &format!("{line} --json"));
+    assert!(
+        out.status.success(),
+        "{line}: {}{}",
+        text(&out.stdout),
+        text(&out.stderr)
+    );
+    serde_json::from_slice(&out.stdout).unwrap()
+}
+
+#[test]
+fn every_subscription_type_survives_faults() {
+    let dir = tempfile::tempdir().unwrap();
+    let common = "--topics 2 --partitions 2 --producers 2 --subscriptions 2 --duration 1s \
+                  --fault stall@100ms+200ms,drop@400ms+100ms,move@200ms,move:3@600ms";
+    for workload in [
+        "--type exclusive --batch 10 --durability memory",
+        "--type failover --consumers 2 --rate 2k --arrivals burst --durability written",
+        "--consumers 30 --nack 5% --work 100us --durability memory",
+        "--type key-shared --consumers 3 --key-skew 1 --nack 5% --rate 2k --arrivals poisson",
+    ] {
+        let report = report(&dir, &format!("run {workload} {common}"));
+        let messages = &report["messages"];
+        assert!(
+            messages["published"].as_u64() > Some(0) && messages["published"] == messages["acked"],
+            "{report}"
+        );
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    }
+}
+
+#[test]
+fn a_stall_and_slow_consumers_show_in_the_latency_and_the_warnings() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = "run --durability memory --rate 1k --warm-up 0 --duration 1s";
+    let stalled = report(&dir, &format!("{run} --fault stall@0s+500ms"));
+    assert!(
+        stalled["latency_ns"]["end_to_end"]["max"].as_u64() >= Some(400_000_000),
+        "{stalled}"
+    );
+    let slow = report(&dir, &format!("{run} --work 10ms"));
+    assert!(
+        slow["rate"]["achieved_per_s"].as_f64() <= Some(100.0),
+        "{slow}"
+    );
+    assert!(
+        slow["warnings"][0]
+            .as_str()
+            .unwrap()
+            .contains("not sustained"),
+        "{slow}"
+    );
+}
+
+#[test]
+fn a_file_describes_a_workload_and_flags_override_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = "topics = 3\nconsumers = 2\nrate = \"1k\"\nsize = \"1KiB\"\nduration = 0.3\nnack = 0.1\n\
+                durability = \"memory\"\nfault = [\"stall@0s+10ms\"]\nbusy = false\nquiet = true\n";
+    fs::write(dir.path().join("run"), file).unwrap();
+    let report = report(&dir, "run run --topics 2");
+    let workload = report["workload"].as_str().unwrap();
+    for part in [
+        "1024 B",
+        "2 topics",
+        "Shared subscription of 2 consumers",
+        "10.000 % nacked",
+        "stall consumer 0",
+    ] {
+        assert!(workload.contains(part), "{workload}");
+    }
+    fs::write(dir.path().join("run"), "\ntopic = 3").unwrap();
+    let out = bench(&dir, "run run");
+    assert_eq!(out.status.code(), Some(2));
+    assert!(text(&out.stderr).contains("line 2: unknown key \"topic\"; did you mean topics?"));
+}
+
+#[test]
+fn a_run_has_progress_lines_an_interval_log_plots_and_a_trace() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = "--json a.json --hlog a.hlog --html a.html --trace a.trace";
+    let out = bench(
+        &dir,
+        &format!("run --durability memory --rate 500 --duration 2.2s {files}"),
+    );
+    assert!(
+        out.status.success() && text(&out.stderr).contains(" s  sent "),
+        "{out:?}"
+    );
+    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+    let report: Value = serde_json::from_str(&read("a.json")).unwrap();
+    let seconds = report["timeline"].as_array().unwrap();
+    let received: u64 = seconds
+        .iter()
+        .map(|it| it["end_to_end_ns"]["count"].as_u64().unwrap())
+        .sum();
+    assert_eq!(received, report["latency_ns"]["end_to_end"]["count"]);
+    let log = read("a.hlog");
+    assert_eq!(
+        log.lines()
+            .filter(|line| line.starts_with(char::is_numeric))
+            .count(),
+        seconds.len(),
+        "{log}"
+    );
+    assert!(read("a.html").contains("Latency over time") && read("a.trace").contains("\"turn\""));
+}
+
+#[test]
+fn a_sweep_finds_the_limit_of_slow_consumers() {
+    let dir = tempfile::tempdir().unwrap();
+    let sweep = "sweep --durability memory --work 2ms --rate 4k --duration 0.6s --warm-up 0";
+    let report = report(&dir, &format!("{sweep} --slo max<10s --svg a.svg"));
+    assert!(report["highest_per_s"].as_u64() < Some(600), "{report}");
+    assert!(
+        report["steps"].as_array().unwrap().last().unwrap()["missed"].is_string(),
+        "{report}"
+    );
+    assert!(
+        fs::read_to_string(dir.path().join("a.svg"))
+            .unwrap()
+            .contains("max &lt; 10.0 s")
+    );
+    let impossible = bench(
+        &dir,
+        "sweep --durability memory --rate 200 --duration 0.3s --slo max<1ns",
+    );
+    assert_eq!(impossible.status.code(), Some(1));
+    assert!(text(&impossible.stdout).contains("no rate held"));
+}
+
+#[test]
+fn compare_exits_with_1_on_a_regression_and_with_2_on_bad_input() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, work) in [("fast", "0"), ("slow", "50ms")] {
+        let run = format!(
+            "run --durability memory --window 10 --duration 0.5s --work {work} --json {name}.json"
+        );
+        assert!(bench(&dir, &run).status.success());
+    }
+    let slower = bench(&dir, "compare fast.json slow.json");
+    assert!(
+        slower.status.code() == Some(1) && text(&slower.stdout).contains("REGRESSION"),
+        "{slower:?}"
+    );
+    assert_eq!(
+        bench(&dir, "compare fast.json fast.json").status.code(),
+        Some(0)
+    );
+    assert_eq!(
+        bench(&dir, "compare fast.json missing.json").status.code(),
+        Some(2)
+    );
+}
+
+#[test]
+fn bash_completes_commands_and_flags() {
+    let script = text(&pelton(&["completions", "bash"]).stdout);
+    let ask = "COMP_WORDS=(pelton bench run --key); COMP_CWORD=3; _pelton pelton --key run; echo ${COMPREPLY[*]}";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("{script}\n{ask}")).unwrap();
+    assert_eq!(
+        text(
+            &Command::new("bash")
+                .arg(file.path())
+                .output()
+                .unwrap()
+                .stdout
+        ),
+        "--keys --key-skew\n"
+    );
+}

@@ -1,0 +1,345 @@
+//! Checks a workload for loss, duplicates, order and permit overruns, with one [`Verifier`] for
+//! each partition.
+//!
+//! Order is checked per producer. A KeyShared subscription promises it per key, and a Shared one
+//! only at each consumer. A nacked message may come late. When the protocol lets a server deliver
+//! messages again, only those sent before that moment are excused.
+
+use std::collections::BTreeSet;
+
+use pelton::SubscriptionKind;
+
+use crate::driver::content::{Destination, Received};
+use crate::timeline::Totals;
+use crate::verify::{Allowed, Outcome, Verdict, Verifier};
+use crate::workload::payload::Header;
+use crate::workload::spec::Workload;
+
+/// For each producer, the sequences below which messages are excused.
+#[derive(Clone, Debug, Default)]
+struct Horizons {
+    reorder: Vec<u64>,
+    repeat: Vec<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Checks {
+    workload: Workload,
+    is_pelton: bool,
+    verifiers: Vec<Verifier>,
+    /// By subscription, numbered over all partitions.
+    horizons: Vec<Horizons>,
+    /// The subscription, producer and sequence of each entry that awaits redelivery after a nack.
+    nacked: BTreeSet<(usize, u32, u64)>,
+    totals: Totals,
+    /// Excused duplicates.
+    repeated: u64,
+}
+
+/// Returns the name of a topic's subscription.
+pub(super) fn subscription_name(index: usize) -> String {
+    format!("sub-{index}")
+}
+
+impl Checks {
+    pub(super) fn new<'a>(
+        workload: &Workload,
+        partitions: impl Iterator<Item = &'a str>,
+        is_pelton: bool,
+    ) -> Checks {
+        let new_verifier = |partition| {
+            let mut verifier = Verifier::new(
+                workload.producers,
+                workload.producers * ordered_keys(workload),
+            );
+            for index in 0..workload.subscriptions {
+                let label = format!("{partition}/{}", subscription_name(index));
+                verifier.add_subscription(label, 0..workload.producers);
+                (0..workload.consumers).for_each(|_| _ = verifier.add_consumer(index));
+            }
+            verifier
+        };
+        Checks {
+            workload: workload.clone(),
+            is_pelton,
+            verifiers: partitions.map(new_verifier).collect(),
+            horizons: vec![Horizons::default(); workload.all_partitions() * workload.subscriptions],
+            nacked: BTreeSet::new(),
+            totals: Totals {
+                published: 0,
+                backlog: 0,
+            },
+            repeated: 0,
+        }
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    pub(super) fn repeated(&self) -> u64 {
+        self.repeated
+    }
+
+    /// Returns the header of the next message to `to`.
+    pub(super) fn header(&self, to: Destination, intended_ns: u64) -> Header {
+        let keys = ordered_keys(&self.workload);
+        Header {
+            producer: to.producer as u32,
+            key: (to.producer * keys + to.key % keys) as u32,
+            sequence: self.verifiers[to.partition].next_sequence(to.producer),
+            intended_ns,
+        }
+    }
+
+    pub(super) fn published(&mut self, to: Destination, messages: u64) {
+        self.verifiers[to.partition].published(to.producer, messages);
+        self.totals.published += messages;
+        self.totals.backlog += messages * self.workload.subscriptions as u64;
+    }
+
+    /// Returns the verifier of a consumer, and the consumer's index in it.
+    fn verifier(&mut self, consumer: usize) -> (&mut Verifier, usize) {
+        let each = self.workload.topic_consumers();
+        (&mut self.verifiers[consumer / each], consumer % each)
+    }
+
+    pub(super) fn granted(&mut self, consumer: usize, messages: u32) {
+        let (verifier, index) = self.verifier(consumer);
+        verifier.granted(index, messages.into());
+    }
+
+    pub(super) fn revoke_permits(&mut self, consumer: usize) {
+        let (verifier, index) = self.verifier(consumer);
+        verifier.revoke_permits(index);
+    }
+
+    /// Charges an entry to the consumer's permits.
+    pub(super) fn arrived(&mut self, consumer: usize, entry: &Received) {
+        let (verifier, index) = self.verifier(consumer);
+        verifier.delivered_entry(index, entry.messages.into());
+    }
+
+    pub(super) fn nacked(&mut self, consumer: usize, entry: &Received) {
+        let subscription = consumer / self.workload.consumers;
+        self.nacked.extend(
+            entry
+                .first
+                .map(|it| (subscription, it.producer, it.sequence)),
+        );
+    }
+
+    /// Checks an entry that is being acked. Returns how many of its messages are new.
+    pub(super) fn acked(&mut self, consumer: usize, entry: &Received) -> u64 {
+        let allowed = entry
+            .first
+            .map_or(Allowed::default(), |it| self.allowed(consumer, &it));
+        // Unless the subscription is Shared, its consumers are checked as one.
+        let as_consumer = match self.workload.kind {
+            SubscriptionKind::Shared => consumer,
+            _ => consumer - consumer % self.workload.consumers,
+        };
+        let (verifier, index) = self.verifier(as_consumer);
+        let (mut new, mut repeated) = (0, 0);
+        for offset in 0..u64::from(entry.messages.max(1)) {
+            match verifier.delivered_allowing(index, entry.first.map(|it| it.nth(offset)), allowed)
+            {
+                Outcome::InOrder | Outcome::OutOfOrder => new += 1,
+                Outcome::Repeated => repeated += 1,
+                Outcome::Duplicate | Outcome::Foreign => {}
+            }
+        }
+        if !entry.is_intact {
+            (0..new).for_each(|_| verifier.damaged(index));
+        }
+        verifier.acked(index, new);
+        self.totals.backlog -= new;
+        self.repeated += repeated;
+        new
+    }
+
+    fn allowed(&mut self, consumer: usize, first: &Header) -> Allowed {
+        let subscription = consumer / self.workload.consumers;
+        let horizons = &self.horizons[subscription];
+        let is_below = |horizon: &[u64]| {
+            horizon
+                .get(first.producer as usize)
+                .is_some_and(|&end| first.sequence < end)
+        };
+        let is_unordered = self.workload.kind == SubscriptionKind::Shared && !self.is_pelton;
+        let was_nacked = self
+            .nacked
+            .remove(&(subscription, first.producer, first.sequence));
+        Allowed {
+            reorder: is_unordered || was_nacked || is_below(&horizons.reorder),
+            repeat: is_below(&horizons.repeat),
+        }
+    }
+
+    /// Excuses what follows when a consumer leaves or joins after sending its acks.
+    pub(super) fn consumer_changed(&mut self, consumer: usize) {
+        // A Failover consumer that becomes inactive keeps the messages that the next one gets.
+        let repeat =
+            self.workload.kind == SubscriptionKind::Failover && self.workload.consumers > 1;
+        self.excuse(consumer / self.workload.consumers, repeat);
+    }
+
+    /// Excuses the redeliveries after a server closed a consumer, whose last acks may be lost.
+    pub(super) fn consumer_reattached(&mut self, consumer: usize) {
+        self.excuse(consumer / self.workload.consumers, true);
+    }
+
+    /// Excuses the duplicates of a producer's resends.
+    pub(super) fn resent(&mut self, producer: usize) {
+        let first = producer / self.workload.producers * self.workload.subscriptions;
+        (first..first + self.workload.subscriptions).for_each(|it| self.excuse(it, true));
+    }
+
+    fn excuse(&mut self, subscription: usize, repeat: bool) {
+        let verifier = &self.verifiers[subscription / self.workload.subscriptions];
+        let sent = || {
+            (0..self.workload.producers)
+                .map(|it| verifier.next_sequence(it))
+                .collect()
+        };
+        if repeat {
+            self.horizons[subscription].repeat = sent();
+        }
+        // The other types keep the order of first deliveries, whatever happens.
+        if self.workload.kind == SubscriptionKind::Shared {
+            self.horizons[subscription].reorder = sent();
+        }
+    }
+
+    /// See [`Verifier::engine_acked`].
+    pub(super) fn engine_acked(&mut self, partition: usize, label: &str, messages: u64) {
+        self.verifiers[partition].engine_acked(label, messages);
+    }
+
+    /// Returns the verdict, and a warning about an overrun that only Pelton rules out.
+    pub(super) fn verdict(&self) -> (Verdict, Option<String>) {
+        let mut all = Verdict::default();
+        self.verifiers
+            .iter()
+            .for_each(|it| all.merge(&it.verdict()));
+        let overrun = all.permit_overrun_max;
+        if self.is_pelton || overrun <= all.permit_overrun_allowed {
+            return (all, None);
+        }
+        all.permit_overrun_allowed = overrun;
+        (
+            all,
+            Some(format!(
+                "the server sent a consumer {overrun} messages beyond its permits"
+            )),
+        )
+    }
+}
+
+/// Returns the number of a producer's keys that are ordered independently.
+fn ordered_keys(workload: &Workload) -> usize {
+    match workload.kind {
+        SubscriptionKind::KeyShared => workload.keys,
+        _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Run {
+        checks: Checks,
+        sent: Vec<Received>,
+    }
+
+    impl Run {
+        /// One subscription with two consumers.
+        fn new(kind: SubscriptionKind) -> Run {
+            let workload = Workload {
+                kind,
+                consumers: 2,
+                keys: 2,
+                ..Workload::default()
+            };
+            let checks = Checks::new(&workload, ["t"].into_iter(), true);
+            Run {
+                checks,
+                sent: Vec::new(),
+            }
+        }
+
+        fn send(&mut self, keys: &[usize]) -> &mut Run {
+            for &key in keys {
+                let to = Destination {
+                    partition: 0,
+                    producer: 0,
+                    key,
+                };
+                self.sent.push(Received {
+                    first: Some(self.checks.header(to, 0)),
+                    messages: 1,
+                    bytes: 0,
+                    is_intact: true,
+                });
+                self.checks.published(to, 1);
+            }
+            self
+        }
+
+        /// Acks (consumer, message) pairs. Returns the lost, duplicated and reordered so far.
+        fn ack(&mut self, acks: &[(usize, usize)]) -> [u64; 3] {
+            for &(consumer, message) in acks {
+                self.checks.acked(consumer, &self.sent[message]);
+            }
+            let (verdict, _) = self.checks.verdict();
+            [verdict.lost, verdict.duplicated, verdict.out_of_order]
+        }
+    }
+
+    #[test]
+    fn each_type_is_held_to_its_own_order() {
+        use SubscriptionKind::{Failover, KeyShared, Shared};
+        let across_consumers = [(0, 1), (1, 0)];
+        assert_eq!(
+            Run::new(Failover).send(&[0, 1]).ack(&across_consumers),
+            [0, 0, 1]
+        );
+        assert_eq!(
+            Run::new(KeyShared).send(&[0, 1]).ack(&across_consumers),
+            [0, 0, 0]
+        );
+        assert_eq!(
+            Run::new(KeyShared).send(&[1, 1]).ack(&across_consumers),
+            [0, 0, 1]
+        );
+        assert_eq!(
+            Run::new(Shared).send(&[0, 0]).ack(&across_consumers),
+            [0, 0, 0]
+        );
+        assert_eq!(
+            Run::new(Shared).send(&[0, 0]).ack(&[(0, 1), (0, 0)]),
+            [0, 0, 1]
+        );
+    }
+
+    #[test]
+    fn only_the_nacked_message_may_be_late_and_it_must_come_once() {
+        let mut run = Run::new(SubscriptionKind::Shared);
+        run.send(&[0, 0, 0]);
+        run.checks.nacked(0, &run.sent[0]);
+        assert_eq!(run.ack(&[(0, 2)]), [2, 0, 0]);
+        assert_eq!(run.ack(&[(0, 0)]), [1, 0, 0]);
+        assert_eq!(run.ack(&[(0, 1), (0, 0)]), [0, 1, 1]);
+    }
+
+    #[test]
+    fn a_reattach_excuses_repeats_of_earlier_messages_only() {
+        let mut run = Run::new(SubscriptionKind::KeyShared);
+        run.send(&[0]).checks.consumer_reattached(1);
+        assert_eq!(run.send(&[0]).ack(&[(0, 0), (0, 0), (0, 1)]), [0, 0, 0]);
+        assert_eq!((run.checks.repeated(), run.checks.totals().backlog), (1, 0));
+        run.checks.consumer_changed(1);
+        assert_eq!(run.ack(&[(0, 1)]), [0, 1, 0]);
+    }
+}

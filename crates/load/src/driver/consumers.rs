@@ -1,0 +1,217 @@
+//! The consuming side of a run: permits, work, nacks and dropped consumers.
+//!
+//! A *worker* is what the user calls a consumer. Like a Pulsar client, it has a consumer on each
+//! partition of its topic.
+
+use pelton_sys::nanos;
+
+use crate::driver::checks::{Checks, subscription_name};
+use crate::driver::content::Received;
+use crate::driver::measurements::Measurements;
+use crate::driver::transport::{Attachment, EntryId, Settlement, Transport};
+use crate::driver::workers::{Job, Workers};
+use crate::error::LoadError;
+use crate::workload::spec::Workload;
+
+/// What the consumers act on.
+pub(super) struct Context<'a> {
+    pub(super) transport: &'a mut dyn Transport,
+    pub(super) checks: &'a mut Checks,
+}
+
+#[derive(Debug)]
+pub(super) struct Consumers {
+    workload: Workload,
+    workers: Workers,
+    /// The permits that each consumer has used and not granted again.
+    used: Vec<u32>,
+    /// Whether permits are granted as they are used.
+    are_windows_open: bool,
+    nack: f64,
+    random: fastrand::Rng,
+    done: Vec<Job>,
+}
+
+impl Consumers {
+    /// Attaches all consumers, without permits.
+    pub(super) fn attach_all(
+        workload: &Workload,
+        transport: &mut dyn Transport,
+    ) -> Result<Consumers, LoadError> {
+        let consumers = Consumers {
+            workload: workload.clone(),
+            workers: Workers::new(workload.topics * workload.topic_consumers()),
+            used: vec![0; workload.all_partitions() * workload.topic_consumers()],
+            are_windows_open: false,
+            nack: 0.0,
+            random: fastrand::Rng::with_seed(!workload.seed),
+            done: Vec::new(),
+        };
+        for consumer in 0..consumers.used.len() {
+            transport.attach(consumer, consumers.attachment(consumer))?;
+        }
+        Ok(consumers)
+    }
+
+    fn attachment(&self, consumer: usize) -> Attachment {
+        let workload = &self.workload;
+        Attachment {
+            partition: consumer / workload.topic_consumers(),
+            subscription: subscription_name(consumer / workload.consumers % workload.subscriptions),
+            name: format!("consumer-{}", consumer % workload.consumers),
+            kind: workload.kind,
+            window: workload.window,
+        }
+    }
+
+    fn worker_of(&self, consumer: usize) -> usize {
+        let each = self.workload.topic_consumers();
+        consumer / each / self.workload.topic_partitions() * each + consumer % each
+    }
+
+    fn consumers_of(&self, worker: usize) -> impl Iterator<Item = usize> + use<> {
+        let (each, partitions) = (
+            self.workload.topic_consumers(),
+            self.workload.topic_partitions(),
+        );
+        let first = worker / each * partitions;
+        (first..first + partitions).map(move |partition| partition * each + worker % each)
+    }
+
+    pub(super) fn open_windows(&mut self, cx: &mut Context<'_>) -> Result<(), LoadError> {
+        self.are_windows_open = true;
+        (0..self.used.len()).try_for_each(|consumer| grant(cx, consumer, self.workload.window))
+    }
+
+    /// Makes the consumers work and nack as the workload says, or else ack everything at once.
+    pub(super) fn set_realistic(&mut self, is_realistic: bool, now_ns: u64) {
+        let work_ns = if is_realistic {
+            nanos(self.workload.work)
+        } else {
+            0
+        };
+        self.nack = if is_realistic {
+            self.workload.nack
+        } else {
+            0.0
+        };
+        self.workers.restart(work_ns, now_ns);
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        consumer: usize,
+        entry: EntryId,
+        received: Received,
+        now_ns: u64,
+    ) {
+        let job = Job {
+            consumer,
+            entry,
+            received,
+            started_ns: now_ns,
+        };
+        self.workers
+            .push(self.worker_of(consumer), job, &mut self.done);
+    }
+
+    /// Returns when [`Consumers::settle`] next has something to do.
+    pub(super) fn next_ns(&self) -> u64 {
+        self.workers.next_ns()
+    }
+
+    /// Acks or nacks the entries whose work has ended, and returns their number.
+    pub(super) fn settle(
+        &mut self,
+        cx: &mut Context<'_>,
+        measurements: &mut Measurements,
+        now_ns: u64,
+    ) -> Result<usize, LoadError> {
+        self.workers.advance(now_ns, &mut self.done);
+        let count = self.done.len();
+        for job in self.done.drain(..) {
+            let Job {
+                consumer, received, ..
+            } = job;
+            if self.nack > 0.0 && self.random.f64() < self.nack {
+                cx.checks.nacked(consumer, &received);
+                cx.transport.settle(consumer, job.entry, Settlement::Nack);
+                measurements.record_nack(&received);
+            } else {
+                let new = cx.checks.acked(consumer, &received);
+                cx.transport.settle(consumer, job.entry, Settlement::Ack);
+                measurements.record_delivery(&received, new, job.started_ns);
+            }
+            let used = &mut self.used[consumer];
+            *used = used.saturating_add(received.messages);
+            if self.are_windows_open && *used >= self.workload.window.div_ceil(2) {
+                grant(cx, consumer, std::mem::take(used))?;
+            }
+        }
+        Ok(count)
+    }
+
+    pub(super) fn stall(&mut self, worker: usize, until_ns: u64) {
+        self.workers.stall(worker, until_ns);
+    }
+
+    pub(super) fn drop_worker(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: usize,
+    ) -> Result<(), LoadError> {
+        for consumer in self.consumers_of(worker) {
+            self.abandon(cx, consumer);
+            cx.transport.detach(consumer)?;
+            cx.checks.consumer_changed(consumer);
+        }
+        Ok(())
+    }
+
+    pub(super) fn restore_worker(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: usize,
+    ) -> Result<(), LoadError> {
+        for consumer in self.consumers_of(worker) {
+            cx.transport.attach(consumer, self.attachment(consumer))?;
+            cx.checks.consumer_changed(consumer);
+            self.renew_permits(cx, consumer)?;
+        }
+        Ok(())
+    }
+
+    /// Handles a consumer that the server has closed. What it holds will be delivered again.
+    pub(super) fn on_reattached(
+        &mut self,
+        cx: &mut Context<'_>,
+        consumer: usize,
+    ) -> Result<(), LoadError> {
+        self.abandon(cx, consumer);
+        cx.checks.consumer_reattached(consumer);
+        self.renew_permits(cx, consumer)
+    }
+
+    fn abandon(&mut self, cx: &mut Context<'_>, consumer: usize) {
+        let queued = self.workers.abandon(self.worker_of(consumer), consumer);
+        let done = self.done.extract_if(.., |job| job.consumer == consumer);
+        for job in done.chain(queued) {
+            cx.transport
+                .settle(consumer, job.entry, Settlement::Abandon);
+        }
+    }
+
+    fn renew_permits(&mut self, cx: &mut Context<'_>, consumer: usize) -> Result<(), LoadError> {
+        cx.checks.revoke_permits(consumer);
+        self.used[consumer] = 0;
+        match self.are_windows_open {
+            true => grant(cx, consumer, self.workload.window),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(super) fn grant(cx: &mut Context<'_>, consumer: usize, messages: u32) -> Result<(), LoadError> {
+    cx.checks.granted(consumer, messages);
+    cx.transport.grant(consumer, messages)
+}

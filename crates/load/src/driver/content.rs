@@ -1,0 +1,270 @@
+//! What a run sends, and the check that it arrived unchanged.
+
+use std::io::Write as _;
+use std::sync::Arc;
+
+use crate::workload::events::Events;
+use crate::workload::payload::{FILL, HEADER_BYTES, Header, is_filled};
+use crate::workload::spec::Workload;
+
+/// The messages of a run.
+#[derive(Debug)]
+pub(crate) enum Content {
+    /// Entries of `batch` messages, filled up to `bytes`.
+    Generated { bytes: usize, batch: usize },
+    /// The lines of a file.
+    Replayed {
+        events: Arc<Events>,
+        /// The lines of each partition, by sequence.
+        lines: Vec<Vec<u32>>,
+    },
+}
+
+/// What the checks need to know about a delivered entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Received {
+    /// The header of its first message, unless that has none.
+    pub(super) first: Option<Header>,
+    pub(super) messages: u32,
+    pub(super) bytes: usize,
+    /// Whether its messages are consecutive and have the payloads that were sent.
+    pub(super) is_intact: bool,
+}
+
+impl Content {
+    /// Routes each key to one partition, which preserves its order.
+    pub(crate) fn replayed(events: &Arc<Events>, partitions: usize) -> Content {
+        let mut lines = vec![Vec::new(); partitions];
+        for line in 0..events.len() {
+            let partition = events
+                .message_key(line)
+                .map_or(0, |key| partition_of(key, partitions));
+            lines[partition].push(u32::try_from(line).expect("the file is smaller than 4 GiB"));
+        }
+        let events = Arc::clone(events);
+        Content::Replayed { events, lines }
+    }
+
+    pub(crate) fn batch(&self) -> usize {
+        match self {
+            Content::Generated { batch, .. } => *batch,
+            Content::Replayed { .. } => 1,
+        }
+    }
+
+    /// Returns the payload size of the largest entry.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        match self {
+            Content::Generated { bytes, batch } => bytes * batch,
+            Content::Replayed { events, .. } => HEADER_BYTES + events.longest(),
+        }
+    }
+
+    pub(super) fn read<'a>(
+        &self,
+        partition: usize,
+        payloads: impl Iterator<Item = &'a [u8]>,
+    ) -> Received {
+        let mut entry = Received {
+            first: None,
+            messages: 0,
+            bytes: 0,
+            is_intact: true,
+        };
+        for payload in payloads {
+            let header = Header::read(payload);
+            if entry.messages == 0 {
+                entry.first = header;
+            }
+            let expected = entry.first.map(|first| first.nth(entry.messages.into()));
+            entry.is_intact &= header == expected
+                && header.is_some_and(|it| self.matches(partition, &it, payload));
+            entry.messages += 1;
+            entry.bytes += payload.len();
+        }
+        entry
+    }
+
+    fn matches(&self, partition: usize, header: &Header, payload: &[u8]) -> bool {
+        match self {
+            Content::Generated { bytes, .. } => is_filled(payload, *bytes),
+            Content::Replayed { events, lines } => {
+                let line = lines[partition].get(header.sequence as usize);
+                line.is_some_and(|&line| events.line(line as usize) == &payload[HEADER_BYTES..])
+            }
+        }
+    }
+}
+
+fn partition_of(key: &[u8], partitions: usize) -> usize {
+    pelton::key_hash(key) as usize % partitions
+}
+
+/// Where the next entry goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Destination {
+    pub(super) partition: usize,
+    /// The producer's index within its topic.
+    pub(super) producer: usize,
+    /// The index of the key, or 0 without one.
+    pub(super) key: usize,
+}
+
+/// Makes the entries. Topics and producers take turns, and so do partitions if there is no key.
+#[derive(Debug)]
+pub(super) struct Source {
+    topics: usize,
+    partitions: usize,
+    producers: usize,
+    keys: usize,
+    /// The cumulative weights of skewed keys, or none.
+    weights: Vec<f64>,
+    random: fastrand::Rng,
+    /// Entries sent.
+    sent: usize,
+    /// Chosen once, so that a full queue does not change the distribution.
+    next: Option<Destination>,
+    key: Vec<u8>,
+    payloads: Vec<u8>,
+}
+
+impl Source {
+    pub(super) fn new(workload: &Workload) -> Source {
+        let ranks = (1..=workload.keys).take_while(|_| workload.key_skew > 0.0);
+        let weights = ranks.scan(0.0, |sum, rank| {
+            *sum += (rank as f64).powf(-workload.key_skew);
+            Some(*sum)
+        });
+        Source {
+            topics: workload.topics,
+            partitions: workload.topic_partitions(),
+            producers: workload.producers,
+            keys: workload.keys,
+            weights: weights.collect(),
+            random: fastrand::Rng::with_seed(workload.seed).fork(),
+            sent: 0,
+            next: None,
+            key: Vec::new(),
+            payloads: Vec::new(),
+        }
+    }
+
+    pub(super) fn destination(&mut self, content: &Content) -> Destination {
+        let next = self.next.unwrap_or_else(|| self.choose(content));
+        *self.next.insert(next)
+    }
+
+    fn choose(&mut self, content: &Content) -> Destination {
+        let (topic, turn) = (self.sent % self.topics, self.sent / self.topics);
+        let producer = turn % self.producers;
+        let (key, partition) = match content {
+            Content::Replayed { events, .. } => {
+                let key = events.message_key(self.sent);
+                (0, key.map_or(0, |key| partition_of(key, self.partitions)))
+            }
+            _ if self.keys == 0 => (0, (turn / self.producers + producer) % self.partitions),
+            _ => {
+                let key = self.draw_key();
+                self.key.clear();
+                let _ = write!(self.key, "key-{key}");
+                (key, partition_of(&self.key, self.partitions))
+            }
+        };
+        Destination {
+            partition: topic * self.partitions + partition,
+            producer,
+            key,
+        }
+    }
+
+    fn draw_key(&mut self) -> usize {
+        let Some(total) = self.weights.last() else {
+            return self.random.usize(..self.keys);
+        };
+        let drawn = self.random.f64() * total;
+        self.weights.partition_point(|&sum| sum < drawn)
+    }
+
+    /// Returns the key and the payloads of the next entry, whose first message has `header`.
+    pub(super) fn fill<'a>(
+        &'a mut self,
+        content: &'a Content,
+        header: Header,
+    ) -> (Option<&'a [u8]>, &'a [u8]) {
+        match content {
+            Content::Generated { bytes, batch } => {
+                self.payloads.resize(bytes * batch, FILL);
+                for (payload, index) in self.payloads.chunks_exact_mut(*bytes).zip(0..) {
+                    header.nth(index).write(payload);
+                }
+                ((self.keys > 0).then_some(&self.key), &self.payloads)
+            }
+            Content::Replayed { events, .. } => {
+                self.payloads.resize(HEADER_BYTES, 0);
+                header.write(&mut self.payloads);
+                self.payloads.extend_from_slice(events.line(self.sent));
+                (events.message_key(self.sent), &self.payloads)
+            }
+        }
+    }
+
+    pub(super) fn advance(&mut self) {
+        (self.sent, self.next) = (self.sent + 1, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTENT: Content = Content::Generated {
+        bytes: 32,
+        batch: 2,
+    };
+
+    fn destinations(workload: &Workload, count: usize) -> Vec<Destination> {
+        let mut source = Source::new(workload);
+        let next = |_| (source.destination(&CONTENT), source.advance()).0;
+        (0..count).map(next).collect()
+    }
+
+    #[test]
+    fn every_producer_sends_to_every_partition() {
+        let workload = Workload {
+            topics: 2,
+            partitions: 2,
+            producers: 2,
+            ..Workload::default()
+        };
+        let sent = destinations(&workload, 8).into_iter();
+        let pairs =
+            std::collections::BTreeSet::from_iter(sent.map(|it| (it.partition, it.producer)));
+        assert_eq!(pairs.len(), 8);
+    }
+
+    #[test]
+    fn skewed_keys_follow_zipfs_law() {
+        let workload = Workload {
+            keys: 4,
+            key_skew: 1.0,
+            ..Workload::default()
+        };
+        let sent = destinations(&workload, 25_000);
+        for (key, expected) in [12_000, 6_000, 4_000, 3_000].into_iter().enumerate() {
+            let count = sent.iter().filter(|it| it.key == key).count();
+            assert!(count.abs_diff(expected) < 300, "{key}: {count}");
+        }
+    }
+
+    #[test]
+    fn a_changed_or_reordered_batch_is_not_intact() {
+        let header = Header::read(&[0; HEADER_BYTES]).unwrap();
+        let sent = Source::new(&Workload::default())
+            .fill(&CONTENT, header)
+            .1
+            .to_vec();
+        assert!(CONTENT.read(0, sent.chunks(32)).is_intact);
+        assert!(!CONTENT.read(0, sent.chunks(32).rev()).is_intact);
+        assert!(!CONTENT.read(0, sent[..63].chunks(32)).is_intact);
+    }
+}

@@ -1,0 +1,143 @@
+//! Creates a run's topics on a server, and removes them.
+
+use std::thread::{Builder, JoinHandle};
+
+use pelton::Clock;
+use pelton_client::{Admin, Client, ClientError, Method, topic_path};
+use pelton_wire::{TopicName, partition_name};
+
+use crate::error::LoadError;
+use crate::scenario::Server;
+use crate::workload::spec::Workload;
+
+/// The topics of a run. Dropping this removes them, so their clients must be closed first.
+#[derive(Debug)]
+pub(super) struct ServerTopics {
+    /// The admin API, or why it cannot be used.
+    admin: Result<Admin, String>,
+    /// The start of all names.
+    prefix: String,
+    /// The paths that delete the topics.
+    created: Vec<String>,
+    partitions: Vec<String>,
+    moves: Vec<JoinHandle<Result<String, ClientError>>>,
+}
+
+impl ServerTopics {
+    /// Without the admin API, the server creates unpartitioned topics when they are first used.
+    pub(super) fn create(
+        server: &Server,
+        client: &mut Client,
+        workload: &Workload,
+    ) -> Result<ServerTopics, LoadError> {
+        let address = server
+            .admin
+            .clone()
+            .or_else(|| server.url.usual_admin(client.is_pelton()));
+        let admin = address.map(|address| Admin::new(address, server.security.clone()));
+        let (namespace, now_ms) = (&server.namespace, Clock::new().wall_ms());
+        let mut topics = ServerTopics {
+            admin: admin.ok_or_else(|| "the address of the admin API is unknown".into()),
+            prefix: format!(
+                "persistent://{namespace}/bench-{now_ms}-{}",
+                std::process::id()
+            ),
+            created: Vec::new(),
+            partitions: Vec::new(),
+            moves: Vec::new(),
+        };
+        let needs_admin = workload.partitions > 0 || workload.moves_topics();
+        for index in 0..workload.topics {
+            let name = format!("{}-{index}", topics.prefix);
+            let name = TopicName::parse(&name).map_err(LoadError::engine)?;
+            match topics.create_one(name, workload.partitions as u32) {
+                // The address was only assumed.
+                Err(error) if server.admin.is_none() && index == 0 => {
+                    topics.admin = Err(error.to_string())
+                }
+                result => result?,
+            }
+            match &topics.admin {
+                Ok(_) => {}
+                Err(why) if needs_admin => {
+                    return Err(LoadError::Options {
+                        why: format!("partitions and moves need the server's admin API, but {why}"),
+                        remedy: "specify it with --admin URL",
+                    });
+                }
+                // If the server partitions new topics by default, one partition stands for the topic.
+                Err(_) => topics
+                    .partitions
+                    .push(client.partitions(name)?.swap_remove(0)),
+            }
+        }
+        Ok(topics)
+    }
+
+    fn create_one(&mut self, name: TopicName<'_>, partitions: u32) -> Result<(), ClientError> {
+        let Ok(admin) = &self.admin else {
+            return Ok(());
+        };
+        let (path, body) = match partitions {
+            0 => (topic_path(&name), String::new()),
+            _ => (topic_path(&name) + "/partitions", partitions.to_string()),
+        };
+        admin.call(Method::PUT, &path, &body)?;
+        self.created.push(path + "?force=true");
+        match partitions {
+            0 => self.partitions.push(name.to_string()),
+            _ => self
+                .partitions
+                .extend((0..partitions).map(|index| partition_name(name, index))),
+        }
+        Ok(())
+    }
+
+    pub(super) fn partition(&self, index: usize) -> &str {
+        &self.partitions[index]
+    }
+
+    pub(super) fn can_remove(&self) -> bool {
+        self.admin.is_ok()
+    }
+
+    /// Unloads a partition from another thread, since the server may wait for its clients.
+    pub(super) fn start_move(&mut self, index: usize) -> Result<(), LoadError> {
+        let admin = self.admin.clone().map_err(LoadError::engine)?;
+        let name = TopicName::parse(&self.partitions[index]).map_err(LoadError::engine)?;
+        let path = topic_path(&name) + "/unload";
+        let thread = Builder::new().spawn(move || admin.call(Method::PUT, &path, ""));
+        self.moves.push(thread.map_err(LoadError::engine)?);
+        Ok(())
+    }
+
+    pub(super) fn finish_moves(&mut self) -> Result<(), LoadError> {
+        for thread in self.moves.drain(..) {
+            thread.join().expect("a request does not panic")?;
+        }
+        Ok(())
+    }
+
+    /// Returns a warning if topics remain.
+    pub(super) fn remove(&mut self) -> Option<String> {
+        let why = match &self.admin {
+            Ok(admin) => {
+                let mut paths = self.created.drain(..);
+                let failed = paths.find_map(|path| admin.call(Method::DELETE, &path, "").err());
+                failed?.to_string()
+            }
+            Err(why) => format!("{why}; specify it with --admin URL"),
+        };
+        Some(format!(
+            "the topics {}-* were left on the server: {why}",
+            self.prefix
+        ))
+    }
+}
+
+impl Drop for ServerTopics {
+    fn drop(&mut self) {
+        // The run has failed, and its error matters more than this one.
+        let _ = self.remove();
+    }
+}

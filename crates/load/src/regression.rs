@@ -1,0 +1,399 @@
+//! Compares saved reports, and tells a regression from noise.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::{collections::BTreeSet, fs};
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::error::LoadError;
+use crate::report::compare::{median, noise_of};
+use crate::text::{self, printable};
+use crate::units;
+
+/// The compared figures and their labels. Ratios to baselines are compared too.
+const FIGURES: [(&str, &str); 8] = [
+    ("rate.achieved_per_s", "rate"),
+    ("highest_per_s", "highest rate"),
+    ("latency_ns.end_to_end.p50", "p50"),
+    ("latency_ns.end_to_end.p99", "p99"),
+    ("latency_ns.publish_receipt.p50", "receipt p50"),
+    ("latency_ns.publish_receipt.p99", "receipt p99"),
+    ("latency_ns.control.p50", "control p50"),
+    ("latency_ns.control.p99", "control p99"),
+];
+
+/// Counts that are 0 in a correct run.
+const FAULTS: [&str; 3] = ["lost", "duplicated", "out_of_order"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Judgement {
+    Regression,
+    Improvement,
+    Unchanged,
+    /// A tail percentile whose noise is unknown.
+    Unknown,
+}
+
+#[derive(Debug, Serialize)]
+struct Change {
+    part: String,
+    /// Its path in a report.
+    figure: String,
+    #[serde(skip)]
+    label: String,
+    before: f64,
+    after: f64,
+    /// `after / before - 1`.
+    change: f64,
+    /// The sum of both sides' relative noise.
+    noise: Option<f64>,
+    judgement: Judgement,
+}
+
+/// The differences between two runs, or two sets of runs.
+#[derive(Debug, Serialize)]
+pub struct Changes {
+    threshold: f64,
+    changes: Vec<Change>,
+    /// The checks that the second side has failed.
+    violations: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// The reports of one side.
+struct Runs(Vec<Value>);
+
+impl Changes {
+    /// Reads and compares two JSON reports, or two directories of them. A figure has regressed if it
+    /// is worse by more than its noise and by more than the share `threshold`.
+    ///
+    /// # Errors
+    /// If a file is not a report, or the reports are of different scenarios.
+    pub fn between(before: &Path, after: &Path, threshold: f64) -> Result<Changes, LoadError> {
+        Changes::of(&Runs::read(before)?, &Runs::read(after)?, threshold)
+    }
+
+    fn of(before: &Runs, after: &Runs, threshold: f64) -> Result<Changes, LoadError> {
+        let all = || before.0.iter().chain(&after.0);
+        let values = |key: &str| BTreeSet::from_iter(all().filter_map(|run| run[key].as_str()));
+        if values("scenario").len() > 1 {
+            return Err(LoadError::Options {
+                why: format!(
+                    "the reports are of different scenarios: {:?}",
+                    values("scenario")
+                ),
+                remedy: "compare runs of the same command",
+            });
+        }
+        let mut changes = Vec::new();
+        let mut warnings = Vec::from_iter(
+            all()
+                .any(|run| run["interrupted"] == true)
+                .then(|| "a run was interrupted".to_owned()),
+        );
+        for part in parts(&before.0[0]) {
+            let name = part["scenario"].as_str().unwrap_or_default();
+            let workloads = BTreeSet::from_iter(
+                [before, after]
+                    .iter()
+                    .flat_map(|it| it.parts(name))
+                    .filter_map(|it| it["workload"].as_str()),
+            );
+            warnings.extend(
+                (workloads.len() > 1).then(|| format!("the workloads differ: {workloads:?}")),
+            );
+            warnings.extend(
+                after
+                    .parts(name)
+                    .next()
+                    .is_none()
+                    .then(|| format!("the second side lacks {name}")),
+            );
+            let ratios = part["ratio"]
+                .as_object()
+                .into_iter()
+                .flat_map(|it| it.keys());
+            let ratios = ratios.map(|name| (format!("ratio.{name}"), name.replace('_', " ")));
+            let figures = FIGURES
+                .into_iter()
+                .map(|(path, label)| (path.to_owned(), label.to_owned()));
+            changes.extend(
+                figures
+                    .chain(ratios)
+                    .filter_map(|figure| compare(name, figure, [before, after], threshold)),
+            );
+        }
+        let failed = |count: &&str| {
+            after
+                .0
+                .iter()
+                .any(|run| run["messages"][count].as_u64() > Some(0))
+        };
+        let mut violations = Vec::from_iter(
+            FAULTS
+                .into_iter()
+                .filter(failed)
+                .map(|it| format!("messages were {}", it.replace('_', " "))),
+        );
+        let found_rate = |runs: &Runs| runs.0.iter().any(|run| run["highest_per_s"].is_number());
+        violations.extend(
+            (found_rate(before) && !found_rate(after))
+                .then(|| "no rate holds the objective any more".to_owned()),
+        );
+        if changes.is_empty() && violations.is_empty() {
+            return Err(LoadError::Options {
+                why: "the reports have no figure in common".into(),
+                remedy: "compare runs that measure a rate or a latency",
+            });
+        }
+        Ok(Changes {
+            threshold,
+            changes,
+            violations,
+            warnings,
+        })
+    }
+
+    /// Returns the number of figures that regressed and of checks that failed.
+    #[must_use]
+    pub fn regressions(&self) -> usize {
+        let regressed = self
+            .changes
+            .iter()
+            .filter(|it| it.judgement == Judgement::Regression);
+        regressed.count() + self.violations.len()
+    }
+
+    /// Renders the changes as a newline-terminated JSON object.
+    #[must_use]
+    pub fn json(&self) -> String {
+        let mut object = serde_json::json!(self);
+        object["regressions"] = self.regressions().into();
+        format!("{object:#}\n")
+    }
+
+    /// Renders the changes as newline-terminated text.
+    #[must_use]
+    pub fn table(&self) -> String {
+        let (mut out, mut part) = (String::new(), None);
+        for it in &self.changes {
+            if part.replace(&it.part) != Some(&it.part) {
+                let _ = writeln!(
+                    out,
+                    "{:34}{:>14}{:>14}{:>10}{:>9}",
+                    printable(&it.part),
+                    "before",
+                    "after",
+                    "change",
+                    "noise"
+                );
+            }
+            let show = |value: f64| match &it.figure {
+                figure if figure.starts_with("ratio") => units::ratio(value),
+                figure if figure.starts_with("latency") => units::duration(value as u64),
+                _ => units::rate(value, "msg"),
+            };
+            let noise = it.noise.map_or_else(
+                || "unknown".to_owned(),
+                |noise| format!("±{:.0} %", noise * 100.0),
+            );
+            let judgement = match it.judgement {
+                Judgement::Regression => "  REGRESSION",
+                Judgement::Improvement => "  better",
+                Judgement::Unchanged => "",
+                Judgement::Unknown => "  not judged",
+            };
+            let (label, before, after) = (printable(&it.label), show(it.before), show(it.after));
+            let _ = writeln!(
+                out,
+                "  {label:32}{before:>14}{after:>14}{:>+8.1} %{noise:>9}{judgement}",
+                it.change * 100.0
+            );
+        }
+        self.warnings
+            .iter()
+            .for_each(|it| _ = writeln!(out, "warning: {}", printable(it)));
+        self.violations
+            .iter()
+            .for_each(|it| _ = writeln!(out, "BROKEN: {it}"));
+        let (count, percent) = (
+            units::many(self.regressions() as u64, "regression"),
+            self.threshold * 100.0,
+        );
+        let _ = writeln!(
+            out,
+            "{count} beyond the noise and a threshold of {percent:.0} %"
+        );
+        out
+    }
+}
+
+fn compare(
+    part: &str,
+    (figure, label): (String, String),
+    sides: [&Runs; 2],
+    threshold: f64,
+) -> Option<Change> {
+    let [before, after] = sides.map(|side| side.figure(part, &figure));
+    let ((before, noise_before), (after, noise_after)) = (before.filter(|it| it.0 > 0.0)?, after?);
+    let noise = noise_before
+        .zip(noise_after)
+        .map(|(one, other)| one + other);
+    let is_tail = figure.contains("p90") || figure.contains("p99");
+    let is_latency = is_tail || figure.contains("p50") || figure.contains("rtt");
+    // As a factor, so that halving a rate counts like doubling a latency.
+    let worse = if is_latency {
+        after / before
+    } else {
+        before / after
+    };
+    let limit = 1.0 + threshold.max(noise.unwrap_or(0.0));
+    let judgement = match () {
+        () if is_tail && noise.is_none() => Judgement::Unknown,
+        () if worse > limit => Judgement::Regression,
+        () if worse < 1.0 / limit => Judgement::Improvement,
+        () => Judgement::Unchanged,
+    };
+    Some(Change {
+        part: part.to_owned(),
+        figure,
+        label,
+        before,
+        after,
+        change: after / before - 1.0,
+        noise,
+        judgement,
+    })
+}
+
+/// Returns the parts of a report. One that has a single part is that part.
+fn parts(report: &Value) -> &[Value] {
+    report["parts"]
+        .as_array()
+        .map_or(std::slice::from_ref(report), Vec::as_slice)
+}
+
+impl Runs {
+    fn read(path: &Path) -> Result<Runs, LoadError> {
+        let invalid = |path: &Path, why: String| LoadError::Input {
+            path: path.to_owned(),
+            why,
+            remedy: "give a file that `pelton bench --json FILE` wrote, or a directory of them",
+        };
+        let files: BTreeSet<PathBuf> = match fs::read_dir(path) {
+            Ok(entries) => entries
+                .flatten()
+                .map(|it| it.path())
+                .filter(|it| it.extension().is_some_and(|it| it == "json"))
+                .collect(),
+            Err(_) => [path.to_owned()].into(),
+        };
+        let read = |file: &PathBuf| {
+            let text = text::read(file).map_err(|error| invalid(file, error.to_string()))?;
+            match serde_json::from_str::<Value>(&text) {
+                Ok(report) if report["schema"] == 1 && report["scenario"].is_string() => Ok(report),
+                Ok(_) => Err(invalid(
+                    file,
+                    "it is not a benchmark report of schema 1".into(),
+                )),
+                Err(error) => Err(invalid(file, format!("it is not JSON: {error}"))),
+            }
+        };
+        match files.is_empty() {
+            true => Err(invalid(path, "it has no .json files".into())),
+            false => files.iter().map(read).collect::<Result<_, _>>().map(Runs),
+        }
+    }
+
+    fn parts(&self, name: &str) -> impl Iterator<Item = &Value> {
+        self.0
+            .iter()
+            .flat_map(parts)
+            .filter(move |part| part["scenario"] == name)
+    }
+
+    /// Returns the median of a figure and its noise: that between the runs if there are enough of
+    /// them, or else that within them.
+    fn figure(&self, part: &str, path: &str) -> Option<(f64, Option<f64>)> {
+        let values = || {
+            self.parts(part)
+                .filter_map(|part| path.split('.').fold(part, |it, key| &it[key]).as_f64())
+        };
+        let within = || {
+            median(
+                self.parts(part)
+                    .filter_map(|part| part["noise"][path].as_f64()),
+            )
+        };
+        Some((median(values())?, noise_of(values()).or_else(within)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use Judgement::{Improvement, Regression, Unchanged, Unknown};
+
+    fn run(rate: f64, latency_ns: u64, noise: Option<f64>) -> Value {
+        json!({
+            "schema": 1, "scenario": "run", "rate": { "achieved_per_s": rate },
+            "latency_ns": { "end_to_end": { "p50": latency_ns, "p99": latency_ns } },
+            "noise": { "rate.achieved_per_s": noise, "latency_ns.end_to_end.p50": noise, "latency_ns.end_to_end.p99": noise },
+        })
+    }
+
+    fn judge(before: &[Value], after: &[Value]) -> Vec<Judgement> {
+        let changes = Changes::of(&Runs(before.into()), &Runs(after.into()), 0.1).unwrap();
+        changes.changes.iter().map(|it| it.judgement).collect()
+    }
+
+    #[test]
+    fn a_regression_must_exceed_both_the_noise_and_the_threshold() {
+        let against = |after, noise| judge(&[run(100.0, 100, noise)], &[after]);
+        let (quiet, noisy) = (Some(0.01), Some(0.2));
+        assert_eq!(against(run(80.0, 120, quiet), quiet), [Regression; 3]);
+        assert_eq!(against(run(120.0, 80, quiet), quiet), [Improvement; 3]);
+        assert_eq!(against(run(95.0, 105, quiet), quiet), [Unchanged; 3]);
+        assert_eq!(against(run(80.0, 120, noisy), noisy), [Unchanged; 3]);
+        assert_eq!(
+            against(run(80.0, 120, quiet), None),
+            [Regression, Regression, Unknown]
+        );
+    }
+
+    #[test]
+    fn repeated_runs_give_the_noise() {
+        let runs = |rates: [f64; 3]| rates.map(|rate| run(rate, 100, Some(0.0)));
+        assert_eq!(
+            judge(&runs([70.0, 100.0, 130.0]), &runs([60.0, 80.0, 90.0]))[0],
+            Unchanged
+        );
+        assert_eq!(
+            judge(&runs([99.0, 100.0, 101.0]), &runs([79.0, 80.0, 81.0]))[0],
+            Regression
+        );
+    }
+
+    #[test]
+    fn a_lost_message_is_a_regression_and_another_scenario_is_an_error() {
+        let (before, mut after) = (Runs(vec![run(1.0, 1, None)]), run(1.0, 1, None));
+        after["messages"] = json!({ "lost": 1 });
+        assert_eq!(
+            Changes::of(&before, &Runs(vec![after.clone()]), 0.1)
+                .unwrap()
+                .regressions(),
+            1
+        );
+        after["scenario"] = json!("rtt");
+        assert!(
+            Changes::of(&before, &Runs(vec![after]), 0.1)
+                .unwrap_err()
+                .is_usage()
+        );
+    }
+}

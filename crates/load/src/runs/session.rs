@@ -1,0 +1,265 @@
+//! A [`Driver`] that is attached to its target, and the measurement of what that costs.
+
+use pelton::{Engine, Topic};
+use pelton_sys::nanos;
+
+use crate::baseline::neighbours::Neighbours;
+use crate::baseline::server_cpu::ServerCpu;
+use crate::bench::{Bench, Meter, topics_on_all_shards, warm_up_ns};
+use crate::driver::Driver;
+use crate::driver::content::Content;
+use crate::driver::embedded::Embedded;
+use crate::driver::remote::Remote;
+use crate::driver::transport::Transport;
+use crate::error::LoadError;
+use crate::report::Part;
+use crate::scenario::{Options, Server, durability_name};
+use crate::units;
+use crate::workload::schedule::Schedule;
+use crate::workload::spec::Workload;
+
+const WARM_UP_NS: u64 = 1_000_000_000;
+
+/// A target has not kept up if more than this share of a run's messages is unsent or unacked at
+/// its end.
+const BEHIND_MAX: f64 = 0.05;
+
+/// The system under test.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'e> {
+    Engine(&'e Engine),
+    Server(&'e Server),
+}
+
+/// CPU counters at the start of a round.
+pub(super) struct Others {
+    neighbours: Neighbours,
+    server_ns: Option<u64>,
+    since_ns: u64,
+}
+
+pub(crate) struct Session<'e> {
+    pub(super) driver: Driver<'e>,
+    options: Options,
+    target: Target<'e>,
+    meter: Option<Meter<'e>>,
+    /// The CPU counter of a server on this host.
+    server_cpu: Option<ServerCpu>,
+    /// Its value at the start of the measurement.
+    server_ns: Option<u64>,
+}
+
+impl<'e> Session<'e> {
+    /// Opens the workload of `options` with generated messages. The consumers have no permits yet.
+    pub(crate) fn open(
+        bench: &Bench<'_>,
+        target: Target<'e>,
+        options: &Options,
+    ) -> Result<Session<'e>, LoadError> {
+        let (bytes, batch) = (options.message_bytes(), options.batch());
+        Session::with_content(bench, target, options, Content::Generated { bytes, batch })
+    }
+
+    pub(super) fn with_content(
+        bench: &Bench<'_>,
+        target: Target<'e>,
+        options: &Options,
+        content: Content,
+    ) -> Result<Session<'e>, LoadError> {
+        bench.progress("attaching producers and consumers");
+        let (transport, server_cpu): (Box<dyn Transport>, _) = match target {
+            Target::Engine(engine) => {
+                let partitions = open_topics(engine, options, &content)?;
+                (Box::new(Embedded::new(engine, partitions, &content)), None)
+            }
+            Target::Server(server) => {
+                let remote = Remote::open(server, &options.workload, &content)?;
+                let cpu = remote.peer().and_then(ServerCpu::of);
+                (Box::new(remote), cpu)
+            }
+        };
+        Ok(Session {
+            driver: Driver::open(
+                transport,
+                (&options.workload, content),
+                bench.timeline(),
+                bench.stop(),
+            )?,
+            options: options.clone(),
+            target,
+            meter: None,
+            server_cpu,
+            server_ns: None,
+        })
+    }
+
+    /// Starts the deliveries, and runs at `rate` without measuring.
+    pub(crate) fn warm_up(&mut self, rate: Option<u64>, measured_s: f64) -> Result<(), LoadError> {
+        let workload = &self.options.workload;
+        let for_ns = workload
+            .warm_up
+            .map_or(warm_up_ns(WARM_UP_NS, measured_s), nanos);
+        self.driver.open_windows()?;
+        let start_ns = self.driver.now_ns();
+        let mut schedule = Schedule::new(workload.pace(rate, self.options.batch()), start_ns);
+        self.driver.run(&mut schedule, start_ns + for_ns)?;
+        self.driver.drain()
+    }
+
+    /// Measures the workload and its faults. Also returns why the target did not keep up with
+    /// `rate`, if so.
+    pub(crate) fn measure(
+        &mut self,
+        rate: Option<u64>,
+        seconds: f64,
+    ) -> Result<(Part, Option<String>), LoadError> {
+        self.begin()?;
+        let (start_ns, published) = (self.driver.now_ns(), self.driver.totals().published);
+        let pace = self.options.workload.pace(rate, self.options.batch());
+        let mut schedule = Schedule::new(pace, start_ns);
+        self.driver.schedule_faults(start_ns);
+        self.driver
+            .run(&mut schedule, start_ns + (seconds * 1e9) as u64)?;
+        let (now_ns, totals) = (self.driver.now_ns(), self.driver.totals());
+        let (took_ns, in_time) = (now_ns - start_ns, self.driver.measurements.messages);
+        self.driver.drain()?;
+        let drained = self.driver.measurements.messages.max(1);
+        let mut part = self.part(self.options.scenario.name(), took_ns as f64 / 1e9)?;
+        // The latencies cover the messages that came after the end too, but the rates do not.
+        let share = in_time as f64 / drained as f64;
+        part.achieved_per_s *= share;
+        part.bytes_per_s *= share;
+        part.offered_per_s = rate.map(|rate| rate as f64);
+        let whole = part.timeline.iter().filter(|point| point.is_whole());
+        part.rate_samples = whole.map(|point| point.received_per_s()).collect();
+        let unsent_ns = now_ns.saturating_sub(schedule.next_ns(now_ns).unwrap_or(now_ns));
+        let workload = &self.options.workload;
+        let expected = (totals.published - published) * workload.subscriptions as u64;
+        let in_work = (workload.topics * workload.topic_consumers() * self.options.batch()) as u64;
+        let shortfall = match () {
+            () if rate.is_none() => None,
+            () if unsent_ns as f64 > BEHIND_MAX * took_ns as f64 => Some(format!(
+                "{} of the messages were never sent",
+                units::percent(unsent_ns, took_ns)
+            )),
+            () if totals.backlog.saturating_sub(in_work) as f64 > BEHIND_MAX * expected as f64 => {
+                Some(format!(
+                    "{} of the messages were waiting at the end",
+                    units::percent(totals.backlog, expected)
+                ))
+            }
+            () => None,
+        };
+        Ok((part, shortfall))
+    }
+
+    /// Starts a new measurement.
+    pub(super) fn begin(&mut self) -> Result<(), LoadError> {
+        if let Target::Engine(engine) = self.target {
+            self.meter = Some(Meter::start(engine)?);
+        }
+        self.server_ns = self.used_ns();
+        self.driver.reset();
+        Ok(())
+    }
+
+    /// Ends a measurement that took `seconds`. The driver must be drained.
+    pub(super) fn part(&mut self, name: &'static str, seconds: f64) -> Result<Part, LoadError> {
+        let mut part = Part::new(name, durability_name(self.options.durability()));
+        let (used_ns, messages) = (
+            self.used_since_ns(self.server_ns),
+            self.driver.measurements.messages,
+        );
+        self.driver.flush()?;
+        if let Some(meter) = self.meter.take() {
+            self.driver.compare_acks(&meter.read(&mut part)?);
+        }
+        part.cpu.server_ns_per_message = used_ns
+            .filter(|_| messages > 0)
+            .map(|ns| ns as f64 / messages as f64);
+        self.driver.report(&mut part, seconds);
+        Ok(part)
+    }
+
+    /// Describes the messages and the target.
+    pub(crate) fn describe(&self) -> String {
+        let (options, bytes) = (&self.options, self.options.message_bytes());
+        let messages = match options.batch() {
+            1 => format!("messages of {bytes} B"),
+            batch => format!("batches of {batch} messages of {bytes} B"),
+        };
+        format!(
+            "{messages}{}; {}",
+            self.describe_target(),
+            options.workload.describe()
+        )
+    }
+
+    /// Returns nothing for a server, whose settings are unknown.
+    pub(super) fn describe_target(&self) -> String {
+        let Target::Engine(engine) = self.target else {
+            return String::new();
+        };
+        let shards = units::many(engine.shards() as u64, "shard");
+        format!(", {}, {shards}", durability_name(self.options.durability()))
+    }
+
+    /// Removes the topics. Returns a warning if they remain.
+    pub(crate) fn close(self) -> Option<String> {
+        self.driver.close()
+    }
+
+    fn used_ns(&self) -> Option<u64> {
+        self.server_cpu.as_ref()?.ns()
+    }
+
+    /// Returns the server's CPU time since an earlier [`Session::used_ns`].
+    fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
+        Some(self.used_ns()?.saturating_sub(before_ns?))
+    }
+
+    /// Starts measuring the CPU share of processes other than this one and the server.
+    pub(super) fn neighbours(&self) -> Others {
+        Others {
+            neighbours: Neighbours::now(),
+            server_ns: self.used_ns(),
+            since_ns: self.driver.now_ns(),
+        }
+    }
+
+    /// Returns the share of all CPUs that those processes used since [`Session::neighbours`].
+    pub(super) fn others_share(&self, others: &Others) -> f64 {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+        let used_ns = self.used_since_ns(others.server_ns).unwrap_or(0);
+        let server = used_ns as f64 / (self.driver.now_ns() - others.since_ns) as f64 / cpus;
+        (others.neighbours.share() - server).max(0.0)
+    }
+}
+
+/// Returns the partitions of all topics. A replay has one on each shard.
+fn open_topics(
+    engine: &Engine,
+    options: &Options,
+    content: &Content,
+) -> Result<Vec<Topic>, LoadError> {
+    if let Content::Replayed { .. } = content {
+        return topics_on_all_shards(engine, "replay", options.durability());
+    }
+    let Workload {
+        topics, partitions, ..
+    } = options.workload;
+    let mut all = Vec::new();
+    for index in 0..topics {
+        let builder = engine
+            .topic(format!("bench-{index}"))
+            .durability(options.durability());
+        let opened = match partitions {
+            0 => builder.open().map(|topic| vec![topic]),
+            _ => builder
+                .open_partitioned(partitions as u32)
+                .map(|it| it.partitions().to_vec()),
+        };
+        all.extend(opened.map_err(LoadError::engine)?);
+    }
+    Ok(all)
+}

@@ -1,0 +1,255 @@
+//! Reads the input of the replay scenario: JSON Lines or CSV, optionally in gzip.
+
+mod json_lines;
+mod record;
+mod table;
+#[cfg(test)]
+mod tests;
+mod times;
+
+use std::io::Read as _;
+use std::{collections::BTreeMap, fs, ops::Range, path::Path};
+
+use flate2::read::MultiGzDecoder;
+
+pub use record::InputFormat;
+pub use times::TimeUnit;
+
+use crate::error::LoadError;
+use crate::text;
+use record::{FIX_LINE, InputError, Record};
+use times::Times;
+
+/// The whole file is kept in memory, so that reading it does not disturb the run.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// The maximum line length, derived from the engine's 5 MiB entry limit.
+const LINE_BYTES_MAX: usize = 5 << 20;
+
+/// Lines of a file, their keys and their arrival times.
+#[derive(Debug)]
+pub struct Events {
+    text: String,
+    lines: Vec<Event>,
+    keys: Vec<String>,
+    has_keys: bool,
+    notes: Vec<String>,
+}
+
+/// One line.
+#[derive(Clone, Debug)]
+struct Event {
+    bytes: Range<usize>,
+    key: u32,
+    /// Non-decreasing offset from the first line.
+    offset_ns: u64,
+}
+
+impl Events {
+    /// Reads a file in any encoding that [`text::decode`] accepts. Its content decides the format.
+    ///
+    /// # Errors
+    /// If the file is unreadable, empty, too large or ambiguous, or a line is malformed or lacks a
+    /// required field. The message names the file and line.
+    pub fn read(path: &Path, format: &InputFormat) -> Result<Events, LoadError> {
+        let events = read_text(path).and_then(|text| Events::parse(text, format));
+        events.map_err(|(why, remedy)| LoadError::Input {
+            path: path.to_owned(),
+            why,
+            remedy,
+        })
+    }
+
+    fn parse(text: String, format: &InputFormat) -> Result<Events, InputError> {
+        let (mut lines, mut ids) = (Vec::new(), BTreeMap::new());
+        let mut times = Times::new(format.time_field(), format.time_unit);
+        let mut add = |record: Record| {
+            let number = record.line;
+            if record.bytes.len() > LINE_BYTES_MAX {
+                let bytes = record.bytes.len();
+                let why =
+                    format!("line {number} has {bytes} bytes, the maximum is {LINE_BYTES_MAX}");
+                return Err((why, FIX_LINE));
+            }
+            if let (Some(field), None) = (&format.key, &record.key) {
+                let why = format!("line {number} has no field {field:?}");
+                return Err((why, "set --key to a field that every line has, or omit it"));
+            }
+            times.add(number, record.time.as_deref())?;
+            let next_id = ids.len() as u32;
+            lines.push(Event {
+                bytes: record.bytes,
+                key: *ids.entry(record.key.unwrap_or_default()).or_insert(next_id),
+                offset_ns: 0,
+            });
+            Ok(())
+        };
+        let mut notes = Vec::new();
+        let fields = match text.trim_start().chars().next() {
+            Some('{' | '[') | None if format.delimiter.is_none() => {
+                json_lines::read(&text, format, &mut notes, &mut add)
+            }
+            _ => table::read(&text, format, &mut notes, &mut add),
+        }?;
+        if lines.is_empty() {
+            return Err((
+                "it has no lines".into(),
+                "set --input to a file with events",
+            ));
+        }
+        match times.offsets_ns(&mut notes)? {
+            Some(offsets) => lines
+                .iter_mut()
+                .zip(offsets)
+                .for_each(|(line, ns)| line.offset_ns = ns),
+            None if format.time_field.is_some() => {
+                let why = format!(
+                    "no line has the field {:?}, and the first has {fields:?}",
+                    format.time_field()
+                );
+                return Err((why, "set --time-field to one of those"));
+            }
+            None => notes.extend(suggest_time_field(&fields)),
+        }
+        let mut keys = vec![String::new(); ids.len()];
+        ids.into_iter()
+            .for_each(|(name, id)| keys[id as usize] = name);
+        Ok(Events {
+            text,
+            lines,
+            keys,
+            has_keys: format.key.is_some(),
+            notes,
+        })
+    }
+
+    /// Returns the number of events, at least 1.
+    #[must_use]
+    #[expect(clippy::len_without_is_empty, reason = "never empty")]
+    pub fn len(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns the number of distinct keys, at least 1.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the text of a key.
+    #[must_use]
+    pub fn key_name(&self, key: u32) -> &str {
+        &self.keys[key as usize]
+    }
+
+    /// Returns the key id of a line.
+    #[must_use]
+    pub fn key(&self, line: usize) -> u32 {
+        self.lines[line].key
+    }
+
+    /// Returns the key to send a line with, if the file has a key field.
+    pub(crate) fn message_key(&self, line: usize) -> Option<&[u8]> {
+        self.has_keys
+            .then(|| self.key_name(self.key(line)).as_bytes())
+    }
+
+    /// Describes what was skipped, retimed or assumed.
+    #[must_use]
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// Returns a line without its line ending.
+    #[must_use]
+    pub fn line(&self, line: usize) -> &[u8] {
+        self.text[self.lines[line].bytes.clone()].as_bytes()
+    }
+
+    /// Returns the length of the longest line in bytes.
+    #[must_use]
+    pub fn longest(&self) -> usize {
+        self.lines
+            .iter()
+            .map(|line| line.bytes.len())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns the time from the first to the last line, or 0 without timestamps.
+    #[must_use]
+    pub fn span_ns(&self) -> u64 {
+        self.lines.last().map_or(0, |line| line.offset_ns)
+    }
+
+    /// Returns each line's offset from the start at `speed` times the recorded pace.
+    #[must_use]
+    pub fn offsets_ns(&self, speed: f64) -> Vec<u64> {
+        self.lines
+            .iter()
+            .map(|line| (line.offset_ns as f64 / speed) as u64)
+            .collect()
+    }
+}
+
+fn suggest_time_field(fields: &[String]) -> Option<String> {
+    let is_likely = |field: &&String| {
+        let field = field.to_lowercase();
+        field == "ts" || field.ends_with("_at") || field.contains("time") || field.contains("date")
+    };
+    let likely = Vec::from_iter(fields.iter().filter(is_likely));
+    (!likely.is_empty())
+        .then(|| format!("to keep the recorded pace, set --time-field to one of {likely:?}"))
+}
+
+fn read_text(path: &Path) -> Result<String, InputError> {
+    let unreadable = |error: std::io::Error| (error.to_string(), "set --input to a readable file");
+    let too_large = || {
+        (
+            "it has more than 1 GiB of text".to_owned(),
+            "replay a part of it",
+        )
+    };
+    if fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+    // A pipe has no length, so the read is limited too.
+    let mut bytes = Vec::new();
+    let file = fs::OpenOptions::new()
+        .read(true)
+        .open(path)
+        .map_err(unreadable)?;
+    file.take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(unreadable)?;
+    if bytes.starts_with(b"\x1f\x8b") {
+        let packed = std::mem::take(&mut bytes);
+        // The trailer has the length modulo 4 GiB, unless the file is cut short.
+        let stated = packed
+            .last_chunk()
+            .map_or(0, |length| u64::from(u32::from_le_bytes(*length)));
+        // Deflate cannot expand by more than 1,032 times.
+        if stated > FILE_BYTES_MAX && stated <= 1_032 * packed.len() as u64 {
+            let why = "its gzip trailer states more than 1 GiB of text, or is missing".to_owned();
+            return Err((why, "check it with gzip -t, or replay a part of it"));
+        }
+        let mut unpacked = MultiGzDecoder::new(&packed[..]).take(FILE_BYTES_MAX + 1);
+        let damaged = |error| {
+            (
+                format!("its gzip data is damaged: {error}"),
+                "check it with gzip -t",
+            )
+        };
+        unpacked.read_to_end(&mut bytes).map_err(damaged)?;
+    }
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+    if bytes.starts_with(b"PK\x03\x04") {
+        return Err((
+            "it is a zip archive or a spreadsheet".into(),
+            "unpack it, or save it as CSV",
+        ));
+    }
+    text::decode(&bytes).map_err(|error| (error.to_string(), "save the file as UTF-8"))
+}

@@ -1,0 +1,39 @@
+//! What the readers of both formats take and produce.
+
+use std::ops::Range;
+
+use super::times::TimeUnit;
+
+/// A cause and a remedy.
+pub(super) type InputError = (String, &'static str);
+
+pub(super) const FIX_LINE: &str = "correct or remove that line";
+
+/// How to read a file of events. What is unset is detected.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InputFormat {
+    /// The field with the message key. A CSV column can also be given by its number, from 1.
+    pub key: Option<String>,
+    /// The field with the arrival time. Defaults to `time_ms`, if there is one.
+    pub time_field: Option<String>,
+    /// The unit of numeric times.
+    pub time_unit: Option<TimeUnit>,
+    /// The delimiter of a CSV file.
+    pub delimiter: Option<u8>,
+}
+
+impl InputFormat {
+    pub(super) fn time_field(&self) -> &str {
+        self.time_field.as_deref().unwrap_or("time_ms")
+    }
+}
+
+/// One event of a file.
+#[derive(Debug)]
+pub(super) struct Record {
+    /// The number of its first line.
+    pub(super) line: usize,
+    pub(super) bytes: Range<usize>,
+    pub(super) key: Option<String>,
+    pub(super) time: Option<String>,
+}

@@ -67,6 +67,7 @@ def top_works_in_a_terminal(socket):
             assert time.monotonic() < deadline, (texts, screen)
             time.sleep(0.05)
 
+    pelton("topics", "create", "late\u202e")
     pelton("subscriptions", "create", "late\u202e", "billing")
     pelton("produce", "late\u202e", "\x1b]0;title\x07", "two")
     script = f'{shlex.quote(PELTON)} top; echo "exit $?"; {shlex.quote(PELTON)} consume "$0" -n 1; sleep 600'

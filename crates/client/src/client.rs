@@ -8,7 +8,7 @@ use pelton_wire::commands::{
     RedeliverUnacknowledgedMessages, Unsubscribe,
 };
 use pelton_wire::{
-    Frame, MessageId, MessageMetadata, ServerError, TopicName, Values, encode, partition_name,
+    Frame, MessageId, MessageMetadata, ServerError, TopicName, Values, encode, frame_bytes_max, partition_name,
 };
 
 use crate::address::Address;
@@ -172,13 +172,11 @@ impl Client {
     }
 
     /// Queues an entry. This sets the producer name, sequence id and publish time.
-    pub fn send(
-        &mut self,
-        producer: ProducerId,
-        metadata: MessageMetadata<'_>,
-        payload: &[u8],
-        tag: u64,
-    ) {
+    ///
+    /// # Errors
+    /// If the entry is so large that the server would close the connection.
+    pub fn send(&mut self, producer: ProducerId, metadata: MessageMetadata<'_>, payload: &[u8], tag: u64) -> Result<(), ClientError> {
+        let max = self.message_bytes_max();
         let producer = &mut self.handles.producers[producer.0];
         let metadata = MessageMetadata {
             publish_time: self.pool.clock().wall_ms(),
@@ -187,12 +185,9 @@ impl Client {
         // Without a connection, the entry goes out when the producer is attached again.
         let mut unsent = Vec::new();
         let output = producer.link.and_then(|link| self.pool.output(link));
-        producer.encode(
-            (metadata, payload),
-            tag,
-            &mut self.head,
-            output.unwrap_or(&mut unsent),
-        );
+        let frame_max = frame_bytes_max(max as u32) as usize;
+        let encoded = producer.encode((metadata, payload, tag), frame_max, &mut self.head, output.unwrap_or(&mut unsent));
+        encoded.map_err(|bytes| ClientError::TooLarge { bytes, max })
     }
 
     /// Returns the entries and the bytes of a producer that await a receipt.
@@ -238,6 +233,14 @@ impl Client {
         if let Some(output) = link.and_then(|link| self.pool.output(link)) {
             encode(build(consumer.0 as u64), output);
         }
+    }
+
+    /// Asks whether the consumer's subscription has acked all entries of its topic. Returns `None`
+    /// if the server does not tell, or has just closed the consumer.
+    pub fn is_all_acked(&mut self, consumer: ConsumerId) -> Option<bool> {
+        let consumer = &self.handles.consumers[consumer.0];
+        let (acked, last) = consumer.positions(&mut self.pool, consumer.link?).ok()?;
+        Some(last[1] < 0 || acked? >= last)
     }
 
     /// Closes a consumer. The server has then received its earlier acks.
@@ -320,7 +323,19 @@ impl Client {
         reason = "a client does not run on a shard"
     )]
     fn reattach(&mut self, handle: Handle) -> Result<(), ClientError> {
-        let deadline_ns = self.pool.clock().now_ns() + REATTACH_NS;
+        let now_ns = self.pool.clock().now_ns();
+        let deadline_ns = now_ns + REATTACH_NS;
+        // A server can also accept a producer each time, and close it for what it resends.
+        if let Handle::Producer(index) = handle
+            && let producer = &mut self.handles.producers[index]
+            && producer.unconfirmed().0 > 0
+        {
+            match now_ns - *producer.resending_since_ns.get_or_insert(now_ns) {
+                0 => {}
+                1..REATTACH_NS => std::thread::sleep(RETRY_DELAY),
+                _ => return Err(self.pool.failed("it keeps closing a producer; check its log and the topic's backlog quota")),
+            }
+        }
         loop {
             let result = match handle {
                 Handle::Producer(index) => self.handles.producers[index].attach(&mut self.pool),

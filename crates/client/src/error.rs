@@ -37,6 +37,14 @@ pub enum ClientError {
         /// The server's reason.
         message: String,
     },
+    /// An entry is too large to send.
+    #[error("an entry of {bytes} bytes with its metadata exceeds the server's limit of {max}")]
+    TooLarge {
+        /// The size of its frame.
+        bytes: usize,
+        /// The server's limit for a message.
+        max: usize,
+    },
     /// The admin API answered with an error.
     #[error("request to {url} failed: {reason}{}", if matches!(status, 401 | 403) { TOKEN_REMEDY } else { "" })]
     Http {
@@ -90,7 +98,7 @@ impl ClientError {
                 code,
                 ConsumerBusy | Metadata | ProducerBusy | ServiceNotReady | TooManyRequests
             ),
-            ClientError::File { .. } | ClientError::Http { .. } => false,
+            _ => false,
         }
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct Producer {
     unconfirmed: VecDeque<Unconfirmed>,
     /// Their SEND frames, which are sent again after a reattach.
     frames: VecDeque<u8>,
+    /// When it first had to resend, unless a receipt has come since.
+    pub(crate) resending_since_ns: Option<u64>,
 }
 
 impl Producer {
@@ -70,6 +72,7 @@ impl Producer {
             next_sequence_id: 0,
             unconfirmed: VecDeque::new(),
             frames: VecDeque::new(),
+            resending_since_ns: None,
         }
     }
 
@@ -96,16 +99,16 @@ impl Producer {
         Ok(())
     }
 
-    /// Appends a SEND frame to `output`, and keeps a copy until its receipt. `head` is scratch space.
+    /// Appends a SEND frame to `output`, and keeps a copy until its receipt. `head` is scratch
+    /// space. Returns the frame's size instead if that exceeds `bytes_max`.
     pub(crate) fn encode(
         &mut self,
-        (metadata, payload): (MessageMetadata<'_>, &[u8]),
-        tag: u64,
+        (metadata, payload, tag): (MessageMetadata<'_>, &[u8], u64),
+        bytes_max: usize,
         head: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) {
+    ) -> Result<(), usize> {
         let sequence_id = self.next_sequence_id;
-        self.next_sequence_id += u64::from(metadata.message_count());
         let metadata = MessageMetadata {
             producer_name: self.name.as_deref().unwrap_or_default(),
             sequence_id,
@@ -121,14 +124,21 @@ impl Producer {
         };
         let start = output.len();
         encode_before(send, head.len() + payload.len(), output);
+        let frame_bytes = output.len() - start + head.len() + payload.len();
+        if frame_bytes > bytes_max {
+            output.truncate(start);
+            return Err(frame_bytes);
+        }
         output.extend_from_slice(head);
         output.extend_from_slice(payload);
         self.frames.extend(&output[start..]);
+        self.next_sequence_id += u64::from(metadata.message_count());
         self.unconfirmed.push_back(Unconfirmed {
             sequence_id,
-            frame_bytes: output.len() - start,
+            frame_bytes,
             tag,
         });
+        Ok(())
     }
 
     /// Returns the tag of the oldest entry, if the receipt is for it.
@@ -137,6 +147,7 @@ impl Producer {
             .unconfirmed
             .pop_front_if(|it| it.sequence_id == sequence_id)?;
         self.frames.drain(..entry.frame_bytes);
+        self.resending_since_ns = None;
         Some(entry.tag)
     }
 
@@ -170,10 +181,23 @@ impl Consumer {
     /// Returns false for an entry that is repeated only because a start position is inclusive.
     pub(crate) fn accept(&mut self, id: &MessageId<'_>) -> bool {
         let position = Some((id.ledger_id, id.entry_id));
-        let is_persistent = || self.subscription.topic.starts_with("persistent:");
-        self.subscription.is_durable
-            || !is_persistent()
-            || mem::replace(&mut self.last, position) != position
+        !self.keeps_position() || mem::replace(&mut self.last, position) != position
+    }
+
+    fn keeps_position(&self) -> bool {
+        !self.subscription.is_durable && self.subscription.topic.starts_with("persistent:")
+    }
+
+    /// Returns the subscription's last acked entry, if the server tells, and the topic's last entry.
+    /// The ids are signed, because -1 stands for a position before the first.
+    pub(crate) fn positions(&self, pool: &mut Pool, link: LinkId) -> Result<(Option<[i64; 2]>, [i64; 2]), ClientError> {
+        let consumer_id = self.id;
+        let ask = |request_id| commands::GetLastMessageId { consumer_id, request_id };
+        let signed = |id: MessageId<'_>| [id.ledger_id, id.entry_id].map(u64::cast_signed);
+        pool.request(link, ask, |reply| match *reply {
+            Command::GetLastMessageIdResponse(it) => Some((it.consumer_mark_delete_position.map(signed), signed(it.last_message_id))),
+            _ => None,
+        })
     }
 
     pub(crate) fn attach(&mut self, pool: &mut Pool) -> Result<(), ClientError> {
@@ -194,6 +218,11 @@ impl Consumer {
             ..commands::Subscribe::default()
         };
         pool.request(link, subscribe, |_| Some(()))?;
+        // Starting at the latest entry again would skip what is sent while it is detached.
+        if self.keeps_position() && self.last.is_none() && subscription.start == InitialPosition::Latest {
+            let (acked, last) = self.positions(pool, link)?;
+            self.last = Some(acked.unwrap_or(last).map(i64::cast_unsigned).into());
+        }
         self.link = Some(link);
         Ok(())
     }

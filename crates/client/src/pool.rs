@@ -367,6 +367,7 @@ fn reply_to<'a>(command: &Command<'a>) -> Option<(u64, Option<(ServerError, &'a 
     let failure = |code: Option<_>, text: Option<&'a str>| Some((code?, text.unwrap_or_default()));
     Some(match *command {
         Command::Connected(_) => (NO_ID, None),
+        Command::GetLastMessageIdResponse(it) => (it.request_id, None),
         Command::Success(it) => (it.request_id, None),
         Command::ProducerSuccess(it) => (it.request_id, None),
         Command::Error(it) => (it.request_id, Some((it.error, it.message))),

@@ -17,7 +17,7 @@ pub mod units;
 
 mod baseline;
 mod bench;
-mod client;
+mod fixed;
 mod driver;
 mod error;
 mod flow;

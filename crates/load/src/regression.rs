@@ -24,9 +24,6 @@ const FIGURES: [(&str, &str); 8] = [
     ("latency_ns.control.p99", "control p99"),
 ];
 
-/// Counts that are 0 in a correct run.
-const FAULTS: [&str; 3] = ["lost", "duplicated", "out_of_order"];
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Judgement {
@@ -89,11 +86,8 @@ impl Changes {
             });
         }
         let mut changes = Vec::new();
-        let mut warnings = Vec::from_iter(
-            all()
-                .any(|run| run["interrupted"] == true)
-                .then(|| "a run was interrupted".to_owned()),
-        );
+        let (mut warnings, mut violations) = (Vec::new(), Vec::from_iter(after.0.iter().flat_map(failures)));
+        warnings.extend(before.0.iter().flat_map(failures).map(|it| format!("on the first side, {it}")));
         for part in parts(&before.0[0]) {
             let name = part["scenario"].as_str().unwrap_or_default();
             let workloads = BTreeSet::from_iter(
@@ -105,7 +99,7 @@ impl Changes {
             warnings.extend(
                 (workloads.len() > 1).then(|| format!("the workloads differ: {workloads:?}")),
             );
-            warnings.extend(
+            violations.extend(
                 after
                     .parts(name)
                     .next()
@@ -126,18 +120,6 @@ impl Changes {
                     .filter_map(|figure| compare(name, figure, [before, after], threshold)),
             );
         }
-        let failed = |count: &&str| {
-            after
-                .0
-                .iter()
-                .any(|run| run["messages"][count].as_u64() > Some(0))
-        };
-        let mut violations = Vec::from_iter(
-            FAULTS
-                .into_iter()
-                .filter(failed)
-                .map(|it| format!("messages were {}", it.replace('_', " "))),
-        );
         let found_rate = |runs: &Runs| runs.0.iter().any(|run| run["highest_per_s"].is_number());
         violations.extend(
             (found_rate(before) && !found_rate(after))
@@ -218,7 +200,7 @@ impl Changes {
             .for_each(|it| _ = writeln!(out, "warning: {}", printable(it)));
         self.violations
             .iter()
-            .for_each(|it| _ = writeln!(out, "BROKEN: {it}"));
+            .for_each(|it| _ = writeln!(out, "BROKEN: {}", printable(it)));
         let (count, percent) = (
             units::many(self.regressions() as u64, "regression"),
             self.threshold * 100.0,
@@ -243,6 +225,7 @@ fn compare(
         .zip(noise_after)
         .map(|(one, other)| one + other);
     let is_tail = figure.contains("p90") || figure.contains("p99");
+    // The name of a ratio of latencies has its percentile, or ends with `rtt`.
     let is_latency = is_tail || figure.contains("p50") || figure.contains("rtt");
     // As a factor, so that halving a rate counts like doubling a latency.
     let worse = if is_latency {
@@ -267,6 +250,20 @@ fn compare(
         noise,
         judgement,
     })
+}
+
+/// Returns why a run has not passed.
+fn failures(run: &Value) -> Vec<String> {
+    let listed = run["violations"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut failures = Vec::from_iter(listed.map(str::to_owned));
+    // Older reports have only the counts.
+    let count = |name: &str| run["messages"][name].as_u64().unwrap_or(0);
+    let is_broken = count("acked") < count("published") || ["lost", "duplicated", "out_of_order"].into_iter().any(|it| count(it) > 0);
+    if is_broken && failures.is_empty() {
+        failures.push("messages were lost, duplicated, reordered or left unacked".into());
+    }
+    failures.extend((run["interrupted"] == true).then(|| "a run was interrupted".into()));
+    failures
 }
 
 /// Returns the parts of a report. One that has a single part is that part.
@@ -380,15 +377,18 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_message_is_a_regression_and_another_scenario_is_an_error() {
+    fn a_failed_run_is_a_regression_and_another_scenario_is_an_error() {
         let (before, mut after) = (Runs(vec![run(1.0, 1, None)]), run(1.0, 1, None));
-        after["messages"] = json!({ "lost": 1 });
-        assert_eq!(
-            Changes::of(&before, &Runs(vec![after.clone()]), 0.1)
-                .unwrap()
-                .regressions(),
-            1
-        );
+        for (key, value) in [
+            ("messages", json!({ "lost": 1 })),
+            ("messages", json!({ "published": 2, "acked": 1 })),
+            ("violations", json!(["1 entry got no receipt"])),
+            ("interrupted", json!(true)),
+        ] {
+            let mut failed = after.clone();
+            failed[key] = value;
+            assert_eq!(Changes::of(&before, &Runs(vec![failed]), 0.1).unwrap().regressions(), 1);
+        }
         after["scenario"] = json!("rtt");
         assert!(
             Changes::of(&before, &Runs(vec![after]), 0.1)

@@ -350,17 +350,17 @@ impl Options {
             }
             () if !replay && (self.format != InputFormat::default() || self.speed.is_some()) => {
                 invalid(
-                    not_applicable("--key, --speed, --time-field, --time-unit or --delimiter"),
+                    not_applicable("--key, --speed, --time-field, --time-unit, --delimiter or --header"),
                     "use it with replay, or omit it",
                 )
             }
             () if self.rate.is_some() && !scenario.takes_rate() && !blocking => invalid(
                 not_applicable("--rate"),
-                "use it with throughput, batch, shared, fanout, replay or synced --target",
+                "use it with run, throughput, batch, shared, fanout, replay or synced --target",
             ),
             () if self.batch.is_some() && (replay || !scenario.takes_rate()) => invalid(
                 not_applicable("--batch"),
-                "use it with throughput, batch, shared or fanout",
+                "use it with run, throughput, batch, shared or fanout",
             ),
             () if self.rate == Some(0) => {
                 invalid("the rate must be positive".into(), "use --rate 1 or more")

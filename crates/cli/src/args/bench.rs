@@ -107,6 +107,10 @@ pub(crate) struct Sweep {
     #[arg(long, value_name = "OBJECTIVE", value_delimiter = ',')]
     pub(crate) slo: Vec<Objective>,
 
+    /// Ignored, so that the file of a run can be used
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub(crate) fault: Vec<Fault>,
+
     /// Writes the results as JSON; with - or no file, prints them in place of the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
@@ -274,6 +278,10 @@ pub(crate) struct Replay {
     #[arg(long, value_name = "CHAR", value_parser = delimiter)]
     delimiter: Option<u8>,
 
+    /// Line of the CSV header, or 0 if there is none (default: detected)
+    #[arg(long, value_name = "LINE")]
+    header: Option<usize>,
+
     /// Speed relative to the recording (default: fit into --duration)
     #[arg(long, value_name = "X", value_parser = positive, allow_negative_numbers = true)]
     pub(crate) speed: Option<f64>,
@@ -286,6 +294,7 @@ impl Replay {
             time_field: self.time_field.clone(),
             time_unit: self.time_unit,
             delimiter: self.delimiter,
+            header: self.header,
         }
     }
 }

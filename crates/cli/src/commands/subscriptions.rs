@@ -29,95 +29,53 @@ enum Scope {
     OnePartition,
 }
 
+impl Change {
+    fn new(verb: &'static str, method: Method, route: impl Into<String>, scope: Scope) -> Change {
+        let (route, body) = (route.into(), String::new());
+        Change { verb, method, route, body, scope }
+    }
+
+    fn with_body(self, body: String) -> Change {
+        Change { body, ..self }
+    }
+
+    fn skip(count: SkipCount) -> Change {
+        let (route, scope) = match count {
+            SkipCount::All => ("/skip_all".into(), Scope::EachPartition),
+            SkipCount::Messages(count) => (format!("/skip/{count}"), Scope::OnePartition),
+        };
+        Change::new("skipped", Method::POST, route, scope)
+    }
+
+    fn seek(to: SeekTarget) -> Change {
+        let seek = |time: String, scope| Change::new("moved", Method::POST, format!("/resetcursor{time}"), scope);
+        match to {
+            SeekTarget::Start(start) => seek(String::new(), Scope::EachPartition).with_body(message_id(start)),
+            SeekTarget::Id(ledger, entry, index) => {
+                let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
+                seek(String::new(), Scope::OnePartition).with_body(id.to_string())
+            }
+            SeekTarget::UnixMs(unix_ms) => seek(format!("/{unix_ms}"), Scope::EachPartition),
+            SeekTarget::Age(age) => {
+                let unix_ms = u128::from(Clock::new().wall_ms()).saturating_sub(age.as_millis());
+                seek(format!("/{unix_ms}"), Scope::EachPartition)
+            }
+        }
+    }
+}
+
 pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
-    let post = |verb, route: String, body: String, scope| Change {
-        verb,
-        method: Method::POST,
-        route,
-        body,
-        scope,
-    };
-    let seek_to_time = |unix_ms: i64| {
-        post(
-            "moved",
-            format!("/resetcursor/{unix_ms}"),
-            String::new(),
-            Scope::EachPartition,
-        )
-    };
-    let (on, change) = match command {
-        SubscriptionsCommand::List(on) => return list(on),
+    match command {
+        SubscriptionsCommand::List(on) => list(on),
         SubscriptionsCommand::Create { on, from } => {
-            let change = post("created", String::new(), message_id(*from), Scope::Topic);
-            (
-                on,
-                Change {
-                    method: Method::PUT,
-                    ..change
-                },
-            )
+            apply(on, &Change::new("created", Method::PUT, "", Scope::Topic).with_body(message_id(*from)))
         }
         SubscriptionsCommand::Delete { on, force } => {
-            let change = post(
-                "deleted",
-                format!("?force={force}"),
-                String::new(),
-                Scope::Topic,
-            );
-            (
-                on,
-                Change {
-                    method: Method::DELETE,
-                    ..change
-                },
-            )
+            apply(on, &Change::new("deleted", Method::DELETE, format!("?force={force}"), Scope::Topic))
         }
-        SubscriptionsCommand::Skip { on, count } => match count {
-            SkipCount::All => (
-                on,
-                post(
-                    "skipped",
-                    "/skip_all".into(),
-                    String::new(),
-                    Scope::EachPartition,
-                ),
-            ),
-            SkipCount::Messages(count) => (
-                on,
-                post(
-                    "skipped",
-                    format!("/skip/{count}"),
-                    String::new(),
-                    Scope::OnePartition,
-                ),
-            ),
-        },
-        SubscriptionsCommand::Seek { on, to } => (
-            on,
-            match *to {
-                SeekTarget::Start(start) => post(
-                    "moved",
-                    "/resetcursor".into(),
-                    message_id(start),
-                    Scope::EachPartition,
-                ),
-                SeekTarget::Id(ledger, entry, index) => {
-                    let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
-                    post(
-                        "moved",
-                        "/resetcursor".into(),
-                        id.to_string(),
-                        Scope::OnePartition,
-                    )
-                }
-                SeekTarget::UnixMs(unix_ms) => seek_to_time(unix_ms),
-                SeekTarget::Age(age) => seek_to_time(
-                    u128::from(Clock::new().wall_ms()).saturating_sub(age.as_millis()) as i64,
-                ),
-            },
-        ),
-    };
-    apply(on, &change)
+        SubscriptionsCommand::Skip { on, count } => apply(on, &Change::skip(*count)),
+        SubscriptionsCommand::Seek { on, to } => apply(on, &Change::seek(*to)),
+    }
 }
 
 fn message_id(start: Start) -> String {

@@ -95,6 +95,21 @@ fn a_subscription_acks_exactly_what_was_printed() {
 }
 
 #[test]
+fn a_reader_at_the_end_misses_nothing_while_it_is_detached() {
+    let server = Server::start(&["--durability", "written"]);
+    ok(&server, "produce t old");
+    let reader = start(&server, &["consume", "t", "--from", "latest", "-n", "2", "--idle", "60s"]);
+    let signal = |name: &str| Command::new("kill").args([name, &reader.id().to_string()]).status().unwrap();
+    let stats = "/admin/v2/persistent/public/default/t/stats";
+    while !server.get(stats).to_string().contains(r#""availablePermits":2"#) {}
+    signal("-STOP");
+    server.update("PUT", "/admin/v2/persistent/public/default/t/unload", "");
+    ok(&server, "produce t missed last");
+    signal("-CONT");
+    assert_eq!(reader.wait_with_output().unwrap().stdout, b"missed\nlast\n");
+}
+
+#[test]
 fn a_closed_pipe_leaves_messages_unacked() {
     let server = Server::start(&[]);
     let mut consumer = start(&server, &["consume", "t", "-s", "s"]);
@@ -159,6 +174,8 @@ fn bad_input_names_its_line_and_what_was_stored() {
     );
     assert!(error(&server, "produce t --from-json", b"\n{\n").contains("line 2"));
     assert!(error(&server, "produce t --file /dev/zero", b"").contains("limit of 1024"));
+    let large_property = format!("produce t x --property a={}", "b".repeat(20_000));
+    assert!(error(&server, &large_property, b"").contains("with its metadata exceeds"));
     let admin_port = format!("produce t x --url pulsar://{}", server.address_of("http"));
     assert!(error(&server, &admin_port, b"").contains("check the"));
 }

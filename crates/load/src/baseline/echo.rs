@@ -9,8 +9,8 @@ use pelton::{Clock, Idle};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::client::embedded::BURST;
-use crate::client::sender::CAPACITY;
+use crate::fixed::embedded::BURST;
+use crate::fixed::sender::CAPACITY;
 use crate::workload::schedule::Schedule;
 use crate::workload::wait::Waiter;
 

@@ -20,9 +20,9 @@ use pelton::{
 };
 use pelton_metrics::Counter;
 
-use crate::client::embedded::Client;
-use crate::client::recorder::Recorder;
-use crate::client::sender::queue;
+use crate::fixed::embedded::Client;
+use crate::fixed::recorder::Recorder;
+use crate::fixed::sender::queue;
 use crate::error::LoadError;
 use crate::report::compare::{Comparison, Figure, Round};
 use crate::report::{Cpu, Limits, Part};

@@ -5,7 +5,8 @@
 //! only at each consumer. A nacked message may come late. When the protocol lets a server deliver
 //! messages again, only those sent before that moment are excused.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use pelton::SubscriptionKind;
 
@@ -15,11 +16,11 @@ use crate::verify::{Allowed, Outcome, Verdict, Verifier};
 use crate::workload::payload::Header;
 use crate::workload::spec::Workload;
 
-/// For each producer, the sequences below which messages are excused.
+/// The sequences of a producer that are excused on a subscription.
 #[derive(Clone, Debug, Default)]
-struct Horizons {
-    reorder: Vec<u64>,
-    repeat: Vec<u64>,
+struct Excused {
+    reorder: Range<u64>,
+    repeat: Range<u64>,
 }
 
 #[derive(Debug)]
@@ -27,8 +28,8 @@ pub(super) struct Checks {
     workload: Workload,
     is_pelton: bool,
     verifiers: Vec<Verifier>,
-    /// By subscription, numbered over all partitions.
-    horizons: Vec<Horizons>,
+    /// By subscription, numbered over all partitions, and producer.
+    excused: BTreeMap<(usize, usize), Excused>,
     /// The subscription, producer and sequence of each entry that awaits redelivery after a nack.
     nacked: BTreeSet<(usize, u32, u64)>,
     totals: Totals,
@@ -63,7 +64,7 @@ impl Checks {
             workload: workload.clone(),
             is_pelton,
             verifiers: partitions.map(new_verifier).collect(),
-            horizons: vec![Horizons::default(); workload.all_partitions() * workload.subscriptions],
+            excused: BTreeMap::new(),
             nacked: BTreeSet::new(),
             totals: Totals {
                 published: 0,
@@ -160,19 +161,15 @@ impl Checks {
 
     fn allowed(&mut self, consumer: usize, first: &Header) -> Allowed {
         let subscription = consumer / self.workload.consumers;
-        let horizons = &self.horizons[subscription];
-        let is_below = |horizon: &[u64]| {
-            horizon
-                .get(first.producer as usize)
-                .is_some_and(|&end| first.sequence < end)
-        };
+        let excused = self.excused.get(&(subscription, first.producer as usize));
+        let Excused { reorder, repeat } = excused.cloned().unwrap_or_default();
         let is_unordered = self.workload.kind == SubscriptionKind::Shared && !self.is_pelton;
         let was_nacked = self
             .nacked
             .remove(&(subscription, first.producer, first.sequence));
         Allowed {
-            reorder: is_unordered || was_nacked || is_below(&horizons.reorder),
-            repeat: is_below(&horizons.repeat),
+            reorder: is_unordered || was_nacked || reorder.contains(&first.sequence),
+            repeat: repeat.contains(&first.sequence),
         }
     }
 
@@ -189,25 +186,30 @@ impl Checks {
         self.excuse(consumer / self.workload.consumers, true);
     }
 
-    /// Excuses the duplicates of a producer's resends.
-    pub(super) fn resent(&mut self, producer: usize) {
-        let first = producer / self.workload.producers * self.workload.subscriptions;
-        (first..first + self.workload.subscriptions).for_each(|it| self.excuse(it, true));
+    /// Excuses duplicates of a producer's last `messages`.
+    pub(super) fn resent(&mut self, producer: usize, messages: u64) {
+        let (partition, producer) = (producer / self.workload.producers, producer % self.workload.producers);
+        let end = self.verifiers[partition].next_sequence(producer);
+        let first = partition * self.workload.subscriptions;
+        for subscription in first..first + self.workload.subscriptions {
+            let repeat = &mut self.excused.entry((subscription, producer)).or_default().repeat;
+            let earlier = if repeat.is_empty() { end } else { repeat.start };
+            *repeat = earlier.min(end - messages)..end;
+        }
     }
 
     fn excuse(&mut self, subscription: usize, repeat: bool) {
         let verifier = &self.verifiers[subscription / self.workload.subscriptions];
-        let sent = || {
-            (0..self.workload.producers)
-                .map(|it| verifier.next_sequence(it))
-                .collect()
-        };
-        if repeat {
-            self.horizons[subscription].repeat = sent();
-        }
-        // The other types keep the order of first deliveries, whatever happens.
-        if self.workload.kind == SubscriptionKind::Shared {
-            self.horizons[subscription].reorder = sent();
+        for producer in 0..self.workload.producers {
+            let excused = self.excused.entry((subscription, producer)).or_default();
+            let sent = 0..verifier.next_sequence(producer);
+            if repeat {
+                excused.repeat = sent.clone();
+            }
+            // The other types keep the order of first deliveries, whatever happens.
+            if self.workload.kind == SubscriptionKind::Shared {
+                excused.reorder = sent;
+            }
         }
     }
 
@@ -331,6 +333,14 @@ mod tests {
         assert_eq!(run.ack(&[(0, 2)]), [2, 0, 0]);
         assert_eq!(run.ack(&[(0, 0)]), [1, 0, 0]);
         assert_eq!(run.ack(&[(0, 1), (0, 0)]), [0, 1, 1]);
+    }
+
+    #[test]
+    fn a_resend_excuses_only_what_had_no_receipt() {
+        let mut run = Run::new(SubscriptionKind::Failover);
+        run.send(&[0, 0]).checks.resent(0, 1);
+        assert_eq!(run.ack(&[(0, 0), (0, 1), (0, 1)]), [0, 0, 0]);
+        assert_eq!(run.ack(&[(0, 0)]), [0, 1, 0]);
     }
 
     #[test]

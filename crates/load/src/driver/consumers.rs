@@ -83,19 +83,16 @@ impl Consumers {
         (0..self.used.len()).try_for_each(|consumer| grant(cx, consumer, self.workload.window))
     }
 
-    /// Makes the consumers work and nack as the workload says, or else ack everything at once.
-    pub(super) fn set_realistic(&mut self, is_realistic: bool, now_ns: u64) {
-        let work_ns = if is_realistic {
-            nanos(self.workload.work)
-        } else {
-            0
-        };
-        self.nack = if is_realistic {
-            self.workload.nack
-        } else {
-            0.0
-        };
-        self.workers.restart(work_ns, now_ns);
+    /// Makes the consumers work and nack as the workload says.
+    pub(super) fn start_work(&mut self, now_ns: u64) {
+        self.nack = self.workload.nack;
+        self.workers.restart(nanos(self.workload.work), now_ns);
+    }
+
+    /// Makes them ack everything at once.
+    pub(super) fn stop_work(&mut self, now_ns: u64) {
+        self.nack = 0.0;
+        self.workers.restart(0, now_ns);
     }
 
     pub(super) fn receive(

@@ -14,8 +14,8 @@ use pelton::{
 };
 use slab::Slab;
 
-use crate::client::embedded::BURST;
-use crate::client::sender::queue;
+use crate::fixed::embedded::BURST;
+use crate::fixed::sender::queue;
 use crate::driver::content::Content;
 use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
 use crate::error::LoadError;
@@ -292,7 +292,7 @@ impl Transport for Embedded<'_> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), LoadError> {
+    fn flush(&mut self) -> Result<Option<String>, LoadError> {
         for moved in self.moves.drain(..).flat_map(Pending::wait) {
             moved.map_err(LoadError::engine)?;
         }
@@ -305,7 +305,9 @@ impl Transport for Embedded<'_> {
         flushes
             .into_iter()
             .flat_map(Pending::wait)
-            .try_for_each(|it| it.map_err(LoadError::engine))
+            .try_for_each(|it| it.map_err(LoadError::engine))?;
+        // The engine's own counts are compared afterwards.
+        Ok(None)
     }
 
     fn close(self: Box<Self>) -> Option<String> {

@@ -20,7 +20,7 @@ pub(crate) struct Measurements {
     pub(super) lag: Lag,
     /// Distinct messages acked, over all subscriptions.
     pub(crate) messages: u64,
-    bytes: u64,
+    pub(crate) bytes: u64,
     nacked: u64,
     timeline: Timeline,
 }

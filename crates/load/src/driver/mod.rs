@@ -1,6 +1,6 @@
 //! Runs any [`Workload`] on one thread, against an embedded engine or a server.
 //!
-//! The fixed embedded scenarios use `client` instead. It has one topology and sends in bursts, so
+//! The fixed embedded scenarios use `fixed` instead. It has one topology and sends in bursts, so
 //! it can load a shard several times harder.
 
 mod checks;
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton::{Clock, EngineStats};
 
-use crate::client::embedded::{BURST, STALL_NS};
+use crate::fixed::embedded::{BURST, STALL_NS};
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::consumers::{Consumers, Context};
 use crate::driver::content::{Content, Source};
@@ -69,6 +69,10 @@ pub(crate) struct Driver<'e> {
     /// Whether the schedule is behind because a queue was full.
     is_backpressured: bool,
     waiter: Waiter,
+    /// Producers and consumers that the server closed.
+    reattached: u64,
+    /// A partition that still had a backlog after its messages were acked.
+    unacked_partition: Option<String>,
 }
 
 impl<'e> Driver<'e> {
@@ -103,6 +107,8 @@ impl<'e> Driver<'e> {
             unconfirmed: 0,
             is_backpressured: false,
             waiter: Waiter::default(),
+            reattached: 0,
+            unacked_partition: None,
         })
     }
 
@@ -150,7 +156,7 @@ impl<'e> Driver<'e> {
 
     /// Sends and receives until `end_ns`, the end of the schedule or a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
-        self.consumers.set_realistic(true, self.now_ns());
+        self.consumers.start_work(self.now_ns());
         loop {
             let now_ns = self.now_ns();
             let is_over = now_ns >= end_ns || self.stop.load(Ordering::Relaxed);
@@ -182,7 +188,7 @@ impl<'e> Driver<'e> {
     /// [`STALL_NS`] without progress, the rest counts as lost.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
         self.cancel_faults()?;
-        self.consumers.set_realistic(false, self.now_ns());
+        self.consumers.stop_work(self.now_ns());
         let outstanding = |it: &Driver<'_>| (it.checks.totals().backlog, it.unconfirmed);
         let (mut last, mut progress_ns) = (outstanding(self), self.now_ns());
         while last != (0, 0) && self.now_ns() - progress_ns < STALL_NS {
@@ -218,7 +224,7 @@ impl<'e> Driver<'e> {
             consumers::grant(&mut self.split().1, 0, backlog)?;
         }
         self.drain()?;
-        self.transport.flush()
+        self.flush()
     }
 
     fn send_due(&mut self, schedule: &mut Schedule, now_ns: u64) -> Result<usize, LoadError> {
@@ -287,8 +293,12 @@ impl<'e> Driver<'e> {
                     self.checks.arrived(consumer, &received);
                     self.consumers.receive(consumer, entry, received, now_ns);
                 }
-                Event::Resent { producer } => self.checks.resent(producer),
+                Event::Resent { producer, entries } => {
+ self.reattached += 1;
+ self.checks.resent(producer, (entries * self.content.batch()) as u64);
+}
                 Event::Reattached { consumer } => {
+                    self.reattached += 1;
                     let (consumers, mut cx, _) = self.split();
                     consumers.on_reattached(&mut cx, consumer)?;
                 }
@@ -342,7 +352,8 @@ impl<'e> Driver<'e> {
 
     /// Waits until all acks have arrived.
     pub(crate) fn flush(&mut self) -> Result<(), LoadError> {
-        self.transport.flush()
+        self.unacked_partition = self.transport.flush()?;
+        Ok(())
     }
 
     /// Checks that an embedded engine has counted all acks. Call it after [`Driver::flush`].
@@ -372,6 +383,13 @@ impl<'e> Driver<'e> {
         let (verdict, warning) = self.checks.verdict();
         part.verdict = verdict;
         part.warnings.extend(warning);
+        if let Some(partition) = &self.unacked_partition {
+            part.broken.push(format!("the server still has unacked messages on {partition}"));
+        }
+        if self.reattached > 0 && !self.workload.moves_topics() {
+            let times = units::many(self.reattached, "time");
+            part.warnings.push(format!("a producer or consumer had to reconnect {times}, as after a restart or a move"));
+        }
         if self.unconfirmed > 0 {
             part.broken.push(format!(
                 "{} got no receipt",

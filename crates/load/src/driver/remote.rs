@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pelton::{Clock, SubscriptionKind};
-use pelton_client::{self as client, Client, ConsumerId, ProducerId, Subscription};
+use pelton_client::{Client, ClientError, ConsumerId, ProducerId, Subscription};
 use pelton_wire::commands::{InitialPosition, SubType};
 use pelton_wire::{Batch, Entry, MessageId, MessageMetadata, SingleMessageMetadata, push_single};
 use slab::Slab;
@@ -13,6 +13,7 @@ use crate::driver::content::{Content, Received};
 use crate::driver::server_topics::ServerTopics;
 use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
 use crate::error::LoadError;
+use crate::fixed::embedded::STALL_NS;
 use crate::scenario::Server;
 use crate::workload::spec::Workload;
 
@@ -98,7 +99,7 @@ impl Remote {
     }
 
     /// Deletes the subscriptions, so that the topics at least keep no messages.
-    fn unsubscribe_all(&mut self) -> Result<(), client::ClientError> {
+    fn unsubscribe_all(&mut self) -> Result<(), ClientError> {
         for subscription in self.consumers.chunks(self.consumers_each) {
             subscription[1..]
                 .iter()
@@ -177,7 +178,7 @@ impl Transport for Remote {
             payload = &self.batch;
         }
         self.client
-            .send(producer, metadata, payload, entry.intended_ns);
+            .send(producer, metadata, payload, entry.intended_ns)?;
         Ok(true)
     }
 
@@ -216,8 +217,8 @@ impl Transport for Remote {
         }
         let polled = self.client.poll(Duration::ZERO, |event| {
             events.push(match event {
-                client::Event::Receipt { tag, .. } => Event::Receipt { intended_ns: tag },
-                client::Event::Entry {
+                pelton_client::Event::Receipt { tag, .. } => Event::Receipt { intended_ns: tag },
+                pelton_client::Event::Entry {
                     consumer,
                     message,
                     content: bytes,
@@ -229,12 +230,17 @@ impl Transport for Remote {
                         received: read(content, self.consumers[consumer].partition, bytes),
                     }
                 }
-                client::Event::ProducerReattached(id) => Event::Resent { producer: id.0 },
-                client::Event::ConsumerReattached(id) => Event::Reattached {
+                pelton_client::Event::ProducerReattached(id) => Event::Resent { producer: id.0, entries: 0 },
+                pelton_client::Event::ConsumerReattached(id) => Event::Reattached {
                     consumer: self.indexes[id.0],
                 },
             });
         });
+        for event in events {
+            if let Event::Resent { producer, entries } = event {
+                *entries = self.client.unconfirmed(ProducerId(*producer)).0;
+            }
+        }
         Ok(polled?)
     }
 
@@ -247,10 +253,21 @@ impl Transport for Remote {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), LoadError> {
+    fn flush(&mut self) -> Result<Option<String>, LoadError> {
         self.send_all_acks();
         self.client.wait(Duration::ZERO);
-        self.topics.finish_moves()
+        self.topics.finish_moves()?;
+        // Acks have no response, and a request may overtake them.
+        let deadline_ns = self.clock.now_ns() + STALL_NS;
+        for slot in self.consumers.iter().step_by(self.consumers_each) {
+            while self.client.is_all_acked(slot.id) == Some(false) {
+                if self.clock.now_ns() > deadline_ns {
+                    return Ok(Some(self.topics.partition(slot.partition).to_owned()));
+                }
+                self.client.wait(Duration::from_millis(1));
+            }
+        }
+        Ok(None)
     }
 
     fn close(mut self: Box<Self>) -> Option<String> {

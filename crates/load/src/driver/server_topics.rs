@@ -122,17 +122,24 @@ impl ServerTopics {
     pub(super) fn remove(&mut self) -> Option<String> {
         let why = match &self.admin {
             Ok(admin) => {
-                let mut paths = self.created.drain(..);
-                let failed = paths.find_map(|path| admin.call(Method::DELETE, &path, "").err());
-                failed?.to_string()
+                let mut failure = None;
+                for path in self.created.drain(..) {
+                    match admin.call(Method::DELETE, &path, "") {
+                        // Each further request would only wait for its timeout.
+                        Err(error) if error.status().is_none() => return Some(left(&self.prefix, error)),
+                        result => failure = result.err().filter(|it| it.status() != Some(404)).or(failure),
+                    }
+                }
+                failure?.to_string()
             }
             Err(why) => format!("{why}; specify it with --admin URL"),
         };
-        Some(format!(
-            "the topics {}-* were left on the server: {why}",
-            self.prefix
-        ))
+        Some(left(&self.prefix, why))
     }
+}
+
+fn left(prefix: &str, why: impl std::fmt::Display) -> String {
+    format!("the topics {prefix}-* were left on the server: {why}")
 }
 
 impl Drop for ServerTopics {

@@ -44,9 +44,10 @@ pub(crate) enum Event {
         entry: EntryId,
         received: Received,
     },
-    /// The producer has sent again what had no receipt.
+    /// The producer has sent again the entries that had no receipt.
     Resent {
         producer: usize,
+        entries: usize,
     },
     /// The server closed the consumer, which is now attached again without permits.
     Reattached {
@@ -95,8 +96,9 @@ pub(crate) trait Transport: fmt::Debug {
     /// Sleeps until there may be an event, and for at most `ns`.
     fn wait(&mut self, ns: u64) -> Result<(), LoadError>;
 
-    /// Waits until the acks so far have arrived and the moves have ended.
-    fn flush(&mut self) -> Result<(), LoadError>;
+    /// Waits until the moves have ended and the acks so far have taken effect. Returns a
+    /// partition on which they have not, if the transport can tell.
+    fn flush(&mut self) -> Result<Option<String>, LoadError>;
 
     /// Removes the run's topics. Returns a warning if they remain.
     fn close(self: Box<Self>) -> Option<String>;

@@ -29,7 +29,7 @@ impl Report {
         object.ratio = self.parts.iter().flat_map(ratios).collect();
         object.host = Some(&self.host);
         object.interrupted = self.interrupted;
-        object.warnings = self.warnings();
+        (object.violations, object.warnings) = (self.violations(), self.warnings());
         let first = |pick: fn(&Part) -> &Histogram| self.parts.iter().map(pick).find_map(summary);
         object.latency_ns.end_to_end = first(|part| &part.end_to_end);
         object.latency_ns.publish_receipt = first(|part| &part.publish_receipt);
@@ -90,6 +90,7 @@ impl Report {
             cpu: part.cpu,
             workload: Some(&part.title),
             noise: noise(part),
+            violations: Vec::new(),
             warnings: Vec::new(),
             timeline: part.timeline.iter().map(Second::of).collect(),
             host: None,
@@ -176,6 +177,8 @@ struct Object<'a> {
     /// The relative variation of figures within the run, by their path.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     noise: BTreeMap<String, f64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    violations: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

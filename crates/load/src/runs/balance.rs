@@ -8,8 +8,8 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::{Bench, Meter, NO_SAMPLE};
-use crate::client::embedded::STALL_NS;
-use crate::client::sender::Sender;
+use crate::fixed::embedded::STALL_NS;
+use crate::fixed::sender::Sender;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::scenario::durability_name;

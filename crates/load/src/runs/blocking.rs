@@ -47,7 +47,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
             break;
         }
         bench.progress(&format!("synced: round {n} of {}", paced.rounds()));
-        let (others, start_ns) = (session.neighbours(), bench.clock.now_ns());
+        let (others, start_ns) = (session.others(), bench.clock.now_ns());
         let round = |now_ns| (paced.schedule(now_ns), paced.end_ns(now_ns));
         let measured = time_calls(bench, round(start_ns), || session.driver.send_and_wait())?;
         measured_ns += paced.round_ns(bench.clock.now_ns() - start_ns, bench.stopped());

@@ -5,7 +5,7 @@ use pelton_metrics::Counter;
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, part_of};
-use crate::client::embedded::Client;
+use crate::fixed::embedded::Client;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::units;

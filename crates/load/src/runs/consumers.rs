@@ -12,7 +12,7 @@ use pelton::{
 
 use crate::bench::close;
 use crate::bench::{Bench, shard_cpu_ns};
-use crate::client::embedded::STALL_NS;
+use crate::fixed::embedded::STALL_NS;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::units;

@@ -11,8 +11,8 @@ use std::sync::{
 use pelton::{Clock, EngineStats, HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
 
 use crate::bench::{NO_SAMPLE, Shape};
-use crate::client::embedded::STALL_NS;
-use crate::client::sender::Sender;
+use crate::fixed::embedded::STALL_NS;
+use crate::fixed::sender::Sender;
 use crate::error::LoadError;
 use crate::verify::{Verdict, Verifier};
 use crate::workload::payload::Header;

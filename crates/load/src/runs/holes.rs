@@ -6,7 +6,7 @@ use pelton::{
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, shard_cpu_ns};
-use crate::client::embedded::STALL_NS;
+use crate::fixed::embedded::STALL_NS;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::scenario::durability_name;

@@ -99,7 +99,7 @@ fn latency(
             break;
         }
         bench.progress(&format!("latency: round {n} of {ROUNDS}"));
-        let others = session.neighbours();
+        let others = session.others();
         let baseline = match synced {
             true => bench.fdatasync_ns(round_ns / 4)?,
             false => {

@@ -6,6 +6,7 @@ use crate::baseline::neighbours::Neighbours;
 use crate::bench::{Bench, p50_over_limit};
 use crate::driver::content::Content;
 use crate::error::LoadError;
+use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::runs::session::{Session, Target};
 use crate::scenario::Options;
@@ -48,9 +49,20 @@ pub(super) fn run(
     session.begin()?;
     let start_ns = session.driver.now_ns();
     let mut schedule = Schedule::new(pace.clone(), start_ns).at_most(events.len() as u64);
-    session.driver.run(&mut schedule, u64::MAX)?;
+    let mut is_stuck = false;
+    while let now_ns = session.driver.now_ns()
+        && let Some(due_ns) = schedule.next_ns(now_ns)
+        && !(is_stuck || bench.stopped())
+    {
+        let sent = schedule.sent();
+        session.driver.run(&mut schedule, now_ns + STALL_NS)?;
+        is_stuck = due_ns <= now_ns && schedule.sent() == sent && !bench.stopped();
+    }
     session.driver.drain()?;
     let mut part = session.part("replay", (session.driver.now_ns() - start_ns) as f64 / 1e9)?;
+    if is_stuck {
+        part.broken.push(format!("{} lines could not be sent for 10 s", schedule.left()));
+    }
     part.offered_per_s = match &pace {
         Pace::Times(offsets) => offsets
             .last()

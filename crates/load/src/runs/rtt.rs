@@ -11,7 +11,7 @@ use pelton_metrics::Histogram;
 use crate::DIGITS;
 use crate::baseline::neighbours::Neighbours;
 use crate::bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards, warm_up_ns};
-use crate::client::embedded::Client;
+use crate::fixed::embedded::Client;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};

@@ -119,16 +119,14 @@ impl<'e> Session<'e> {
         let mut schedule = Schedule::new(pace, start_ns);
         self.driver.schedule_faults(start_ns);
         self.driver
-            .run(&mut schedule, start_ns + (seconds * 1e9) as u64)?;
+            .run(&mut schedule, start_ns + self.options.workload.whole_periods_ns(seconds))?;
         let (now_ns, totals) = (self.driver.now_ns(), self.driver.totals());
-        let (took_ns, in_time) = (now_ns - start_ns, self.driver.measurements.messages);
+        let measured = &self.driver.measurements;
+        let (took_ns, messages, bytes) = (now_ns - start_ns, measured.messages, measured.bytes);
         self.driver.drain()?;
-        let drained = self.driver.measurements.messages.max(1);
         let mut part = self.part(self.options.scenario.name(), took_ns as f64 / 1e9)?;
         // The latencies cover the messages that came after the end too, but the rates do not.
-        let share = in_time as f64 / drained as f64;
-        part.achieved_per_s *= share;
-        part.bytes_per_s *= share;
+        part.set_rates(messages, bytes, part.seconds);
         part.offered_per_s = rate.map(|rate| rate as f64);
         let whole = part.timeline.iter().filter(|point| point.is_whole());
         part.rate_samples = whole.map(|point| point.received_per_s()).collect();
@@ -219,7 +217,7 @@ impl<'e> Session<'e> {
     }
 
     /// Starts measuring the CPU share of processes other than this one and the server.
-    pub(super) fn neighbours(&self) -> Others {
+    pub(super) fn others(&self) -> Others {
         Others {
             neighbours: Neighbours::now(),
             server_ns: self.used_ns(),
@@ -227,7 +225,7 @@ impl<'e> Session<'e> {
         }
     }
 
-    /// Returns the share of all CPUs that those processes used since [`Session::neighbours`].
+    /// Returns the share of all CPUs that those processes used since [`Session::others`].
     pub(super) fn others_share(&self, others: &Others) -> f64 {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
         let used_ns = self.used_since_ns(others.server_ns).unwrap_or(0);

@@ -8,7 +8,7 @@ use crate::baseline::commit::RawLog;
 use crate::baseline::neighbours::Neighbours;
 use crate::baseline::{echo, let_shards_park};
 use crate::bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns};
-use crate::client::embedded::Client;
+use crate::fixed::embedded::Client;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};

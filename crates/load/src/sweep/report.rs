@@ -181,6 +181,7 @@ impl Sweep {
             "closed_loop_per_s": self.closed_loop_per_s,
             "steps": self.steps,
             "messages": Messages::of(&self.verdict),
+            "violations": self.violations(),
             "warnings": self.all_warnings(),
             "interrupted": self.interrupted,
         });

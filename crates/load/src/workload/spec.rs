@@ -110,6 +110,15 @@ impl Workload {
             .any(|fault| fault.kind == FaultKind::Move)
     }
 
+    /// Converts a measured time, rounding it up so that a last burst does not inflate the rate.
+    pub(crate) fn whole_periods_ns(&self, seconds: f64) -> u64 {
+        let ns = (seconds * 1e9) as u64;
+        match self.arrivals {
+            Arrivals::Burst(period) => ns.next_multiple_of(nanos(period)),
+            _ => ns,
+        }
+    }
+
     /// Returns the pace for `rate` messages per second in entries of `batch`.
     pub(crate) fn pace(&self, rate: Option<u64>, batch: usize) -> Pace {
         let Some(messages_per_s) = rate else {
@@ -165,6 +174,10 @@ impl Workload {
             () if self.nack > 0.0 && !is_shared => invalid(
                 "a nack rewinds an exclusive or failover subscription, so duplicates could not be checked".into(),
                 "use --type shared or key-shared, or omit --nack",
+            ),
+            () if matches!(self.arrivals, Arrivals::Burst(period) if period.as_secs_f64() > seconds) => invalid(
+                "the time between bursts is longer than a measurement".into(),
+                "raise --duration, or lower --burst-period",
             ),
             () if self.nack >= 1.0 => {
                 invalid("no message would ever be acked".into(), "use --nack below 100%")

@@ -11,7 +11,7 @@ use crate::args::{Bench, BenchCommand};
 use crate::commands::flow;
 use crate::config;
 use crate::files::{check_output, is_stdout, write};
-use crate::outcome::{CliError, json_line, print};
+use crate::outcome::{CliError, json_line, print, warn};
 use progress::{Progress, watch};
 
 /// The default time at each rate of a sweep.
@@ -96,6 +96,9 @@ fn sweep(args: &Sweep) -> Result<(), CliError> {
         ));
     }
     check_outputs(&args.json, &[&args.svg, &args.html], args.config.as_deref())?;
+    if !args.fault.is_empty() {
+        warn("a sweep injects no faults");
+    }
     let mut options = args.setup.options(Scenario::Run)?;
     options.workload = args.workload.workload();
     options.seconds.get_or_insert(SWEEP_STEP_S);

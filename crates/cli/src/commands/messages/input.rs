@@ -58,7 +58,9 @@ pub(super) fn records(args: &Produce, bytes_max: usize) -> Records {
         }));
     }
     let line_max = bytes_max * if from_json { JSON_EXPANSION } else { 1 };
-    let lines = Lines::new(io::stdin(), line_max).zip(1..);
+    // Opened on the first use, because that waits for input.
+    let lines = std::iter::once_with(move || Lines::new(io::stdin(), line_max));
+    let lines = lines.flatten().zip(1..);
     let lines = lines.filter(move |(line, _)| {
         !(from_json && line.as_ref().is_ok_and(|it| it.trim_ascii().is_empty()))
     });
@@ -78,12 +80,16 @@ struct Lines {
 
 impl Lines {
     fn new(input: impl io::Read + Send + 'static, bytes_max: usize) -> Lines {
-        let decoded = DecodeReaderBytesBuilder::new()
-            .utf8_passthru(true)
-            .strip_bom(true)
-            .build(input);
+        let mut input = BufReader::new(input);
+        // The decoder waits for three bytes, which would hold back a short first line.
+        let may_have_mark = matches!(input.fill_buf(), Ok([0xef | 0xfe | 0xff, ..]));
+        let mut decoder = DecodeReaderBytesBuilder::new();
+        let decoder = decoder.utf8_passthru(true).strip_bom(true);
         Lines {
-            input: Box::new(BufReader::new(decoded)),
+            input: match may_have_mark {
+                true => Box::new(BufReader::new(decoder.build(input))),
+                false => Box::new(input),
+            },
             bytes_max,
             is_after_cr: false,
         }
@@ -139,6 +145,13 @@ mod tests {
             let lines = Lines::new(io::Cursor::new(bytes), 100).map(Result::unwrap);
             assert_eq!(Vec::from_iter(lines), ["é", "", "b"].map(Vec::from));
         }
+    }
+
+    #[test]
+    fn a_short_first_line_does_not_wait_for_more() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        io::Write::write_all(&mut writer, b"a\n").unwrap();
+        assert_eq!(Lines::new(reader, 100).next().unwrap().unwrap(), b"a");
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl Sender {
         loop {
             while end.is_none() && self.has_room() {
                 match records.try_recv() {
-                    Ok(Ok(record)) => self.send(&record),
+                    Ok(Ok(record)) => end = self.send(&record).err().map(Err),
                     Ok(Err(why)) => end = Some(Err(CliError::Failed(why))),
                     Err(TryRecvError::Disconnected) => end = Some(Ok(())),
                     Err(TryRecvError::Empty) => break,
@@ -119,7 +119,7 @@ impl Sender {
         self.sent - self.stored < UNCONFIRMED_MAX && bytes.sum::<usize>() < UNCONFIRMED_BYTES_MAX
     }
 
-    fn send(&mut self, record: &Record) {
+    fn send(&mut self, record: &Record) -> Result<(), CliError> {
         // The protocol's key is text, and has a flag for binary keys in base64.
         let key = record
             .key
@@ -138,13 +138,11 @@ impl Sender {
             ..MessageMetadata::default()
         };
         let turn = key_text.map_or(self.sent as usize, |key| java_hash(key));
-        self.client.send(
-            ProducerId(turn % self.partitions.len()),
-            metadata,
-            &record.payload,
-            self.sent,
-        );
+        let producer = ProducerId(turn % self.partitions.len());
+        let sent = self.client.send(producer, metadata, &record.payload, self.sent);
+        sent.map_err(|why| CliError::Failed(format!("cannot send message {}: {why}", self.sent + 1)))?;
         self.sent += 1;
+        Ok(())
     }
 
     fn poll(&mut self) -> Result<(), CliError> {
@@ -167,7 +165,7 @@ impl Sender {
     }
 }
 
-/// The default hash of the Java and Go clients, so that a key goes to the same partition.
+/// The default hash of the Java client, so that a key goes to the same partition.
 fn java_hash(key: &str) -> usize {
     let hash = key.encode_utf16().fold(0_u32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(unit.into())

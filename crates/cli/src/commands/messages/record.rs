@@ -44,34 +44,25 @@ impl Record {
         if !object.contains_key("payload") && !object.contains_key("payload_base64") {
             return Err("it has no field \"payload\"".into());
         }
-        let text = |value: &Value| {
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
-        };
         let mut record = defaults.clone();
         for (name, value) in &object {
-            let decode = || {
-                STANDARD
-                    .decode(text(value))
-                    .map_err(|_| format!("{name} is not base64"))
-            };
+            // Any other value would have to be encoded again, which can change its numbers.
+            let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("its {name} must be text"));
+            let decode = || STANDARD.decode(text(value)?).map_err(|_| format!("its {name} is not base64"));
             match (&**name, value) {
-                ("payload", _) => record.payload = text(value).into(),
-                (_, Value::Null) => {}
+                ("payload", _) => record.payload = text(value)?.into(),
                 ("payload_base64", _) => record.payload = decode()?,
-                ("key", _) => record.key = Some(text(value).into()),
+                (_, Value::Null) => {}
+                ("key", _) => record.key = Some(text(value)?.into()),
                 ("key_base64", _) => record.key = Some(decode()?),
-                ("properties", Value::Object(all)) => record
-                    .properties
-                    .extend(all.iter().map(|(name, value)| (name.clone(), text(value)))),
+                ("properties", Value::Object(all)) => {
+                    for (property, value) in all {
+                        record.properties.insert(property.clone(), text(value)?);
+                    }
+                }
                 ("event_time_ms", _) if value.is_u64() => record.event_time_ms = value.as_u64(),
                 (name, _) if ASSIGNED.contains(&name) => {}
-                _ => {
-                    return Err(format!(
-                        "its field {name:?} is unknown or has the wrong type"
-                    ));
-                }
+                _ => return Err(format!("its field {name:?} is unknown or has the wrong type")),
             }
         }
         Ok(record)
@@ -92,10 +83,7 @@ mod tests {
         };
         let parse = |line: &str| Record::from_json(line.as_bytes(), &Record::default());
         assert_eq!(parse(&record.to_json().to_string()), Ok(record));
-        assert_eq!(
-            parse(r#"{"payload":{"a":1}}"#).unwrap().payload,
-            br#"{"a":1}"#
-        );
+        assert!(parse(r#"{"payload":1.10}"#).unwrap_err().contains("must be text"));
         assert!(
             parse(r#"{"payload":"","kye":"k"}"#)
                 .unwrap_err()

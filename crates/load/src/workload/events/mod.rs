@@ -85,12 +85,9 @@ impl Events {
             Ok(())
         };
         let mut notes = Vec::new();
-        let fields = match text.trim_start().chars().next() {
-            Some('{' | '[') | None if format.delimiter.is_none() => {
-                json_lines::read(&text, format, &mut notes, &mut add)
-            }
-            _ => table::read(&text, format, &mut notes, &mut add),
-        }?;
+        let is_json = format.delimiter.is_none() && json_lines::is_likely(&text);
+        let read = if is_json { json_lines::read } else { table::read };
+        let fields = read(&text, format, &mut notes, &mut add)?;
         if lines.is_empty() {
             return Err((
                 "it has no lines".into(),

@@ -20,6 +20,8 @@ pub struct InputFormat {
     pub time_unit: Option<TimeUnit>,
     /// The delimiter of a CSV file.
     pub delimiter: Option<u8>,
+    /// The line of a CSV file's header, or 0 if every row is an event.
+    pub header: Option<usize>,
 }
 
 impl InputFormat {

@@ -30,11 +30,6 @@ impl Row {
 
     /// Column names start with a letter, whereas most data has a number or a time.
     fn looks_like_data(&self) -> bool {
-        let is_numeric = |cell: &str| {
-            cell.trim()
-                .trim_start_matches('-')
-                .starts_with(|c: char| c.is_ascii_digit())
-        };
         self.cells.iter().any(is_numeric)
     }
 
@@ -57,6 +52,11 @@ impl Row {
     }
 }
 
+fn is_numeric(cell: &str) -> bool {
+    let digits = cell.trim().trim_start_matches('-');
+    digits.starts_with(|c: char| c.is_ascii_digit())
+}
+
 /// The start of the table, for one delimiter.
 #[derive(Debug)]
 struct Layout {
@@ -75,7 +75,10 @@ pub(super) fn read(
     add: &mut dyn FnMut(Record) -> Result<(), InputError>,
 ) -> Result<Vec<String>, InputError> {
     let Some(layout) = detect(text, format)? else {
-        return Ok(Vec::new());
+        return match format.header {
+            Some(line @ 1..) => Err((format!("line {line} is not among its first {SAMPLE_ROWS} rows"), "correct --header")),
+            _ => Ok(Vec::new()),
+        };
     };
     let key = format
         .key
@@ -115,7 +118,7 @@ pub(super) fn read(
     };
     let (columns, delimiter) = (layout.columns, char::from(layout.delimiter));
     notes.push(format!(
-        "read as CSV with {columns} columns, separated by {delimiter:?}; {header}"
+        "read as CSV with {columns} columns, separated by {delimiter:?}; {header} (see --header)"
     ));
     notes.extend((titles > 0).then(|| format!("title lines skipped: {titles}")));
     Ok(layout.names())
@@ -211,10 +214,17 @@ impl Layout {
                 .flatten()
                 .any(|it| it.parse::<usize>().is_err() && !row.column(it).is_empty())
         };
-        let named = sample.iter().position(has_name);
+        let named = match format.header {
+            None => sample.iter().position(has_name),
+            Some(0) => None,
+            Some(line) => Some(sample.iter().position(|row| row.line == line)?),
+        };
         // Spreadsheets pad a title with empty cells.
         let filled_max = sample.iter().map(Row::filled).max()?.min(columns);
-        let is_full = |row: &Row| row.cells.len() >= columns && 2 * row.filled() > filled_max;
+        let is_full = |row: &Row| {
+            let is_event = format.header.is_some() || is_numeric(&row.cells[0]) && row.cells.len() == columns;
+ is_event || (row.cells.len() >= columns && 2 * row.filled() > filled_max)
+};
         let first = sample.swap_remove(named.or_else(|| sample.iter().position(is_full))?);
         Some(Layout {
             delimiter,
@@ -223,7 +233,7 @@ impl Layout {
             } else {
                 columns
             },
-            has_header: named.is_some() || (columns > 1 && !first.looks_like_data()),
+            has_header: named.is_some() || (format.header.is_none() && columns > 1 && !first.looks_like_data()),
             first,
         })
     }

@@ -57,6 +57,7 @@ fn invalid_input_is_reported_with_its_line() {
     assert!(parse("", None).unwrap_err().contains("no lines"));
     let error = parse("{}\nnot json\n", None).unwrap_err();
     assert!(error.starts_with("line 2 is not a JSON object"), "{error}");
+    assert!(parse("# events\n{}\n", None).unwrap_err().starts_with("line 1"));
     assert!(parse("[1]\n", None).unwrap_err().starts_with("line 1"));
     assert!(
         parse("{\"a\":1}\n", Some("origin"))
@@ -128,9 +129,14 @@ fn tables_are_read_however_they_were_saved() {
     for (text, lines) in [
         (format!("Fares\n{semicolons}"), 2),
         ("1,a\n2,b\n3,\"c\nd\"".to_owned(), 3),
+        ("1,,,\n2,b,,\n3,b,c,d\n4,b,c,d".to_owned(), 4),
         ("plain\nlines\n".to_owned(), 2),
     ] {
         assert_eq!(parse(&text, None).expect(&text).len(), lines, "{text}");
+    }
+    for (text, header, lines) in [("alice,login\nbob,logout", 0, 2), ("country,2022\nPeru,5", 1, 1)] {
+        let format = InputFormat { header: Some(header), ..InputFormat::default() };
+        assert_eq!(parse_as(text, &format).unwrap().len(), lines, "{text}");
     }
     assert_eq!(parse("1,a\n2,b\n", Some("2")).unwrap().key_name(1), "b");
     assert!(parse(plain, None).unwrap().notes()[1].contains(r#"--time-field to one of ["time"]"#));
@@ -153,6 +159,7 @@ fn times_are_iso_8601_or_unix_times_in_any_unit() {
         );
         assert_eq!(events.expect(first).span_ns(), 1_500_000_000, "{first}");
     }
+    assert!(parse("{\"time_ms\":1700000000}", None).unwrap().notes()[0].contains("--time-unit s"));
     let nested = "{\"at\":{\"t_s\":1}}\n{\"at\":{\"t_s\":2.5}}";
     assert_eq!(
         parse_as(nested, &format(None, Some("at.t_s")))
@@ -174,6 +181,7 @@ fn an_ambiguity_is_named() {
             "t;k\n01/02/2024 10:00;a",
             "the day or the month may come first",
         ),
+        ("t;k\n202403011200;a", "the unit of t is ambiguous"),
         ("t;k\n1,500;a", "thousands or decimals"),
         ("t;k\n1,7E+12;a", "scientific notation"),
         (

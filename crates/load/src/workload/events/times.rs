@@ -10,6 +10,9 @@ use super::record::{FIX_LINE, InputError};
 /// Unix seconds from 1973 to 2286. A number that is in this range in one unit is in no other.
 const PLAUSIBLE_S: Range<i128> = 100_000_000..10_000_000_000;
 
+/// `YYYYMMDDhhmm`, which is also in that range as milliseconds.
+const COMPACT_DATES: Range<i128> = 190_001_010_000..210_001_010_000;
+
 const BILLION: i128 = 1_000_000_000;
 
 /// The unit of numeric times.
@@ -125,7 +128,7 @@ impl<'a> Times<'a> {
             return Err((why, "give every line a time, or none"));
         }
         let unit = if form == Form::Number {
-            self.numeric_unit()?
+            self.numeric_unit(notes)?
         } else {
             TimeUnit::Seconds
         };
@@ -142,15 +145,21 @@ impl<'a> Times<'a> {
         Ok(Some(offsets))
     }
 
-    fn numeric_unit(&self) -> Result<TimeUnit, InputError> {
+    fn numeric_unit(&self, notes: &mut Vec<String>) -> Result<TimeUnit, InputError> {
         let fits = |unit: &TimeUnit| {
             self.values
                 .iter()
                 .all(|it| PLAUSIBLE_S.contains(&(it / BILLION / unit.per_second())))
         };
-        let unit = self
-            .unit
-            .or_else(|| TimeUnit::ALL.into_iter().map(|(unit, _)| unit).find(fits));
+        let by_size = TimeUnit::ALL.into_iter().find(|(unit, _)| fits(unit));
+        let by_size = by_size.filter(|_| !COMPACT_DATES.contains(&(self.values[0] / BILLION)));
+        if let Some((_, symbol)) = by_size.filter(|(unit, _)| self.unit.is_some_and(|it| it != *unit)) {
+            notes.push(format!("{} looks like Unix times in {symbol}; if so, use --time-unit {symbol}", self.field));
+        }
+        if let (Some((_, symbol)), None) = (by_size, self.unit) {
+            notes.push(format!("{} was read as Unix times in {symbol}", self.field));
+        }
+        let unit = self.unit.or(by_size.map(|(unit, _)| unit));
         unit.ok_or_else(|| {
             let why = format!(
                 "the unit of {} is ambiguous, since its numbers are not Unix times in any one unit",

@@ -13,10 +13,10 @@ use pelton::{Clock, Consumer, InitialPosition, SubscribeBuilder, Topic, Verdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::client::recorder::Recorder;
-use crate::client::scheduled::ScheduledBursts;
-use crate::client::sender::Sender;
-use crate::client::waker::ThreadWaker;
+use crate::fixed::recorder::Recorder;
+use crate::fixed::scheduled::ScheduledBursts;
+use crate::fixed::sender::Sender;
+use crate::fixed::waker::ThreadWaker;
 use crate::error::LoadError;
 use crate::workload::schedule::{Lag, Schedule};
 use crate::workload::wait::Waiter;

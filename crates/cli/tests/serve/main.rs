@@ -30,6 +30,7 @@ mod names;
 mod one_catalog;
 mod order;
 mod overtaking;
+mod overview;
 mod policies;
 mod rates;
 mod receipts;

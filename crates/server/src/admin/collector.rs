@@ -3,12 +3,15 @@
 //! Samples are taken on request and not on a timer, so an unobserved server pays nothing. Each topic
 //! has its own, so that a request for one topic need not visit the others.
 
+mod activity;
+
 use std::collections::BTreeMap;
 
 use pelton_metrics::ShardMetrics;
 use pelton_shard::ShardStats;
 use pelton_shard::broker::TopicStats;
 
+pub(super) use self::activity::{Activity, Flow, Snapshots};
 use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.

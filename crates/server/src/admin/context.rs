@@ -12,9 +12,9 @@ use pelton_shard::{Clock, Control, Ports, PushError, ReplyFrom, Router, ShardHan
 use tokio::sync::Mutex;
 use tokio::time;
 
-use super::collector::Collector;
+use super::collector::{Activity, Collector, Snapshots};
 use super::detail::MetricsDetail;
-use super::measured::Measured;
+use super::measured::{Measured, RATE_NS_MIN};
 use super::request::Request;
 use super::response::{HttpError, Result};
 use crate::auth::Right;
@@ -26,9 +26,13 @@ use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
 /// The delay before a full control lane or a moving topic is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
+/// An older snapshot does not show the current load, unless measuring takes a good part of that.
+const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
+
 /// The state of the admin thread that outlives a request.
 pub(super) struct Admin {
     collector: RefCell<Collector>,
+    snapshots: RefCell<Snapshots>,
     /// Held during a walk over all topics, so that the pages of concurrent requests do not add up
     /// to a long turn.
     walk: Mutex<()>,
@@ -39,6 +43,7 @@ impl Admin {
     pub(super) fn new(shards: usize, metrics_detail: MetricsDetail) -> Admin {
         Admin {
             collector: RefCell::new(Collector::new(shards)),
+            snapshots: RefCell::default(),
             walk: Mutex::new(()),
             metrics_detail,
         }
@@ -173,6 +178,30 @@ impl Context {
 
     /// Returns the statistics of every shard and topic.
     pub(super) async fn stats(&self) -> Result<ServerStats> {
+        Ok(self.restrict(self.unrestricted_stats().await?))
+    }
+
+    /// Like [`Context::stats`], with the latest activity. Measures twice if nobody has lately.
+    pub(super) async fn activity(&self) -> Result<(ServerStats, Activity)> {
+        let began_ns = self.clock.now_ns();
+        loop {
+            let stats = self.unrestricted_stats().await?;
+            let now_ns = self.clock.now_ns();
+            let activity = self.admin.snapshots.borrow_mut().record(
+                (now_ns, self.now_unix_ms()),
+                SNAPSHOT_AGE_NS_MAX.max(10 * (now_ns - began_ns)),
+                &stats.shards,
+                stats.topics.iter().map(Measured::stats),
+            );
+            if let Some(activity) = activity {
+                return Ok((self.restrict(stats), activity));
+            }
+            drop(stats);
+            time::sleep(Duration::from_nanos(RATE_NS_MIN)).await;
+        }
+    }
+
+    async fn unrestricted_stats(&self) -> Result<ServerStats> {
         let mut shards = self.walk(|shard| self.shard_stats(shard)).await?;
         let topics = shards.iter_mut().flat_map(|stats| {
             let (shard, topics) = (stats.shard, std::mem::take(&mut stats.broker.topics));
@@ -182,13 +211,17 @@ impl Context {
             })
         });
         let mut collector = self.admin.collector.borrow_mut();
-        let mut topics = collector.record_all(self.clock.now_ns(), topics);
-        if self.restricted_to.is_some() {
-            topics.retain(|it| self.is_visible(&it.stats().name));
-            // Notes are free text that can name any topic or file.
-            shards.iter_mut().for_each(|shard| shard.notes.clear());
-        }
+        let topics = collector.record_all(self.clock.now_ns(), topics);
         Ok(ServerStats { shards, topics })
+    }
+
+    fn restrict(&self, mut stats: ServerStats) -> ServerStats {
+        if self.restricted_to.is_some() {
+            stats.topics.retain(|it| self.is_visible(&it.stats().name));
+            // Notes are free text that can name any topic or file.
+            stats.shards.iter_mut().for_each(|it| it.notes.clear());
+        }
+        stats
     }
 
     async fn shard_stats(&self, shard: &ShardHandle) -> Result<ShardStats> {

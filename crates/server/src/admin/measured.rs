@@ -5,7 +5,7 @@ use std::rc::Rc;
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 
 /// The shortest interval that gives a meaningful rate.
-const RATE_NS_MIN: u64 = 500_000_000;
+pub(super) const RATE_NS_MIN: u64 = 500_000_000;
 
 /// A topic's statistics at one instant. Cheap to clone.
 #[derive(Clone, Debug)]

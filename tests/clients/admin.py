@@ -1,13 +1,9 @@
-"""What the admin interface says of a topic that a real client uses, and what its page shows of it.
+"""What the admin interface says of a topic that a real client uses.
 
-    admin.py URL ADMIN [CHROMIUM]
-
-With CHROMIUM, a browser to run without a screen, the page is opened in it and held to the statistics.
+    admin.py URL ADMIN
 """
-import html.parser
 import json
 import os
-import subprocess
 import sys
 import time
 import urllib.request
@@ -42,54 +38,6 @@ def sub():
     return ask("GET", f"{TOPIC}/stats")["subscriptions"]["s"]
 
 
-class Rows(html.parser.HTMLParser):
-    """Texts of the cells of each row that is about a topic or subscription."""
-
-    def __init__(self):
-        super().__init__()
-        self.rows, self.key, self.cell = {}, None, False
-
-    def handle_starttag(self, tag, attrs):
-        attrs = dict(attrs)
-        if tag == "tr":
-            self.key = (attrs.get("data-topic"), attrs.get("data-subscription"))
-            self.rows[self.key] = []
-        elif tag == "td":
-            self.cell = True
-            self.rows[self.key].append("")
-
-    def handle_endtag(self, tag):
-        if tag == "td":
-            self.cell = False
-
-    def handle_data(self, data):
-        if self.cell:
-            self.rows[self.key][-1] += data
-
-
-def page(chromium):
-    shown = subprocess.run(
-        [chromium, "--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=5000", "--dump-dom", ADMIN],
-        capture_output=True, text=True, timeout=120, check=True,
-    ).stdout
-    rows = Rows()
-    rows.feed(shown)
-    full = f"persistent://public/default/{NAME}"
-    stats = ask("GET", f"{TOPIC}/stats")
-    topic, subscription = rows.rows[full, None], rows.rows[full, "s"]
-    of = stats["subscriptions"]["s"]
-    number = lambda text: int(text.replace(",", ""))
-    assert topic[1] == str(stats["pelton"]["shard"]), topic
-    assert number(topic[2]) == len(stats["publishers"]) == 1, topic
-    assert number(topic[3]) == stats["msgInCounter"] == 1500, topic
-    assert subscription[1] == of["type"], subscription
-    assert number(subscription[2]) == len(of["consumers"]) == 1, subscription
-    assert number(subscription[3]) == of["msgBacklog"] == 1500, subscription
-    assert number(subscription[4]) == of["unackedMessages"] == 5, subscription
-    assert "must ask for" in subscription[6], subscription
-    print("the page in a browser shows the statistics")
-
-
 client = pulsar.Client(URL, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
 consumer = client.subscribe(NAME, "s", pulsar.ConsumerType.Shared, receiver_queue_size=5)
 producer = client.create_producer(NAME, block_if_queue_full=True)
@@ -101,8 +49,6 @@ assert sub()["msgBacklog"] == 1500 and sub()["consumers"][0]["availablePermits"]
 kinds = [reason["kind"] for reason in sub()["pelton"]["reasons"]]
 assert "no_permits" in kinds, kinds
 print("statistics count what a client did and say why it waits")
-if len(sys.argv) > 3:
-    page(sys.argv[3])
 
 metrics = ask("GET", f"{ADMIN}/metrics")
 labels = f'cluster="pelton",namespace="public/default",topic="persistent://public/default/{NAME}"'

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # The Python client against `pelton serve`: installs it, runs the scenarios with 1 and with 2 shards, and starts
-# the server once more on what it left. PYTHON names a python that has the client, and PELTON_PEER the example
-# `library_peer` if it is already built.
+# the server once more on what it left. PYTHON names a python that has the client and playwright, and PELTON_PEER
+# the example `library_peer` if it is already built.
 set -euo pipefail
 cd "$(dirname "$0")"
 source common.sh
 
 if [[ -z ${PYTHON:-} ]]; then
-  if ! { python3 -m venv "$work/venv" && "$work/venv/bin/pip" install -q pulsar-client==3.13.0 certifi; } >"$work/pip" 2>&1
-  then
+  packages=(pulsar-client==3.13.0 certifi playwright==1.66.1)
+  if ! { python3 -m venv "$work/venv" && "$work/venv/bin/pip" install -q "${packages[@]}"; } >"$work/pip" 2>&1; then
     not_run "the Python client" "$work/pip"
     exit 0
   fi
@@ -30,7 +30,7 @@ for shards in 1 2; do
   start "$shards" "$work/data-$shards"
   timeout 300 "$PYTHON" basics.py "$url"
   timeout 300 "$PYTHON" seeks.py "$url"
-  timeout 300 "$PYTHON" admin.py "$url" "$admin" ${CHROMIUM:+"$CHROMIUM"}
+  timeout 300 "$PYTHON" admin.py "$url" "$admin"
   "$PYTHON" restart.py "$url" before
   "$PYTHON" sequences.py "$url" "$admin" before
   ended
@@ -39,6 +39,13 @@ for shards in 1 2; do
   "$PYTHON" sequences.py "$url" "$admin" after
   ended
 done
+
+if [[ -n $CHROMIUM ]]; then
+  echo "--- the status page in a browser"
+  start 2 "$work/page"
+  timeout 300 "$PYTHON" page.py "$url" "$admin" "$CHROMIUM"
+  ended
+fi
 
 echo "--- topics with partitions"
 start 2 "$work/parted" --default-partitions 3

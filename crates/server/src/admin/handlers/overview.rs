@@ -22,7 +22,19 @@ const WAITS_MAX: usize = 8;
 const WALK_TOPICS_PER_LOOKUP: usize = 64;
 
 pub(in crate::admin) async fn page(_: &Context) -> Result {
-    let html = include_str!("page.html");
+    let html = concat!(
+        include_str!("overview/page/head.html"),
+        "<style>\n",
+        include_str!("overview/page/style.css"),
+        "</style>\n",
+        include_str!("overview/page/body.html"),
+        "<script type=\"module\">\n",
+        include_str!("overview/page/format.js"),
+        include_str!("overview/page/chart.js"),
+        include_str!("overview/page/tables.js"),
+        include_str!("overview/page/main.js"),
+        "</script>\n",
+    );
     Ok(response::text("text/html; charset=utf-8", html))
 }
 

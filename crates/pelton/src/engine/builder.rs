@@ -246,7 +246,7 @@ impl Builder {
     /// Makes each shard record its recent turns, parks and disk operations for [`Engine::trace`].
     /// Disabled by default.
     ///
-    /// It takes 600 KiB a shard, and three system calls in each millisecond in which the shard has
+    /// It takes 600 KiB a shard, and three system calls at most once a millisecond while the shard has
     /// work. In a [driven](Builder::open_driven) engine, a turn lasts until the next call to the
     /// [`Driver`].
     pub fn flight_recorder(mut self, is_on: bool) -> Builder {

@@ -73,7 +73,9 @@ fn a_cpu_that_another_thread_takes_is_lost_time() {
         scope.spawn(|| {
             pin(cpu).unwrap();
             let until = Instant::now() + LONG;
-            while !is_done.load(Ordering::Relaxed) && Instant::now() < until {}
+            while !is_done.load(Ordering::Relaxed) && Instant::now() < until {
+                std::hint::spin_loop();
+            }
         });
         // The shard inherits the CPU. Pinning it would reserve the CPU for the whole process.
         let engine = scope.spawn(|| pin(cpu).map(|()| recording()));

@@ -1,12 +1,20 @@
 //! Works out why a shard's thread was not running, from the scheduler's totals.
 //!
-//! Reading those totals takes system calls, so it happens at the end of a turn and at most once a
-//! millisecond. A turn that long therefore always ends a window, and has little else in it.
+//! Reading those totals takes system calls, so it happens only at the end of a turn, and only when
+//! the window since the last reading could hide a millisecond off the CPU. A turn that long
+//! therefore always ends a window, and little else in that window can be mistaken for it.
 
 use pelton_sys::ThreadTimes;
 
-/// A shorter park has found an event waiting and did not sleep.
-const SLEEP_NS_MIN: u64 = 3_000;
+/// A shorter park may have found an event waiting, and then has not slept.
+const SLEEP_NS_MIN: u64 = 20_000;
+
+/// A window ends when this much of it is unexplained, and at the latest after `WINDOW_NS_MAX`.
+const UNEXPLAINED_NS_MAX: u64 = 1_000_000;
+const WINDOW_NS_MAX: u64 = 10_000_000;
+
+/// A bound on the CPU time of one park, which is counted as asleep too.
+const PARK_CPU_NS: u64 = 10_000;
 
 /// The time since the totals were last read.
 #[derive(Debug, Default)]
@@ -17,6 +25,8 @@ pub(super) struct Window {
     parks: u64,
     /// Gaps in spinning, which have spans of their own.
     lost_spinning_ns: u64,
+    /// Time that may have been spent off the CPU or on it.
+    unexplained_ns: u64,
 }
 
 /// The time off the CPU in a window.
@@ -39,9 +49,31 @@ impl Window {
         }
     }
 
-    pub(super) fn add_park(&mut self, ns: u64) {
+    /// `sleeps` returns the thread's total, and is called only if the park leaves that in doubt.
+    pub(super) fn add_park(&mut self, ns: u64, sleeps: impl FnOnce() -> u64) {
         self.parked_ns += ns;
-        self.parks += u64::from(ns >= SLEEP_NS_MIN);
+        match ns >= SLEEP_NS_MIN {
+            true => self.parks += 1,
+            false => (self.at_start.sleeps, self.parks) = (sleeps(), 0),
+        }
+        // The end of a long park may have been a long wait for a CPU.
+        self.unexplained_ns += if ns >= UNEXPLAINED_NS_MAX {
+            ns
+        } else {
+            PARK_CPU_NS
+        };
+    }
+
+    pub(super) fn add_turn(&mut self, ns: u64) {
+        self.unexplained_ns += ns;
+    }
+
+    /// Returns the time from which a turn's end should close the window.
+    pub(super) fn ends_ns(&self) -> u64 {
+        match self.unexplained_ns >= UNEXPLAINED_NS_MAX {
+            true => 0,
+            false => self.started_ns + WINDOW_NS_MAX,
+        }
     }
 
     pub(super) fn add_lost_spinning(&mut self, ns: u64) {
@@ -78,8 +110,8 @@ mod tests {
     /// Closes a window of a 10 ms park and a 5 ms turn. Returns (blocked, lost, woken late) in ms.
     fn split(cpu_ms: u64, runnable_ms: u64, sleeps: u64) -> [u64; 3] {
         let mut window = Window::new(MS, ThreadTimes::default());
-        window.add_park(10 * MS);
-        window.add_park(SLEEP_NS_MIN - 1);
+        window.add_park(SLEEP_NS_MIN - 1, || 0);
+        window.add_park(10 * MS, || unreachable!());
         let times = ThreadTimes {
             cpu_ns: cpu_ms * MS,
             runnable_ns: runnable_ms * MS,

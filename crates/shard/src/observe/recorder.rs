@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use pelton_broker::MetaOp;
 use pelton_broker::storage::{DiskOp, DiskOpKind};
-use pelton_sys::ThreadTimer;
+use pelton_sys::{ThreadTimer, thread_switches};
 
 use crate::backend::BackendDone;
 use crate::observe::off_cpu::Window;
@@ -13,6 +13,9 @@ use crate::trace::StallAlarm;
 
 /// A span this long outlives the recent ones, and a turn this long is split by cause.
 const SLOW_NS: u64 = 1_000_000;
+
+/// Shorter turns are only counted. Writing a span for each would slow them down by 5%.
+const SHORT_NS: u64 = 10_000;
 
 /// Shorter interruptions are not recorded. Interrupts and ordinary wake-ups take less.
 const LOST_NS_MIN: u64 = 100_000;
@@ -78,9 +81,13 @@ pub(crate) struct FlightRecorder {
     in_flight: VecDeque<Operation>,
     /// When the thread was last known to be running.
     seen_ns: u64,
+    /// The short turns since the end of the thread's last span.
+    short_turns: u64,
+    recorded_ns: u64,
     last_park: Span,
     timer: ThreadTimer,
     window: Window,
+    /// A copy of [`Window::ends_ns`], for the check in every turn.
     window_ends_ns: u64,
     alarm: Option<StallAlarm>,
 }
@@ -95,28 +102,72 @@ impl FlightRecorder {
             slow_disk: Ring::new(),
             in_flight: VecDeque::new(),
             seen_ns: now_ns,
+            short_turns: 0,
+            recorded_ns: now_ns,
             last_park: Span::EMPTY,
             window: Window::new(now_ns, timer.read()),
-            window_ends_ns: now_ns + SLOW_NS,
+            window_ends_ns: 0,
             timer,
             alarm,
         }
     }
 
-    /// Records the wait for the other shards to recover, which would otherwise look like a stall.
+    /// Leaves out the wait for the other shards to recover, which would otherwise look like a stall.
     pub(crate) fn record_start(&mut self, now_ns: u64) {
-        self.record_park(self.seen_ns, now_ns);
+        (self.seen_ns, self.recorded_ns) = (now_ns, now_ns);
+        self.window = Window::new(now_ns, self.timer.read());
     }
 
     #[inline(always)]
     pub(super) fn record_turn(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
-        let took_ns = now_ns.wrapping_sub(started_ns);
-        self.recent
-            .push(Span::new(started_ns, took_ns, Activity::Turn(*work)));
         self.seen_ns = now_ns;
-        if now_ns >= self.window_ends_ns {
-            self.close_window(started_ns, now_ns, work);
+        if now_ns.wrapping_sub(started_ns) < SHORT_NS && now_ns < self.window_ends_ns {
+            self.short_turns = self.short_turns.wrapping_add(1);
+        } else {
+            self.record_turn_out_of_line(started_ns, now_ns, work);
         }
+    }
+
+    #[cold]
+    fn record_turn_out_of_line(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
+        let turn = Span::new(
+            started_ns,
+            now_ns.saturating_sub(started_ns),
+            Activity::Turn(*work),
+        );
+        if turn.took_ns < SHORT_NS {
+            self.short_turns += 1;
+            self.end_short_turns(now_ns);
+        } else {
+            self.push_thread_span(turn);
+            self.window.add_turn(turn.took_ns);
+        }
+        if now_ns >= self.window.ends_ns() {
+            self.close_window(turn);
+        }
+        self.window_ends_ns = self.window.ends_ns();
+    }
+
+    fn short_turns_until(&self, ns: u64) -> Option<Span> {
+        let (took_ns, activity) = (
+            ns.saturating_sub(self.recorded_ns),
+            Activity::ShortTurns(self.short_turns),
+        );
+        (self.short_turns > 0).then(|| Span::new(self.recorded_ns, took_ns, activity))
+    }
+
+    fn end_short_turns(&mut self, ns: u64) {
+        if let Some(span) = self.short_turns_until(ns) {
+            self.recent.push(span);
+        }
+        (self.short_turns, self.recorded_ns) = (0, ns);
+    }
+
+    /// Adds the next span of the thread, after the short turns that came before it.
+    fn push_thread_span(&mut self, span: Span) {
+        self.end_short_turns(span.started_ns);
+        self.recent.push(span);
+        self.recorded_ns = span.ended_ns();
     }
 
     /// Records a preceding turn that found no work, if it was slow nevertheless.
@@ -140,7 +191,9 @@ impl FlightRecorder {
     #[cold]
     fn record_lost_spinning(&mut self, started_ns: u64, took_ns: u64) {
         self.window.add_lost_spinning(took_ns);
-        self.record_delay(Span::new(started_ns, took_ns, Activity::LostCpu));
+        let span = Span::new(started_ns, took_ns, Activity::LostCpu);
+        self.push_thread_span(span);
+        self.keep_if_slow(span);
     }
 
     pub(super) fn record_park(&mut self, started_ns: u64, now_ns: u64) {
@@ -149,8 +202,10 @@ impl FlightRecorder {
             false => Activity::Parked,
         };
         self.last_park = Span::new(started_ns, now_ns - started_ns, activity);
-        self.recent.push(self.last_park);
-        self.window.add_park(self.last_park.took_ns);
+        self.push_thread_span(self.last_park);
+        self.window
+            .add_park(self.last_park.took_ns, || thread_switches().voluntary);
+        self.window_ends_ns = self.window.ends_ns();
         self.seen_ns = now_ns;
     }
 
@@ -203,27 +258,30 @@ impl FlightRecorder {
         spans.extend_from_slice(self.recent.unordered());
         spans.extend_from_slice(self.slow_thread.unordered());
         spans.extend_from_slice(self.slow_disk.unordered());
+        spans.extend(self.short_turns_until(now_ns));
         spans.extend(self.in_flight.iter().map(|it| it.span(now_ns, false)));
         spans
     }
 
     /// Charges the time off the CPU to the turn that has just ended and to the park before it.
-    #[cold]
-    fn close_window(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
-        self.window_ends_ns = now_ns + SLOW_NS;
-        let off = self.window.close(now_ns, self.timer.read());
+    fn close_window(&mut self, turn: Span) {
+        let Span {
+            started_ns,
+            took_ns,
+            ..
+        } = turn;
+        let off = self.window.close(turn.ended_ns(), self.timer.read());
         let park = std::mem::replace(&mut self.last_park, Span::EMPTY);
         let late_ns = off.woken_late_ns.min(park.took_ns);
         if late_ns >= LOST_NS_MIN {
-            let started_ns = park.ended_ns() - late_ns;
-            self.record_delay(Span::new(started_ns, late_ns, Activity::LostCpu));
+            let span = Span::new(park.ended_ns() - late_ns, late_ns, Activity::LostCpu);
+            self.recent.push(span);
+            self.keep_if_slow(span);
         }
-        let took_ns = now_ns.saturating_sub(started_ns);
         if took_ns < SLOW_NS {
             return;
         }
-        self.slow_thread
-            .push(Span::new(started_ns, took_ns, Activity::Turn(*work)));
+        self.slow_thread.push(turn);
         let lost_ns = off.lost_ns.min(took_ns);
         let blocked_ns = off.blocked_ns.min(took_ns - lost_ns);
         let mut at_ns = started_ns;
@@ -244,8 +302,7 @@ impl FlightRecorder {
         self.raise_alarm(Span::new(started_ns, took_ns, longest.activity));
     }
 
-    fn record_delay(&mut self, span: Span) {
-        self.recent.push(span);
+    fn keep_if_slow(&mut self, span: Span) {
         if span.took_ns >= SLOW_NS {
             self.slow_thread.push(span);
             self.raise_alarm(span);
@@ -268,8 +325,8 @@ mod tests {
         let mut recorder = FlightRecorder::new(0, None);
         recorder.record_turn(0, 5 * SLOW_NS, &TurnWork::default());
         for n in 0..3 * RECENT_SPANS as u64 {
-            let started_ns = 5 * SLOW_NS + n;
-            recorder.record_turn(started_ns, started_ns + 1, &TurnWork::default());
+            let started_ns = 5 * SLOW_NS + n * SHORT_NS;
+            recorder.record_turn(started_ns, started_ns + SHORT_NS, &TurnWork::default());
         }
         let spans = recorder.copy_into(Vec::new(), 6 * SLOW_NS);
         let turns = spans.iter().filter(|it| it.activity.name() == "turn");
@@ -277,6 +334,27 @@ mod tests {
         assert_eq!(turns.map(|it| it.took_ns).max(), Some(5 * SLOW_NS));
         let parts = spans.iter().filter(|it| it.activity.is_delay());
         assert_eq!(parts.map(|it| it.took_ns).sum::<u64>(), 5 * SLOW_NS);
+    }
+
+    #[test]
+    fn short_turns_are_counted_between_the_other_spans() {
+        let (mut recorder, work) = (FlightRecorder::new(0, None), TurnWork::default());
+        for (started_ns, took_ns) in [
+            (0, SHORT_NS),
+            (20_000, 500),
+            (21_000, 500),
+            (30_000, SHORT_NS),
+            (50_000, 1),
+        ] {
+            recorder.record_turn(started_ns, started_ns + took_ns, &work);
+        }
+        let expected = [
+            Span::new(0, SHORT_NS, Activity::Turn(work)),
+            Span::new(SHORT_NS, 20_000, Activity::ShortTurns(2)),
+            Span::new(30_000, SHORT_NS, Activity::Turn(work)),
+            Span::new(40_000, 20_000, Activity::ShortTurns(1)),
+        ];
+        assert_eq!(recorder.copy_into(Vec::new(), 60_000), expected);
     }
 
     #[test]

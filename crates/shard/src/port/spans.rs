@@ -38,8 +38,10 @@ impl Span {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Activity {
-    /// One iteration of the event loop.
+    /// One iteration of the event loop, of 10 µs or more.
     Turn(TurnWork),
+    /// This many shorter turns, and the spinning between them.
+    ShortTurns(u64),
     /// The thread slept because it had no work.
     Parked,
     /// The thread slept with nothing to do until a commit, sync or read completed.
@@ -68,6 +70,7 @@ impl Activity {
     pub fn name(&self) -> &'static str {
         match self {
             Activity::Turn(_) => "turn",
+            Activity::ShortTurns(_) => "short turns",
             Activity::Parked => "parked",
             Activity::AwaitingDisk => "waiting for disk",
             Activity::OwnWork => "own work",
@@ -90,7 +93,10 @@ impl Activity {
         match self {
             Activity::OwnWork | Activity::Blocked | Activity::LostCpu => true,
             Activity::Disk { operation, .. } => operation.delays_messages(),
-            Activity::Turn(_) | Activity::Parked | Activity::AwaitingDisk => false,
+            Activity::Turn(_)
+            | Activity::ShortTurns(_)
+            | Activity::Parked
+            | Activity::AwaitingDisk => false,
         }
     }
 }

@@ -87,6 +87,7 @@ fn event(span: &Span, track: &str) -> String {
             }
             arguments.pop();
         }
+        Activity::ShortTurns(count) => arguments = format!(r#""turns":{count}"#),
         Activity::Disk {
             bytes, is_complete, ..
         } => arguments = format!(r#""bytes":{bytes},"complete":{is_complete}"#),

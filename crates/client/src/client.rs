@@ -8,7 +8,8 @@ use pelton_wire::commands::{
     RedeliverUnacknowledgedMessages, Unsubscribe,
 };
 use pelton_wire::{
-    Frame, MessageId, MessageMetadata, ServerError, TopicName, Values, encode, frame_bytes_max, partition_name,
+    Frame, MessageId, MessageMetadata, ServerError, TopicName, Values, encode, frame_bytes_max,
+    partition_name,
 };
 
 use crate::address::Address;
@@ -175,7 +176,13 @@ impl Client {
     ///
     /// # Errors
     /// If the entry is so large that the server would close the connection.
-    pub fn send(&mut self, producer: ProducerId, metadata: MessageMetadata<'_>, payload: &[u8], tag: u64) -> Result<(), ClientError> {
+    pub fn send(
+        &mut self,
+        producer: ProducerId,
+        metadata: MessageMetadata<'_>,
+        payload: &[u8],
+        tag: u64,
+    ) -> Result<(), ClientError> {
         let max = self.message_bytes_max();
         let producer = &mut self.handles.producers[producer.0];
         let metadata = MessageMetadata {
@@ -186,7 +193,12 @@ impl Client {
         let mut unsent = Vec::new();
         let output = producer.link.and_then(|link| self.pool.output(link));
         let frame_max = frame_bytes_max(max as u32) as usize;
-        let encoded = producer.encode((metadata, payload, tag), frame_max, &mut self.head, output.unwrap_or(&mut unsent));
+        let encoded = producer.encode(
+            (metadata, payload, tag),
+            frame_max,
+            &mut self.head,
+            output.unwrap_or(&mut unsent),
+        );
         encoded.map_err(|bytes| ClientError::TooLarge { bytes, max })
     }
 
@@ -333,7 +345,11 @@ impl Client {
             match now_ns - *producer.resending_since_ns.get_or_insert(now_ns) {
                 0 => {}
                 1..REATTACH_NS => std::thread::sleep(RETRY_DELAY),
-                _ => return Err(self.pool.failed("it keeps closing a producer; check its log and the topic's backlog quota")),
+                _ => {
+                    return Err(self.pool.failed(
+                        "it keeps closing a producer; check its log and the topic's backlog quota",
+                    ));
+                }
             }
         }
         loop {

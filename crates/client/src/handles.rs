@@ -190,12 +190,22 @@ impl Consumer {
 
     /// Returns the subscription's last acked entry, if the server tells, and the topic's last entry.
     /// The ids are signed, because -1 stands for a position before the first.
-    pub(crate) fn positions(&self, pool: &mut Pool, link: LinkId) -> Result<(Option<[i64; 2]>, [i64; 2]), ClientError> {
+    pub(crate) fn positions(
+        &self,
+        pool: &mut Pool,
+        link: LinkId,
+    ) -> Result<(Option<[i64; 2]>, [i64; 2]), ClientError> {
         let consumer_id = self.id;
-        let ask = |request_id| commands::GetLastMessageId { consumer_id, request_id };
+        let ask = |request_id| commands::GetLastMessageId {
+            consumer_id,
+            request_id,
+        };
         let signed = |id: MessageId<'_>| [id.ledger_id, id.entry_id].map(u64::cast_signed);
         pool.request(link, ask, |reply| match *reply {
-            Command::GetLastMessageIdResponse(it) => Some((it.consumer_mark_delete_position.map(signed), signed(it.last_message_id))),
+            Command::GetLastMessageIdResponse(it) => Some((
+                it.consumer_mark_delete_position.map(signed),
+                signed(it.last_message_id),
+            )),
             _ => None,
         })
     }
@@ -219,7 +229,10 @@ impl Consumer {
         };
         pool.request(link, subscribe, |_| Some(()))?;
         // Starting at the latest entry again would skip what is sent while it is detached.
-        if self.keeps_position() && self.last.is_none() && subscription.start == InitialPosition::Latest {
+        if self.keeps_position()
+            && self.last.is_none()
+            && subscription.start == InitialPosition::Latest
+        {
             let (acked, last) = self.positions(pool, link)?;
             self.last = Some(acked.unwrap_or(last).map(i64::cast_unsigned).into());
         }

@@ -17,9 +17,9 @@ pub mod units;
 
 mod baseline;
 mod bench;
-mod fixed;
 mod driver;
 mod error;
+mod fixed;
 mod flow;
 mod regression;
 mod report;

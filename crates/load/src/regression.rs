@@ -86,8 +86,17 @@ impl Changes {
             });
         }
         let mut changes = Vec::new();
-        let (mut warnings, mut violations) = (Vec::new(), Vec::from_iter(after.0.iter().flat_map(failures)));
-        warnings.extend(before.0.iter().flat_map(failures).map(|it| format!("on the first side, {it}")));
+        let (mut warnings, mut violations) = (
+            Vec::new(),
+            Vec::from_iter(after.0.iter().flat_map(failures)),
+        );
+        warnings.extend(
+            before
+                .0
+                .iter()
+                .flat_map(failures)
+                .map(|it| format!("on the first side, {it}")),
+        );
         for part in parts(&before.0[0]) {
             let name = part["scenario"].as_str().unwrap_or_default();
             let workloads = BTreeSet::from_iter(
@@ -254,11 +263,18 @@ fn compare(
 
 /// Returns why a run has not passed.
 fn failures(run: &Value) -> Vec<String> {
-    let listed = run["violations"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let listed = run["violations"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
     let mut failures = Vec::from_iter(listed.map(str::to_owned));
     // Older reports have only the counts.
     let count = |name: &str| run["messages"][name].as_u64().unwrap_or(0);
-    let is_broken = count("acked") < count("published") || ["lost", "duplicated", "out_of_order"].into_iter().any(|it| count(it) > 0);
+    let is_broken = count("acked") < count("published")
+        || ["lost", "duplicated", "out_of_order"]
+            .into_iter()
+            .any(|it| count(it) > 0);
     if is_broken && failures.is_empty() {
         failures.push("messages were lost, duplicated, reordered or left unacked".into());
     }
@@ -387,7 +403,12 @@ mod tests {
         ] {
             let mut failed = after.clone();
             failed[key] = value;
-            assert_eq!(Changes::of(&before, &Runs(vec![failed]), 0.1).unwrap().regressions(), 1);
+            assert_eq!(
+                Changes::of(&before, &Runs(vec![failed]), 0.1)
+                    .unwrap()
+                    .regressions(),
+                1
+            );
         }
         after["scenario"] = json!("rtt");
         assert!(

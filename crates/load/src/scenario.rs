@@ -350,7 +350,9 @@ impl Options {
             }
             () if !replay && (self.format != InputFormat::default() || self.speed.is_some()) => {
                 invalid(
-                    not_applicable("--key, --speed, --time-field, --time-unit, --delimiter or --header"),
+                    not_applicable(
+                        "--key, --speed, --time-field, --time-unit, --delimiter or --header",
+                    ),
                     "use it with replay, or omit it",
                 )
             }

@@ -28,21 +28,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Verdict::Ack
     })?;
     let mut producer = topic.producer().open()?;
-    let mut send = |payload: &str| {
-        producer.send(payload).inspect(|_| thread::sleep(4 * DELAY))
-    };
+    let mut send = |payload: &str| producer.send(payload).inspect(|_| thread::sleep(4 * DELAY));
     send("compute")?;
     send("sleep")?;
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        scope.spawn(|| while !is_done.load(Ordering::Relaxed) {});
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                std::hint::spin_loop()
+            }
+        });
         let sent = send("yield");
         is_done.store(true, Ordering::Relaxed);
         sent
     })?;
 
     let trace = engine.trace()?.expect("the recorder is on");
-    for span in trace.shards()[0].iter().filter(|it| it.took_ns >= 1_000_000) {
+    for span in trace.shards()[0]
+        .iter()
+        .filter(|it| it.took_ns >= 1_000_000)
+    {
         let (name, ms) = (span.activity.name(), span.took_ns as f64 / 1e6);
         match span.activity {
             Activity::Turn(_) => println!("{name} {ms:.1} ms"),

@@ -32,7 +32,13 @@ enum Scope {
 impl Change {
     fn new(verb: &'static str, method: Method, route: impl Into<String>, scope: Scope) -> Change {
         let (route, body) = (route.into(), String::new());
-        Change { verb, method, route, body, scope }
+        Change {
+            verb,
+            method,
+            route,
+            body,
+            scope,
+        }
     }
 
     fn with_body(self, body: String) -> Change {
@@ -48,9 +54,13 @@ impl Change {
     }
 
     fn seek(to: SeekTarget) -> Change {
-        let seek = |time: String, scope| Change::new("moved", Method::POST, format!("/resetcursor{time}"), scope);
+        let seek = |time: String, scope| {
+            Change::new("moved", Method::POST, format!("/resetcursor{time}"), scope)
+        };
         match to {
-            SeekTarget::Start(start) => seek(String::new(), Scope::EachPartition).with_body(message_id(start)),
+            SeekTarget::Start(start) => {
+                seek(String::new(), Scope::EachPartition).with_body(message_id(start))
+            }
             SeekTarget::Id(ledger, entry, index) => {
                 let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
                 seek(String::new(), Scope::OnePartition).with_body(id.to_string())
@@ -67,12 +77,19 @@ impl Change {
 pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
     match command {
         SubscriptionsCommand::List(on) => list(on),
-        SubscriptionsCommand::Create { on, from } => {
-            apply(on, &Change::new("created", Method::PUT, "", Scope::Topic).with_body(message_id(*from)))
-        }
-        SubscriptionsCommand::Delete { on, force } => {
-            apply(on, &Change::new("deleted", Method::DELETE, format!("?force={force}"), Scope::Topic))
-        }
+        SubscriptionsCommand::Create { on, from } => apply(
+            on,
+            &Change::new("created", Method::PUT, "", Scope::Topic).with_body(message_id(*from)),
+        ),
+        SubscriptionsCommand::Delete { on, force } => apply(
+            on,
+            &Change::new(
+                "deleted",
+                Method::DELETE,
+                format!("?force={force}"),
+                Scope::Topic,
+            ),
+        ),
         SubscriptionsCommand::Skip { on, count } => apply(on, &Change::skip(*count)),
         SubscriptionsCommand::Seek { on, to } => apply(on, &Change::seek(*to)),
     }

@@ -98,10 +98,24 @@ fn a_subscription_acks_exactly_what_was_printed() {
 fn a_reader_at_the_end_misses_nothing_while_it_is_detached() {
     let server = Server::start(&["--durability", "written"]);
     ok(&server, "produce t old");
-    let reader = start(&server, &["consume", "t", "--from", "latest", "-n", "2", "--idle", "60s"]);
-    let signal = |name: &str| Command::new("kill").args([name, &reader.id().to_string()]).status().unwrap();
+    let reader = start(
+        &server,
+        &[
+            "consume", "t", "--from", "latest", "-n", "2", "--idle", "60s",
+        ],
+    );
+    let signal = |name: &str| {
+        Command::new("kill")
+            .args([name, &reader.id().to_string()])
+            .status()
+            .unwrap()
+    };
     let stats = "/admin/v2/persistent/public/default/t/stats";
-    while !server.get(stats).to_string().contains(r#""availablePermits":2"#) {}
+    while !server
+        .get(stats)
+        .to_string()
+        .contains(r#""availablePermits":2"#)
+    {}
     signal("-STOP");
     server.update("PUT", "/admin/v2/persistent/public/default/t/unload", "");
     ok(&server, "produce t missed last");

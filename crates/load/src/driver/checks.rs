@@ -188,11 +188,18 @@ impl Checks {
 
     /// Excuses duplicates of a producer's last `messages`.
     pub(super) fn resent(&mut self, producer: usize, messages: u64) {
-        let (partition, producer) = (producer / self.workload.producers, producer % self.workload.producers);
+        let (partition, producer) = (
+            producer / self.workload.producers,
+            producer % self.workload.producers,
+        );
         let end = self.verifiers[partition].next_sequence(producer);
         let first = partition * self.workload.subscriptions;
         for subscription in first..first + self.workload.subscriptions {
-            let repeat = &mut self.excused.entry((subscription, producer)).or_default().repeat;
+            let repeat = &mut self
+                .excused
+                .entry((subscription, producer))
+                .or_default()
+                .repeat;
             let earlier = if repeat.is_empty() { end } else { repeat.start };
             *repeat = earlier.min(end - messages)..end;
         }

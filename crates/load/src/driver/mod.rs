@@ -19,13 +19,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton::{Clock, EngineStats};
 
-use crate::fixed::embedded::{BURST, STALL_NS};
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::consumers::{Consumers, Context};
 use crate::driver::content::{Content, Source};
 use crate::driver::measurements::Measurements;
 use crate::driver::transport::{Event, Outgoing, Transport};
 use crate::error::LoadError;
+use crate::fixed::embedded::{BURST, STALL_NS};
 use crate::report::Part;
 use crate::timeline::{Timeline, Totals};
 use crate::units;
@@ -294,9 +294,10 @@ impl<'e> Driver<'e> {
                     self.consumers.receive(consumer, entry, received, now_ns);
                 }
                 Event::Resent { producer, entries } => {
- self.reattached += 1;
- self.checks.resent(producer, (entries * self.content.batch()) as u64);
-}
+                    self.reattached += 1;
+                    self.checks
+                        .resent(producer, (entries * self.content.batch()) as u64);
+                }
                 Event::Reattached { consumer } => {
                     self.reattached += 1;
                     let (consumers, mut cx, _) = self.split();
@@ -384,11 +385,15 @@ impl<'e> Driver<'e> {
         part.verdict = verdict;
         part.warnings.extend(warning);
         if let Some(partition) = &self.unacked_partition {
-            part.broken.push(format!("the server still has unacked messages on {partition}"));
+            part.broken.push(format!(
+                "the server still has unacked messages on {partition}"
+            ));
         }
         if self.reattached > 0 && !self.workload.moves_topics() {
             let times = units::many(self.reattached, "time");
-            part.warnings.push(format!("a producer or consumer had to reconnect {times}, as after a restart or a move"));
+            part.warnings.push(format!(
+                "a producer or consumer had to reconnect {times}, as after a restart or a move"
+            ));
         }
         if self.unconfirmed > 0 {
             part.broken.push(format!(

@@ -230,7 +230,10 @@ impl Transport for Remote {
                         received: read(content, self.consumers[consumer].partition, bytes),
                     }
                 }
-                pelton_client::Event::ProducerReattached(id) => Event::Resent { producer: id.0, entries: 0 },
+                pelton_client::Event::ProducerReattached(id) => Event::Resent {
+                    producer: id.0,
+                    entries: 0,
+                },
                 pelton_client::Event::ConsumerReattached(id) => Event::Reattached {
                     consumer: self.indexes[id.0],
                 },

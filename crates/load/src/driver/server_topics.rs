@@ -126,8 +126,15 @@ impl ServerTopics {
                 for path in self.created.drain(..) {
                     match admin.call(Method::DELETE, &path, "") {
                         // Each further request would only wait for its timeout.
-                        Err(error) if error.status().is_none() => return Some(left(&self.prefix, error)),
-                        result => failure = result.err().filter(|it| it.status() != Some(404)).or(failure),
+                        Err(error) if error.status().is_none() => {
+                            return Some(left(&self.prefix, error));
+                        }
+                        result => {
+                            failure = result
+                                .err()
+                                .filter(|it| it.status() != Some(404))
+                                .or(failure)
+                        }
                     }
                 }
                 failure?.to_string()

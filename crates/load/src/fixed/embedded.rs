@@ -13,11 +13,11 @@ use pelton::{Clock, Consumer, InitialPosition, SubscribeBuilder, Topic, Verdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
+use crate::error::LoadError;
 use crate::fixed::recorder::Recorder;
 use crate::fixed::scheduled::ScheduledBursts;
 use crate::fixed::sender::Sender;
 use crate::fixed::waker::ThreadWaker;
-use crate::error::LoadError;
 use crate::workload::schedule::{Lag, Schedule};
 use crate::workload::wait::Waiter;
 

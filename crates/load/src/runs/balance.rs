@@ -8,9 +8,9 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::{Bench, Meter, NO_SAMPLE};
+use crate::error::LoadError;
 use crate::fixed::embedded::STALL_NS;
 use crate::fixed::sender::Sender;
-use crate::error::LoadError;
 use crate::report::Part;
 use crate::scenario::durability_name;
 use crate::units;

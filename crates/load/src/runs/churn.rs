@@ -5,8 +5,8 @@ use pelton_metrics::Counter;
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, part_of};
-use crate::fixed::embedded::Client;
 use crate::error::LoadError;
+use crate::fixed::embedded::Client;
 use crate::report::Part;
 use crate::units;
 use crate::verify::Verifier;

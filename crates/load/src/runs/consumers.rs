@@ -12,8 +12,8 @@ use pelton::{
 
 use crate::bench::close;
 use crate::bench::{Bench, shard_cpu_ns};
-use crate::fixed::embedded::STALL_NS;
 use crate::error::LoadError;
+use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::units;
 use crate::verify;

@@ -11,9 +11,9 @@ use std::sync::{
 use pelton::{Clock, EngineStats, HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
 
 use crate::bench::{NO_SAMPLE, Shape};
+use crate::error::LoadError;
 use crate::fixed::embedded::STALL_NS;
 use crate::fixed::sender::Sender;
-use crate::error::LoadError;
 use crate::verify::{Verdict, Verifier};
 use crate::workload::payload::Header;
 

@@ -6,8 +6,8 @@ use pelton::{
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, shard_cpu_ns};
-use crate::fixed::embedded::STALL_NS;
 use crate::error::LoadError;
+use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::scenario::durability_name;
 use crate::units;

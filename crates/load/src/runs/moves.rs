@@ -5,8 +5,8 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::{Bench, Meter, Shape, part_of, warm_up_ns};
-use crate::fixed::embedded::Client;
 use crate::error::LoadError;
+use crate::fixed::embedded::Client;
 use crate::report::{Moves, Part};
 use crate::scenario::durability_name;
 use crate::units;

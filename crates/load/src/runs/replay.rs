@@ -61,7 +61,10 @@ pub(super) fn run(
     session.driver.drain()?;
     let mut part = session.part("replay", (session.driver.now_ns() - start_ns) as f64 / 1e9)?;
     if is_stuck {
-        part.broken.push(format!("{} lines could not be sent for 10 s", schedule.left()));
+        part.broken.push(format!(
+            "{} lines could not be sent for 10 s",
+            schedule.left()
+        ));
     }
     part.offered_per_s = match &pace {
         Pace::Times(offsets) => offsets

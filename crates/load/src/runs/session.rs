@@ -118,8 +118,10 @@ impl<'e> Session<'e> {
         let pace = self.options.workload.pace(rate, self.options.batch());
         let mut schedule = Schedule::new(pace, start_ns);
         self.driver.schedule_faults(start_ns);
-        self.driver
-            .run(&mut schedule, start_ns + self.options.workload.whole_periods_ns(seconds))?;
+        self.driver.run(
+            &mut schedule,
+            start_ns + self.options.workload.whole_periods_ns(seconds),
+        )?;
         let (now_ns, totals) = (self.driver.now_ns(), self.driver.totals());
         let measured = &self.driver.measurements;
         let (took_ns, messages, bytes) = (now_ns - start_ns, measured.messages, measured.bytes);

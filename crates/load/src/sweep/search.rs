@@ -15,8 +15,9 @@ pub(super) fn search<E>(
     (lowest, highest): (u64, u64),
     mut holds: impl FnMut(u64) -> Result<Option<bool>, E>,
 ) -> Result<(), E> {
-    let mut ladder =
-        Vec::from(LADDER.map(|percent| three_digits(highest.saturating_mul(percent) / 100).max(lowest)));
+    let mut ladder = Vec::from(
+        LADDER.map(|percent| three_digits(highest.saturating_mul(percent) / 100).max(lowest)),
+    );
     ladder.dedup();
     let (mut held, mut missed) = (None, Vec::new());
     let mut ladder = ladder.into_iter();

@@ -139,8 +139,12 @@ impl Sender {
         };
         let turn = key_text.map_or(self.sent as usize, |key| java_hash(key));
         let producer = ProducerId(turn % self.partitions.len());
-        let sent = self.client.send(producer, metadata, &record.payload, self.sent);
-        sent.map_err(|why| CliError::Failed(format!("cannot send message {}: {why}", self.sent + 1)))?;
+        let sent = self
+            .client
+            .send(producer, metadata, &record.payload, self.sent);
+        sent.map_err(|why| {
+            CliError::Failed(format!("cannot send message {}: {why}", self.sent + 1))
+        })?;
         self.sent += 1;
         Ok(())
     }

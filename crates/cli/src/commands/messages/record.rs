@@ -47,8 +47,17 @@ impl Record {
         let mut record = defaults.clone();
         for (name, value) in &object {
             // Any other value would have to be encoded again, which can change its numbers.
-            let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("its {name} must be text"));
-            let decode = || STANDARD.decode(text(value)?).map_err(|_| format!("its {name} is not base64"));
+            let text = |value: &Value| {
+                value
+                    .as_str()
+                    .map(str::to_owned)
+                    .ok_or_else(|| format!("its {name} must be text"))
+            };
+            let decode = || {
+                STANDARD
+                    .decode(text(value)?)
+                    .map_err(|_| format!("its {name} is not base64"))
+            };
             match (&**name, value) {
                 ("payload", _) => record.payload = text(value)?.into(),
                 ("payload_base64", _) => record.payload = decode()?,
@@ -62,7 +71,11 @@ impl Record {
                 }
                 ("event_time_ms", _) if value.is_u64() => record.event_time_ms = value.as_u64(),
                 (name, _) if ASSIGNED.contains(&name) => {}
-                _ => return Err(format!("its field {name:?} is unknown or has the wrong type")),
+                _ => {
+                    return Err(format!(
+                        "its field {name:?} is unknown or has the wrong type"
+                    ));
+                }
             }
         }
         Ok(record)
@@ -83,7 +96,11 @@ mod tests {
         };
         let parse = |line: &str| Record::from_json(line.as_bytes(), &Record::default());
         assert_eq!(parse(&record.to_json().to_string()), Ok(record));
-        assert!(parse(r#"{"payload":1.10}"#).unwrap_err().contains("must be text"));
+        assert!(
+            parse(r#"{"payload":1.10}"#)
+                .unwrap_err()
+                .contains("must be text")
+        );
         assert!(
             parse(r#"{"payload":"","kye":"k"}"#)
                 .unwrap_err()

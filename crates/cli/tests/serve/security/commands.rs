@@ -5,7 +5,7 @@ use crate::commands::{error, ok};
 use crate::server::Server;
 use crate::workloads::verified;
 
-fn tls_flags<'a>(identity: &'a (std::path::PathBuf, std::path::PathBuf)) -> Vec<&'a str> {
+fn tls_flags(identity: &(std::path::PathBuf, std::path::PathBuf)) -> Vec<&str> {
     let files = [
         "--tls-cert",
         text(&identity.0),

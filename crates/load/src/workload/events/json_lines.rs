@@ -6,10 +6,17 @@ use super::record::{FIX_LINE, InputError, InputFormat, Record};
 
 /// Returns whether `text` is meant to be JSON, even if a comment or a bracket comes first.
 pub(super) fn is_likely(text: &str) -> bool {
-    let mut first_lines = text.lines().map(str::trim).filter(|it| !it.is_empty()).take(5);
+    let mut first_lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .take(5);
     // A title such as "[Report]" is not an array.
     let starts_array = |rest: &str| !rest.starts_with(char::is_alphabetic);
-    text.trim_start().strip_prefix('[').is_some_and(starts_array) || first_lines.any(|it| it.starts_with('{'))
+    text.trim_start()
+        .strip_prefix('[')
+        .is_some_and(starts_array)
+        || first_lines.any(|it| it.starts_with('{'))
 }
 
 /// Passes each line to `add`, and returns the fields of the first.

@@ -86,7 +86,11 @@ impl Events {
         };
         let mut notes = Vec::new();
         let is_json = format.delimiter.is_none() && json_lines::is_likely(&text);
-        let read = if is_json { json_lines::read } else { table::read };
+        let read = if is_json {
+            json_lines::read
+        } else {
+            table::read
+        };
         let fields = read(&text, format, &mut notes, &mut add)?;
         if lines.is_empty() {
             return Err((

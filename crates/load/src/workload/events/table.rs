@@ -76,7 +76,10 @@ pub(super) fn read(
 ) -> Result<Vec<String>, InputError> {
     let Some(layout) = detect(text, format)? else {
         return match format.header {
-            Some(line @ 1..) => Err((format!("line {line} is not among its first {SAMPLE_ROWS} rows"), "correct --header")),
+            Some(line @ 1..) => Err((
+                format!("line {line} is not among its first {SAMPLE_ROWS} rows"),
+                "correct --header",
+            )),
             _ => Ok(Vec::new()),
         };
     };
@@ -222,9 +225,10 @@ impl Layout {
         // Spreadsheets pad a title with empty cells.
         let filled_max = sample.iter().map(Row::filled).max()?.min(columns);
         let is_full = |row: &Row| {
-            let is_event = format.header.is_some() || is_numeric(&row.cells[0]) && row.cells.len() == columns;
- is_event || (row.cells.len() >= columns && 2 * row.filled() > filled_max)
-};
+            let is_event =
+                format.header.is_some() || is_numeric(&row.cells[0]) && row.cells.len() == columns;
+            is_event || (row.cells.len() >= columns && 2 * row.filled() > filled_max)
+        };
         let first = sample.swap_remove(named.or_else(|| sample.iter().position(is_full))?);
         Some(Layout {
             delimiter,
@@ -233,7 +237,8 @@ impl Layout {
             } else {
                 columns
             },
-            has_header: named.is_some() || (format.header.is_none() && columns > 1 && !first.looks_like_data()),
+            has_header: named.is_some()
+                || (format.header.is_none() && columns > 1 && !first.looks_like_data()),
             first,
         })
     }

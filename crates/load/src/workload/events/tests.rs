@@ -57,7 +57,11 @@ fn invalid_input_is_reported_with_its_line() {
     assert!(parse("", None).unwrap_err().contains("no lines"));
     let error = parse("{}\nnot json\n", None).unwrap_err();
     assert!(error.starts_with("line 2 is not a JSON object"), "{error}");
-    assert!(parse("# events\n{}\n", None).unwrap_err().starts_with("line 1"));
+    assert!(
+        parse("# events\n{}\n", None)
+            .unwrap_err()
+            .starts_with("line 1")
+    );
     assert!(parse("[1]\n", None).unwrap_err().starts_with("line 1"));
     assert!(
         parse("{\"a\":1}\n", Some("origin"))
@@ -134,8 +138,14 @@ fn tables_are_read_however_they_were_saved() {
     ] {
         assert_eq!(parse(&text, None).expect(&text).len(), lines, "{text}");
     }
-    for (text, header, lines) in [("alice,login\nbob,logout", 0, 2), ("country,2022\nPeru,5", 1, 1)] {
-        let format = InputFormat { header: Some(header), ..InputFormat::default() };
+    for (text, header, lines) in [
+        ("alice,login\nbob,logout", 0, 2),
+        ("country,2022\nPeru,5", 1, 1),
+    ] {
+        let format = InputFormat {
+            header: Some(header),
+            ..InputFormat::default()
+        };
         assert_eq!(parse_as(text, &format).unwrap().len(), lines, "{text}");
     }
     assert_eq!(parse("1,a\n2,b\n", Some("2")).unwrap().key_name(1), "b");

@@ -153,8 +153,13 @@ impl<'a> Times<'a> {
         };
         let by_size = TimeUnit::ALL.into_iter().find(|(unit, _)| fits(unit));
         let by_size = by_size.filter(|_| !COMPACT_DATES.contains(&(self.values[0] / BILLION)));
-        if let Some((_, symbol)) = by_size.filter(|(unit, _)| self.unit.is_some_and(|it| it != *unit)) {
-            notes.push(format!("{} looks like Unix times in {symbol}; if so, use --time-unit {symbol}", self.field));
+        if let Some((_, symbol)) =
+            by_size.filter(|(unit, _)| self.unit.is_some_and(|it| it != *unit))
+        {
+            notes.push(format!(
+                "{} looks like Unix times in {symbol}; if so, use --time-unit {symbol}",
+                self.field
+            ));
         }
         if let (Some((_, symbol)), None) = (by_size, self.unit) {
             notes.push(format!("{} was read as Unix times in {symbol}", self.field));

@@ -279,6 +279,8 @@ fn a_topic_is_listed_and_counted_while_it_is_between_two_shards() {
     let (server, owner, _) = two_shards("synced");
     server.update("PUT", TOPIC, "");
     let mut client = at(&owner);
+    // The first overview measures for half a second, in which the moves would end.
+    server.get("/pelton/overview");
     std::thread::scope(|scope| {
         let mover = scope.spawn(|| (0..30).for_each(|_| unload(&server)));
         while !mover.is_finished() {

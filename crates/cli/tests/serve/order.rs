@@ -122,6 +122,8 @@ fn acks_are_read_no_faster_than_the_shard_applies_them() {
         ..Ack::default()
     };
     encode(ack, &mut frame);
+    // The first overview measures for half a second, in which a queue would drain.
+    server.get("/pelton/overview");
     consumer.write(&frame.repeat(300));
     consumer.ping();
     let shard = &server.get("/pelton/overview")["shards"][0];

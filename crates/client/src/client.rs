@@ -317,7 +317,10 @@ impl Client {
                     .or(handles.on_frame(link, frame, &mut handle));
             }
         });
-        if let Some((code, message)) = refusal {
+        // Apache Pulsar fails the sends to a topic that it unloads, and then closes their producers.
+        if let Some((code, message)) = refusal
+            && (code != ServerError::Persistence || self.is_pelton())
+        {
             return Err(self.pool.refused(code, &message));
         }
         for detached in std::mem::take(&mut self.handles.detached) {

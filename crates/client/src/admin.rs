@@ -19,6 +19,7 @@ use tokio::{net::TcpStream, time};
 use tokio_rustls::TlsConnector;
 
 use crate::address::Address;
+use crate::connection::connect;
 use crate::error::ClientError;
 use crate::security::Security;
 
@@ -158,7 +159,7 @@ impl Admin {
     ) -> Result<Response<Bytes>, ClientError> {
         let tls = self.security.tls(address)?;
         let send = async {
-            let socket = TcpStream::connect(address.socket()).await?;
+            let socket = TcpStream::from_std(connect(address)?)?;
             match tls {
                 Some((config, name)) => {
                     exchange(

@@ -15,6 +15,8 @@ use crate::error::ClientError;
 use crate::security::Security;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REFUSED_RETRIES: u32 = 40;
+const REFUSED_DELAY: Duration = Duration::from_millis(50);
 
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -154,7 +156,25 @@ impl Connection {
     }
 }
 
-fn connect(address: &Address) -> io::Result<std::net::TcpStream> {
+/// Returns a non-blocking socket. A refusal is retried briefly, since a script may have only just
+/// started the server.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a client does not run on a shard"
+)]
+pub(crate) fn connect(address: &Address) -> io::Result<std::net::TcpStream> {
+    for _ in 0..REFUSED_RETRIES {
+        match connect_once(address) {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                std::thread::sleep(REFUSED_DELAY);
+            }
+            result => return result,
+        }
+    }
+    connect_once(address)
+}
+
+fn connect_once(address: &Address) -> io::Result<std::net::TcpStream> {
     let mut result = Err(io::Error::other("its name has no address"));
     for socket in address.socket().to_socket_addrs()? {
         result = result.or_else(|_| std::net::TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT));

@@ -99,15 +99,15 @@ impl Changes {
         );
         for part in parts(&before.0[0]) {
             let name = part["scenario"].as_str().unwrap_or_default();
-            let workloads = BTreeSet::from_iter(
-                [before, after]
-                    .iter()
-                    .flat_map(|it| it.parts(name))
-                    .filter_map(|it| it["workload"].as_str()),
-            );
-            warnings.extend(
-                (workloads.len() > 1).then(|| format!("the workloads differ: {workloads:?}")),
-            );
+            let [first, second] = [before, after].map(|side| {
+                BTreeSet::from_iter(side.parts(name).filter_map(|it| it["workload"].as_str()))
+            });
+            if first.union(&second).count() > 1 {
+                let [first, second] = [first, second].map(|it| Vec::from_iter(it).join(" / "));
+                warnings.push(format!(
+                    "the workloads differ. Before: {first}. After: {second}"
+                ));
+            }
             violations.extend(
                 after
                     .parts(name)

@@ -49,7 +49,8 @@ pub fn count(count: u64) -> String {
 #[must_use]
 pub fn factor(factor: f64) -> String {
     match factor {
-        ..0.1 => format!("{factor:.1e}"),
+        ..1e-6 => format!("{factor:.1e}"),
+        ..0.1 => format!("{factor:.*}", (1.0 - factor.log10().floor()) as usize),
         ..9.995 => format!("{factor:.2}"),
         _ => count(factor.round() as u64),
     }
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(count(0), "0");
         assert_eq!(
             (factor(0.0002), factor(1_000.0)),
-            ("2.0e-4".into(), "1,000".into())
+            ("0.00020".into(), "1,000".into())
         );
         assert_eq!(count(1_234_567), "1,234,567");
         assert_eq!(

@@ -12,7 +12,7 @@ use super::connection::SecurityArgs;
 use super::values::{at_least_1, namespace, positive, positive_bytes, positive_duration};
 use super::workload::WorkloadArgs;
 use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
-use crate::outcome::CliError;
+use crate::outcome::{CliError, warn};
 
 /// Without a scenario, runs a 10 s mix of several and explains each result.
 ///
@@ -218,6 +218,10 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn options(&self, scenario: Scenario) -> Result<Options, CliError> {
+        let is_embedded = self.target == Target::Embedded;
+        if scenario == Scenario::Run && !is_embedded && self.durability.is_some() {
+            warn("--durability does not change a server, which keeps its own");
+        }
         let server = match (&self.target, &self.admin) {
             (Target::Embedded, None) => None,
             (Target::Embedded, Some(_)) => {

@@ -191,3 +191,13 @@ fn bash_completes_commands_and_flags() {
         "--keys --key-skew\n"
     );
 }
+
+#[test]
+fn a_report_does_not_replace_a_workload_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("orders.toml");
+    fs::write(&file, "rate = 10").unwrap();
+    let out = bench(&dir, "run --json orders.toml");
+    assert!(text(&out.stderr).contains("before --json"), "{out:?}");
+    assert_eq!(fs::read_to_string(file).unwrap(), "rate = 10");
+}

@@ -105,7 +105,9 @@ fn pace(options: &Options, events: &Events) -> (Pace, String) {
     }
     if events.span_ns() == 0 {
         let pace_text = match options.speed {
-            Some(_) => "as fast as possible (the times do not advance, so --speed has no effect)",
+            Some(_) => {
+                "as fast as possible (--speed has no effect without times that advance; see --time-field)"
+            }
             None => "as fast as possible",
         };
         return (Pace::Saturated, pace_text.into());

@@ -82,7 +82,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, index, at) = (self.kind.name(), self.index, units::duration(self.at_ns));
         match self.kind {
-            FaultKind::Move => write!(f, "{name} topic {index} at {at}"),
+            FaultKind::Move => write!(f, "{name} topic or partition {index} at {at}"),
             _ => write!(
                 f,
                 "{name} consumer {index} at {at} for {}",
@@ -101,7 +101,7 @@ mod tests {
         for (text, shown) in [
             ("stall@2s+500ms", "stall consumer 0 at 2.00 s for 500 ms"),
             ("drop:3@1.5", "drop consumer 3 at 1.50 s for 1.00 s"),
-            ("move:1@4s", "move topic 1 at 4.00 s"),
+            ("move:1@4s", "move topic or partition 1 at 4.00 s"),
         ] {
             assert_eq!(text.parse::<Fault>().unwrap().to_string(), shown);
         }

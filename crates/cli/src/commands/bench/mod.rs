@@ -31,6 +31,9 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
                 baselines: !bench.no_baselines,
                 ..bench.setup.options(bench.scenario)?
             };
+            if options.speed.is_some() && options.seconds.is_some() {
+                warn("with --speed, the whole recording is replayed and --duration has no effect");
+            }
             let input = options.input.clone();
             measure(options, &bench.outputs, input.as_deref())
         }
@@ -142,6 +145,13 @@ fn check_outputs(
             () if is_stdout(path) => Err(CliError::Usage(
                 "only --json can go to standard output; name a file".into(),
             )),
+            // In `--json FILE.toml`, the file was meant as the workload.
+            () if path.extension().is_some_and(|it| it == "toml") && is_workload(path) => {
+                Err(CliError::Usage(format!(
+                    "a report would replace {}; name the workload file before --json",
+                    path.display()
+                )))
+            }
             // Several outputs may be discarded.
             () if paths[..index].contains(path) && !path.starts_with("/dev") => {
                 Err(CliError::Usage(format!(
@@ -151,6 +161,10 @@ fn check_outputs(
             }
             () => check_output(path, input),
         })
+}
+
+fn is_workload(path: &Path) -> bool {
+    std::fs::read_to_string(path).is_ok_and(|text| text.parse::<toml::Table>().is_ok())
 }
 
 fn print_results(json_path: Option<&Path>, table: &str, json: &str) -> Result<(), CliError> {

@@ -113,7 +113,7 @@ pub(crate) enum SubscriptionsCommand {
     Skip {
         #[command(flatten)]
         on: OnSubscription,
-        /// A number of messages, or all
+        /// A number of messages, or all. A batch is acked whole, which can exceed the number
         #[arg(value_parser = SkipCount::parse)]
         count: SkipCount,
     },

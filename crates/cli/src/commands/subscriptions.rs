@@ -1,7 +1,7 @@
 //! `pelton subscriptions`: lists, creates, moves and deletes subscriptions.
 
 use pelton::Clock;
-use pelton_client::{ClientError, Method, path_segment, topic_path};
+use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
 use pelton_wire::{TopicName, partition_name};
 use serde_json::{Value, json};
 
@@ -19,6 +19,8 @@ struct Change {
     route: String,
     body: String,
     scope: Scope,
+    /// The ledger and entry to seek to.
+    id: Option<[u64; 2]>,
 }
 
 /// How a request applies to a partitioned topic.
@@ -38,6 +40,7 @@ impl Change {
             route,
             body,
             scope,
+            id: None,
         }
     }
 
@@ -63,7 +66,10 @@ impl Change {
             }
             SeekTarget::Id(ledger, entry, index) => {
                 let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
-                seek(String::new(), Scope::OnePartition).with_body(id.to_string())
+                Change {
+                    id: Some([ledger, entry]),
+                    ..seek(String::new(), Scope::OnePartition).with_body(id.to_string())
+                }
             }
             SeekTarget::UnixMs(unix_ms) => seek(format!("/{unix_ms}"), Scope::EachPartition),
             SeekTarget::Age(age) => {
@@ -117,6 +123,9 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
             )));
         }
     };
+    if let Some(id) = change.id {
+        check_not_past_end(&admin, &topic, id)?;
+    }
     for target in targets {
         let path = topic_path(&TopicName::parse(&target).map_err(CliError::failed)?);
         let path = format!("{path}/subscription/{}{}", path_segment(name), change.route);
@@ -136,6 +145,19 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
         sentence += &format!("; its backlog is {}", json["backlog"]);
     }
     print_done(on.common.json, &sentence, &json)
+}
+
+/// A server takes such an id for the topic's end, so a typo would discard the backlog.
+fn check_not_past_end(admin: &Admin, topic: &TopicName<'_>, id: [u64; 2]) -> Result<(), CliError> {
+    let last: Value = admin.get(&(topic_path(topic) + "/lastMessageId"))?;
+    // An empty topic has -1.
+    if id.map(Some) <= ["ledgerId", "entryId"].map(|key| last[key].as_u64()) {
+        return Ok(());
+    }
+    let [ledger, entry] = id;
+    Err(CliError::Failed(format!(
+        "{ledger}:{entry} is past the last message of {topic}; to skip all messages, seek to latest"
+    )))
 }
 
 /// Adds the remedy for a deletion that is refused because of connected clients.

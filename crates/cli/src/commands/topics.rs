@@ -18,6 +18,9 @@ pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
         TopicsCommand::Stats(on) => stats(on),
         TopicsCommand::Create { partitions, on } => {
             let (admin, topic) = (on.common.admin.client()?, on.topic.name());
+            if partition_count(&admin, &topic)? > 0 {
+                return Err(CliError::Failed(format!("topic {topic} exists")));
+            }
             match partitions {
                 0 => admin.call(Method::PUT, &topic_path(&topic), ""),
                 _ => admin.call(

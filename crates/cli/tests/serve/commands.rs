@@ -232,6 +232,9 @@ fn subscriptions_are_created_moved_and_deleted_on_all_partitions() {
         (&second["payload"], backlog(&server, "t")),
         (&json!("2"), json!(3))
     );
+    assert!(error(&server, "subscriptions seek t s 999:0", b"").contains("past the last"));
+    assert_eq!(backlog(&server, "t"), json!(3));
+    assert!(error(&server, "topics create p", b"").contains("exists"));
     assert!(error(&server, "subscriptions skip p s 1", b"").contains("p-partition-0"));
     ok(&server, "subscriptions delete p s");
     assert_eq!(ok(&server, "subscriptions list p --json"), "{}\n");
